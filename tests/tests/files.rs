@@ -79,7 +79,7 @@ fn a_bad_file_is_refused_with_its_cause(cli: &Cli<'_>) -> Result<()> {
     let stray = b"key,value\nq1,\"Open end\nq2,two\nq3,\"Second one\n";
     let printed = cli.run(2, "import - --format csv", stray)?;
     ensure!(
-        printed.contains("LINE_QUOTE, first in line 2") && printed.contains("to line 4"),
+        printed.contains("LINE_QUOTE, first at line 2") && printed.contains("to line 4"),
         "{printed}"
     );
     cli.run(1, "get q1", b"")?;

@@ -225,7 +225,7 @@ scan --prefix shell/
     let script = "get k --keyspace nowhere\nput after x\n";
     let (code, out, err) = cli.shell(&[], script)?;
     ensure!(code == 2 && out.lines().count() == 1, "{code}: {out}");
-    ensure!(err.contains("KEYSPACE_UNKNOWN") && err.contains("that was line 1"), "{err}");
+    ensure!(err.contains("KEYSPACE_UNKNOWN") && err.contains("failed at line 1"), "{err}");
     let (code, out, _) = cli.shell(&["--stop-on-error"], script)?;
     ensure!((code, out.as_str()) == (2, ""), "{code}: {out}");
     Ok(())
@@ -345,7 +345,7 @@ fn files_of_other_programs(cli: &Cli, dir: &Path) -> Result<()> {
 
     let refused = cli.run(&["import", people, "--key", "id"])?;
     let printed = String::from_utf8(refused.stdout)?;
-    ensure!(refused.status.code() == Some(2) && printed.contains("first in line 2: "), "{printed}");
+    ensure!(refused.status.code() == Some(2) && printed.contains("first at line 2: "), "{printed}");
     ensure!(printed.contains("People.CSV:2") && printed.contains("--encoding"), "{printed}");
 
     let read = ["import", people, "--encoding", "windows-1252"];

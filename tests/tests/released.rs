@@ -96,9 +96,9 @@ async fn a_store_with_split_ranges_opens_and_splits_further() -> Result<()> {
     for (line, expected) in [
         ("scan --level strict", "a\t1\nh\t1\nx\t2\n"),
         ("scan --level causal --keyspace likes", "a\t2\nh\t2\nx\t5\n"),
-        ("admin range split m", "r4 begins at \"m\" already.\n"),
+        ("admin range split m", "r4 already starts at \"m\".\n"),
         ("admin range split r4", ""),
-        ("admin range split t", "r4 of default is split: r7 begins at \"t\".\n"),
+        ("admin range split t", "Split r4 of default: the new range r7 starts at \"t\".\n"),
         ("scan --level strict --reverse", "x\t2\nh\t1\na\t1\n"),
     ] {
         let found = latitude(dir.path(), &node, line)?;

@@ -178,7 +178,7 @@ fn audits(cli: &Cli) -> Result<()> {
     let range = found["range"].as_u64().context("the range is not a number")?;
     let again = cli.ok(&format!("admin audit --range r{range}"))?;
     ensure!(
-        again.starts_with(&format!("r{range}e1 of maps at ")) && again.contains(": equal\n"),
+        again.starts_with(&format!("r{range}e1 of maps at index ")) && again.contains(": equal\n"),
         "{again}"
     );
     let all = cli.ok("admin audit")?;

@@ -54,7 +54,7 @@ impl fmt::Display for Address {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not an address: write HOST:PORT, like 127.0.0.1:7400 or [::1]:7400{hint}",
-    hint = if .0.starts_with("latitude://") { "; a URL goes into --url" } else { "" }
+    hint = if .0.starts_with("latitude://") { "; pass a URL with --url" } else { "" }
 )]
 pub struct ParseAddressError(String);
 
@@ -99,7 +99,7 @@ impl fmt::Display for PlaceName {
 
 /// The error for an invalid region or zone name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a name of a region or zone: use 1 to 64 letters, digits, '-', '_' and '.'")]
+#[error("{0:?} is not a valid region or zone name: use 1 to 64 letters, digits, '-', '_' and '.'")]
 pub struct ParsePlaceNameError(String);
 
 impl FromStr for PlaceName {
@@ -140,7 +140,7 @@ where
     T::Err: fmt::Display,
 {
     let (region, value) =
-        text.split_once('=').ok_or_else(|| format!("{text:?} lacks a '=': write REGION=VALUE"))?;
+        text.split_once('=').ok_or_else(|| format!("{text:?} has no '=': write REGION=VALUE"))?;
     Ok((
         region.parse().map_err(|error: ParsePlaceNameError| error.to_string())?,
         value.parse().map_err(|error: T::Err| error.to_string())?,

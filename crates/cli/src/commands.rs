@@ -257,7 +257,7 @@ fn wait_for(command: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| anyhow::anyhow!("the runtime cannot be started: {error}"))?;
+        .map_err(|error| anyhow::anyhow!("the async runtime cannot be started: {error}"))?;
     let done = runtime.block_on(command);
     // A thread that is blocked on stdin would keep the process alive until the user typed a line.
     runtime.shutdown_background();

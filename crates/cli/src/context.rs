@@ -163,7 +163,7 @@ impl Context {
     /// In a shell, where the command would consume the following lines.
     pub(crate) fn take_stdin(&self) -> Result<(), Failure> {
         if self.stdin_taken {
-            let message = "- is stdin, which in a shell is its commands: name a file".to_string();
+            let message = "- (stdin) is not available in the shell, which reads its commands from stdin: name a file".to_string();
             return Err(Failure::Usage(message));
         }
         let (mut stderr, is_typed) = (std::io::stderr(), std::io::stdin().is_terminal());
@@ -171,7 +171,7 @@ impl Context {
             // A failure to write to stderr cannot be reported.
             let _ = writeln!(
                 stderr,
-                "reading what you type: Ctrl-D at the beginning of a line ends it"
+                "reading from stdin: press Ctrl-D at the start of a line to finish"
             );
         }
         Ok(())

@@ -23,19 +23,21 @@ pub enum Exit {
 impl Exit {
     /// The text of `latitude help exit-codes`.
     pub const MEANING: &str = "\
-The exit code says what a script may do next:
+Exit codes:
 
-  0  Done.
-  1  The answer is no: `get` found no such key, the condition of `cas` did not hold, `admin audit`
-     found replicas that differ, `admin status` a cluster that is not healthy, `admin node can-stop`
-     a range that needs the node, or `limit take` no tokens.
-  2  The command or the request is wrong, or the cluster's state forbids it: change something first.
-  3  Not now: no node or quorum answered in time, or there was too much to do. A write certainly had
-     no effect and never will: run the command again.
-  4  The outcome of a write is unknown: it may have happened, or may yet. Read before writing again.
-  5  A fault of Latitude or of this machine: the message says which.
+  0  Success.
+  1  A negative result: `get` did not find a key, the condition of `cas` or the bounds of `add` did
+     not hold, `limit take` found too few tokens, `admin audit` found replicas that differ,
+     `admin status` found the cluster unhealthy, or `admin node can-stop` found the node needed.
+  2  The command or request is invalid, or the cluster's state does not allow it. Fix the cause
+     before you retry.
+  3  Temporarily unavailable: no node or quorum replied in time, or a node is overloaded. A write
+     was not applied and never will be, so it is safe to retry.
+  4  The outcome of a write is unknown: it may have been applied, or may still be. Read the key
+     before you retry.
+  5  An internal error, or a failure of this machine. See the message.
 
-With --output json, the error on stderr says the same in its fields `reason` and `outcome`.";
+With --output json, the error on stderr has the same information in `reason` and `outcome`.";
 
     /// The exit code for a failed request. An unknown outcome overrides the reason, because a script must
     /// always detect it.

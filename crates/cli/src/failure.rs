@@ -145,50 +145,56 @@ impl Failure {
         };
         if error.may_have_applied() {
             return Some(
-                "the write may have happened, or may yet: read before you write again".to_string(),
+                "the write may have been applied, or may still be: read the key before you retry"
+                    .to_string(),
             );
         }
         let hint = match error.reason {
             // A TLS error already contains its remedy.
             Reason::Unreachable if is_about_tls(&error.message) => return None,
             Reason::Unreachable => {
-                "is a node running there? name others with --to, or start one with `latitude start`"
+                "check that a node is running at that address; choose another with --to, or start one with `latitude \
+                 start`"
             }
-            Reason::NotInitialized => "make the cluster with `latitude init`, once, on any node",
+            Reason::NotInitialized => {
+                "initialize the cluster: run `latitude init` once, against any node"
+            }
             Reason::KeyspaceUnknown => {
                 // The message quotes the name of the keyspace.
                 let name = error.message.split('"').nth(1).unwrap_or("NAME");
                 return Some(format!(
-                    "see what exists with `latitude admin keyspace list`, or make it with `latitude admin keyspace create {name}`"
+                    "list the keyspaces with `latitude admin keyspace list`, or create this one with `latitude admin \
+                     keyspace create {name}`"
                 ));
             }
             Reason::TypeMismatch => {
-                "each keyspace has one type, see `latitude admin keyspace list`: name another one with --keyspace, or \
-                 make one with `latitude admin keyspace create NAME --type TYPE`"
+                "each keyspace has one type (see `latitude admin keyspace list`): choose another keyspace with \
+                 --keyspace, or create one with `latitude admin keyspace create NAME --type TYPE`"
             }
             Reason::ValueTooLarge => {
-                "a keyspace made with `latitude admin keyspace create NAME --value-limit 8MiB` takes values of up to 8 MiB"
+                "raise the limit, up to 8 MiB, with `latitude admin keyspace set NAME --value-limit 8MiB`"
             }
-            Reason::LevelUnimplemented => "ask for --level strict",
-            Reason::PlacementUnsatisfiable => "see the nodes with `latitude admin nodes`",
+            Reason::LevelUnimplemented => "use --level strict",
+            Reason::PlacementUnsatisfiable => "list the nodes with `latitude admin nodes`",
             Reason::TokenInvalid | Reason::TokenForeign | Reason::TokenFromFuture => {
-                "begin a new session: give another --session file, or remove this one"
+                "start a new session: use another --session file, or remove this one"
             }
-            Reason::NoQuorum => "see which nodes are alive with `latitude admin nodes`",
+            Reason::NoQuorum => "check which nodes are reachable with `latitude admin nodes`",
             Reason::DeadlinePast | Reason::DeadlineExceeded => {
-                "it had no effect; see which nodes are alive with `latitude admin nodes`, or allow more time with --timeout"
+                "the request had no effect; check which nodes are reachable with `latitude admin nodes`, or raise \
+                 --timeout"
             }
-            Reason::DiskFull => "make room on the node's disk; reads go on",
-            Reason::Internal => "this is a fault of Latitude: please report it with the node's log",
+            Reason::DiskFull => "free up space on the node's disk; reads still work",
+            Reason::Internal => "this is a bug in Latitude: please report it with the node's log",
             _ => match error.kind() {
                 Kind::Redirect | Kind::Unavailable | Kind::Exhausted => match error.retry_after {
                     Some(wait) => {
                         return Some(format!(
-                            "it had no effect; try again in {} ms",
+                            "the request had no effect; retry in {} ms",
                             wait.as_millis()
                         ));
                     }
-                    None => "it had no effect; try again",
+                    None => "the request had no effect; retry",
                 },
                 _ => return None,
             },
@@ -223,20 +229,20 @@ mod tests {
     fn report(failure: impl Into<Failure>, format: Format) -> (Exit, String) {
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let exit = failure.into().report(&mut Output::new(format, &mut out, &mut err));
-        assert!(out.is_empty(), "an error is no answer");
+        assert!(out.is_empty(), "errors must not go to stdout");
         (exit, String::from_utf8(err).unwrap())
     }
 
     #[test]
     fn a_text_error_names_reason_sentence_and_what_to_do() {
-        let error = Error::new(Reason::TooManyRequests, "the node has 4096 requests in hand")
+        let error = Error::new(Reason::TooManyRequests, "the node has 4096 requests in flight")
             .retry_after(Duration::from_millis(40));
         assert_eq!(
             report(error, Format::Text),
             (
                 Exit::Unavailable,
-                "error: TOO_MANY_REQUESTS: the node has 4096 requests in hand\n\
-                 hint: it had no effect; try again in 40 ms\n"
+                "error: TOO_MANY_REQUESTS: the node has 4096 requests in flight\nhint: the request had no effect; \
+                 retry in 40 ms\n"
                     .to_string()
             )
         );
@@ -247,7 +253,7 @@ mod tests {
         let (exit, text) =
             report(Error::unknown(Reason::Unreachable, "the connection broke"), Format::Text);
         assert_eq!(exit, Exit::OutcomeUnknown);
-        assert!(text.contains("the write may have happened"), "{text}");
+        assert!(text.contains("the write may have been applied"), "{text}");
     }
 
     #[test]
@@ -273,7 +279,7 @@ mod tests {
                 "leader": { "range": 7, "node": 2 },
                 "missing_quorum": { "range": 7, "needed": 2, "silent_nodes": [1, 3] },
                 "exit_code": 3,
-                "hint": "see which nodes are alive with `latitude admin nodes`",
+                "hint": "check which nodes are reachable with `latitude admin nodes`",
             })
         );
     }
@@ -310,7 +316,7 @@ mod tests {
 
     #[test]
     fn a_wrong_command_line_exits_like_a_wrong_request() {
-        let (exit, text) = report(Failure::Usage("say what to write".into()), Format::Text);
-        assert_eq!((exit, text.as_str()), (Exit::Refused, "error: say what to write\n"));
+        let (exit, text) = report(Failure::Usage("the value is missing".into()), Format::Text);
+        assert_eq!((exit, text.as_str()), (Exit::Refused, "error: the value is missing\n"));
     }
 }

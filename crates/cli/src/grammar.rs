@@ -25,14 +25,14 @@ pub struct Cli<C: Subcommand = Command> {
 }
 
 const EXAMPLES: &str = "\
-Try it:
-  latitude start                          a cluster of one node, on this machine
+Getting started:
+  latitude start                          start a one-node cluster on this machine
   latitude put greeting hello             write a key
-  latitude get greeting                   read it
+  latitude get greeting                   read it back
   latitude scan --prefix greet            read keys in order
-  latitude admin status                   how the node is doing
+  latitude admin status                   check the health of the cluster
 
-`latitude help COMMAND` teaches a command; `latitude help exit-codes` is for scripts.";
+Run `latitude help COMMAND` for details and examples, and `latitude exit-codes` for the exit codes.";
 
 /// Parses the command line of this process.
 ///

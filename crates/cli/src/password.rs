@@ -16,20 +16,20 @@ pub(crate) fn of(user: &str) -> Result<String, Failure> {
             "user {user:?} needs a password: set LATITUDE_PASSWORD"
         )));
     }
-    ask(&format!("Password of {user}: "))
+    ask(&format!("Password for {user}: "))
 }
 
 /// Reads a new password: with two prompts on a terminal, otherwise from the first line of stdin.
 pub(crate) fn new(user: &str, context: &Context) -> Result<String, Failure> {
     let password = if stdin().is_terminal() {
-        let password = ask(&format!("New password of {user}: "))?;
-        if password != ask("Once more: ")? {
+        let password = ask(&format!("New password for {user}: "))?;
+        if password != ask("Repeat the password: ")? {
             return Err(Failure::Usage("the two passwords differ: nothing was changed".into()));
         }
         password
     } else if context.is_of_shell() {
         return Err(Failure::Usage(
-            "--password reads stdin, which has the commands of this shell".into(),
+            "--password reads stdin, which carries the commands of this script: run the command outside the shell".into(),
         ));
     } else {
         let line = Lines::open(stdin(), LINE_MAX).and_then(|mut lines| lines.read());

@@ -115,11 +115,11 @@ impl Default for Columns {
 pub(crate) enum Damage {
     /// The line exceeds [`LINE_LEN_MAX`].
     #[error(
-        "the row is longer than {LINE_LEN_MAX} bytes, which none is: is a line end or a quote missing?"
+        "the row exceeds the limit of {LINE_LEN_MAX} bytes: check for a missing newline or quote"
     )]
     TooLong,
     /// The file ends before the row does.
-    #[error("the file ends in the middle: it was cut off, or a closing bracket is missing")]
+    #[error("the file ends inside a row: it was truncated, or a closing bracket is missing")]
     CutOff,
     /// The file ends inside a quoted cell.
     #[error("a quote is opened in this row and never closed")]
@@ -134,11 +134,11 @@ pub(crate) enum Damage {
         last: Option<u64>,
     },
     /// The row repeats the column names.
-    #[error("this row repeats the header, as in files that were joined: remove it")]
+    #[error("this row repeats the header, as in concatenated files: remove it")]
     RepeatedHeader,
     /// The line is not valid UTF-8.
     #[error(
-        "byte {at} of the line is no UTF-8: name the file's encoding with --encoding, like windows-1252{}",
+        "byte {at} of the line is not valid UTF-8: set the file's encoding with --encoding, like windows-1252{}",
         match .format {
             RowFormat::Tsv => ", or write the byte as \\xNN",
             RowFormat::Jsonl => ", or write key_base64 or value_base64",
@@ -152,53 +152,44 @@ pub(crate) enum Damage {
         format: RowFormat,
     },
     /// There is no tab between key and value.
-    #[error("there is no tab: write KEY<TAB>VALUE")]
+    #[error("the line has no tab: write KEY<TAB>VALUE")]
     NoTab,
     /// There is more than one tab.
     #[error(
-        "there is more than one tab: write \\t for a tab in a key or a value; if the first line names \
-         columns, name the key column with --key-column"
+        "the line has more than one tab: write \\t for a tab in a key or a value; if the first line is a header, \
+         select the key column with --key-column"
     )]
     TwoTabs,
     /// The line contains a carriage return, as in a file with mixed line endings.
-    #[error(
-        "there is a carriage return within the line: write \\r, or in CSV put quotes around the cell"
-    )]
+    #[error("the line contains a carriage return: write \\r, or in CSV put quotes around the cell")]
     CarriageReturn,
     /// A backslash starts an unknown escape.
-    #[error("{found:?} is no escape: there are \\\\, \\t, \\n, \\r and \\xNN")]
+    #[error("{found:?} is not a valid escape: use \\\\, \\t, \\n, \\r and \\xNN")]
     Escape {
         /// The backslash and the characters after it.
         found: String,
     },
     /// The number of cells differs from the number of columns.
     #[error(
-        "it has {found} cells, and there are {columns} columns: {}",
+        "expected {columns} cells, found {found}: {}",
         match .found {
             1 => "it looks like a title or a comment, so remove it or add the missing cells",
             _ => "add missing cells, and put quotes around a cell that contains the separator",
         }
     )]
-    Cells {
-        found: usize,
-        columns: usize,
-    },
+    Cells { found: usize, columns: usize },
     /// The line is not a valid JSON object.
-    #[error("not a row in JSON: {0}")]
+    #[error("invalid JSON row: {0}")]
     Json(String),
     /// A field is missing, or present both as text and as base64.
     #[error(
-        "write one of {name:?} and \"{name}_base64\", or name the field of the keys with --key-column, and that of the values \
-         with --value"
+        "the row needs exactly one of {name:?} and \"{name}_base64\"; to use other fields, pass --key-column and \
+         --value"
     )]
-    Field {
-        name: String,
-    },
+    Field { name: String },
     /// A required field is `null`.
-    #[error("{name} is null: leave the row out, or write \"\" for a value of no bytes")]
-    Null {
-        name: String,
-    },
+    #[error("{name} is null: remove the row, or write \"\" for an empty value")]
+    Null { name: String },
     /// A `_base64` field is not valid base64.
     #[error("{name:?} is not base64: {why}")]
     Base64 {
@@ -207,7 +198,7 @@ pub(crate) enum Damage {
         why: String,
     },
     /// The value does not match the keyspace's type.
-    #[error("{found} is no value of a {wanted}: write {shape}")]
+    #[error("{found} is not a valid {wanted} value: write {shape}")]
     Value {
         /// The keyspace's type.
         wanted: &'static str,
@@ -218,7 +209,7 @@ pub(crate) enum Damage {
     },
     /// The row was exported from a keyspace of another type.
     #[error(
-        "it is of a {found}, and the keyspace's type is {wanted}: import it to one of its own type"
+        "the row has type {found}, but the keyspace has type {wanted}: import it into a {found} keyspace"
     )]
     Type {
         /// The row's type.
@@ -227,7 +218,9 @@ pub(crate) enum Damage {
         wanted: &'static str,
     },
     /// An earlier row has the same key.
-    #[error("the key {key} was in line {first} already: is another column the key?")]
+    #[error(
+        "duplicate key {key}, first seen at line {first}: check that the key column is the right one"
+    )]
     KeyTwice {
         key: String,
         /// The first line with this key.
@@ -302,7 +295,7 @@ mod tests {
     fn file(format: RowFormat, key: &[u8], value: &Value) -> Result<Vec<u8>, Damage> {
         let mut file = format.above().to_vec();
         format.write(key, value, &mut file)?;
-        assert_eq!(file.last(), Some(&b'\n'), "a line has an end");
+        assert_eq!(file.last(), Some(&b'\n'), "a row ends with a newline");
         Ok(file)
     }
 

@@ -51,7 +51,7 @@ impl SessionFile {
         };
         match fs::metadata(&path) {
             // A save would replace it with a regular file.
-            Ok(found) if !found.is_file() => return Err(wrong(&"it is no regular file")),
+            Ok(found) if !found.is_file() => return Err(wrong(&"it is not a regular file")),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Fail now instead of after a write has been applied.
@@ -84,9 +84,9 @@ impl SessionFile {
         }
         self.kept = self.join_and_replace().with_context(|| {
             format!(
-                "the request was served, but the session cannot be kept in {} (its token is {})",
+                "the request was served, but the session cannot be saved to {} (its token is {})",
                 self.path.display(),
-                token.as_deref().unwrap_or("not known"),
+                token.as_deref().unwrap_or("unknown"),
             )
         })?;
         Ok(())
@@ -114,7 +114,8 @@ pub(crate) fn session_of(text: &str) -> Result<Session, Failure> {
         return load(path);
     }
     Session::from_token(text).map_err(|error| {
-        let message = format!("there is no file {text:?}, and as a token: {}", error.message);
+        let message =
+            format!("there is no file {text:?}, and it is not a valid token: {}", error.message);
         Failure::Request(Error { message, ..error })
     })
 }
@@ -139,7 +140,8 @@ fn directory(path: &Path) -> &Path {
 
 fn read(file: &mut File, path: &Path) -> Result<Session, Failure> {
     let wrong = |why: &str| {
-        let message = format!("the file {} holds no session: {why}", path.display());
+        let message =
+            format!("the file {} does not contain a session token: {why}", path.display());
         Failure::Request(Error::new(Reason::TokenInvalid, message))
     };
     let text = input::text(file, FILE_LEN_MAX).map_err(|error| match error.kind() {
@@ -218,7 +220,7 @@ mod tests {
         let path = directory.path().join("mine");
         let mut file = SessionFile::open(&path).unwrap();
         file.save().unwrap();
-        assert!(!path.exists(), "there is nothing to keep yet");
+        assert!(!path.exists(), "an empty session creates no file");
         file.session().join(&met(4)).unwrap();
         file.save().unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -269,13 +271,16 @@ mod tests {
             fs::write(&path, damaged).unwrap();
             let failure = SessionFile::open(&path).unwrap_err();
             assert_eq!(failure.exit(), Exit::Refused);
-            assert!(failure.to_string().contains("mine holds no session"), "{failure}");
+            assert!(
+                failure.to_string().contains("mine does not contain a session token"),
+                "{failure}"
+            );
         }
         fs::write(&path, [0xff, 0xfd]).unwrap();
         assert!(SessionFile::open(&path).is_err());
         for (path, why) in [
-            (directory.path().to_path_buf(), "no regular file"),
-            (PathBuf::from("/dev/null"), "no regular file"),
+            (directory.path().to_path_buf(), "not a regular file"),
+            (PathBuf::from("/dev/null"), "not a regular file"),
             (directory.path().join("none/mine"), "does not exist"),
         ] {
             let failure = SessionFile::open(&path).unwrap_err();

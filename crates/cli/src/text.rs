@@ -22,9 +22,8 @@ pub(crate) fn key(text: &str, hex: bool) -> Result<Bytes, Error> {
 
 fn from_hex(text: &str) -> Result<Bytes, Error> {
     hex::decode(text).map(Bytes::from).map_err(|_| {
-        let message = format!(
-            "{text:?} is not a key in hexadecimal: write two digits 0-9, a-f for each byte"
-        );
+        let message =
+            format!("{text:?} is not valid hexadecimal: write two digits (0-9, a-f) for each byte");
         Error::new(Reason::ArgumentInvalid, message)
     })
 }
@@ -54,7 +53,7 @@ pub(crate) fn one_line(bytes: &[u8]) -> String {
 
 fn escape(bytes: &[u8], line: &mut String) {
     for byte in bytes {
-        write!(line, "\\x{byte:02x}").expect("a string takes everything");
+        write!(line, "\\x{byte:02x}").expect("writing to a string cannot fail");
     }
 }
 
@@ -65,10 +64,9 @@ pub(crate) fn to_base64(bytes: &[u8]) -> String {
 
 /// Parses a siblings context from base64.
 pub(crate) fn parse_context(text: &str) -> Result<Bytes, String> {
-    BASE64
-        .decode(text)
-        .map(Bytes::from)
-        .map_err(|error| format!("{text:?} is no context ({error}): give it as `get` printed it"))
+    BASE64.decode(text).map(Bytes::from).map_err(|error| {
+        format!("{text:?} is not a valid context ({error}): copy it from the output of `get`")
+    })
 }
 
 /// Formats a Unix time as RFC 3339 in UTC: `2024-01-01T00:00:00.070Z`.
@@ -100,7 +98,7 @@ pub(crate) fn parse_version(text: &str) -> Result<WriteTime, String> {
         Some(WriteTime { time, writer, sequence: sequence.parse().ok()? })
     };
     parse().ok_or_else(|| {
-        format!("{text:?} is not a version: give it as `put` printed it, like 91234567.0@n1#0")
+        format!("{text:?} is not a version: copy it from the output of `put`, like 91234567.0@n1#0")
     })
 }
 
@@ -112,13 +110,13 @@ pub(crate) fn parse_range(text: &str) -> Result<RangeId, String> {
         _ => number,
     };
     let number = number.parse();
-    number.map(RangeId).map_err(|_| format!("{text:?} is not a range: write its number, like r7"))
+    number.map(RangeId).map_err(|_| format!("{text:?} is not a range: write its ID, like r7"))
 }
 
 /// Parses a node ID: `n2` or `2`.
 pub(crate) fn parse_node(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix('n').unwrap_or(text).parse();
-    number.map(NodeId).map_err(|_| format!("{text:?} is not a node: write its number, like n2"))
+    number.map(NodeId).map_err(|_| format!("{text:?} is not a node: write its ID, like n2"))
 }
 
 #[cfg(test)]

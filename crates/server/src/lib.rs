@@ -21,7 +21,7 @@ use settings::{ConfigFile, StartFlags};
 use telemetry::{LogFilter, LogFormat};
 
 #[derive(Subcommand, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a process has one")]
+#[expect(clippy::large_enum_variant, reason = "there is only one value per process")]
 enum Command {
     /// Start a node, and run it until Ctrl-C or SIGTERM
     #[command(after_help = START_EXAMPLES)]
@@ -31,7 +31,7 @@ enum Command {
 }
 
 const START_EXAMPLES: &str = "\
-A flag overrides its environment variable, and the variable overrides the file of --config.
+A flag overrides its environment variable, and the variable overrides the --config file.
 
 Examples:
   A cluster of one node, to try things out:

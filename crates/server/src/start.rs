@@ -82,8 +82,8 @@ pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
     }
     match error.downcast_ref::<StartError>() {
         Some(StartError::Listen { source, .. }) if source.kind() == ErrorKind::AddrInUse => Some(
-            "is a node running there already? check with `latitude admin status`; a second node needs its own \
-             --listen",
+            "another process is using this address: check for a node with `latitude admin status`; a second node \
+             needs its own --listen",
         ),
         _ => None,
     }
@@ -112,14 +112,14 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
         reason = node.failed() => anyhow::bail!("{reason}"),
         () = signals.told_to_stop(tls.as_ref()) => {}
     }
-    tracing::info!("stopping: other nodes take over; a second signal stops at once");
+    tracing::info!("stopping: other nodes take over; a second signal stops immediately");
     let stopped = tokio::select! {
         stopped = node.shut_down() => stopped,
-        () = signals.told_to_stop(tls.as_ref()) => anyhow::bail!("stopped at once, by a second signal"),
+        () = signals.told_to_stop(tls.as_ref()) => anyhow::bail!("stopped immediately by a second signal"),
     };
     if !stopped {
         tracing::error!(
-            "the store is stalled, so the process kills itself: all that was acknowledged is on the disk"
+            "the store is stalled, so the process kills itself: all acknowledged writes are on disk"
         );
         crate::telemetry::flush();
         // Threads are blocked inside the store, and a normal exit would wait for them.
@@ -144,11 +144,12 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
     let settings = &options.settings;
     if options.adversary {
         tracing::warn!(
-            "--adversary: answers are late, old and sometimes lost, as far as levels allow. For tests of applications only"
+            "--adversary: replies are delayed, stale and sometimes lost, as far as each level allows. Use it only to \
+             test applications"
         );
     }
     if settings.store.is_file() {
-        anyhow::bail!("{} is a file, and a store is a directory", settings.store.display());
+        anyhow::bail!("{} is a file, but --store must be a directory", settings.store.display());
     }
     let advertised = network::advertised(settings, tls)?;
     let shares = Shares::of(settings.memory);
@@ -162,7 +163,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
     let new_store = StoreId(rand::make_rng::<StdRng>().random());
     let engine = RocksEngine::open_or_create(&settings.store, new_store, &store_options)?;
     if engine.was_migrated() {
-        tracing::info!("the store is migrated to a new format: older versions cannot open it");
+        tracing::info!("the store was migrated to a new format: older versions cannot open it");
     }
     let store = engine.store_id();
     let engine: Arc<dyn Engine> = Arc::new(engine.wait_by(aside));
@@ -270,7 +271,7 @@ struct AbortAt(Step);
 impl Failpoints for AbortAt {
     fn reached(&self, range: RangeId, step: Step) -> std::io::Result<()> {
         if step == self.0 {
-            tracing::error!(%range, %step, "aborted, as LATITUDE_ABORT_AT says");
+            tracing::error!(%range, %step, "aborting because of LATITUDE_ABORT_AT");
             crate::telemetry::flush();
             std::process::abort();
         }

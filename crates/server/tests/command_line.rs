@@ -94,7 +94,7 @@ fn with_json_an_error_is_one_object_on_stderr() {
 
 #[test]
 fn what_start_prints_as_its_configuration_it_also_takes() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     let path = dir.path().join("node.toml");
     let (code, first, err) = start_with("[node]\nregion = \"eu\"\njoin = [\"a:1\"]\n", &path);
     assert_eq!((code, err.as_str()), (0, ""));
@@ -104,7 +104,7 @@ fn what_start_prints_as_its_configuration_it_also_takes() {
 
 #[test]
 fn a_configuration_that_cannot_be_used_exits_with_2_and_names_file_and_line() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     let path = dir.path().join("node.toml");
     let (code, out, err) = start_with("[raft]\n\nheartbeat_interval = 5\n", &path);
     assert_eq!((code, out.as_str()), (2, ""));
@@ -113,15 +113,15 @@ fn a_configuration_that_cannot_be_used_exits_with_2_and_names_file_and_line() {
 
 #[test]
 fn an_import_that_cannot_begin_says_why_and_exits_with_2() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     let file = dir.path().join("rows.csv");
     std::fs::write(&file, "a,b\n").expect("the file can be written");
     let file = file.to_str().expect("the path is UTF-8");
     for (arguments, why) in [
-        (&["import", "rows.txt"][..], "say --format csv, --format tsv or --format jsonl"),
+        (&["import", "rows.txt"][..], "use --format csv, --format tsv or --format jsonl"),
         (
             &["import", file],
-            "rows.csv: line 1: no column is named \"key\"; there are: \"a\", \"b\"",
+            "rows.csv: line 1: no column is named \"key\"; the columns are: \"a\", \"b\"",
         ),
         (&["import", file, "--format", "xml"], "[possible values: tsv, jsonl, csv]"),
         (&["import", "no/such/file.tsv"], "no/such/file.tsv cannot be read: No such file"),
@@ -130,7 +130,7 @@ fn an_import_that_cannot_begin_says_why_and_exits_with_2() {
         (&["export", "--out", file, "--ca", file], "name another --out"),
         (&["get", "k", "--out", file, "--session", file], "name another --out"),
         (&["import", file, "--format", "tsv", "--concurrency", "0"], "--concurrency"),
-        (&["export", "--out", "rows.txt"], "say --format csv, --format tsv or --format jsonl"),
+        (&["export", "--out", "rows.txt"], "use --format csv, --format tsv or --format jsonl"),
         (&["export", "--out", "no/such/rows.tsv"], "no/such/rows.tsv cannot be written"),
         (&["export", "--prefix", "zz", "--hex"], "hexadecimal"),
     ] {
@@ -142,18 +142,21 @@ fn an_import_that_cannot_begin_says_why_and_exits_with_2() {
 
 #[test]
 fn a_damaged_line_is_counted_with_its_number_and_reason() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     let file = dir.path().join("rows.jsonl");
     std::fs::write(&file, "{\"key\":\"a\"}\n").expect("the file can be written");
     let file = file.to_str().expect("the path is UTF-8");
     let (code, out, _) = latitude(&["import", file, "--to", NO_NODE]);
     assert_eq!(code, 2);
-    assert!(out.contains("LINE_FIELDS, first in line 1: write one of \"value\""), "{out}");
+    assert!(
+        out.contains("LINE_FIELDS, first at line 1: the row needs exactly one of \"value\""),
+        "{out}"
+    );
 }
 
 #[test]
 fn an_import_that_reaches_nobody_exits_with_3() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     let file = dir.path().join("rows.tsv");
     std::fs::write(&file, "a\t1\nb\t2\n").expect("the file can be written");
     let file = file.to_str().expect("the path is UTF-8");
@@ -166,7 +169,7 @@ fn an_import_that_reaches_nobody_exits_with_3() {
 
 #[test]
 fn an_export_that_fails_leaves_no_file() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     let file = dir.path().join("rows.tsv");
     let file = file.to_str().expect("the path is UTF-8");
     let (code, ..) = latitude(&["export", "--out", file, "--to", NO_NODE, "--timeout", "200ms"]);
@@ -177,7 +180,7 @@ fn an_export_that_fails_leaves_no_file() {
 
 #[test]
 fn a_killed_export_leaves_no_file() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     // The listener accepts the connection and never replies, so the export waits with its file open.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let to = silent.local_addr().expect("it has an address").to_string();
@@ -243,7 +246,7 @@ fn no_message_shows_the_password_of_a_url() {
 
 #[test]
 fn the_key_of_an_import_is_a_column_or_a_tls_key() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     let run = |line: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_latitude"));
         command.env_clear().current_dir(dir.path()).args(line.split(' '));
@@ -279,13 +282,13 @@ const TOKEN: &str =
 
 #[test]
 fn a_session_or_a_demand_that_makes_no_sense_exits_with_2_and_asks_nobody() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     let damaged = dir.path().join("damaged");
     std::fs::write(&damaged, &TOKEN[4..]).expect("the file can be written");
     let damaged = damaged.to_str().expect("the path is UTF-8");
     for (arguments, why) in [
-        (&["--session", damaged][..], "holds no session"),
-        (&["--session", "/dev/null"], "no regular file"),
+        (&["--session", damaged][..], "does not contain a session token"),
+        (&["--session", "/dev/null"], "not a regular file"),
         (&["--session", "/no/such/directory/mine"], "does not exist"),
         (&["--token", "bm8gdG9rZW4="], "TOKEN_INVALID"),
         (&["--token", TOKEN, "--session", damaged], "cannot be used with"),
@@ -299,12 +302,12 @@ fn a_session_or_a_demand_that_makes_no_sense_exits_with_2_and_asks_nobody() {
         assert_eq!((code, out.as_str()), (2, ""), "{arguments:?}: {err}");
         assert!(err.contains(why), "{arguments:?}: {err}");
     }
-    assert_eq!(std::fs::read_to_string(damaged).expect("it is there"), TOKEN[4..]);
+    assert_eq!(std::fs::read_to_string(damaged).expect("the file exists"), TOKEN[4..]);
 }
 
 #[test]
 fn a_session_whose_command_failed_is_as_it_was() {
-    let dir = tempfile::tempdir().expect("a directory can be made");
+    let dir = tempfile::tempdir().expect("a directory can be created");
     let (new, old) = (dir.path().join("new"), dir.path().join("old"));
     std::fs::write(&old, TOKEN).expect("the file can be written");
     for path in [&new, &old] {
@@ -313,7 +316,7 @@ fn a_session_whose_command_failed_is_as_it_was() {
         assert_eq!(latitude(&arguments).0, 3);
     }
     assert!(!new.exists());
-    assert_eq!(std::fs::read_to_string(&old).expect("it is there"), TOKEN);
+    assert_eq!(std::fs::read_to_string(&old).expect("the file exists"), TOKEN);
 }
 
 #[test]

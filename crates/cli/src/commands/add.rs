@@ -15,8 +15,8 @@ use crate::output::{Format, Output};
 use crate::text;
 
 pub(super) const EXAMPLES: &str = "\
-Prints the sum after the add, or its version at a level that does not write through the log. If the \
-sum would leave the bounds, adds nothing, prints the sum found and exits with 1.
+Prints the new sum. A causal or eventual add does not know the sum, and prints its version instead. If the new sum \
+would violate --min or --max, the command adds nothing, prints the current sum and exits with 1.
 
 Examples:
   latitude add likes 3 --keyspace counters
@@ -65,7 +65,7 @@ pub(super) async fn run(
             let outcome = add_json(key_form(data), &key, &answer.value);
             print_json(outcome, &answer, data.receipt.is_wanted(), output)?;
         }
-        Format::Text => print_added(&answer, data, output)?,
+        Format::Text => print_added(&answer, &args, output)?,
     }
     saved?;
     Ok(if answer.value.is_applied() { Exit::Success } else { Exit::No })
@@ -73,7 +73,7 @@ pub(super) async fn run(
 
 fn print_added(
     answer: &Answer<AddOutcome>,
-    args: &DataArgs,
+    args: &AddArgs,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     match answer.value {
@@ -81,10 +81,23 @@ fn print_added(
         AddOutcome::Applied(Added { sum: None, version }) => output.line(&version.to_string())?,
         AddOutcome::OutOfBounds { found } => {
             output.line(&found.to_string())?;
-            output.note("not added: the sum, which is the one above, would leave the bounds")?;
+            output.note(&not_added(found, args.amount, args.min, args.max))?;
         }
     }
-    print_receipt(answer, args.receipt, output)
+    print_receipt(answer, args.data.receipt, output)
+}
+
+/// Names the bound that adding `amount` to `sum` would violate.
+fn not_added(sum: i64, amount: i64, min: Option<i64>, max: Option<i64>) -> String {
+    let is_below = |min: i64| i128::from(sum) + i128::from(amount) < i128::from(min);
+    let violation = match (min, max) {
+        (Some(min), _) if is_below(min) => format!("below the minimum {min}"),
+        (_, Some(max)) => format!("above the maximum {max}"),
+        // A sum beyond 64 bits is reported saturated, so the arithmetic may not show the violation.
+        (_, None) => "below the minimum".to_string(),
+    };
+    let sign = if amount < 0 { '-' } else { '+' };
+    format!("not added: {sum} {sign} {} is {violation}", amount.unsigned_abs())
 }
 
 /// The outcome of an add as JSON.
@@ -108,6 +121,14 @@ fn add_json(form: KeyForm, key: &[u8], outcome: &AddOutcome) -> Json {
 mod tests {
     use super::*;
     use crate::output::value::tests::version;
+
+    #[test]
+    fn a_rejected_add_shows_the_arithmetic_and_the_violated_bound() {
+        assert_eq!(not_added(3, -4, Some(0), Some(9)), "not added: 3 - 4 is below the minimum 0");
+        assert_eq!(not_added(8, 2, Some(0), Some(9)), "not added: 8 + 2 is above the maximum 9");
+        assert_eq!(not_added(15, -4, None, Some(9)), "not added: 15 - 4 is above the maximum 9");
+        assert!(not_added(-1, i64::MIN, Some(0), None).ends_with("808 is below the minimum 0"));
+    }
 
     #[test]
     fn an_add_names_the_sum_written_or_found() {

@@ -134,12 +134,12 @@ impl AdminArgs {
     pub(super) fn waits_for(&self) -> Option<&'static str> {
         match &self.command {
             AdminCommand::Seal(_) => {
-                Some("the local writes that the node took are to enter the log")
+                Some("the node's local writes are being folded into the Raft log")
             }
-            AdminCommand::Admit(_) => Some("the node is to take local writes again"),
-            AdminCommand::Audit(_) => Some("the replicas are to read all that they hold"),
+            AdminCommand::Admit(_) => Some("the node is being admitted for local writes"),
+            AdminCommand::Audit(_) => Some("the replicas are computing checksums of their data"),
             AdminCommand::Keyspace(keyspace::KeyspaceCommand::Create(_)) => {
-                Some("the nodes are to make their replicas of the keyspace")
+                Some("the nodes are creating the replicas of the keyspace")
             }
             _ => None,
         }

@@ -27,19 +27,21 @@ use crate::units::duration;
 use crate::{message, text};
 
 pub(super) const EXAMPLES: &str = "\
-Without --to it brings up a cluster of its own on this machine, which shows what the nodes spend; it is \
-gone afterwards. Clients ask, wait for the answer and ask again; each figure is the median of the rounds.
+Without --to, the command starts a temporary cluster on this machine, also measures the resource usage of its nodes, \
+and removes it afterwards. Each client sends its next request when it receives the reply. Each figure is the median \
+of the rounds.
 
-  OPS/S         operations answered in a second; MIN-MAX over the rounds
-  SERVER        CPU time of all nodes for an operation, in microseconds; CLIENT: of this process
-  SYNCS/1000 W  syncs of each node's store for 1,000 writes
-  OPS/ENTRY     operations that share an entry of a range's log
-  OTHERS        cores that were busy with something else: below 0.2 the round was quiet
-  FOLLOWERS %   reads that a replica served that does not lead, by their receipts
-  WAITS %       reads that waited until their replica knew enough for their session
+  OPS/S         operations per second; MIN-MAX is the spread over the rounds
+  SERVER        CPU time of all nodes per operation, in microseconds; CLIENT: of this process
+  SYNCS/1000 W  disk syncs of each node per 1,000 writes
+  OPS/ENTRY     operations per Raft log entry
+  OTHERS        cores used by other processes; below 0.2, the machine was quiet
+  FOLLOWERS %   reads that a follower served, according to their receipts
+  WAITS %       reads that waited for their replica to catch up with the session
 
-With --binary, etcd gets as many nodes as Latitude and is asked at its leader; Redis gets one. Both sync each write. \
-Gets of etcd are linearizable at level strict and serializable at the others; otherwise levels mean nothing to them.
+With --binary, etcd runs with as many nodes as Latitude and receives requests at its leader; Redis runs with one \
+node. Both sync every write. etcd reads are linearizable at level strict and serializable at other levels. Apart \
+from that, the level does not affect etcd or Redis.
 
 Examples:
   latitude bench --clients 64 --rounds 1 --seconds 3
@@ -180,7 +182,7 @@ pub(super) async fn run(args: BenchArgs, output: &mut Output<'_>) -> Result<Exit
     tokio::select! {
         done = Box::pin(measure(args, output)) => done,
         () = interrupted() => Err(anyhow::anyhow!("interrupted").into()),
-        _ = terminate.recv() => Err(anyhow::anyhow!("told to stop").into()),
+        _ = terminate.recv() => Err(anyhow::anyhow!("stopped by SIGTERM").into()),
         _ = hung_up => Err(anyhow::anyhow!("the terminal was closed").into()),
     }
 }
@@ -222,7 +224,9 @@ fn invocation() -> ycsb::Invocation {
 }
 
 fn own_program() -> Result<PathBuf, Failure> {
-    Ok(env::current_exe().map_err(|error| anyhow::anyhow!("this program is not found: {error}"))?)
+    Ok(env::current_exe().map_err(|error| {
+        anyhow::anyhow!("the path of this program cannot be determined: {error}")
+    })?)
 }
 
 fn options(args: BenchArgs) -> Result<Options, Failure> {

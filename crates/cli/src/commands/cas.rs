@@ -21,12 +21,12 @@ use crate::output::{Format, Output};
 use crate::text::{self, parse_version};
 
 pub(super) const EXAMPLES: &str = "\
-If the condition holds, writes, prints the version written and exits with 0. Else writes nothing, \
-prints the version found (nothing if there is no such key) and exits with 1.
+If the condition holds, the command writes, prints the new version and exits with 0. Otherwise it writes nothing, \
+prints the current version if the key exists, and exits with 1.
 
 Examples:
-  latitude cas lock --expect-absent me            take a lock that is free
-  latitude cas lock --expect me --delete          give it back
+  latitude cas lock --expect-absent me            acquire a lock
+  latitude cas lock --expect me --delete          release it
   latitude cas counter --expect 41 42
   latitude cas doc --expect-version 91234567.0@n1#0 --file doc.json";
 
@@ -91,8 +91,9 @@ pub(super) async fn run(
                 CasOutcome::Applied { version } => output.line(&version.to_string())?,
                 CasOutcome::Mismatch { found: Some(version) } => {
                     output.line(&version.to_string())?;
-                    output
-                        .note("not written: the key holds something else, of the version above")?;
+                    output.note(&format!(
+                        "not written: the condition failed; the current version is {version}"
+                    ))?;
                 }
                 CasOutcome::Mismatch { found: None } => {
                     output.note("not written: the key does not exist")?;

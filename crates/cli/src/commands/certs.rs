@@ -29,7 +29,7 @@ Examples:
     latitude start --certs certs
     latitude put greeting hello --ca certs/ca.crt --cert certs/client.root.crt
 
-  For nodes on other machines, each with a directory to copy there:
+  For nodes on other machines, with one directory to copy to each:
     latitude certs node eu1.example.com 10.0.0.1 --out eu1
     latitude certs node us1.example.com 10.1.0.1 --out us1
 
@@ -127,18 +127,19 @@ pub(super) fn run(args: &CertsArgs, output: &mut Output<'_>) -> Result<Exit, Fai
 }
 
 fn init(dir: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
-    let pair = Authority::create().map_err(|error| anyhow!("no authority can be made: {error}"))?;
+    let pair = Authority::create()
+        .map_err(|error| anyhow!("the certificate authority cannot be created: {error}"))?;
     let at = Files::new(dir, AUTHORITY.0, AUTHORITY.1);
     if at.certificate.exists() || at.key.exists() {
         return Err(Failure::Advised {
-            message: format!("{} has a certificate authority already", dir.display()),
-            hint: "certificates of another one are not accepted together with its: name a new directory with --certs"
+            message: format!("{} already has a certificate authority", dir.display()),
+            hint: "a new authority would not accept the existing certificates: choose another directory with --certs"
                 .to_owned(),
         });
     }
     at.write(&pair, false)?;
     output.line(&format!("wrote {} and {}", at.certificate.display(), at.key.display()))?;
-    output.note("keep ca.key safe: with it certificates for new nodes and clients are made. No node needs it")?;
+    output.note("keep ca.key safe: it signs the certificates of new nodes and clients. Nodes do not need it")?;
     Ok(())
 }
 
@@ -146,13 +147,14 @@ fn node(dir: &Path, args: &NodeCertArgs, output: &mut Output<'_>) -> Result<(), 
     let name = &args.node_cert_name;
     if name.is_empty() || name == ROOT || dir.join(format!("client.{name}.crt")).exists() {
         let message = format!(
-            "{name:?} cannot be the name of nodes, because it is empty or a client's: choose another --node-cert-name"
+            "{name:?} cannot be the name in node certificates, because it is empty or belongs to a client: choose \
+             another --node-cert-name"
         );
         return Err(Failure::Usage(message));
     }
     let hosts: Vec<_> = args.hosts.iter().map(|text| host(text)).collect::<Result<_, _>>()?;
     let pair = authority(dir)?.node(name, &hosts, args.issue.days);
-    let pair = pair.map_err(|error| anyhow!("no certificate can be made: {error}"))?;
+    let pair = pair.map_err(|error| anyhow!("the certificate cannot be created: {error}"))?;
     issue(dir, &args.issue, "node", &pair, output)
 }
 
@@ -167,7 +169,7 @@ fn host(text: &str) -> Result<String, Failure> {
     // The text may be a URL with a password.
     let shown = text.rsplit('@').next().unwrap_or_default();
     Err(Failure::Advised {
-        message: format!("{shown:?} cannot be in a certificate: it matches no address that a client dials"),
+        message: format!("{shown:?} is not a valid host name or IP address"),
         hint: "give the host of --advertise, such as eu1.example.com or 10.0.0.1, without a port or a scheme, and \
                separate several hosts with spaces"
             .to_owned(),
@@ -179,19 +181,19 @@ fn client(dir: &Path, args: &ClientCertArgs, output: &mut Output<'_>) -> Result<
     let is_fit = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
     if name.is_empty() || name.len() > 64 || !name.chars().all(is_fit) {
         let message = format!(
-            "{name:?} is no name for a client: use 1 to 64 letters, digits, '-', '_', '.' and '@'"
+            "{name:?} is not a valid client name: use 1 to 64 letters, digits, '-', '_', '.' and '@'"
         );
         return Err(Failure::Usage(message));
     }
     let of_node = certificates(&dir.join("node.crt")).unwrap_or_default();
     if name == latitude_tls::Options::NODE_NAME || of_node.iter().any(|own| own.name == *name) {
         let message = format!(
-            "{name:?} is the name of nodes: `latitude certs node` makes their certificates"
+            "{name:?} is reserved for nodes: create node certificates with `latitude certs node`"
         );
         return Err(Failure::Usage(message));
     }
     let pair = authority(dir)?.client(name, args.issue.days);
-    let pair = pair.map_err(|error| anyhow!("no certificate can be made: {error}"))?;
+    let pair = pair.map_err(|error| anyhow!("the certificate cannot be created: {error}"))?;
     issue(dir, &args.issue, &format!("client.{name}"), &pair, output)
 }
 
@@ -207,7 +209,7 @@ fn issue(
     let at = Files::new(out, &format!("{name}.crt"), &format!("{name}.key"));
     if at.certificate.exists() && !args.overwrite {
         return Err(Failure::Advised {
-            message: format!("{} exists", at.certificate.display()),
+            message: format!("{} already exists", at.certificate.display()),
             hint: "renew it with --overwrite, or write into another directory with --out"
                 .to_owned(),
         });
@@ -236,7 +238,8 @@ fn share_authority(dir: &Path, out: &Path) -> Result<(), Failure> {
                     "{} is the directory of another certificate authority",
                     out.display()
                 ),
-                hint: "its ca.crt would be replaced: name another directory with --out".to_owned(),
+                hint: "its ca.crt would be replaced: choose another directory with --out"
+                    .to_owned(),
             });
         }
         let text: String = ours.iter().map(|of| pem("CERTIFICATE", of.der())).collect();
@@ -301,7 +304,7 @@ fn authority(dir: &Path) -> Result<Authority, Failure> {
     {
         return Err(Failure::Advised {
             message: format!("{} is missing", path.display()),
-            hint: "make a certificate authority with `latitude certs init`, or name its directory with --certs"
+            hint: "create a certificate authority with `latitude certs init`, or name its directory with --certs"
                 .to_owned(),
         });
     }
@@ -340,7 +343,7 @@ fn write(path: &Path, text: &str, mode: u32, overwrite: bool) -> anyhow::Result<
         fs::create_dir_all(dir).with_context(failed)?;
     }
     if !overwrite && path.exists() {
-        return Err(anyhow!("it exists")).with_context(failed);
+        return Err(anyhow!("it already exists")).with_context(failed);
     }
     let beside = path.with_extension("new");
     fs::remove_file(&beside)

@@ -15,11 +15,11 @@ use crate::output::receipt::print_written;
 use crate::text::parse_context;
 
 pub(super) const EXAMPLES: &str = "\
-Prints the version of each removal, also of keys that did not exist.
+Prints the version of each delete, even for keys that did not exist.
 
-With --prefix it deletes all matching keys and prints their number. On a terminal it first counts them and asks; \
-elsewhere it needs --yes. `latitude scan --prefix` lists them. The deletion is not atomic: \
-a key that is written meanwhile may stay, and after a failure you can run the command again.
+With --prefix it deletes all matching keys and prints their number. On a terminal it first counts them and prompts \
+for confirmation; in a script it requires --yes. `latitude scan --prefix` lists them. The deletion is not atomic: a \
+key that is written meanwhile may stay, and after a failure you can run the command again.
 
 Examples:
   latitude delete greeting
@@ -62,7 +62,7 @@ pub(super) async fn run(
     let keyspace = session.on(keyspace, &args.data.session);
     let alone = keys.len() == 1;
     if args.context.is_some() && !alone {
-        let message = "a context is that of one key: remove one at a time".to_string();
+        let message = "--context applies to a single key: delete one key at a time".to_string();
         return Err(Failure::Usage(message));
     }
     // Delete one key at a time, so that after a failure the state of the other keys is known.
@@ -74,7 +74,9 @@ pub(super) async fn run(
         let answer = deleted.inspect_err(|_| {
             if !alone {
                 let key = form.line(&key);
-                let note = format!("failed at key {key}: those before it are removed, those after it were not tried");
+                let note = format!(
+                    "failed at key {key}: earlier keys were deleted, later keys were not attempted"
+                );
                 let _ = output.note(&note);
             }
         })?;

@@ -14,18 +14,19 @@ use crate::failure::Failure;
 use crate::flags::data::span_of;
 use crate::flags::{ConnectArgs, KeyspaceArgs, OutputArgs};
 use crate::message::excerpt;
+use crate::output::human::count;
 use crate::output::progress::Progress;
 use crate::output::sink::{Sink, refuse_overwrite};
 use crate::output::{Format, Output};
 use crate::rows::{RowFormat, Value};
 
 pub(super) const EXAMPLES: &str = "\
-Every type of keyspace is exported, and `latitude import` makes of the file what it was made of; \
-`latitude help import` shows how values are written. Rows are in the order of their keys as bytes, and any \
-bytes come back as they were, but CSV holds text only. Equal contents give equal files, byte by byte.
+Exports a keyspace of any type in a form that `latitude import` restores; `latitude help import` describes the \
+formats. Rows are sorted by key bytes, and equal contents give identical files. TSV and JSON Lines can hold any \
+bytes; CSV holds only text.
 
-The keyspace is read part by part, each at the level asked for, not at one moment: of what is written \
-during it some may be in the export and some not.
+An export is not a snapshot. It reads the keyspace page by page at the requested level, so it may include some \
+concurrent writes and miss others.
 
 In CSV, a cell that starts with =, +, - or @ gets a leading apostrophe, so that a spreadsheet does not run it as a \
 formula. `latitude import` removes the apostrophe.
@@ -96,8 +97,7 @@ pub(super) async fn run(
             line.clear();
             if format.write(&key, &value, &mut line).is_err() {
                 let message = format!(
-                    "the key {} or its value is no text, and CSV holds nothing else: export with \
-                     --format jsonl",
+                    "the key {} or its value is not UTF-8 text, which CSV requires: export with --format jsonl",
                     excerpt(&key)
                 );
                 return Err(Failure::Usage(message));
@@ -111,7 +111,7 @@ pub(super) async fn run(
     }
     sink.finish()?;
     drop(progress);
-    let summary = format!("{rows} rows exported, {bytes} bytes");
+    let summary = format!("{} exported, {}", count(rows, "row"), count(bytes, "byte"));
     match output.format() {
         Format::Json if !to_stdout => {
             output.json(&json!({ "rows": rows, "bytes": bytes, "file": args.out }))?;

@@ -20,13 +20,16 @@ use crate::output::{Format, Output};
 use crate::text;
 
 pub(super) const EXAMPLES: &str = "\
-One key prints its value as it is, and a line end; with --raw without one, and with --out to a file, byte \
-for byte. Several print `key<TAB>value` lines, in which \
-backslash, tab, line end and bytes that are no UTF-8 are escaped. A key that does not exist prints \
-nothing, and the command exits with 1.
+With one key, prints the value and a newline; --raw and --out give the exact bytes. With several keys, prints \
+`key<TAB>value` lines, and escapes backslashes, tabs, newlines and invalid UTF-8. If a key does not exist, prints no \
+value for it and exits with 1.
 
-A counter prints its sum, a flag `on` or `off` (off exits with 1), a set an element to a line, a map \
-`field<TAB>value` lines, siblings a value to a line and on stderr the context for the next write.
+The output depends on the keyspace's type:
+  counter   the sum
+  flag      `on`, or `off` with exit code 1
+  set       one element per line
+  map       `field<TAB>value` lines
+  siblings  one value per line, and on stderr the context for the next write
 
 Examples:
   latitude get greeting
@@ -75,7 +78,7 @@ pub(super) async fn run(
         (None, false) => None,
         _ if !alone => {
             let message =
-                "--raw and --out give the value of one key: read one at a time".to_string();
+                "--raw and --out work with a single key: read one key at a time".to_string();
             return Err(Failure::Usage(message));
         }
         (out, _) => Some(out.as_deref().unwrap_or(Path::new("-"))),
@@ -129,8 +132,7 @@ fn give_bytes(
     } else {
         let bytes = bytes_of(value).ok_or_else(|| {
             let message = format!(
-                "{} holds several values, and --raw and --out give the bytes of one: read it with \
-                 --output json",
+                "{} holds several values, and --raw and --out need a single value: read it with --output json",
                 form.line(key)
             );
             Failure::Usage(message)

@@ -34,33 +34,31 @@ use crate::rows::{Columns, Layout, NoTable, Parser, RowFormat, Source, Unreadabl
 use crate::text::one_line;
 
 pub(super) const EXAMPLES: &str = "\
-A row is a line, as `latitude export` writes it:
-  tsv     key<TAB>value, with the escapes \\\\, \\t, \\n, \\r and \\xNN for any byte
-  jsonl   {\"key\":\"...\",\"value\":\"...\"}, or key_base64, value_base64; other fields are passed over.
-          A number, true, false, a list or an object becomes its JSON. An array of rows is read, too
-  csv     a line of column names, then the cells; what separates them is seen in the names: , ; | or a tab
+Formats, with one row per line as `latitude export` writes them:
+  tsv     key<TAB>value, with the escapes \\\\, \\t, \\n, \\r, and \\xNN for any byte
+  jsonl   {\"key\":\"...\",\"value\":\"...\"}, or key_base64, value_base64; other fields are ignored.
+          A value that is not a string is stored as JSON text. An array of rows also works
+  csv     a header, then the rows; the separator (, ; | or tab) is detected from the header
 
-Files of other programs: --key-column and --value name the columns of a table, or the fields of JSON objects. \
-Without --value the value is the whole row, as a JSON object, or in a keyspace of maps as its fields. A \
-key that comes twice is then an error (among the first three million). A .tsv with --key-column is a table, too.
-Line ends, byte-order marks and UTF-16 of other systems are understood, blank lines passed over.
+For the files of other programs, --key-column and --value select table columns or JSON fields. Without --value, the \
+whole row is stored as a JSON object, or as the fields of a map. With these flags, and in any CSV file, a duplicate \
+of one of the first three million keys is an error. With --key-column, a .tsv file is read as a table with a header. \
+Windows and Mac line endings, byte-order marks and UTF-16 are accepted, and blank lines are skipped.
 
-The value in JSON, and in a cell of tsv and csv, by the keyspace's type:
-  register  \"text\" (in a cell as it is)      counter   42
+The syntax of a value, in JSON or in a cell, depends on the keyspace's type:
+  register  \"text\" (unquoted in a cell)      counter   42
   flag      true                             set       [\"bread\",\"milk\"]
   map       [{\"field\":\"city\",\"value\":\"Lima\"}], also {\"city\":\"Lima\"}
   siblings  [{\"value\":\"one\"},{\"value\":\"other\"}]
-What is no UTF-8 is {\"base64\":\"...\"} in a set, field_base64 and value_base64 elsewhere.
+Write bytes that are not UTF-8 as {\"base64\":\"...\"} in a set, and as field_base64 or value_base64 elsewhere.
 
-An import sets values: afterwards a key holds what the file says, a counter too, and nothing of what it held before. \
-So an import that was interrupted, by kill -9 too, is run again as it was and comes to the same end. \
-What others add to a counter during the import counts on top. Of several lines with one key the last one wins.
+An import replaces the value of each key, even of a counter, so it is safe to repeat after any interruption, \
+including kill -9. Concurrent adds to a counter count on top. Where duplicate keys are allowed, the last line wins.
 
-Prints how many rows were written, and for every reason that others were not: how many, the first \
-line, why. Exits with 0 if all were written, else with the most serious code: 4 (the outcome of a row \
-is unknown: run it again), 5, 2 (rows that can never be written, lines that are none), 3. Lines in the \
-file of --rejects, which is UTF-8, can be imported again; if a later line of the same key was written, \
-that one is then overwritten.
+Prints the number of rows written and, for each kind of failure, the count, the first line and the reason. Exits \
+with 0 if all rows were written. Otherwise it exits with the most serious code, in this order: 4 (unknown outcome: \
+run the import again), 5 (fault), 2 (invalid rows), 3 (unavailable). The --rejects file is UTF-8 and can be imported \
+again; its rows then overwrite any later lines with the same keys.
 
 Examples:
   latitude import users.tsv --keyspace users
@@ -125,7 +123,7 @@ enum OnError {
 fn separator(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
-        [b'"' | b'\r' | b'\n'] => Err("cells cannot be separated by this".to_string()),
+        [b'"' | b'\r' | b'\n'] => Err("a quote or a newline cannot be the separator".to_string()),
         [byte] if byte.is_ascii() => Ok(*byte),
         _ => Err("write one character, like ';', or tab".to_string()),
     }
@@ -134,7 +132,8 @@ fn separator(text: &str) -> Result<u8, String> {
 /// Parses an encoding by any of its standard labels.
 fn encoding(label: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label_no_replacement(label.as_bytes()).ok_or_else(|| {
-        "there are windows-1252, iso-8859-2, shift_jis, gb18030 and others".to_string()
+        "unknown encoding: use a name such as windows-1252, iso-8859-2, shift_jis or gb18030"
+            .to_string()
     })
 }
 
@@ -189,7 +188,7 @@ pub(super) async fn run(
     if whole_rows && !matches!(value_type, ValueType::Register | ValueType::Map) {
         let name = value_type.name();
         let message =
-            format!("a whole row is no value of a {name}: say which column is, with --value");
+            format!("a {name} keyspace cannot store whole rows: select a column with --value");
         return Err(Failure::Usage(message));
     }
     // A repeated import must see the writes of the previous one, so these types default to strict.
@@ -225,13 +224,14 @@ pub(super) async fn run(
     }
     if tally.lacks_keyspace() {
         output.note(&format!(
-            "make the keyspace with `latitude admin keyspace create {}`, and run the import again",
+            "create the keyspace with `latitude admin keyspace create {}`, and run the import again",
             args.at.keyspace
         ))?;
     }
     if tally.last_line_open {
         output.note(&format!(
-            "the last line of {name} has no line end: if the file was cut off there, its last value is, too"
+            "the last line of {name} does not end with a newline: if the file was truncated, its last value is \
+             incomplete"
         ))?;
     }
     for (doubt, line) in &tally.doubts {
@@ -248,8 +248,7 @@ pub(super) async fn run(
         }
         Err(Broken::Interrupted) => {
             output.note(
-                "interrupted: rows that were under way may be written, or may yet; run the import again, and it comes \
-                 to the same end",
+                "interrupted: rows in flight may still be written; it is safe to run the import again",
             )?;
             Ok(Exit::OutcomeUnknown)
         }
@@ -327,6 +326,6 @@ pub(super) fn format_unknown(file: &Path) -> Failure {
         ));
     }
     Failure::Usage(format!(
-        "how are the rows of {file} written? say --format csv, --format tsv or --format jsonl"
+        "the format of {file} is unknown: use --format csv, --format tsv or --format jsonl"
     ))
 }

@@ -42,7 +42,7 @@ pub struct InitArgs {
 pub(super) async fn run(args: InitArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let admin = args.tls.client()?.seeds(seeds(&args.to)).build().admin();
     let made = admin.init(Some(args.wait));
-    let why = async { "the nodes that are to join must all be started".to_string() };
+    let why = async { "all nodes in the --join list must be running".to_string() };
     let reply = waiting::told(made, why, |why| waiting::say(why, output.format())).await?;
     match output.format() {
         Format::Text => output.line(&cluster_made(&reply))?,
@@ -55,9 +55,9 @@ pub(super) async fn run(args: InitArgs, output: &mut Output<'_>) -> Result<Exit,
 fn cluster_made(reply: &InitReply) -> String {
     let id = hex::encode(&reply.cluster_id);
     let first = match (reply.created, reply.nodes.len()) {
-        (true, 1) => format!("Made cluster {id} of 1 node."),
-        (true, count) => format!("Made cluster {id} of {count} nodes."),
-        (false, _) => format!("Cluster {id} exists already."),
+        (true, 1) => format!("Initialized cluster {id} with 1 node."),
+        (true, count) => format!("Initialized cluster {id} with {count} nodes."),
+        (false, _) => format!("Cluster {id} is already initialized."),
     };
     format!("{first}\n{}", nodes_table(&reply.nodes))
 }
@@ -86,9 +86,12 @@ mod tests {
             created: true,
         };
         let id = "01".repeat(16);
-        assert!(cluster_made(&reply).starts_with(&format!("Made cluster {id} of 2 nodes.\nNODE")));
+        assert!(
+            cluster_made(&reply)
+                .starts_with(&format!("Initialized cluster {id} with 2 nodes.\nNODE"))
+        );
         let again = InitReply { created: false, ..reply };
-        assert!(cluster_made(&again).starts_with(&format!("Cluster {id} exists already.")));
+        assert!(cluster_made(&again).starts_with(&format!("Cluster {id} is already initialized.")));
         assert_eq!(cluster_made_json(&again)["created"], false);
     }
 }

@@ -12,8 +12,8 @@ use crate::output::{Format, Output};
 use crate::units::{ByteCount, duration};
 
 pub(super) const EXAMPLES: &str = "\
-Calls with the same keyspace, key, rate and burst share one bucket, on all nodes. The exit code is 0 if the tokens \
-were taken, and 1 if not.
+Calls with the same keyspace, key, rate and burst share one token bucket across all nodes. The exit code is 0 if the \
+tokens were taken, and 1 if not.
 
 Examples:
   latitude limit take api/ada --rate 100/s --burst 20

@@ -63,11 +63,11 @@ pub(super) async fn run(
     let answer = match args.action {
         MapAction::Put => {
             let value = value(args.value.as_deref(), None, context)?
-                .ok_or_else(|| Failure::Usage("say what to write: VALUE".to_string()))?;
+                .ok_or_else(|| Failure::Usage("the value is missing: give VALUE".to_string()))?;
             keyspace.map_put(&key, &args.field, value).await?
         }
         MapAction::Remove if args.value.is_some() => {
-            let message = "a field is removed by its name alone: leave VALUE out".to_string();
+            let message = "`map remove` takes no value: omit VALUE".to_string();
             return Err(Failure::Usage(message));
         }
         MapAction::Remove => keyspace.map_remove(&key, &args.field).await?,

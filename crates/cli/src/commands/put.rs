@@ -16,7 +16,7 @@ use crate::output::receipt::print_written;
 use crate::text::{self, parse_context};
 
 pub(super) const EXAMPLES: &str = "\
-Prints the version of what was written. A value that begins with a dash goes after `--`.
+Replaces any old value, and prints the version of the write. Put `--` before a value that starts with a dash.
 
 Examples:
   latitude put greeting hello
@@ -53,7 +53,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let key = text::key(&args.key, args.data.hex)?;
     let value = value(args.value.as_deref(), args.file.as_deref(), context)?
-        .ok_or_else(|| Failure::Usage("say what to write: VALUE or --file".to_string()))?;
+        .ok_or_else(|| Failure::Usage("the value is missing: give VALUE or --file".to_string()))?;
     let mut session = InSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
     let keyspace = session.on(keyspace, &args.data.session);

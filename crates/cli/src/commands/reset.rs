@@ -12,7 +12,7 @@ use crate::output::receipt::print_written;
 use crate::text;
 
 pub(super) const EXAMPLES: &str = "\
-Prints the version of the reset. What others add without having seen it counts after it.
+Prints the version of the reset. Concurrent adds are kept, and count after the reset.
 
 Examples:
   latitude reset likes --keyspace counters";

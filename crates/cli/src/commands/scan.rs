@@ -15,8 +15,8 @@ use crate::output::value::{KeyForm, row_json, row_line, value_json, value_row};
 use crate::output::{Format, Output};
 
 pub(super) const EXAMPLES: &str = "\
-Prints `key<TAB>value` lines in the order of the keys as bytes; backslash, tab, line end and bytes \
-that are no UTF-8 are escaped. If more keys may follow, a note on stderr says so.
+Prints `key<TAB>value` lines sorted by key bytes, and escapes backslashes, tabs, newlines and invalid UTF-8. If the \
+scan stops at --limit, prints a note on stderr.
 
 Examples:
   latitude scan --limit 20
@@ -84,7 +84,7 @@ pub(super) async fn run(
         next = answer.value.next;
     }
     if next.is_some() {
-        output.note("more keys may follow: raise --limit, or read --all")?;
+        output.note("more keys may follow: raise --limit, or use --all")?;
     }
     Ok(Exit::Success)
 }
@@ -153,7 +153,7 @@ mod tests {
     fn scan_args(line: &str) -> ScanArgs {
         match Cli::try_parse_from(line.split_whitespace()).unwrap().command {
             Command::Ask(Ask::Scan(args)) => args,
-            other => panic!("{other:?} is no scan"),
+            other => panic!("{other:?} is not a scan"),
         }
     }
 

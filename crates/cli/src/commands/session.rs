@@ -16,9 +16,8 @@ use crate::session_file::session_of;
 use crate::text::date;
 
 pub(super) const EXAMPLES: &str = "\
-A session makes each command take into account what the earlier ones have seen and done, whichever nodes \
-serve them. It is a token: `--session FILE` keeps it in a file, which commands may share, also at the \
-same time.
+In a session, each command sees the effects of earlier reads and writes, whichever node serves it. The state of a \
+session is a token. `--session FILE` stores the token in a file, which several commands can share, even concurrently.
 
 Examples:
   latitude put greeting hello --session mine
@@ -55,6 +54,14 @@ enum SessionCommand {
 }
 
 const SHOW_EXAMPLES: &str = "\
+The output has these lines:
+  clock              the highest node clock that the session has observed
+  session timestamp  its position in the order of strict and sequential operations
+  log                the last Raft log entry that it depends on, per range
+  seen               the last local (causal or eventual) write that it depends on, per node
+  own writes         its own last local write, per node
+  ..., others        a bound that covers all ranges or nodes that are not listed
+
 Examples:
   latitude session show mine
   latitude session show mine --output json";
@@ -69,7 +76,7 @@ pub(super) fn run(args: &SessionArgs, output: &mut Output<'_>) -> Result<Exit, F
             let token = known(&session_of(session)?)?;
             match (output.format(), token) {
                 (Format::Text, Some(token)) => output.line(&session_text(&token))?,
-                (Format::Text, None) => output.note("the session has seen nothing yet")?,
+                (Format::Text, None) => output.note("the session is empty")?,
                 (Format::Json, token) => {
                     output.json(&token.as_ref().map(session_json))?;
                 }
@@ -82,7 +89,7 @@ pub(super) fn run(args: &SessionArgs, output: &mut Output<'_>) -> Result<Exit, F
             }
             match (output.format(), joined.token()) {
                 (Format::Text, Some(token)) => output.line(&token)?,
-                (Format::Text, None) => output.note("the sessions have seen nothing yet")?,
+                (Format::Text, None) => output.note("the sessions are empty")?,
                 (Format::Json, token) => output.json(&json!({ "token": token }))?,
             }
         }
@@ -95,7 +102,7 @@ fn known(session: &Session) -> Result<Option<Token>, Failure> {
     let Some(text) = session.token() else { return Ok(None) };
     let bytes = BASE64
         .decode(text)
-        .map_err(|_| Error::new(Reason::Internal, "a session's token is base64: report it"))?;
+        .map_err(|_| Error::new(Reason::Internal, "the session token is not base64"))?;
     Ok(Some(Token::decode(&bytes)?))
 }
 
@@ -107,7 +114,7 @@ fn session_text(token: &Token) -> String {
     say("cluster", token.cluster.id.to_string());
     say("incarnation", token.cluster.incarnation.to_string());
     say("clock", time(token.clock()));
-    say("stands at", stamp(token.stood()));
+    say("session timestamp", stamp(token.stood()));
     for (range, epoch, met) in &past.log {
         say("log", format!("{range}{epoch} {}", stamp(*met)));
     }
@@ -146,14 +153,14 @@ fn session_json(token: &Token) -> Json {
 
 fn time(time: Timestamp) -> String {
     match time {
-        Timestamp::ZERO => "nothing".to_string(),
+        Timestamp::ZERO => "none".to_string(),
         time => format!("{time} ({})", date(time.unix_ms())),
     }
 }
 
 fn stamp(stamp: CommitTimestamp) -> String {
     match stamp {
-        CommitTimestamp::ZERO => "nothing".to_string(),
+        CommitTimestamp::ZERO => "none".to_string(),
         stamp => format!("{stamp} ({})", date(stamp.time.unix_ms())),
     }
 }
@@ -207,12 +214,12 @@ mod tests {
 cluster            07070707070707070707070707070707
 incarnation        2
 clock              1300.0 (2024-01-01T00:00:01.300Z)
-stands at          1000.0@n2 (2024-01-01T00:00:01.000Z)
+session timestamp  1000.0@n2 (2024-01-01T00:00:01.000Z)
 log                r4e1 1000.0@n2 (2024-01-01T00:00:01.000Z)
-log, others        nothing
+log, others        none
 seen               n3 900.0 (2024-01-01T00:00:00.900Z)
-seen, others       nothing
-own writes, others nothing"
+seen, others       none
+own writes, others none"
         );
     }
 

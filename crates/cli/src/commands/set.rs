@@ -64,7 +64,7 @@ pub(super) async fn run(
         let answer = written.inspect_err(|_| {
             if !alone {
                 let element = text::one_line(element.as_bytes());
-                let note = format!("failed at element {element}: those before it are done, those after it were not tried");
+                let note = format!("failed at element {element}: earlier elements were applied, later elements were not attempted");
                 let _ = output.note(&note);
             }
         })?;

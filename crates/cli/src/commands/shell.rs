@@ -39,20 +39,20 @@ use crate::output::Output;
 use crate::rows::LINE_LEN_MAX;
 
 pub(super) const EXAMPLES: &str = "\
-In the shell `help` lists the commands: those on data are the same as on the command line. What the \
-flags of this command say holds for every line, until `use`, `level` or `receipt` change it, or the \
-line says otherwise. All lines are one session: each takes into account what earlier ones have seen and \
-done, at any level; `session save` and `session load` carry that to another shell, `session off` and \
---no-session do without. \
-Ctrl-C cancels the command that runs, Ctrl-D leaves.
+Type `help` to list the commands. Data and admin commands work as on the command line. The flags of `latitude shell` \
+are the defaults for every line; `use`, `level` and `receipt` change them, and a flag on a line overrides them. \
+Ctrl-C cancels the running command, and Ctrl-D exits.
 
-If stdin or stdout is no terminal, the lines of stdin are run without a prompt. Every line is run, and the exit code is that \
-of the first one that failed; with --stop-on-error that line is the last. That a key does not exist, or \
-a condition did not hold, is an answer and no failure. `use` refuses an unknown keyspace at the prompt; in a script it \
-warns and switches, so that later lines cannot write to the previous keyspace.
+All lines share one session, so each command sees the effects of earlier reads and writes, at any level. `session \
+save` and `session load` transfer the session to another shell. `session off` and --no-session turn it off.
 
-History is kept in $XDG_STATE_HOME/latitude/history (~/.local/state unless set), except for lines that \
-begin with a space.
+If stdin or stdout is not a terminal, the shell runs stdin as a script. It runs every line, unless you pass \
+--stop-on-error, and exits with the code of the first failure. A missing key or a failed condition is not a failure. \
+At the prompt, `use` rejects an unknown keyspace. In a script it warns and switches anyway, so that later lines \
+cannot write to the previous keyspace.
+
+History is saved in $XDG_STATE_HOME/latitude/history (by default under ~/.local/state). Lines that start with a \
+space are not saved.
 
 Examples:
   latitude shell
@@ -93,7 +93,7 @@ pub(super) fn run(mut args: ShellArgs, output: &mut Output<'_>) -> Result<Exit, 
         .worker_threads(1)
         .enable_all()
         .build()
-        .map_err(|error| anyhow::anyhow!("the runtime cannot be started: {error}"))?;
+        .map_err(|error| anyhow::anyhow!("the async runtime cannot be started: {error}"))?;
     let (stop_on_error, no_session) = (args.stop_on_error, args.no_session);
     let mut shell = Shell::new(State::of(args), &runtime);
     if no_session {
@@ -134,7 +134,7 @@ impl<'a> Shell<'a> {
         let lookup =
             completion::Lookup::new(self.runtime.handle().clone(), Rc::clone(&self.context));
         let mut terminal = Terminal::open(lookup, output)?;
-        output.error_line("`help` lists the commands; Tab completes; Ctrl-D leaves")?;
+        output.error_line("Type `help` to list the commands. Tab completes, and Ctrl-D exits.")?;
         loop {
             output.flush()?;
             match terminal.read(&self.state)? {
@@ -168,14 +168,14 @@ impl<'a> Shell<'a> {
             let Some(bytes) = lines.read().map_err(unreadable)? else { break };
             let done = match std::str::from_utf8(&bytes) {
                 Ok(line) => self.run_line(line, false, output),
-                Err(_) => Err(Failure::Usage("the line is no UTF-8".to_string())),
+                Err(_) => Err(Failure::Usage("the line is not valid UTF-8".to_string())),
             };
             let exit = match done {
                 Ok(Done::Next(exit)) => exit,
                 Ok(Done::Quit) => break,
                 Err(failure) => {
                     let exit = failure.report(&mut output.of(self.state.format));
-                    output.of(self.state.format).note(&format!("that was line {number}"))?;
+                    output.of(self.state.format).note(&format!("failed at line {number}"))?;
                     exit
                 }
             };
@@ -227,7 +227,7 @@ impl<'a> Shell<'a> {
                     Ok(None) => {
                         output.note(match reads {
                             true => "cancelled",
-                            false => "cancelled: a write that was under way may have happened, or may yet",
+                            false => "cancelled: a write in flight may still be applied",
                         })?;
                         Exit::Success
                     }
@@ -295,7 +295,7 @@ mod tests {
     fn run_script(flags: &str, script: &str) -> (Exit, String, String, State) {
         let line = format!("latitude shell --to 127.0.0.1:1 --timeout 100ms {flags}");
         let command = Cli::try_parse_from(line.split_whitespace()).unwrap().command;
-        let Command::Shell(args) = command else { panic!("{command:?} is no shell") };
+        let Command::Shell(args) = command else { panic!("{command:?} is not a shell") };
         let runtime = Runtime::new().unwrap();
         let stop = args.stop_on_error;
         let mut shell = Shell::new(State::of(args), &runtime);
@@ -321,7 +321,7 @@ mod tests {
     fn every_line_is_run_and_the_first_failure_is_the_exit() {
         let (exit, _, err, state) = run_script("", "get k\nnonsense\nuse users\n");
         assert_eq!((exit, state.keyspace.as_str()), (Exit::Unavailable, "users"));
-        assert!(err.contains("that was line 1\n") && err.contains("that was line 2\n"), "{err}");
+        assert!(err.contains("failed at line 1\n") && err.contains("failed at line 2\n"), "{err}");
         assert!(err.contains("error: UNREACHABLE"), "{err}");
     }
 
@@ -355,7 +355,7 @@ mod tests {
         let file = dir.path().join("session").to_str().unwrap().to_string();
         let (exit, out, err, _) = run_script("", &format!("session show\nsession save {file}\n"));
         assert_eq!((exit, out.as_str()), (Exit::Success, ""));
-        assert_eq!(err, "the session has seen nothing yet\n");
+        assert_eq!(err, "the session is empty\n");
         let (exit, ..) = run_script("", &format!("session load {file}\nsession new\n"));
         assert_eq!(exit, Exit::Success);
         std::fs::write(&file, "no token").unwrap();

@@ -20,7 +20,12 @@ use crate::output::{Format, Output};
 use crate::units::duration;
 
 pub(super) const EXAMPLES: &str = "\
-On a terminal, q or Ctrl-C quits.
+On a terminal, q or Ctrl-C quits. Some columns:
+  LEADING/ALL  the replicas that the node leads, and all its replicas
+  LAG          the largest lag of one of its replicas, in Raft log entries
+  UNFOLDED     causal and eventual writes that are not in a Raft log yet
+  OLDEST       the age of the oldest such write
+  TOP REGION   the region that sends the most requests to a range, and its share
 
 Examples:
   latitude top
@@ -54,7 +59,7 @@ const CLEAR_BELOW: &str = "\x1b[J";
 
 pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     if args.interval < INTERVAL_MIN {
-        return Err(Failure::Usage("--interval is at least 100ms".into()));
+        return Err(Failure::Usage("--interval must be at least 100ms".into()));
     }
     let admin = Context::of_command_line().client(&args.connect)?.admin();
     let can_draw = Term::stdout().is_term() && std::env::var("TERM").as_deref() != Ok("dumb");
@@ -104,7 +109,7 @@ async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Res
         sleep(interval).await;
         match look(admin, RANGES.1).await {
             Ok(new) => view = new,
-            Err(error) => trouble = Some(format!("OLD VIEW: {error}")),
+            Err(error) => trouble = Some(format!("REFRESH FAILED: {error}")),
         }
     }
 }

@@ -47,18 +47,18 @@ pub(crate) fn with_tip(mut error: Error, command: &Command, words: &[OsString]) 
             "`set` changes the elements of a set; `put` writes a value".to_string()
         }
         ErrorKind::UnknownArgument if is_typed("scan") && !argument.starts_with('-') => {
-            format!("to read the keys that begin with it, use '--prefix {argument}'")
+            format!("to read the keys with this prefix, use '--prefix {argument}'")
         }
         ErrorKind::ValueValidation => {
             let flag = argument.split(' ').next().unwrap_or_default();
             let is_typed = words.iter().any(|word| word.starts_with(flag));
             match variable(command, flag).filter(|_| !is_typed) {
-                Some(name) => format!("it is what the environment variable {name} says"),
+                Some(name) => format!("the value comes from the environment variable {name}"),
                 None => return error,
             }
         }
         ErrorKind::InvalidUtf8 => {
-            "a key that is no text is given as hexadecimal digits, with '--hex'".to_string()
+            "to use a key that is not UTF-8, write it in hexadecimal and pass '--hex'".to_string()
         }
         _ => return error,
     };

@@ -18,7 +18,7 @@ pub(crate) fn ranges(all: &[RangeLoad]) -> Grid {
         Number("READ/S"),
         Number("WRITE/S"),
         Text("HOT"),
-        Extra("MOST FROM"),
+        Extra("TOP REGION"),
         Extra("START"),
         Extra("END"),
     ];

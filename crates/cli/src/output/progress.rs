@@ -40,7 +40,7 @@ impl Drop for Progress {
 }
 
 fn style(template: &str) -> ProgressStyle {
-    ProgressStyle::with_template(template).expect("the template is one of the above")
+    ProgressStyle::with_template(template).expect("the templates in this file are valid")
 }
 
 #[cfg(test)]

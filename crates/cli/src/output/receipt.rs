@@ -82,11 +82,11 @@ pub(crate) fn full_receipt<T>(answer: &Answer<T>) -> (String, Json) {
 /// The one-line receipt: the level, the serving node, and the staleness of a read or the durable replicas of
 /// a write.
 fn receipt_line<T>(answer: &Answer<T>) -> String {
-    let Some(receipt) = &answer.receipt else { return "the node gave no receipt".to_string() };
+    let Some(receipt) = &answer.receipt else { return "the node returned no receipt".to_string() };
     let level = match (receipt.level_given, receipt.level_asked) {
         (Some(given), Some(asked)) if given != asked => format!("{given} instead of {asked}"),
         (Some(given), _) => given.to_string(),
-        (None, _) => "level not said".to_string(),
+        (None, _) => "unknown level".to_string(),
     };
     let is_write = receipt.duplicate.is_some();
     let how = match receipt.staleness {
@@ -99,7 +99,7 @@ fn receipt_line<T>(answer: &Answer<T>) -> String {
             format!("at most {} s old", staleness.as_secs() + 1)
         }
         Some(staleness) => format!("at most {} ms old", staleness.as_millis()),
-        None => "age not proved".to_string(),
+        None => "staleness unknown".to_string(),
     };
     format!("{level} from {} ({}), {how}", receipt.node, receipt.region)
 }
@@ -116,8 +116,8 @@ fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
         let Receipt { node, region, range, epoch, keyspace, .. } = receipt;
         let name = |level: Option<latitude_types::Level>| level.map(latitude_types::Level::name);
         let (given, asked) = (name(receipt.level_given), name(receipt.level_asked));
-        say("level_asked", asked.unwrap_or("not said").to_string(), json!(asked));
-        say("level_given", given.unwrap_or("not said").to_string(), json!(given));
+        say("level_asked", asked.unwrap_or("not reported").to_string(), json!(asked));
+        say("level_given", given.unwrap_or("not reported").to_string(), json!(given));
         if let Some(why) = &receipt.fallback {
             say("fallback", why.clone(), json!(why));
         }
@@ -156,27 +156,29 @@ fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
             say("durable_on", nodes.join(", "), json!(receipt.durable_on));
         }
         if receipt.superseded {
-            let text = "yes: a write whose time is larger is there already";
+            let text = "yes: a write with a later timestamp already exists";
             say("superseded", text.to_string(), json!(true));
         }
         for of in &receipt.unfolded {
-            let text = format!("{} of {}, the last at {}", of.count, of.node, of.highest);
+            let text = format!("{} from {}, the latest at {}", of.count, of.node, of.highest);
             let json =
                 json!({ "node": of.node, "count": of.count, "highest": of.highest.to_string() });
             say("unfolded", text, json);
         }
         for (node, last) in &receipt.capped {
-            let text = format!("{node} took nothing here above {last}");
+            let text = format!("{node} accepted no local writes in this range after {last}");
             say("capped", text, json!({ "node": node, "last": last.to_string() }));
         }
         // Only a full receipt has a proof. In a short one, the remaining fields are unset.
         if receipt.proof.is_some() {
             let staleness = receipt.staleness.map(|staleness| staleness.as_millis() as u64);
-            let text = staleness.map_or("not proved".to_string(), |ms| format!("at most {ms} ms"));
+            let text = staleness.map_or("unknown".to_string(), |ms| format!("at most {ms} ms"));
             say("staleness_ms", text, json!(staleness));
             say("covers_session", yes_or_no(receipt.covers_session), json!(receipt.covers_session));
             let text = match receipt.not_closed {
-                true => "yes: parts of different ranges may not know each other's past",
+                true => {
+                    "yes: rows from one range may depend on writes that are missing from another"
+                }
                 false => "no",
             };
             say("not_closed", text.to_string(), json!(receipt.not_closed));
@@ -285,7 +287,7 @@ latency         90.500 ms"
         assert_eq!(gave_way, "sequential instead of strict from n2 (eu), at most 120 ms old");
         let long = line(Level::Strict, Some(Duration::from_millis(61_001)));
         assert_eq!(long, "strict from n2 (eu), at most 62 s old");
-        assert!(line(Level::Strict, None).ends_with("age not proved"));
+        assert!(line(Level::Strict, None).ends_with("staleness unknown"));
     }
 
     #[test]

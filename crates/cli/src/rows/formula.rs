@@ -36,7 +36,7 @@ pub(super) fn write(key: &[u8], value: &Value, to: &mut Vec<u8>) {
     }
     let mut writer = builder.buffer_capacity(256).from_writer(to);
     let written = writer.write_record(&cells).and_then(|()| Ok(writer.flush()?));
-    written.expect("memory takes everything");
+    written.expect("writing to memory cannot fail");
 }
 
 /// Removes the escapes from the `cells` of `line`, if it is marked. `ends_in_cr`: the line ends in CR LF, and the

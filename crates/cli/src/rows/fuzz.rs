@@ -22,7 +22,7 @@ fn read(
     at_once: usize,
 ) -> Result<Said, String> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.build().expect("it needs no system").block_on(async {
+    runtime.build().expect("a runtime without drivers always builds").block_on(async {
         let file = BufReader::with_capacity(at_once, file);
         let source = Source::open(file, encoding).await.map_err(|error| error.to_string())?;
         let opened = Parser::open(source, layout.clone()).await;
@@ -47,7 +47,7 @@ fn check(file: &[u8], format: RowFormat) -> bool {
     }
     // The length selects the type, so that all are covered. Only registers and maps can store whole rows.
     let value_type = ["register", "siblings", "counter", "set", "map", "flag"][file.len() % 6];
-    let value_type = ValueType::from_name(value_type).expect("it is the name of one");
+    let value_type = ValueType::from_name(value_type).expect("the name is a type");
     let of_whole_rows = [ValueType::Register, ValueType::Map][file.len() % 2];
     let mut holds_rows = false;
     for (columns, value_type, encoding) in [
@@ -59,7 +59,7 @@ fn check(file: &[u8], format: RowFormat) -> bool {
         let layout = Layout { format, columns, separator: None };
         let said = read(file, &layout, value_type, encoding, 64 << 10);
         let in_parts = read(file, &layout, value_type, encoding, 7);
-        assert_eq!(said, in_parts, "it depends on how it is read");
+        assert_eq!(said, in_parts, "the result depends on the chunk size");
         let Ok(said) = said else { continue };
         assert!(said.is_sorted_by_key(|(line, _)| *line), "{said:?}");
         for row in said.into_iter().filter_map(|(_, row)| row.transpose()).take(ROWS_WRITTEN) {

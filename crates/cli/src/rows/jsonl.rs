@@ -29,7 +29,7 @@ fn write_field(name: &str, bytes: &[u8], to: &mut Vec<u8>) {
     match std::str::from_utf8(bytes) {
         Ok(text) => {
             to.extend_from_slice(b"\":");
-            serde_json::to_writer(to, text).expect("memory takes everything");
+            serde_json::to_writer(to, text).expect("writing to memory cannot fail");
         }
         Err(_) => {
             to.extend_from_slice(b"_base64\":\"");
@@ -169,7 +169,7 @@ mod tests {
             (br#"{"key":"a","value":7,"value_base64":"YQ=="}"#, "LINE_FIELDS"),
             (br#"{"key_base64":"YQ","value":"b"}"#, "LINE_BASE64"),
         ] {
-            let damage = read_as(line, ValueType::Register).expect_err("the line is damaged");
+            let damage = read_as(line, ValueType::Register).expect_err("the line is malformed");
             assert_eq!(damage.name(), name, "{}: {damage}", line.escape_ascii());
         }
     }

@@ -29,7 +29,7 @@ impl<'a> Object<'a> {
         let mut found = self.fields().filter(|(of, _)| *of == name).map(|(_, value)| value);
         let value = found.next();
         match found.next() {
-            Some(_) => Err(Damage::Json(format!("the field {name:?} is there twice"))),
+            Some(_) => Err(Damage::Json(format!("the field {name:?} appears twice"))),
             None => Ok(value),
         }
     }

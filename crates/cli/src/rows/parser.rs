@@ -223,7 +223,7 @@ mod tests {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let row = |(key, value): &(Bytes, Value)| match value {
             Value::Register(value) => format!("{}={}", text(key), text(value)),
-            other => panic!("{other:?} is no register"),
+            other => panic!("{other:?} is not a register"),
         };
         match rows {
             Ok(rows) => rows.iter().map(row).collect::<Vec<_>>().join(", "),
@@ -308,15 +308,15 @@ mod tests {
     #[tokio::test]
     async fn a_table_that_cannot_be_read_says_where_and_why() {
         for (text, why) in [
-            ("", "it is empty"),
+            ("", "the file is empty"),
             (
                 "name;city\nZoe;Rome\n",
-                r#"line 1: no column is named "id"; there are: "name", "city""#,
+                r#"line 1: no column is named "id"; the columns are: "name", "city""#,
             ),
             ("\nid,n,n\n1,2,3\n", r#"line 2: two columns are named "n""#),
             ("id,\"n\n1,2\n", "line 1: a quote is opened"),
-            ("id,nÿ", "line 1: byte 5 of the line is no UTF-8"),
-            ("id,n\n1,2\n3\n", "3 LINE_CELLS: it has 1 cells, and there are 2 columns"),
+            ("id,nÿ", "line 1: byte 5 of the line is not valid UTF-8"),
+            ("id,n\n1,2\n3\n", "3 LINE_CELLS: expected 2 cells, found 1"),
             ("id,n\n1,2\nTotals\n", "looks like a title"),
             ("People,2024\nid,n\n1,2\n", "line 1 looks like a title, and line 2 like the header"),
             ("id,n\n1,2\nid, n\n", "3 LINE_HEADER"),
@@ -326,7 +326,10 @@ mod tests {
             ("id,n\n1,2,3\n", "2 LINE_CELLS"),
             ("id,n\n1,\"2\n3,4\n", "2 LINE_QUOTE"),
             ("id,n\n1,2\n3,a\rb\n", "3 LINE_CARRIAGE_RETURN"),
-            ("id,n\n1,\"a\nb\"\n2,3\n1,4\n", "5 LINE_KEY_TWICE: the key 1 was in line 2 already"),
+            (
+                "id,n\n1,\"a\nb\"\n2,3\n1,4\n",
+                "5 LINE_KEY_TWICE: duplicate key 1, first seen at line 2",
+            ),
         ] {
             // Encode as Latin-1, so that ÿ is invalid UTF-8.
             let file: Vec<u8> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();

@@ -7,7 +7,7 @@ use tokio::io::AsyncRead;
 use super::cut::{Cut, EndedBy};
 use super::source::Source;
 
-/// How a piece of a file ended.
+/// The place where a piece ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
     /// At the end of a row.

@@ -164,10 +164,10 @@ fn no_text(start: &[u8]) -> Option<&'static str> {
     let kinds: [(&[u8], &str); 5] = [
         (b"PK\x03\x04", "it is a workbook or a ZIP archive: save the sheet as CSV, or unpack it"),
         (b"\xd0\xcf\x11\xe0", "it is an old workbook: save the sheet as CSV"),
-        (b"\x1f\x8b", "it is compressed: `zcat FILE | latitude import - --format FORMAT`"),
+        (b"\x1f\x8b", "it is compressed: use `zcat FILE | latitude import - --format FORMAT`"),
         (
             b"\x28\xb5\x2f\xfd",
-            "it is compressed: `zstdcat FILE | latitude import - --format FORMAT`",
+            "it is compressed: use `zstdcat FILE | latitude import - --format FORMAT`",
         ),
         (b"\xff\xfe\0\0", "it is UTF-32: save it as UTF-8"),
     ];

@@ -52,10 +52,10 @@ pub(super) struct Header {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum NoTable {
     /// The file is empty.
-    #[error("it is empty: a table begins with the names of its columns")]
+    #[error("the file is empty: a table must start with a header")]
     Empty,
     /// A required column is missing.
-    #[error("line {line}: no column is named {wanted:?}; there are: {}", listed(.names))]
+    #[error("line {line}: no column is named {wanted:?}; the columns are: {}", listed(.names))]
     Missing {
         line: u64,
         wanted: String,
@@ -74,23 +74,16 @@ pub(crate) enum NoTable {
     },
     /// The header does not end in the part of the file that is searched for it.
     #[error(
-        "line {line} does not end within the first {HEAD_BYTES} bytes, so it is not a header: is this a table?"
+        "line {line} does not end within the first {HEAD_BYTES} bytes, so it is not a header: check that the file is \
+         a table"
     )]
-    TooLong {
-        line: u64,
-    },
+    TooLong { line: u64 },
     /// A required name belongs to two columns.
     #[error("line {line}: two columns are named {}: rename one of them", quoted(.name))]
-    Twice {
-        line: u64,
-        name: String,
-    },
+    Twice { line: u64, name: String },
     /// A line is malformed.
     #[error("line {line}: {damage}")]
-    Damaged {
-        line: u64,
-        damage: Damage,
-    },
+    Damaged { line: u64, damage: Damage },
 }
 
 impl Header {

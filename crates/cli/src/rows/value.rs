@@ -67,7 +67,7 @@ impl ValueType {
         match self {
             Self::Register => "text",
             Self::Siblings => r#"a list of values, like [{"value":"one"},{"value":"two"}]"#,
-            Self::Counter => "a whole number of 64 bits, like 42",
+            Self::Counter => "a 64-bit integer, like 42",
             Self::Set => r#"a list of elements, like ["bread","milk"]"#,
             Self::Map => r#"fields with their values, like {"city":"Lima"}"#,
             Self::Flag => "true or false",

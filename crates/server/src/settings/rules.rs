@@ -40,7 +40,7 @@ fn check_addresses(settings: &Settings, sources: &Sources<'_>) -> Result<(), Con
     }
     for (region, address) in advertise_from {
         if !address.can_be_dialled() {
-            let message = format!("tells {region} to dial {address}, {UNDIALLABLE}");
+            let message = format!("gives region {region} the address {address}, {UNDIALLABLE}");
             return Err(sources.error("advertise_from", message));
         }
     }
@@ -64,7 +64,7 @@ fn check_security(settings: &Settings, sources: &Sources<'_>) -> Result<(), Conf
         return Err(sources.error("allow_plaintext", message));
     }
     if settings.node_cert_name.is_empty() {
-        let message = "is empty: every certificate without a name would be a node's";
+        let message = "is empty: any certificate without a name would be accepted as a node";
         return Err(sources.error("node_cert_name", message));
     }
     Ok(())

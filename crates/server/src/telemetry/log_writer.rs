@@ -35,7 +35,7 @@ enum Item {
 
 impl LogWriter {
     /// Starts the writer thread, which ends when the last clone is dropped.
-    #[expect(clippy::disallowed_methods, reason = "what it writes to may block")]
+    #[expect(clippy::disallowed_methods, reason = "writing to the output may block")]
     pub(crate) fn start(out: impl Write + Send + 'static) -> Self {
         let (queue, lines) = sync_channel(LINES_MAX);
         let lost = Arc::new(AtomicU64::new(0));

@@ -66,7 +66,7 @@ pub(super) async fn run(
             Err(error) => {
                 // The results of the other ranges are still useful.
                 exit = worse(exit, Exit::of(&error));
-                output.error_line(&format!("{range} is not audited: {error}"))?;
+                output.error_line(&format!("{range} could not be audited: {error}"))?;
             }
         }
     }
@@ -108,7 +108,7 @@ fn audit_text(found: &AuditReply) -> String {
     if !missing.is_empty() {
         verdict += &format!("; not compared: {missing}");
     }
-    let first = format!("{range} of {} at {}: {verdict}", found.keyspace, found.index);
+    let first = format!("{range} of {} at index {}: {verdict}", found.keyspace, found.index);
     let header = ["NODE", "REGION", "ROLE", "KEYS", "ROWS", "CHECKSUM", ""];
     let row = |replica: &ReplicaAudit| {
         let (node, generation) = (NodeId(replica.node), Generation(replica.generation));
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(
             audit_text(&found),
             "\
-r7e2 of users at 99: incomplete; not compared: n4
+r7e2 of users at index 99: incomplete; not compared: n4
 NODE  REGION  ROLE      KEYS  ROWS  CHECKSUM
 n1g1  eu      follower  10    12    00000000000000ab
 n2g1  eu      follower  10    12    00000000000000ab
@@ -224,7 +224,7 @@ n4g1  eu      -         -     -     -                 not compared: n4 is gone"
         found.set_verdict(AuditVerdict::Differs);
         let text = audit_text(&found);
         assert!(
-            text.starts_with("r7e2 of users at 99: DIFFERS: n2, n5; not compared: n4"),
+            text.starts_with("r7e2 of users at index 99: DIFFERS: n2, n5; not compared: n4"),
             "{text}"
         );
         assert!(text.contains("00000000000000ac  DIFFERS"), "{text}");

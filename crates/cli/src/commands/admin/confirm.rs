@@ -1,4 +1,4 @@
-//! Asks for confirmation before a change that cannot be undone.
+//! Prompts for confirmation before a change that cannot be undone.
 
 use std::io::BufRead;
 
@@ -13,13 +13,15 @@ pub(super) fn confirm(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let Some(person) = person else {
-        return Err(Failure::Usage(format!("{what} To do it without being asked, say --yes")));
+        return Err(Failure::Usage(format!("{what} Confirm with --yes")));
     };
-    output.error_line(&format!("{what} Type {name} to go on:"))?;
+    output.error_line(&format!("{what} Type {name} to confirm:"))?;
     let mut typed = String::new();
     person.read_line(&mut typed)?;
     if typed.trim() != name {
-        return Err(Failure::Usage(format!("{name} was not typed: nothing is changed")));
+        return Err(Failure::Usage(format!(
+            "the input does not match {name}: nothing was changed"
+        )));
     }
     Ok(())
 }
@@ -35,7 +37,7 @@ mod tests {
         let mut output = Output::new(Format::Text, &mut out, &mut err);
         let mut typed = person.map(str::as_bytes);
         let typed = typed.as_mut().map(|typed| typed as &mut dyn BufRead);
-        let confirmed = confirm("This removes users.", "users", typed, &mut output);
+        let confirmed = confirm("This deletes users.", "users", typed, &mut output);
         (confirmed, String::from_utf8(err).unwrap())
     }
 
@@ -51,7 +53,7 @@ mod tests {
     fn a_person_drops_a_keyspace_by_typing_its_name() {
         let (confirmed, text) = asked(Some("users\n"));
         assert!(confirmed.is_ok());
-        assert!(text.contains("This removes users. Type users"), "{text}");
+        assert!(text.contains("This deletes users. Type users"), "{text}");
         assert!(asked(Some("user\n")).0.is_err());
         assert!(asked(Some("")).0.is_err());
     }

@@ -34,13 +34,13 @@ pub(super) async fn run(
             Err(error) => {
                 // The results of the other nodes are still useful.
                 exit = Exit::Unavailable;
-                output.error_line(&format!("{} cannot be asked: {error}", NodeId(node.node)))?;
+                output.error_line(&format!("{} cannot be queried: {error}", NodeId(node.node)))?;
             }
         }
     }
     rows.sort_by_key(|(node, of)| (of.range_id, of.origin, *node));
     if rows.is_empty() && exit == Exit::Success && output.format() == Format::Text {
-        output.note("every local write is in the log")?;
+        output.note("all local writes are in the Raft log")?;
         return Ok(exit);
     }
     print_all(&rows, deltas_table, deltas_json, output)?;
@@ -49,7 +49,7 @@ pub(super) async fn run(
 
 /// Unfolded local writes, with the node that holds them, as a table.
 fn deltas_table(rows: &[(NodeId, UnfoldedDeltas)]) -> String {
-    let header = ["RANGE", "KEYSPACE", "TAKEN BY", "HELD BY", "WRITES", "BYTES", "OLDEST", "WHY"];
+    let header = ["RANGE", "KEYSPACE", "ORIGIN", "HELD BY", "WRITES", "BYTES", "OLDEST", "STATE"];
     let row = |(node, of): &(NodeId, UnfoldedDeltas)| {
         [
             RangeId(of.range_id).to_string(),
@@ -71,11 +71,11 @@ fn why_unfolded(of: &UnfoldedDeltas) -> String {
     match of.held_back() {
         HeldBack::Unspecified => "-".into(),
         HeldBack::BeingFolded => "being folded".into(),
-        HeldBack::NoQuorum => format!("no quorum: {nodes} silent"),
+        HeldBack::NoQuorum => format!("no quorum: {nodes} unreachable"),
         HeldBack::NoLeader if nodes.is_empty() => "no leader".into(),
-        HeldBack::NoLeader => format!("no leader: {nodes} silent"),
-        HeldBack::LeaderSilent => format!("the leader {nodes} is silent"),
-        HeldBack::OnItsWay => format!("on its way to the leader {nodes}"),
+        HeldBack::NoLeader => format!("no leader: {nodes} unreachable"),
+        HeldBack::LeaderSilent => format!("the leader {nodes} is unreachable"),
+        HeldBack::OnItsWay => format!("in transit to the leader {nodes}"),
         HeldBack::AtLeader => format!("at the leader {nodes}"),
     }
 }
@@ -119,7 +119,7 @@ mod tests {
         ];
         let table = deltas_table(&rows);
         assert!(
-            table.lines().any(|line| line.ends_with("61.5 s  no leader: n1, n2 silent")),
+            table.lines().any(|line| line.ends_with("61.5 s  no leader: n1, n2 unreachable")),
             "{table}"
         );
         assert!(table.lines().any(|line| line.ends_with("at the leader n2")), "{table}");

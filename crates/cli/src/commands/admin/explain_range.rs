@@ -50,10 +50,10 @@ fn explanation(reply: &ExplainRangeReply) -> String {
     let tables = [ranges(reply.range.as_slice()), replicas, senders];
     let mut parts = tables.map(|grid| grid.lines(terminal_width()).join("\n")).to_vec();
     parts.retain(|part| !part.is_empty());
-    parts.push(format!("Why there:\n  {}", reply.reasons.join("\n  ")));
+    parts.push(format!("Reasons for this placement:\n  {}", reply.reasons.join("\n  ")));
     parts.push(match &reply.improvements[..] {
-        [] => "Nothing is known that would improve it.".into(),
-        all => format!("What would improve it:\n  {}", all.join("\n  ")),
+        [] => "No improvement is known.".into(),
+        all => format!("Possible improvements:\n  {}", all.join("\n  ")),
     });
     parts.join("\n\n")
 }

@@ -29,10 +29,10 @@ pub(super) async fn run(
     let mut load = admin.load(&keyspace.unwrap_or_default(), limit).await?;
     load.ranges.retain(|range| !range.regions.is_empty());
     for silent in load.nodes.iter().filter(|node| !node.answered) {
-        output.note(&format!("n{} does not answer: its load is not counted", silent.node))?;
+        output.note(&format!("n{} is unreachable: its load is not included", silent.node))?;
     }
     match output.format() {
-        Format::Text if load.ranges.is_empty() => output.note("no range has load")?,
+        Format::Text if load.ranges.is_empty() => output.note("all ranges are idle")?,
         Format::Text => output.line(&hot_text(&load))?,
         Format::Json => output.json(&hot_json(&load))?,
     }

@@ -166,7 +166,7 @@ pub(super) async fn run(
                 let mut stdin = std::io::stdin().lock();
                 let person = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
                 let person = person.then_some(&mut stdin as &mut dyn BufRead);
-                let what = format!("This removes keyspace {name} and all its keys, for good.");
+                let what = format!("This permanently deletes keyspace {name} and all its keys.");
                 confirm(&what, &name, person, output)?;
             }
             let id = admin.drop_keyspace(&name).await?;
@@ -229,7 +229,7 @@ fn placement(text: &str, none: &str) -> Result<Placement, Failure> {
 
 fn value_len_max(limit: Option<ByteCount>) -> Result<u32, Failure> {
     u32::try_from(limit.map_or(0, |limit| limit.0))
-        .map_err(|_| Failure::Usage("--value-limit is at most 8MiB".to_string()))
+        .map_err(|_| Failure::Usage("--value-limit must be at most 8MiB".to_string()))
 }
 
 /// Keyspaces as a table. Optional settings follow it, on one line for each keyspace that has any.

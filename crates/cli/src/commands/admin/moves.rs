@@ -32,11 +32,11 @@ pub(super) async fn run(admin: &Admin, output: &mut Output<'_>) -> Result<Exit, 
 
 /// Moves as a table.
 fn moves_table(reply: &ListMovesReply) -> String {
-    let header = ["RANGE", "KEYSPACE", "REASON", "FROM", "TO", "SIZE", "BEGAN", "TOOK", "STATE"];
+    let header = ["RANGE", "KEYSPACE", "REASON", "FROM", "TO", "SIZE", "STARTED", "TOOK", "STATE"];
     let row = |of: &MoveStatus| {
         let state = match of.state() {
             MoveState::Done => "done",
-            MoveState::Cancelled => "taken back",
+            MoveState::Cancelled => "cancelled",
             MoveState::Dropped => "the keyspace was dropped",
             _ => of.progress.as_str(),
         };
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(
             moves_table(&reply),
             "\
-RANGE  KEYSPACE  REASON   FROM  TO  SIZE    BEGAN      TOOK   STATE
+RANGE  KEYSPACE  REASON   FROM  TO  SIZE    STARTED    TOOK   STATE
 r7     users     balance  n1    n4  12 MiB  3 min ago  5.2 s  done
 r7     users     balance  n1    n4  12 MiB  3 min ago  -      n4 gets a snapshot"
         );

@@ -85,7 +85,7 @@ pub(super) async fn run(
         NodeCommand::Decommission { node, wait } => decommission(node, wait, admin, output).await,
         NodeCommand::Recommission { node } => {
             let status = admin.set_node(node, NodeState::Up).await?;
-            print(&status, &format!("{node} stays."), output)?;
+            print(&status, &format!("{node} stays in the cluster."), output)?;
             Ok(Exit::Success)
         }
         NodeCommand::Forget { node, yes } => {
@@ -94,7 +94,8 @@ pub(super) async fn run(
                 let person = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
                 let person = person.then_some(&mut stdin as &mut dyn BufRead);
                 let what = format!(
-                    "This gives up {node} and every write that it alone has, for good; it must never run again."
+                    "This permanently removes {node}, and loses every write that only it has. It must never run \
+                     again."
                 );
                 confirm(&what, &node.to_string(), person, output)?;
             }
@@ -138,9 +139,13 @@ async fn decommission(
         let blocked = if stands_still { blocked(admin).await? } else { Vec::new() };
         if !blocked.is_empty() || begun.elapsed() >= wait {
             let text = format!(
-                "{node} is leaving, and holds {} still. {}",
+                "{node} is leaving, and still holds {}. {}",
                 count(held.into(), "replica"),
-                if blocked.is_empty() { "That goes on by itself." } else { "They cannot move:" }
+                if blocked.is_empty() {
+                    "The decommission continues in the background."
+                } else {
+                    "These moves are blocked:"
+                }
             );
             print(&status, &text, output)?;
             for why in blocked {
@@ -165,7 +170,7 @@ async fn decommission(
         return Ok(Exit::Unavailable);
     }
     status.replicas = 0;
-    print(&status, &format!("{node} has left the cluster: stop it."), output)?;
+    print(&status, &format!("{node} has left the cluster. You can stop it now."), output)?;
     Ok(Exit::Success)
 }
 
@@ -187,12 +192,12 @@ async fn can_stop(
     let status = poll(client, wait, is_decided, output).await?;
     let Some(health) = &status.health else {
         let message =
-            "the node that was asked does not know the cluster yet: retry, or ask another one";
+            "the contacted node has no cluster status yet: retry, or choose another node with --to";
         return Err(Error::new(Reason::Unreachable, message).into());
     };
     if health.healthy.is_none() {
         return Err(Failure::Advised {
-            message: "the nodes run a release that cannot answer this".into(),
+            message: "the nodes run a release that does not support can-stop".into(),
             hint: "use `latitude admin status` until one node is upgraded".into(),
         });
     }

@@ -78,7 +78,7 @@ async fn list(
                 }
             }
             Err(error) => {
-                output.error_line(&format!("{} cannot be asked: {error}", NodeId(node.node)))?;
+                output.error_line(&format!("{} cannot be queried: {error}", NodeId(node.node)))?;
                 last = Some(error);
             }
         }
@@ -112,7 +112,7 @@ pub(super) async fn set(
     };
     if ranges.is_empty() {
         return Err(Failure::Advised {
-            message: format!("{node} takes no local writes there, and never did"),
+            message: format!("{node} has never accepted local writes in these ranges"),
             hint: "`latitude admin origins` lists the nodes that do".to_string(),
         });
     }
@@ -144,7 +144,7 @@ pub(super) async fn set(
 
 /// Origins as a table.
 fn origins_table(origins: &[OriginStatus]) -> String {
-    let header = ["RANGE", "KEYSPACE", "NODE", "STATE", "IN THE LOG UP TO", "AGE", "LAST"];
+    let header = ["RANGE", "KEYSPACE", "NODE", "STATE", "FOLDED UP TO", "AGE", "LAST WRITE"];
     let row = |of: &OriginStatus| {
         [
             RangeId(of.range_id).to_string(),
@@ -165,8 +165,8 @@ fn origin_state(of: &OriginStatus) -> String {
         (OriginState::Unspecified, _) => "-".into(),
         (OriginState::Active, _) => "active".into(),
         (OriginState::Sealing, Some(_)) => "sealing: being folded".into(),
-        (OriginState::Sealing, None) if of.live => "sealing: it has not stopped yet".into(),
-        (OriginState::Sealing, None) => format!("sealing: {} is silent", NodeId(of.node)),
+        (OriginState::Sealing, None) if of.live => "sealing: still accepting writes".into(),
+        (OriginState::Sealing, None) => format!("sealing: {} is unreachable", NodeId(of.node)),
         (OriginState::Sealed, _) => "sealed".into(),
         (OriginState::Lost, _) => "lost".into(),
     }
@@ -179,7 +179,7 @@ fn origin_line(of: &OriginStatus) -> String {
         (OriginState::Sealed, Some(last)) => {
             let last = Timestamp(last);
             format!(
-                "{node} is sealed in {range} of {keyspace}: all it took, up to {last}, is in the log."
+                "{node} is sealed in {range} of {keyspace}: all its local writes, up to {last}, are in the Raft log."
             )
         }
         _ => format!("{node} is {} in {range} of {keyspace}.", origin_state(of)),
@@ -221,12 +221,12 @@ mod tests {
             of(OriginState::Sealing, None, false),
             of(OriginState::Sealed, Some(Timestamp::from_ms(4_000).0), true),
         ]);
-        assert!(table.contains("sealing: n2 is silent"), "{table}");
+        assert!(table.contains("sealing: n2 is unreachable"), "{table}");
         assert!(table.lines().any(|line| line.ends_with("1.5 s  4000.0")), "{table}");
         let sealed = of(OriginState::Sealed, Some(Timestamp::from_ms(4_000).0), true);
         assert_eq!(
             origin_line(&sealed),
-            "n2 is sealed in r7 of carts: all it took, up to 4000.0, is in the log."
+            "n2 is sealed in r7 of carts: all its local writes, up to 4000.0, are in the Raft log."
         );
         let active = of(OriginState::Active, None, true);
         assert_eq!(origin_line(&active), "n2 is active in r7 of carts.");

@@ -57,7 +57,7 @@ fn plan_text(plan: &PlanReply) -> String {
         None => node(of.to_node),
     };
     let row = |of: &PlannedMove| {
-        let what = if of.leader { "prefers to lead" } else { "replica" };
+        let what = if of.leader { "preferred leader" } else { "replica" };
         [
             RangeId(of.range_id).to_string(),
             of.keyspace.clone(),
@@ -68,7 +68,7 @@ fn plan_text(plan: &PlanReply) -> String {
             size(of.bytes),
         ]
     };
-    let header = ["RANGE", "KEYSPACE", "REASON", "WHAT", "FROM", "TO", "SIZE"];
+    let header = ["RANGE", "KEYSPACE", "REASON", "KIND", "FROM", "TO", "SIZE"];
     let replicas = plan.moves.iter().filter(|of| !of.leader);
     let bytes: u64 = replicas.clone().map(|of| of.bytes).sum();
     let mut text = match plan.moves.len() {
@@ -78,8 +78,7 @@ fn plan_text(plan: &PlanReply) -> String {
     let replicas = replicas.count() as u64;
     if replicas > 0 {
         let sum = count(replicas, "replica");
-        let verb = if replicas == 1 { "moves" } else { "move" };
-        text += &format!("{sum} {verb}, {}, in about {}.", size(bytes), span(plan.takes_ms));
+        text += &format!("{sum} would move ({}, about {}).", size(bytes), span(plan.takes_ms));
     }
     for blocked in blocked_lines(&plan.blocked) {
         text += &format!("\ncannot move: {blocked}");
@@ -183,10 +182,10 @@ mod tests {
         assert_eq!(
             plan_text(&reply),
             "\
-RANGE  KEYSPACE  REASON   WHAT     FROM  TO            SIZE
+RANGE  KEYSPACE  REASON   KIND     FROM  TO            SIZE
 r7     users     balance  replica  n1    n4 (new, eu)  3 MiB
 
-1 replica moves, 3 MiB, in about 10 s.
+1 replica would move (3 MiB, about 10 s).
 cannot move: r8 of orders (policy): there is no node in region mars: start one"
         );
     }

@@ -94,7 +94,7 @@ pub(super) async fn run(
         RangeCommand::CancelMove { range } => {
             admin.cancel_move(range).await?;
             match output.format() {
-                Format::Text => output.line(&format!("The move of {range} is taken back."))?,
+                Format::Text => output.line(&format!("Cancelled the move of {range}."))?,
                 Format::Json => output.json(&json!({ "range": range, "cancelled": true }))?,
             }
         }
@@ -103,7 +103,8 @@ pub(super) async fn run(
             if !hex && key.starts_with('r') && parse_range(&key).is_ok() {
                 let hex = hex::encode(&key);
                 return Err(Failure::Usage(format!(
-                    "{key} looks like a range: name a key in it, or `--hex {hex}` for the key {key:?}"
+                    "{key} looks like a range ID, but split takes a key: give a key in the range, or `--hex {hex}` \
+                     for the key {key:?}"
                 )));
             }
             let split = admin.split_range(&keyspace, text::key(&key, hex)?).await?;
@@ -112,9 +113,9 @@ pub(super) async fn run(
                 Format::Json => output
                     .json(&json!({ "left": left, "right": right, "created": split.created }))?,
                 Format::Text if split.created => output.line(&format!(
-                    "r{left} of {keyspace} is split: r{right} begins at {key:?}."
+                    "Split r{left} of {keyspace}: the new range r{right} starts at {key:?}."
                 ))?,
-                Format::Text => output.line(&format!("r{right} begins at {key:?} already."))?,
+                Format::Text => output.line(&format!("r{right} already starts at {key:?}."))?,
             }
         }
     }
@@ -140,7 +141,7 @@ pub(super) async fn move_replica(
             output.line(&format!("The replica of {range} has moved from {from} to {to}."))?;
         }
         Format::Text => output.line(&format!(
-            "The replica of {range} is moving from {from} to {to}, and not there yet: {}.",
+            "The replica of {range} is still moving from {from} to {to}: {}.",
             moved.waits_for
         ))?,
     }
@@ -154,7 +155,9 @@ pub(super) async fn transfer_leader(
 ) -> Result<Exit, Failure> {
     admin.transfer_leader(range, to_node).await?;
     match output.format() {
-        Format::Text => output.line(&format!("{to_node} is to lead {range}."))?,
+        Format::Text => {
+            output.line(&format!("Transferring the leadership of {range} to {to_node}."))?
+        }
         Format::Json => output.json(&json!({ "range": range, "to_node": to_node }))?,
     }
     Ok(Exit::Success)

@@ -9,7 +9,8 @@ use crate::failure::Failure;
 use crate::output::{Format, Output};
 
 /// The notice that automatic moves are paused.
-pub(super) const PAUSED: &str = "the rebalancer is paused: `latitude admin rebalancer resume`";
+pub(super) const PAUSED: &str =
+    "the rebalancer is paused: resume it with `latitude admin rebalancer resume`";
 
 /// The subcommands of `latitude admin rebalancer`.
 #[derive(Subcommand, Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +28,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let paused = command == RebalancerCommand::Pause;
     admin.pause_rebalancer(paused).await?;
-    let state = if paused { "paused" } else { "on" };
+    let state = if paused { "paused" } else { "running" };
     match output.format() {
         Format::Text => output.line(&format!("The rebalancer is {state}."))?,
         Format::Json => output.json(&json!({ "paused": paused }))?,

@@ -118,7 +118,7 @@ fn roles_table(roles: &[RoleGrant]) -> String {
             max_level(role).to_string(),
         ]
     };
-    table(["ROLE", "ALLOWS", "KEYSPACE", "PREFIX", "UP TO LEVEL"], roles.iter().map(row))
+    table(["ROLE", "ALLOWS", "KEYSPACE", "PREFIX", "MAX LEVEL"], roles.iter().map(row))
 }
 
 /// A role as JSON.

@@ -17,6 +17,7 @@ use crate::failure::Failure;
 use crate::flags::ConnectArgs;
 use crate::output::human::count;
 use crate::output::{Format, Output};
+use crate::text::date;
 use crate::units::{ByteCount, duration};
 
 /// The arguments of `latitude admin status`.
@@ -68,7 +69,7 @@ pub(super) async fn poll(
             Ok(status) => match status.health {
                 Some(health) if !health.problems.is_empty() => health.problems.join("; "),
                 Some(_) => "some ranges have too few replicas".into(),
-                None => "the node is starting, or is in no cluster".into(),
+                None => "the node is starting, or has not joined a cluster".into(),
             },
             Err(error) if !is_over && error.is_retryable() => error.message,
             Err(error) => return Err(error.into()),
@@ -119,13 +120,16 @@ async fn in_region(
         }
     }
     let node = NodeId(first.node);
-    let mut note = format!("this is {node} in {}, not in {region}: ", first.region);
+    let mut note = format!(
+        "this status is from {node} in region {}, not from region {region}: ",
+        first.region
+    );
     note += &match there().next() {
         Some(node) if connect.to.len() == 1 => {
-            format!("{} is there, ask it with --to {}", NodeId(node.node), node.address)
+            format!("to query {} in that region, use --to {}", NodeId(node.node), node.address)
         }
-        Some(node) => format!("{} is there and does not answer", NodeId(node.node)),
-        None => "no node is there".to_string(),
+        Some(node) => format!("{} in that region is unreachable", NodeId(node.node)),
+        None => "that region has no node".to_string(),
     };
     output.note(&note)?;
     Ok(first)
@@ -141,7 +145,7 @@ pub(crate) fn is_well(health: &ClusterHealth) -> bool {
 fn health(status: &StatusReply) -> String {
     let Some(health) = &status.health else {
         let problem = match (status.not_serving.as_str(), status.node) {
-            ("", 0) => "this node is in no cluster",
+            ("", 0) => "this node has not joined a cluster",
             ("", _) => "this node has not read the cluster's list of ranges yet",
             (why, _) => why,
         };
@@ -155,7 +159,7 @@ fn health(status: &StatusReply) -> String {
     if health.healthy.is_none() {
         let (silent, lacking) = (health.silent_nodes.len(), health.under_replicated.len());
         return format!(
-            "NOT HEALTHY: no answer from {silent} of {nodes}; {lacking} of {ranges} lack replicas"
+            "NOT HEALTHY: {silent} of {nodes} unreachable; {lacking} of {ranges} lack replicas"
         );
     }
     let advice: String = health.advice.iter().flat_map(|line| ["\n", line]).collect();
@@ -165,24 +169,28 @@ fn health(status: &StatusReply) -> String {
 /// The status as text: the health of the cluster, the details of the node, and a table of all nodes.
 fn status_text(status: &StatusReply) -> String {
     let cluster = if status.cluster_id.is_empty() && !status.not_serving.is_empty() {
-        "not yet".to_string()
+        "not known yet".to_string()
     } else if status.cluster_id.is_empty() {
-        "none yet: make one with `latitude init`".to_string()
+        "none yet: create one with `latitude init`".to_string()
     } else {
         format!("{} (incarnation {})", hex::encode(&status.cluster_id), status.cluster_incarnation)
     };
     let place = format!("{} (zone {})", status.region, status.zone);
-    let store = format!("{} (start {})", hex::encode(&status.store_id), status.store_starts);
+    let store = format!("{} (start number {})", hex::encode(&status.store_id), status.store_starts);
     let replicas = format!("{}, leading {}", status.replicas, status.leaders);
     let mut free = format!("{} MiB", ByteCount(status.free_bytes).0 >> 20);
     if status.writes_refused {
-        free += ", below the floor: writes are refused";
+        free += ", below --free-space-floor: writes are rejected";
     }
     let snapshots =
         format!("{} sent, {} installed", status.snapshots_sent, status.snapshots_installed);
     let quarantine = match status.quarantine.as_str() {
         "" => "none",
         why => why,
+    };
+    let clock = match Timestamp(status.clock) {
+        Timestamp::ZERO => "not known yet".to_string(),
+        time => format!("{} (hybrid logical clock {time})", date(time.unix_ms())),
     };
     let fields = [
         ("cluster", cluster),
@@ -196,10 +204,10 @@ fn status_text(status: &StatusReply) -> String {
         ("replicas", replicas),
         ("free space", free),
         ("quarantine", quarantine.to_string()),
-        ("clock", Timestamp(status.clock).to_string()),
+        ("clock", clock),
         ("read mode", status.read_mode.clone()),
         ("snapshots", snapshots),
-        ("up", format!("{} s", status.uptime_ms / 1000)),
+        ("uptime", format!("{} s", status.uptime_ms / 1000)),
     ];
     let mut text = health(status) + "\n\n";
     for warning in &status.warnings {
@@ -276,7 +284,7 @@ mod tests {
             ClusterHealth { silent_nodes: vec![3], under_replicated: vec![1, 2], ..health.clone() };
         assert_eq!(
             head(&of_older_node),
-            "NOT HEALTHY: no answer from 1 of 3 nodes; 2 of 12 ranges lack replicas"
+            "NOT HEALTHY: 1 of 3 nodes unreachable; 2 of 12 ranges lack replicas"
         );
         health.healthy = Some(false);
         health.problems = vec!["n3 is stopping".into(), "r2 has no leader".into()];
@@ -288,17 +296,26 @@ mod tests {
     fn a_node_of_no_cluster_says_how_to_make_one() {
         let text = status_text(&StatusReply::default());
         assert!(
-            text.starts_with("NOT HEALTHY: this node is in no cluster\n\ncluster     none yet: make one with `latitude init`\n"),
+            text.starts_with("NOT HEALTHY: this node has not joined a cluster\n\ncluster     none yet: create one \
+                with `latitude init`\n"),
             "{text}"
         );
         assert_eq!(status_json(&StatusReply::default())["cluster"], Json::Null);
     }
 
     #[test]
+    fn the_clock_is_shown_as_a_date() {
+        let status = StatusReply { clock: Timestamp::from_ms(70).0, ..Default::default() };
+        let line = "\nclock       2024-01-01T00:00:00.070Z (hybrid logical clock 70.0)\n";
+        assert!(status_text(&status).contains(line), "{}", status_text(&status));
+    }
+
+    #[test]
     fn a_node_that_refuses_writes_says_so() {
         let full = StatusReply { free_bytes: 5 << 20, writes_refused: true, ..Default::default() };
         assert!(
-            status_text(&full).contains("free space  5 MiB, below the floor: writes are refused")
+            status_text(&full)
+                .contains("free space  5 MiB, below --free-space-floor: writes are rejected")
         );
     }
 

@@ -17,8 +17,8 @@ use crate::text::one_line;
 use crate::units::ByteCount;
 
 pub(super) const USER_EXAMPLES: &str = "\
-A client proves its user with a certificate, a password or a token. `root` may do everything, with its \
-certificate. Clients that prove nothing are the user `anonymous`, if you make one.
+A client authenticates with a certificate, a password or a token. `root` has all permissions, and authenticates with \
+its certificate. Unauthenticated clients act as the user `anonymous`, if you create that user.
 
 Examples:
   latitude admin role create app --allow read,write --keyspace orders --prefix eu/ --max-level causal
@@ -133,7 +133,7 @@ pub(super) async fn run(
             request.revoke_tokens = revoke_token;
             if request == nothing {
                 return Err(Failure::Usage(
-                    "say what is to change: see `latitude admin user set --help`".into(),
+                    "no change was given: see `latitude admin user set --help`".into(),
                 ));
             }
             request
@@ -150,7 +150,7 @@ pub(super) async fn run(
         (Some(user), Format::Text) => {
             let id = user.token_ids.last().map_or("", String::as_str);
             output.note(&format!(
-                "Token {id} of user {name}, for LATITUDE_TOKEN. It is shown only now:"
+                "Token {id} of user {name}, for LATITUDE_TOKEN. Save it, because it is shown only once:"
             ))?;
             output.line(&token)?;
         }

@@ -86,7 +86,7 @@ fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Certificat
     if certificate.public_key() == authority.public_key() {
         return Err(Failure::Advised {
             message: format!("{} is the authority itself, which cannot be revoked", path.display()),
-            hint: "change to a new authority, as docs/operating/security.md describes".to_owned(),
+            hint: "rotate to a new authority, as docs/operating/security.md describes".to_owned(),
         });
     }
     if !certificate.is_signed_by(authority) {

@@ -63,7 +63,7 @@ pub(super) async fn run(
     Ok(Exit::Success)
 }
 
-/// Counts the keys and asks the user. Returns `false` if there are none, and fails if the user declines.
+/// Counts the keys and prompts for confirmation. Returns `false` if there are none, and fails if the user declines.
 async fn confirm(
     keyspace: &Keyspace,
     scan: Scan,

@@ -7,15 +7,15 @@ use crate::rows::Columns;
 const LIKE_A_KEY: [&str; 5] = ["id", "key", "uuid", "code", "email"];
 
 /// The hint if no specific command can be suggested.
-const IN_GENERAL: &str = "name the column of the keys with --key-column, and that of the values with --value; if these are \
-                          not the columns, say what separates them with --separator";
+const IN_GENERAL: &str = "select the key column with --key-column and the value column with --value; if the listed \
+    columns look wrong, set --separator";
 
 /// The hint for a table that has the columns `names` but not `wanted`. If possible, it is a corrected form of
 /// the command line `typed`.
 pub(super) fn advice(wanted: &str, names: &[String], typed: &[String]) -> String {
     if wanted.ends_with(".key") || wanted.ends_with(".pem") {
         return format!(
-            "{wanted} holds no private key, so --key took it for a column: name a TLS key with --tls-key"
+            "{wanted} contains no private key, so --key treated it as a column: pass a TLS key with --tls-key"
         );
     }
     command(wanted, names, typed).unwrap_or_else(|| IN_GENERAL.to_string())
@@ -35,8 +35,8 @@ fn command(wanted: &str, names: &[String], typed: &[String]) -> Option<String> {
         return None;
     }
     let (column, what) = match names.iter().find(|name| name.to_lowercase() == default.key) {
-        Some(key) => (key, "store each row as a whole"),
-        None => (like_a_key(names)?, "say which column holds the keys"),
+        Some(key) => (key, "store whole rows"),
+        None => (like_a_key(names)?, "select the key column"),
     };
     // A name that the message would escape or truncate cannot be copied from it.
     let can_be_typed = column.len() <= 100 && !column.contains(char::is_control);
@@ -91,7 +91,7 @@ mod tests {
             (&["paid", "name"], "paid"),
         ] {
             let line = format!(
-                "say which column holds the keys: latitude import 'my people.csv' -k users --key-column {column}"
+                "select the key column: latitude import 'my people.csv' -k users --key-column {column}"
             );
             let advised = advised("latitude import 'my people.csv' -k users", "key", names);
             assert_eq!(advised, line);
@@ -112,14 +112,14 @@ mod tests {
             } else {
                 "--key-column id -- a.csv"
             };
-            assert_eq!(advised, format!("say which column holds the keys: import {line}"));
+            assert_eq!(advised, format!("select the key column: import {line}"));
         }
     }
 
     #[test]
     fn rows_with_a_key_and_no_value_can_be_stored_whole() {
         let advised = |line| advised(line, "value", &["Key", "name"]);
-        let whole = "store each row as a whole: latitude import a.csv --key-column Key";
+        let whole = "store whole rows: latitude import a.csv --key-column Key";
         assert_eq!(advised("latitude import a.csv"), whole);
         assert_eq!(advised("latitude import a.csv --key key --value value"), IN_GENERAL);
         assert_eq!(advised("latitude import a.csv --value value"), IN_GENERAL);

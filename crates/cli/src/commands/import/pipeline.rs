@@ -184,7 +184,7 @@ impl Pipeline<'_> {
                 match &value {
                     Value::Register(bytes) if bytes.len() > VALUE_LEN_MAX => {
                         let message = format!(
-                            "the value has {} bytes, and no keyspace takes more than {VALUE_LEN_MAX}",
+                            "the value has {} bytes, but no keyspace accepts more than {VALUE_LEN_MAX}",
                             bytes.len()
                         );
                         self.failed(number, &line, &Error::new(Reason::ValueTooLarge, message));
@@ -281,7 +281,7 @@ mod tests {
 
     impl Store {
         async fn put(&self, key: Bytes, value: Value) -> Result<(), Error> {
-            let Value::Register(value) = value else { panic!("{value:?} is no register") };
+            let Value::Register(value) = value else { panic!("{value:?} is not a register") };
             {
                 let mut busy = self.busy.borrow_mut();
                 busy.0 += 1;

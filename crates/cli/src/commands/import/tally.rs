@@ -7,6 +7,7 @@ use serde_json::{Value as Json, json};
 
 use crate::exit::Exit;
 use crate::message::shorten;
+use crate::output::human::count;
 use crate::rows::{Damage, Doubt};
 
 /// The maximum length of a message, in characters. A parser's message can quote a whole line.
@@ -104,7 +105,7 @@ impl Tally {
 
     /// The summary as text. `file` is the display name of the input.
     pub(super) fn text(&self, file: &str) -> String {
-        let mut text = format!("{} rows written of {} lines", self.written, self.lines);
+        let mut text = format!("{} written", count(self.written, "row"));
         for (fate, what) in [
             (Fate::Unknown, "with an unknown outcome (run the import again)"),
             (Fate::NotApplied, "not written"),
@@ -117,11 +118,11 @@ impl Tally {
         }
         for ((_, reason), Failures { count, first_line, message, .. }) in &self.failures {
             text += &format!(
-                "\n{count:>9}  {reason}, first in line {first_line}: {message} ({file}:{first_line})"
+                "\n{count:>9}  {reason}, first at line {first_line}: {message} ({file}:{first_line})"
             );
         }
         if let Some(line) = self.stopped_after {
-            text += &format!("\nstopped: what follows line {line} was not tried");
+            text += &format!("\nstopped after line {line}: later lines were not attempted");
         }
         text
     }
@@ -172,11 +173,11 @@ mod tests {
         assert_eq!(
             tally.text("rows.tsv"),
             "\
-4 rows written of 9 lines, 1 with an unknown outcome (run the import again), 2 not written, 1 malformed
-        1  UNREACHABLE, first in line 6: no node answers (rows.tsv:6)
-        2  VALUE_TOO_LARGE, first in line 3: the value of line 3 is too large (rows.tsv:3)
-        1  LINE_TABS, first in line 5: there is no tab: write KEY<TAB>VALUE (rows.tsv:5)
-stopped: what follows line 9 was not tried"
+4 rows written, 1 with an unknown outcome (run the import again), 2 not written, 1 malformed
+        1  UNREACHABLE, first at line 6: no node answers (rows.tsv:6)
+        2  VALUE_TOO_LARGE, first at line 3: the value of line 3 is too large (rows.tsv:3)
+        1  LINE_TABS, first at line 5: the line has no tab: write KEY<TAB>VALUE (rows.tsv:5)
+stopped after line 9: later lines were not attempted"
         );
         let json = tally.json();
         assert_eq!((&json["unknown"], &json["malformed"]), (&json!(1), &json!(1)));

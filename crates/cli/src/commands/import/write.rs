@@ -119,7 +119,7 @@ impl Writer {
     async fn all(&self, operations: Vec<Operation>) -> Result<(), Error> {
         let parts = operations.len();
         let run = |operation| async {
-            let _part = self.parts.acquire().await.expect("it is never closed");
+            let _part = self.parts.acquire().await.expect("the semaphore is never closed");
             self.keyspace.batch(vec![operation]).await
         };
         let answers = futures::stream::iter(operations.into_iter().map(run));
@@ -133,8 +133,10 @@ impl Writer {
             None => Ok(()),
             Some(mut error) => {
                 if failed < parts {
-                    error.message +=
-                        &format!(" ({} of the value's {parts} changes are made)", parts - failed);
+                    error.message += &format!(
+                        " ({} of the value's {parts} changes were applied)",
+                        parts - failed
+                    );
                 }
                 Err(error)
             }

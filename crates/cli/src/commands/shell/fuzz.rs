@@ -24,7 +24,7 @@ const LINES: [&str; 8] = [
 fn state() -> State {
     match Cli::try_parse_from(["latitude", "shell"]).unwrap().command {
         Command::Shell(args) => State::of(args),
-        other => panic!("{other:?} is no shell"),
+        other => panic!("{other:?} is not a shell"),
     }
 }
 

@@ -126,7 +126,7 @@ pub(super) enum Parsed {
 
 pub(super) fn parse(text: &str, state: &State) -> Result<Parsed, Failure> {
     let words = shlex::split(text).ok_or_else(|| {
-        let message = "a quotation mark has no second, or the line ends in a backslash";
+        let message = "the line has an unclosed quote, or ends with a backslash";
         Failure::Usage(message.to_string())
     })?;
     if words.is_empty() {
@@ -139,7 +139,7 @@ pub(super) fn parse(text: &str, state: &State) -> Result<Parsed, Failure> {
         Err(error) if !error.use_stderr() => Ok(Parsed::Help(of_parser(&error))),
         // Clap would print the whole help instead of an error message.
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            Err(Failure::Usage("the command lacks an argument: `help` explains it".to_string()))
+            Err(Failure::Usage("the command needs an argument: see `help COMMAND`".to_string()))
         }
         Err(error) => {
             let text = of_parser(&with_tip(error, &grammar(state), &words));
@@ -236,14 +236,14 @@ mod tests {
         let line = format!("latitude shell {flags}");
         match Cli::try_parse_from(line.split_whitespace()).unwrap().command {
             CliCommand::Shell(args) => State::of(args),
-            other => panic!("{other:?} is no shell"),
+            other => panic!("{other:?} is not a shell"),
         }
     }
 
     fn get(line: &str, state: &State) -> GetArgs {
         let parsed = parse(line, state).unwrap();
-        let Parsed::Line(parsed) = parsed else { panic!("{line:?} is no command") };
-        let Line::Ask(Ask::Get(args)) = *parsed else { panic!("{line:?} is no get") };
+        let Parsed::Line(parsed) = parsed else { panic!("{line:?} is not a command") };
+        let Line::Ask(Ask::Get(args)) = *parsed else { panic!("{line:?} is not a get") };
         args
     }
 

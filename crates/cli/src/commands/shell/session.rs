@@ -24,7 +24,7 @@ pub(super) fn run(
         SessionCommand::Show => match (output.format(), token) {
             (Format::Json, token) => output.json(&json!({ "token": token }))?,
             (Format::Text, Some(token)) => output.line(&token)?,
-            (Format::Text, None) => output.note("the session has seen nothing yet")?,
+            (Format::Text, None) => output.note("the session is empty")?,
         },
         SessionCommand::Save { file } => {
             let line = token.map_or_else(String::new, |token| token + "\n");

@@ -61,7 +61,7 @@ impl Terminal {
                 loaded => loaded,
             };
             if let Err(error) = made.map_err(ReadlineError::from).and(loaded) {
-                output.note(&format!("no history: {}: {error}", path.display()))?;
+                output.note(&format!("history is disabled: {}: {error}", path.display()))?;
                 history = None;
             }
         }

@@ -97,7 +97,7 @@ fn summary(load: &LoadReply, moves: &ListMovesReply, health: &ClusterHealth) -> 
     let silent = load.nodes.iter().filter(|node| !node.answered).count();
     let down = health.without_quorum.len();
     let mut parts = vec![count(load.nodes.len() as u64, "node")];
-    parts.extend((silent > 0).then(|| format!("{silent} SILENT")));
+    parts.extend((silent > 0).then(|| format!("{silent} UNREACHABLE")));
     parts.push(count(load.range_count, "range"));
     parts.extend((down > 0).then(|| format!("{down} WITHOUT QUORUM")));
     parts.push(format!("{} reads/s, {} writes/s", number(reads), number(writes)));
@@ -134,7 +134,7 @@ fn nodes(all: &[NodeLoad]) -> Grid {
     let columns = [
         Text("NODE"),
         Text("REGION"),
-        Number("LEADS/HAS"),
+        Number("LEADING/ALL"),
         Number("SIZE"),
         Number("READ/S"),
         Number("WRITE/S"),
@@ -159,7 +159,7 @@ fn nodes(all: &[NodeLoad]) -> Grid {
             if of.unfolded_writes == 0 { "-".into() } else { span(of.unfolded_age_ms) },
         ];
         if !of.answered {
-            row[2] = "SILENT".into();
+            row[2] = "UNREACHABLE".into();
             row[3..].fill("-".into());
         }
         row
@@ -174,7 +174,7 @@ fn moving(moves: &ListMovesReply) -> Grid {
         Text("FROM"),
         Text("TO"),
         Number("SIZE"),
-        Number("FOR"),
+        Number("TIME"),
         Text("STATE"),
     ];
     let row = |of: &MoveStatus| {

@@ -86,6 +86,6 @@ fn no_cluster_and_no_key_breaks_the_screen() {
             assert!(measure_text_width(line) <= columns, "{columns}: {line}");
             assert!(!line.contains('\n') && !line.contains("\x1b[2J"), "{line:?}");
         }
-        assert!(columns < 80 || view[3].starts_with("n300"), "the silent node comes first");
+        assert!(columns < 80 || view[3].starts_with("n300"), "the unreachable node comes first");
     }
 }
