@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_dialled_or_bound_is_no_address() {
+    fn malformed_addresses_are_rejected() {
         for text in [
             "",
             "7400",

@@ -31,7 +31,7 @@ use clap::Subcommand;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::flags::patient;
+use crate::flags::long_timeout;
 use crate::grammar::environment;
 use crate::output::{Format, Output};
 use crate::waiting;
@@ -47,7 +47,7 @@ pub enum Command {
     Init(init::InitArgs),
     /// The commands that also work in the shell.
     #[command(flatten)]
-    Ask(Ask),
+    Cluster(ClusterCommand),
     /// Start an interactive shell with history and completion
     #[command(after_help = shell::EXAMPLES)]
     Shell(shell::ShellArgs),
@@ -82,7 +82,7 @@ impl Command {
     pub fn format(&self) -> Format {
         match self {
             Self::Init(args) => args.output.output,
-            Self::Ask(ask) => ask.format(),
+            Self::Cluster(cluster_command) => cluster_command.format(),
             Self::Shell(args) => args.output.output,
             Self::Top(args) => args.output.output,
             Self::Bench(args) => args.output.output,
@@ -97,7 +97,7 @@ impl Command {
 /// The commands that send requests to a cluster, on the command line and in the shell.
 #[derive(Subcommand, Debug)]
 #[command(mut_subcommands(environment::without_empty_variables))]
-pub enum Ask {
+pub enum ClusterCommand {
     /// Read one or more keys
     #[command(after_help = get::EXAMPLES)]
     Get(get::GetArgs),
@@ -132,17 +132,17 @@ pub enum Ask {
     #[command(after_help = limit::EXAMPLES)]
     Limit(limit::LimitArgs),
     /// Import rows from a CSV, TSV or JSON file
-    #[command(after_help = import::EXAMPLES, mut_arg("timeout", patient), mut_arg("cert_key", import::beside_columns))]
+    #[command(after_help = import::EXAMPLES, mut_arg("timeout", long_timeout), mut_arg("cert_key", import::rename_tls_key))]
     Import(Box<import::ImportArgs>),
     /// Export rows to a CSV, TSV or JSON Lines file
-    #[command(after_help = export::EXAMPLES, mut_arg("timeout", patient))]
+    #[command(after_help = export::EXAMPLES, mut_arg("timeout", long_timeout))]
     Export(Box<export::ExportArgs>),
     /// Manage a cluster: status, keyspaces, nodes, ranges and users
     #[command(after_help = admin::EXAMPLES)]
     Admin(admin::AdminArgs),
 }
 
-impl Ask {
+impl ClusterCommand {
     /// Whether the command only reads keys.
     pub(crate) fn reads(&self) -> bool {
         matches!(self, Self::Get(_) | Self::Scan(_) | Self::Export(_))
@@ -182,7 +182,9 @@ pub fn run(
 ) -> Result<Exit, Failure> {
     match command {
         Command::Init(args) => wait_for(init::run(args, output)),
-        Command::Ask(command) => wait_for(ask(command, &Context::of_command_line(), output)),
+        Command::Cluster(command) => {
+            wait_for(run_on_cluster(command, &Context::of_command_line(), output))
+        }
         Command::Shell(args) => shell::run(args, output),
         Command::Top(args) => wait_for(top::run(args, output)),
         Command::Bench(args) => wait_for(bench::run(*args, output)),
@@ -206,16 +208,16 @@ pub fn run(
 }
 
 /// Runs a command against a cluster. If the command is slow, prints the reason on stderr.
-pub(crate) async fn ask(
-    command: Ask,
+pub(crate) async fn run_on_cluster(
+    command: ClusterCommand,
     context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let format = output.format();
-    let known = if let Ask::Admin(args) = &command { args.waits_for() } else { None };
-    let why = waiting::why(known, context);
-    let done = waiting::told(Box::pin(answer(command, context, output)), why, |why| {
-        waiting::say(why, format)
+    let known = if let ClusterCommand::Admin(args) = &command { args.waits_for() } else { None };
+    let why = waiting::reason(known, context);
+    let done = waiting::with_notice(Box::pin(dispatch(command, context, output)), why, |why| {
+        waiting::print_notice(why, format)
     })
     .await;
     for warning in context.region_warnings() {
@@ -225,22 +227,26 @@ pub(crate) async fn ask(
     done
 }
 
-async fn answer(command: Ask, context: &Context, output: &mut Output<'_>) -> Result<Exit, Failure> {
+async fn dispatch(
+    command: ClusterCommand,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
     match command {
-        Ask::Get(args) => get::run(args, context, output).await,
-        Ask::Put(args) => put::run(args, context, output).await,
-        Ask::Delete(args) => delete::run(args, context, output).await,
-        Ask::Cas(args) => cas::run(args, context, output).await,
-        Ask::Scan(args) => scan::run(args, context, output).await,
-        Ask::Add(args) => add::run(args, context, output).await,
-        Ask::Reset(args) => reset::run(args, context, output).await,
-        Ask::Set(args) => set::run(args, context, output).await,
-        Ask::Map(args) => map::run(args, context, output).await,
-        Ask::Flag(args) => flag::run(args, context, output).await,
-        Ask::Limit(args) => limit::run(args, context, output).await,
-        Ask::Import(args) => import::run(*args, context, output).await,
-        Ask::Export(args) => export::run(*args, context, output).await,
-        Ask::Admin(args) => admin::run(args, context, output).await,
+        ClusterCommand::Get(args) => get::run(args, context, output).await,
+        ClusterCommand::Put(args) => put::run(args, context, output).await,
+        ClusterCommand::Delete(args) => delete::run(args, context, output).await,
+        ClusterCommand::Cas(args) => cas::run(args, context, output).await,
+        ClusterCommand::Scan(args) => scan::run(args, context, output).await,
+        ClusterCommand::Add(args) => add::run(args, context, output).await,
+        ClusterCommand::Reset(args) => reset::run(args, context, output).await,
+        ClusterCommand::Set(args) => set::run(args, context, output).await,
+        ClusterCommand::Map(args) => map::run(args, context, output).await,
+        ClusterCommand::Flag(args) => flag::run(args, context, output).await,
+        ClusterCommand::Limit(args) => limit::run(args, context, output).await,
+        ClusterCommand::Import(args) => import::run(*args, context, output).await,
+        ClusterCommand::Export(args) => export::run(*args, context, output).await,
+        ClusterCommand::Admin(args) => admin::run(args, context, output).await,
     }
 }
 

@@ -56,7 +56,7 @@ impl Context {
     }
 
     /// Whether the command runs in a shell.
-    pub(crate) fn is_of_shell(&self) -> bool {
+    pub(crate) fn is_shell(&self) -> bool {
         self.stdin_taken
     }
 

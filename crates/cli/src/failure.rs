@@ -20,7 +20,7 @@ pub enum Failure {
     Usage(String),
     /// The command line is invalid, and the correction is known.
     #[error("{message}")]
-    Advised {
+    UsageWithHint {
         /// The problem.
         message: String,
         /// The remedy.
@@ -50,7 +50,7 @@ impl Failure {
     pub fn exit(&self) -> Exit {
         match self {
             Self::Request(error) => Exit::of(error),
-            Self::Usage(_) | Self::Advised { .. } | Self::Config(_) => Exit::Refused,
+            Self::Usage(_) | Self::UsageWithHint { .. } | Self::Config(_) => Exit::Refused,
             // The reader closed the pipe, as in `latitude scan | head`.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Success,
             Self::Output(_) | Self::Node { .. } | Self::Other(_) => Exit::Fault,
@@ -115,7 +115,7 @@ impl Failure {
                 }
                 object
             }
-            Self::Usage(message) | Self::Advised { message, .. } => {
+            Self::Usage(message) | Self::UsageWithHint { message, .. } => {
                 json!({ "reason": "USAGE", "message": message })
             }
             Self::Config(message) => json!({ "reason": "CONFIG", "message": message }),
@@ -139,7 +139,7 @@ impl Failure {
     fn hint(&self) -> Option<String> {
         let error = match self {
             Self::Request(error) => error,
-            Self::Advised { hint, .. } => return Some(hint.clone()),
+            Self::UsageWithHint { hint, .. } => return Some(hint.clone()),
             Self::Node { hint, .. } => return hint.map(ToString::to_string),
             _ => return None,
         };
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_error_names_reason_sentence_and_what_to_do() {
+    fn a_text_error_has_reason_message_and_hint() {
         let error = Error::new(Reason::TooManyRequests, "the node has 4096 requests in flight")
             .retry_after(Duration::from_millis(40));
         assert_eq!(
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_is_said_before_anything_else() {
+    fn an_unknown_outcome_overrides_other_hints() {
         let (exit, text) =
             report(Error::unknown(Reason::Unreachable, "the connection broke"), Format::Text);
         assert_eq!(exit, Exit::OutcomeUnknown);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_said_twice() {
+    fn details_and_causes_are_not_repeated() {
         let missing = MissingQuorum { range: RangeId(7), needed: 2, silent: vec![NodeId(1)] };
         let message = format!("not answered: {missing}");
         let error =
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_keyspace_comes_with_the_line_that_makes_it() {
+    fn an_unknown_keyspace_suggests_the_create_command() {
         let error =
             Error::new(Reason::KeyspaceUnknown, "there is no keyspace \"likes\": create it");
         let (_, text) = report(error, Format::Text);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_went_away_is_no_failure() {
+    fn a_closed_pipe_is_not_a_failure() {
         let gone = io::Error::from(io::ErrorKind::BrokenPipe);
         assert_eq!(report(gone, Format::Text), (Exit::Success, String::new()));
         let full = io::Error::from(io::ErrorKind::StorageFull);

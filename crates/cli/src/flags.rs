@@ -68,7 +68,7 @@ pub(crate) struct KeyspaceArgs {
 }
 
 /// Raises the default timeout, so that a long-running command survives the restart of a node.
-pub(crate) fn patient(timeout: clap::Arg) -> clap::Arg {
+pub(crate) fn long_timeout(timeout: clap::Arg) -> clap::Arg {
     timeout.default_value("60s")
 }
 

@@ -66,7 +66,7 @@ mod tests {
     use latitude_types::Level;
 
     use super::*;
-    use crate::commands::Ask;
+    use crate::commands::ClusterCommand;
 
     fn command(line: &str) -> Result<Command, clap::Error> {
         Cli::try_parse_from(line.split_whitespace()).map(|cli| cli.command)
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn nodes_are_named_by_comma_or_repeated() {
         for line in ["latitude get k --to a:1,b:2", "latitude get k --to a:1 --to b:2"] {
-            let Ok(Command::Ask(Ask::Get(args))) = command(line) else {
+            let Ok(Command::Cluster(ClusterCommand::Get(args))) = command(line) else {
                 panic!("{line} does not parse")
             };
             assert_eq!(args.data.connect.to, ["a:1".parse().unwrap(), "b:2".parse().unwrap()]);
@@ -84,7 +84,9 @@ mod tests {
 
     #[test]
     fn a_level_is_one_of_the_four() {
-        let Ok(Command::Ask(Ask::Get(args))) = command("latitude get k --level causal") else {
+        let Ok(Command::Cluster(ClusterCommand::Get(args))) =
+            command("latitude get k --level causal")
+        else {
             panic!("causal is a level")
         };
         assert_eq!(args.data.at.level, Some(Level::Causal));
@@ -93,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_says_its_unit() {
+    fn a_timeout_needs_a_unit() {
         assert!(command("latitude get k --timeout 500ms").is_ok());
         let error = command("latitude get k --timeout 10").unwrap_err().to_string();
         assert!(error.contains("like 500ms"), "{error}");

@@ -16,18 +16,18 @@ pub(crate) fn of(user: &str) -> Result<String, Failure> {
             "user {user:?} needs a password: set LATITUDE_PASSWORD"
         )));
     }
-    ask(&format!("Password for {user}: "))
+    read_hidden(&format!("Password for {user}: "))
 }
 
 /// Reads a new password: with two prompts on a terminal, otherwise from the first line of stdin.
 pub(crate) fn new(user: &str, context: &Context) -> Result<String, Failure> {
     let password = if stdin().is_terminal() {
-        let password = ask(&format!("New password for {user}: "))?;
-        if password != ask("Repeat the password: ")? {
+        let password = read_hidden(&format!("New password for {user}: "))?;
+        if password != read_hidden("Repeat the password: ")? {
             return Err(Failure::Usage("the two passwords differ: nothing was changed".into()));
         }
         password
-    } else if context.is_of_shell() {
+    } else if context.is_shell() {
         return Err(Failure::Usage(
             "--password reads stdin, which carries the commands of this script: run the command outside the shell".into(),
         ));
@@ -45,7 +45,7 @@ pub(crate) fn new(user: &str, context: &Context) -> Result<String, Failure> {
     }
 }
 
-fn ask(prompt: &str) -> Result<String, Failure> {
+fn read_hidden(prompt: &str) -> Result<String, Failure> {
     rpassword::prompt_password(prompt).map_err(unreadable)
 }
 

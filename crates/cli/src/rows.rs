@@ -14,8 +14,6 @@
 //! - A malformed line gives an error that names the problem.
 //! - Memory holds at most the size of one row, however long a line is.
 
-mod cut;
-mod doubt;
 mod formula;
 #[cfg(test)]
 mod fuzz;
@@ -24,20 +22,22 @@ mod object;
 mod parser;
 mod pieces;
 mod source;
+mod splitter;
 mod table;
 mod tsv;
 mod value;
+mod warning;
 
 use std::path::Path;
 
 use latitude_types::KEY_LEN_MAX;
 
-pub(crate) use doubt::Doubt;
-pub(crate) use parser::{Layout, Parser, Unreadable};
+pub(crate) use parser::{Layout, OpenError, Parser};
 pub(crate) use pieces::{Ending, Piece, Pieces};
 pub(crate) use source::Source;
-pub(crate) use table::NoTable;
+pub(crate) use table::HeaderError;
 pub(crate) use value::{Value, ValueType};
+pub(crate) use warning::RowWarning;
 
 /// The largest value limit that a keyspace can have, in bytes.
 pub(crate) const VALUE_LEN_MAX: usize = 8 << 20;
@@ -69,7 +69,7 @@ impl RowFormat {
     }
 
     /// The header that precedes the rows.
-    pub(crate) fn above(self) -> &'static [u8] {
+    pub(crate) fn header(self) -> &'static [u8] {
         match self {
             Self::Csv => b"key,value\n",
             Self::Tsv | Self::Jsonl => b"",
@@ -80,7 +80,7 @@ impl RowFormat {
     ///
     /// # Errors
     /// If the format cannot represent the row: CSV holds only text.
-    pub(crate) fn write(self, key: &[u8], value: &Value, to: &mut Vec<u8>) -> Result<(), Damage> {
+    pub(crate) fn write(self, key: &[u8], value: &Value, to: &mut Vec<u8>) -> Result<(), RowError> {
         match self {
             Self::Tsv => tsv::write(key, &value.cell(), to),
             Self::Jsonl => jsonl::write(key, value, to),
@@ -112,7 +112,7 @@ impl Default for Columns {
 
 /// The reason why a line is not a valid row.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Damage {
+pub(crate) enum RowError {
     /// The line exceeds [`LINE_LEN_MAX`].
     #[error(
         "the row exceeds the limit of {LINE_LEN_MAX} bytes: check for a missing newline or quote"
@@ -120,7 +120,7 @@ pub(crate) enum Damage {
     TooLong,
     /// The file ends before the row does.
     #[error("the file ends inside a row: it was truncated, or a closing bracket is missing")]
-    CutOff,
+    Truncated,
     /// The file ends inside a quoted cell.
     #[error("a quote is opened in this row and never closed")]
     QuoteOpen,
@@ -221,19 +221,19 @@ pub(crate) enum Damage {
     #[error(
         "duplicate key {key}, first seen at line {first}: check that the key column is the right one"
     )]
-    KeyTwice {
+    DuplicateKey {
         key: String,
         /// The first line with this key.
         first: u64,
     },
 }
 
-impl Damage {
+impl RowError {
     /// A stable, machine-readable name, like the reason of an error.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::TooLong => "LINE_TOO_LONG",
-            Self::CutOff => "LINE_CUT_OFF",
+            Self::Truncated => "LINE_CUT_OFF",
             Self::QuoteOpen | Self::StrayQuote { .. } => "LINE_QUOTE",
             Self::RepeatedHeader => "LINE_HEADER",
             Self::NotUtf8 { .. } => "LINE_NOT_UTF8",
@@ -246,15 +246,15 @@ impl Damage {
             Self::Base64 { .. } => "LINE_BASE64",
             Self::Value { .. } => "LINE_VALUE",
             Self::Type { .. } => "LINE_TYPE",
-            Self::KeyTwice { .. } => "LINE_KEY_TWICE",
+            Self::DuplicateKey { .. } => "LINE_KEY_TWICE",
         }
     }
 }
 
 /// Validates a line as UTF-8.
-fn text(line: &[u8], format: RowFormat) -> Result<&str, Damage> {
+fn text(line: &[u8], format: RowFormat) -> Result<&str, RowError> {
     std::str::from_utf8(line)
-        .map_err(|error| Damage::NotUtf8 { at: error.valid_up_to() + 1, format })
+        .map_err(|error| RowError::NotUtf8 { at: error.valid_up_to() + 1, format })
 }
 
 #[cfg(test)]
@@ -286,21 +286,21 @@ mod tests {
         while let Some(piece) = pieces.next().await.unwrap() {
             match parser.read(&piece) {
                 Ok(row) => rows.extend(row),
-                Err(damage) => return Err(format!("{} {}: {damage}", piece.number, damage.name())),
+                Err(error) => return Err(format!("{} {}: {error}", piece.number, error.name())),
             }
         }
         Ok(rows)
     }
 
-    fn file(format: RowFormat, key: &[u8], value: &Value) -> Result<Vec<u8>, Damage> {
-        let mut file = format.above().to_vec();
+    fn file(format: RowFormat, key: &[u8], value: &Value) -> Result<Vec<u8>, RowError> {
+        let mut file = format.header().to_vec();
         format.write(key, value, &mut file)?;
         assert_eq!(file.last(), Some(&b'\n'), "a row ends with a newline");
         Ok(file)
     }
 
     #[test]
-    fn a_file_says_its_format_by_its_extension() {
+    fn the_extension_selects_the_format() {
         for (path, format) in [
             ("a/b.tsv", Some(RowFormat::Tsv)),
             ("A/B.TSV", Some(RowFormat::Tsv)),
@@ -324,14 +324,14 @@ mod tests {
     }
 
     #[test]
-    fn csv_refuses_what_is_no_text() {
+    fn csv_rejects_invalid_utf8() {
         let value = Value::Register(Bytes::from_static(b"\xff"));
         let refused = file(RowFormat::Csv, b"k", &value).unwrap_err();
         assert_eq!(refused.name(), "LINE_NOT_UTF8");
     }
 
     #[test]
-    fn a_key_of_spaces_is_no_empty_row() {
+    fn a_key_of_spaces_is_not_a_blank_row() {
         for (key, value) in [(&b" "[..], &b""[..]), (b" ", b" "), (b"\t", b"")] {
             for format in FORMATS {
                 let value = Value::Register(Bytes::from_static(value));
@@ -388,12 +388,12 @@ mod tests {
         }
 
         #[test]
-        fn the_worst_a_file_gets_is_refused(file in bytes(), above in any::<bool>()) {
+        fn arbitrary_input_is_rejected_or_round_trips(file in bytes(), header in any::<bool>()) {
             for format in FORMATS {
-                let file = [if above { format.above() } else { b"" }, &file].concat();
+                let file = [if header { format.header() } else { b"" }, &file].concat();
                 for (key, value) in wait(rows(&file, format, None, ValueType::Register)).unwrap_or_default() {
                     // Every accepted row survives a round trip.
-                    let mut again = format.above().to_vec();
+                    let mut again = format.header().to_vec();
                     format.write(&key, &value, &mut again).unwrap();
                     if !key.is_empty() {
                         let again = wait(rows(&again, format, None, ValueType::Register));
@@ -404,7 +404,7 @@ mod tests {
         }
 
         #[test]
-        fn a_line_cut_off_is_no_row_in_json(key in bytes(), value in bytes(), keep in 0.01..1.0f64) {
+        fn a_truncated_json_line_is_rejected(key in bytes(), value in bytes(), keep in 0.01..1.0f64) {
             let mut file = file(RowFormat::Jsonl, &key, &Value::Register(value)).unwrap();
             file.pop();
             file.truncate((file.len() as f64 * keep) as usize);

@@ -31,7 +31,7 @@ pub(crate) struct SessionFile {
     path: PathBuf,
     session: Session,
     /// The token that this process last read from the file or wrote to it.
-    kept: Option<String>,
+    saved: Option<String>,
 }
 
 impl SessionFile {
@@ -66,7 +66,7 @@ impl SessionFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Session::new(),
             Err(error) => return Err(wrong(&error)),
         };
-        Ok(Self { kept: session.token(), path, session })
+        Ok(Self { saved: session.token(), path, session })
     }
 
     pub(crate) fn session(&self) -> &Session {
@@ -79,10 +79,10 @@ impl SessionFile {
     /// If the file cannot be updated. The message states that the request succeeded, and includes the token.
     pub(crate) fn save(&mut self) -> Result<(), Failure> {
         let token = self.session.token();
-        if token == self.kept && self.session.check().is_ok() {
+        if token == self.saved && self.session.check().is_ok() {
             return Ok(());
         }
-        self.kept = self.join_and_replace().with_context(|| {
+        self.saved = self.join_and_replace().with_context(|| {
             format!(
                 "the request was served, but the session cannot be saved to {} (its token is {})",
                 self.path.display(),
@@ -176,14 +176,14 @@ fn lock(path: &Path) -> io::Result<File> {
 /// loses its most recent operations.
 fn replace(path: &Path, line: &str) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let beside = directory(path).join(format!(".{name}.{}", std::process::id()));
+    let temporary = directory(path).join(format!(".{name}.{}", std::process::id()));
     // A killed process with the same pid may have left this file. The lock guarantees that no other process
     // uses it.
-    let _ = fs::remove_file(&beside);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&beside)?;
-    let written = writeln!(file, "{line}").and_then(|()| fs::rename(&beside, path));
+    let _ = fs::remove_file(&temporary);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&temporary)?;
+    let written = writeln!(file, "{line}").and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
-        let _ = fs::remove_file(&beside);
+        let _ = fs::remove_file(&temporary);
     }
     written
 }
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_begins_with_no_file_and_is_kept_for_its_owner_only() {
+    fn a_session_file_is_created_on_first_save_with_owner_only_access() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("mine");
         let mut file = SessionFile::open(&path).unwrap();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_share_a_file_lose_nothing_of_each_other() {
+    fn concurrent_saves_lose_no_update() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ours");
         let all = Session::new();
@@ -263,12 +263,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_session_is_refused_before_anything_is_asked() {
+    fn an_invalid_session_file_fails_on_open() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("mine");
         let token = met(4).token().unwrap();
-        for damaged in ["no token at all", &token[4..], "\u{0}"] {
-            fs::write(&path, damaged).unwrap();
+        for malformed in ["no token at all", &token[4..], "\u{0}"] {
+            fs::write(&path, malformed).unwrap();
             let failure = SessionFile::open(&path).unwrap_err();
             assert_eq!(failure.exit(), Exit::Refused);
             assert!(
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_cannot_be_kept_says_that_the_request_was_served_and_gives_its_token() {
+    fn a_failed_save_reports_the_served_request_and_the_token() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("mine");
         let mut file = SessionFile::open(&path).unwrap();

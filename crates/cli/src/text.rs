@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_version_is_refused() {
+    fn malformed_versions_are_rejected() {
         for text in ["", "1.0@n1", "1@n1#0", "1.0@x#0", "1.4194304@n1#0", "1.-1@n1#0"] {
             assert!(parse_version(text).is_err(), "{text}");
         }
@@ -199,7 +199,7 @@ mod tests {
         }
 
         #[test]
-        fn a_line_has_no_line_end_and_tells_different_bytes_apart(a: Vec<u8>, b: Vec<u8>) {
+        fn escaping_is_injective_and_leaves_no_newline(a: Vec<u8>, b: Vec<u8>) {
             prop_assert!(!one_line(&a).contains(['\n', '\r', '\t']));
             prop_assert_eq!(a == b, one_line(&a) == one_line(&b));
         }

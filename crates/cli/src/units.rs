@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_size_is_refused() {
+    fn malformed_sizes_are_rejected() {
         for text in ["", "MiB", "-1", "1.5GiB", "256MB", "256mib", "99999999TiB", "1MiB1"] {
             assert_eq!(text.parse::<ByteCount>(), Err(ParseByteCountError(text.into())), "{text}");
         }

@@ -10,29 +10,29 @@ use crate::message::printable;
 use crate::output::Format;
 
 /// The delay before the notice. A request to a closed port has failed with its own error by then.
-const UNTOLD: Duration = Duration::from_millis(1500);
+const NOTICE_AFTER: Duration = Duration::from_millis(1500);
 
 /// Runs a command. If it is slow, calls `notify` once, as soon as the reason is known.
-pub(crate) async fn told<T>(
+pub(crate) async fn with_notice<T>(
     command: impl Future<Output = T>,
     why: impl Future<Output = String>,
-    say: impl FnOnce(&str),
+    notify: impl FnOnce(&str),
 ) -> T {
     tokio::pin!(command);
     let reason = async {
-        sleep(UNTOLD).await;
+        sleep(NOTICE_AFTER).await;
         why.await
     };
     tokio::select! {
         biased;
         done = &mut command => return done,
-        reason = reason => say(&reason),
+        reason = reason => notify(&reason),
     }
     command.await
 }
 
 /// The reason why a command is slow: `known`, or else the error that makes its requests retry.
-pub(crate) async fn why(known: Option<&'static str>, context: &Context) -> String {
+pub(crate) async fn reason(known: Option<&'static str>, context: &Context) -> String {
     match known {
         Some(known) => known.to_string(),
         None => context.hindered().await.to_string(),
@@ -41,7 +41,7 @@ pub(crate) async fn why(known: Option<&'static str>, context: &Context) -> Strin
 
 /// Prints the notice, except with JSON output. It writes directly to stderr, because the command has borrowed
 /// the `Output`.
-pub(crate) fn say(why: &str, format: Format) {
+pub(crate) fn print_notice(why: &str, format: Format) {
     if format == Format::Text {
         // A failure to write to stderr cannot be reported.
         let _ = writeln!(std::io::stderr(), "waiting: {}", printable(why));
@@ -54,18 +54,18 @@ mod tests {
 
     use super::*;
 
-    async fn said(takes_ms: u64, why: impl Future<Output = String>) -> Vec<String> {
-        let mut said = Vec::new();
+    async fn notices(takes_ms: u64, why: impl Future<Output = String>) -> Vec<String> {
+        let mut notices = Vec::new();
         let command = sleep(Duration::from_millis(takes_ms));
-        told(command, why, |why| said.push(why.to_string())).await;
-        said
+        with_notice(command, why, |why| notices.push(why.to_string())).await;
+        notices
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_command_that_takes_long_says_why_and_only_once() {
+    async fn only_a_slow_command_prints_a_notice_and_only_once() {
         let why = || ready("no leader".to_string());
-        assert!(said(1_400, why()).await.is_empty());
-        assert_eq!(said(5_000, why()).await, ["no leader"]);
-        assert!(said(5_000, pending()).await.is_empty());
+        assert!(notices(1_400, why()).await.is_empty());
+        assert_eq!(notices(5_000, why()).await, ["no leader"]);
+        assert!(notices(5_000, pending()).await.is_empty());
     }
 }

@@ -73,7 +73,7 @@ pub fn main() -> ExitCode {
 fn run_start(flags: StartFlags, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let print = flags.print_config;
     let file = flags.config.as_deref().map(ConfigFile::read).transpose();
-    let options = file.and_then(|file| settings::settle(flags, file));
+    let options = file.and_then(|file| settings::load(flags, file));
     let options = options.map_err(|error| Failure::Config(error.to_string()))?;
     if print {
         output.raw(settings::to_toml(&options).as_bytes())?;
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_holds_together() {
+    fn the_command_line_is_valid() {
         grammar().debug_assert();
     }
 

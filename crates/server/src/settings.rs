@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   table ─▶ flags ─┐
-//!         ─▶ file ──┴─▶ settle: flag > variable > file > default, bounds, rules ─▶ StartOptions ─▶ start, print
+//!         ─▶ file ──┴─▶ load: flag > variable > file > default, bounds, rules ─▶ StartOptions ─▶ start, print
 //!         ─▶ reference (the page in docs/)
 //! ```
 //!
@@ -52,7 +52,7 @@ pub(crate) struct StartOptions {
 }
 
 /// Merges flags, file and defaults, in that order of precedence, and validates the result.
-pub(crate) fn settle(
+pub(crate) fn load(
     flags: StartFlags,
     mut file: Option<ConfigFile>,
 ) -> Result<StartOptions, ConfigError> {

@@ -110,12 +110,12 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
         biased;
         never = warn_daily(&node) => match never {},
         reason = node.failed() => anyhow::bail!("{reason}"),
-        () = signals.told_to_stop(tls.as_ref()) => {}
+        () = signals.stop_requested(tls.as_ref()) => {}
     }
     tracing::info!("stopping: other nodes take over; a second signal stops immediately");
     let stopped = tokio::select! {
         stopped = node.shut_down() => stopped,
-        () = signals.told_to_stop(tls.as_ref()) => anyhow::bail!("stopped immediately by a second signal"),
+        () = signals.stop_requested(tls.as_ref()) => anyhow::bail!("stopped immediately by a second signal"),
     };
     if !stopped {
         tracing::error!(
@@ -166,7 +166,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         tracing::info!("the store was migrated to a new format: older versions cannot open it");
     }
     let store = engine.store_id();
-    let engine: Arc<dyn Engine> = Arc::new(engine.wait_by(aside));
+    let engine: Arc<dyn Engine> = Arc::new(engine.wait_by(run_blocking));
     let clock = SkewedClock::new(SystemClock::new());
     clock.set_offset_us(options.clock_skew_ms * 1000);
     let timeouts = latitude_consensus::Settings {
@@ -240,7 +240,7 @@ fn region(options: &StartOptions, engine: &dyn Engine, store: StoreId) -> String
 }
 
 /// Runs a call that may block for a long time. The other tasks of its thread move to another thread.
-fn aside(run: &mut dyn FnMut()) {
+fn run_blocking(run: &mut dyn FnMut()) {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     match flavor {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(run),

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_and_levels_by_part_are_filters() {
+    fn levels_and_module_levels_are_filters() {
         for text in ["off", "info", "trace", "info,latitude_node=debug", "warn,openraft::core=info"]
         {
             assert_eq!(text.parse(), Ok(LogFilter(text.into())), "{text}");
@@ -182,7 +182,7 @@ mod tests {
 
     /// `EnvFilter` panics on this input.
     #[test]
-    fn letters_that_no_part_has_in_its_name_are_refused() {
+    fn non_ascii_filters_are_rejected() {
         let text = "\u{2028}in1Fo.laTi0ud\u{1f}née=debug";
         assert_eq!(text.parse::<LogFilter>(), Err(ParseLogFilterError(text.into())));
     }

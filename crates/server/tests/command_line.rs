@@ -44,7 +44,7 @@ fn start_is_in_the_help_in_completions_and_in_tips() {
 }
 
 #[test]
-fn a_command_line_that_makes_no_sense_exits_with_2_and_prints_no_answer() {
+fn an_invalid_command_line_exits_with_2_and_leaves_stdout_empty() {
     for arguments in [
         &["put", "k"][..],
         &["get"],
@@ -76,7 +76,7 @@ fn a_wrong_variable_of_the_environment_is_named() {
 }
 
 #[test]
-fn a_write_that_reaches_nobody_exits_with_3_because_it_had_no_effect() {
+fn a_write_to_an_unreachable_node_exits_with_3() {
     let (code, out, err) = latitude(&["put", "k", "v", "--to", NO_NODE, "--timeout", "200ms"]);
     assert_eq!((code, out.as_str()), (3, ""), "{err}");
     assert!(err.starts_with("error: ") && err.contains("\nhint: "), "{err}");
@@ -93,7 +93,7 @@ fn with_json_an_error_is_one_object_on_stderr() {
 }
 
 #[test]
-fn what_start_prints_as_its_configuration_it_also_takes() {
+fn start_accepts_its_printed_configuration() {
     let dir = tempfile::tempdir().expect("a directory can be created");
     let path = dir.path().join("node.toml");
     let (code, first, err) = start_with("[node]\nregion = \"eu\"\njoin = [\"a:1\"]\n", &path);
@@ -112,7 +112,7 @@ fn a_configuration_that_cannot_be_used_exits_with_2_and_names_file_and_line() {
 }
 
 #[test]
-fn an_import_that_cannot_begin_says_why_and_exits_with_2() {
+fn an_import_that_cannot_start_exits_with_2_and_the_reason() {
     let dir = tempfile::tempdir().expect("a directory can be created");
     let file = dir.path().join("rows.csv");
     std::fs::write(&file, "a,b\n").expect("the file can be written");
@@ -141,7 +141,7 @@ fn an_import_that_cannot_begin_says_why_and_exits_with_2() {
 }
 
 #[test]
-fn a_damaged_line_is_counted_with_its_number_and_reason() {
+fn a_malformed_line_is_counted_with_its_number_and_reason() {
     let dir = tempfile::tempdir().expect("a directory can be created");
     let file = dir.path().join("rows.jsonl");
     std::fs::write(&file, "{\"key\":\"a\"}\n").expect("the file can be written");
@@ -155,7 +155,7 @@ fn a_damaged_line_is_counted_with_its_number_and_reason() {
 }
 
 #[test]
-fn an_import_that_reaches_nobody_exits_with_3() {
+fn an_import_to_an_unreachable_node_exits_with_3() {
     let dir = tempfile::tempdir().expect("a directory can be created");
     let file = dir.path().join("rows.tsv");
     std::fs::write(&file, "a\t1\nb\t2\n").expect("the file can be written");
@@ -210,9 +210,10 @@ fn endless_input_is_refused_with_a_short_message() {
         command.env_clear().args(line.split(' ')).args(["--to", NO_NODE, "--timeout", "100ms"]);
         let zeros = std::fs::File::open("/dev/zero").expect("the device exists");
         let output = command.stdin(zeros).output().expect("the binary runs");
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(said.len() < 1000, "{line}: {} bytes", said.len());
-        assert!(output.status.code() == Some(2) && said.contains(why), "{line}: {said}");
+        let printed =
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(printed.len() < 1000, "{line}: {} bytes", printed.len());
+        assert!(output.status.code() == Some(2) && printed.contains(why), "{line}: {printed}");
     }
 }
 
@@ -271,8 +272,8 @@ fn the_key_of_an_import_is_a_column_or_a_tls_key() {
         ("get k --key moved", 3),
         ("get k --tls-key moved", 3),
     ] {
-        let (found, said) = run(&format!("{line} {tls}"));
-        assert_eq!(found, Some(code), "{line}: {said}");
+        let (found, printed) = run(&format!("{line} {tls}"));
+        assert_eq!(found, Some(code), "{line}: {printed}");
     }
 }
 
@@ -281,7 +282,7 @@ const TOKEN: &str =
     "AQcHBwcHBwcHBwcHBwcHBwcBFAUAAAAAAAAB6AcCAAABBAEB6AcCAAABAwGwCQAAq0fAxK7kxRLsCPJDn4gxdQ==";
 
 #[test]
-fn a_session_or_a_demand_that_makes_no_sense_exits_with_2_and_asks_nobody() {
+fn invalid_session_flags_exit_with_2_before_any_request() {
     let dir = tempfile::tempdir().expect("a directory can be created");
     let damaged = dir.path().join("damaged");
     std::fs::write(&damaged, &TOKEN[4..]).expect("the file can be written");
@@ -306,7 +307,7 @@ fn a_session_or_a_demand_that_makes_no_sense_exits_with_2_and_asks_nobody() {
 }
 
 #[test]
-fn a_session_whose_command_failed_is_as_it_was() {
+fn a_failed_command_leaves_the_session_unchanged() {
     let dir = tempfile::tempdir().expect("a directory can be created");
     let (new, old) = (dir.path().join("new"), dir.path().join("old"));
     std::fs::write(&old, TOKEN).expect("the file can be written");
@@ -320,7 +321,7 @@ fn a_session_whose_command_failed_is_as_it_was() {
 }
 
 #[test]
-fn the_tokens_of_sessions_can_be_looked_into_and_joined() {
+fn session_tokens_can_be_shown_and_joined() {
     let (code, out, err) = latitude(&["session", "show", TOKEN]);
     assert_eq!((code, err.as_str()), (0, ""));
     for line in

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keyspace};
-use crate::flags::session::{DurabilityFlags, InSession, durable};
+use crate::flags::session::{CommandSession, DurabilityFlags, durable};
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::value::KeyForm;
 use crate::output::{Format, Output};
@@ -51,7 +51,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let AddArgs { amount, min, max, data, .. } = &args;
     let key = text::key(&args.key, data.hex)?;
-    let mut session = InSession::of(&data.session)?;
+    let mut session = CommandSession::of(&data.session)?;
     let keyspace = durable(keyspace(data, context)?, &args.durability);
     let keyspace = session.on(keyspace, &data.session);
     let answer = if min.is_none() && max.is_none() {

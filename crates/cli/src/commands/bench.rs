@@ -203,15 +203,15 @@ async fn measure(mut args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, F
     let tls = args.tls.clone();
     if let Some(BenchCommand::Ycsb(args)) = args.command.take() {
         let options = args.options(own_program()?, tls.client()?).map_err(Failure::Usage)?;
-        let mut say = |what: &str| drop(output.note(what));
-        let report = ycsb::run(&options, invocation(), &mut say).await?;
+        let mut progress = |message: &str| drop(output.note(message));
+        let report = ycsb::run(&options, invocation(), &mut progress).await?;
         output.line(&report.render(style))?;
         return Ok(Exit::Success);
     }
     let options = options(args)?;
     // The measurement is valid even if its progress cannot be printed.
-    let mut say = |what: &str| drop(output.note(what));
-    let report = latitude_bench::run(&options, &mut say).await?;
+    let mut progress = |message: &str| drop(output.note(message));
+    let report = latitude_bench::run(&options, &mut progress).await?;
     output.line(&report.render(style))?;
     Ok(Exit::Success)
 }

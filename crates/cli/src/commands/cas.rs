@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keyspace, value};
-use crate::flags::session::{DurabilityFlags, InSession, durable};
+use crate::flags::session::{CommandSession, DurabilityFlags, durable};
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::value::KeyForm;
 use crate::output::{Format, Output};
@@ -76,7 +76,7 @@ pub(super) async fn run(
     };
     // `--delete` conflicts with NEW and `--file`, so `None` means delete.
     let new = value(args.new.as_deref(), args.file.as_deref(), context)?;
-    let mut session = InSession::of(&args.data.session)?;
+    let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
     let keyspace = session.on(keyspace, &args.data.session);
     let answer = keyspace.compare_and_set(&key, expected, new).await?;
@@ -128,7 +128,7 @@ mod tests {
     use crate::output::value::tests::version;
 
     #[test]
-    fn a_condition_that_held_names_the_version_written_and_else_the_one_found() {
+    fn json_has_the_written_or_the_found_version() {
         let key = Bytes::from_static(b"k");
         let applied = CasOutcome::Applied { version: version() };
         assert_eq!(

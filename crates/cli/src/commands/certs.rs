@@ -131,7 +131,7 @@ fn init(dir: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
         .map_err(|error| anyhow!("the certificate authority cannot be created: {error}"))?;
     let at = Files::new(dir, AUTHORITY.0, AUTHORITY.1);
     if at.certificate.exists() || at.key.exists() {
-        return Err(Failure::Advised {
+        return Err(Failure::UsageWithHint {
             message: format!("{} already has a certificate authority", dir.display()),
             hint: "a new authority would not accept the existing certificates: choose another directory with --certs"
                 .to_owned(),
@@ -168,7 +168,7 @@ fn host(text: &str) -> Result<String, Failure> {
     }
     // The text may be a URL with a password.
     let shown = text.rsplit('@').next().unwrap_or_default();
-    Err(Failure::Advised {
+    Err(Failure::UsageWithHint {
         message: format!("{shown:?} is not a valid host name or IP address"),
         hint: "give the host of --advertise, such as eu1.example.com or 10.0.0.1, without a port or a scheme, and \
                separate several hosts with spaces"
@@ -208,7 +208,7 @@ fn issue(
     let out = args.out.as_deref().unwrap_or(dir);
     let at = Files::new(out, &format!("{name}.crt"), &format!("{name}.key"));
     if at.certificate.exists() && !args.overwrite {
-        return Err(Failure::Advised {
+        return Err(Failure::UsageWithHint {
             message: format!("{} already exists", at.certificate.display()),
             hint: "renew it with --overwrite, or write into another directory with --out"
                 .to_owned(),
@@ -233,7 +233,7 @@ fn share_authority(dir: &Path, out: &Path) -> Result<(), Failure> {
     if !ours.iter().all(|authority| theirs.contains(authority)) {
         let key = key_of(dir).ok();
         if key_of(out).is_ok_and(|other| Some(other) != key) {
-            return Err(Failure::Advised {
+            return Err(Failure::UsageWithHint {
                 message: format!(
                     "{} is the directory of another certificate authority",
                     out.display()
@@ -302,7 +302,7 @@ fn authority(dir: &Path) -> Result<Authority, Failure> {
     if let Some(path) =
         [&certificate, &key].into_iter().find(|path| matches!(path.try_exists(), Ok(false)))
     {
-        return Err(Failure::Advised {
+        return Err(Failure::UsageWithHint {
             message: format!("{} is missing", path.display()),
             hint: "create a certificate authority with `latitude certs init`, or name its directory with --certs"
                 .to_owned(),
@@ -345,8 +345,8 @@ fn write(path: &Path, text: &str, mode: u32, overwrite: bool) -> anyhow::Result<
     if !overwrite && path.exists() {
         return Err(anyhow!("it already exists")).with_context(failed);
     }
-    let beside = path.with_extension("new");
-    fs::remove_file(&beside)
+    let temporary = path.with_extension("new");
+    fs::remove_file(&temporary)
         .or_else(|error| match error.kind() {
             ErrorKind::NotFound => Ok(()),
             _ => Err(error),
@@ -356,8 +356,8 @@ fn write(path: &Path, text: &str, mode: u32, overwrite: bool) -> anyhow::Result<
         .write(true)
         .create_new(true)
         .mode(mode)
-        .open(&beside)
+        .open(&temporary)
         .with_context(failed)?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).with_context(failed)?;
-    fs::rename(&beside, path).with_context(failed)
+    fs::rename(&temporary, path).with_context(failed)
 }

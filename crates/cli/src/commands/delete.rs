@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keys, keyspace};
-use crate::flags::session::{DurabilityFlags, InSession, durable};
+use crate::flags::session::{CommandSession, DurabilityFlags, durable};
 use crate::output::Output;
 use crate::output::receipt::print_written;
 use crate::text::parse_context;
@@ -57,7 +57,7 @@ pub(super) async fn run(
     }
     let form = key_form(&args.data);
     let keys = keys(&args.keys, &args.data)?;
-    let mut session = InSession::of(&args.data.session)?;
+    let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
     let keyspace = session.on(keyspace, &args.data.session);
     let alone = keys.len() == 1;

@@ -87,8 +87,8 @@ pub(super) async fn run(
         context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
     let mut sink = Sink::create(&args.out)?;
     let progress = Progress::new(None, output.format());
-    sink.write(format.above(), output)?;
-    let (mut rows, mut bytes) = (0u64, format.above().len() as u64);
+    sink.write(format.header(), output)?;
+    let (mut rows, mut bytes) = (0u64, format.header().len() as u64);
     let mut line = Vec::new();
     while let Some(scan) = next {
         let page = keyspace.scan(scan.limit(PAGE_ROWS as usize).page_bytes(PAGE_BYTES)).await?;

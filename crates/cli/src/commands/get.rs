@@ -12,7 +12,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keys, keyspace};
 use crate::flags::receipt::ReceiptArg;
-use crate::flags::session::{FreshnessFlags, InSession, fresh};
+use crate::flags::session::{CommandSession, FreshnessFlags, fresh};
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::sink::{Sink, refuse_overwrite};
 use crate::output::value::{KeyForm, row_json, value_json, value_lines, value_row};
@@ -83,7 +83,7 @@ pub(super) async fn run(
         }
         (out, _) => Some(out.as_deref().unwrap_or(Path::new("-"))),
     };
-    let mut session = InSession::of(&args.data.session)?;
+    let mut session = CommandSession::of(&args.data.session)?;
     let keyspace =
         session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
     let mut exit = Exit::Success;
@@ -108,8 +108,8 @@ pub(super) async fn run(
         }
         let saved = session.save();
         match bytes_to {
-            Some(path) => give_bytes(&key, &answer, form, path, args.data.receipt, output)?,
-            None => print_got(&key, &answer, form, alone, args.data.receipt, output)?,
+            Some(path) => write_raw(&key, &answer, form, path, args.data.receipt, output)?,
+            None => print_value(&key, &answer, form, alone, args.data.receipt, output)?,
         }
         saved?;
     }
@@ -118,7 +118,7 @@ pub(super) async fn run(
 
 /// Writes the exact bytes of a value to a file or to stdout. If the key does not exist, the file is
 /// unchanged.
-fn give_bytes(
+fn write_raw(
     key: &Bytes,
     answer: &Answer<Held>,
     form: KeyForm,
@@ -157,7 +157,7 @@ fn bytes_of(value: &TypedValue) -> Option<Bytes> {
     }
 }
 
-fn print_got(
+fn print_value(
     key: &Bytes,
     answer: &Answer<Held>,
     form: KeyForm,
@@ -239,10 +239,17 @@ mod tests {
     }
 
     #[test]
-    fn one_value_is_printed_as_it_is() {
+    fn a_single_value_is_printed_unescaped() {
         let key = Bytes::from_static(b"k");
         let (out, err) = printed(Format::Text, |output| {
-            print_got(&key, &got(Some(b"a\tb\xff")), KeyForm::Text, true, ReceiptArg::None, output)
+            print_value(
+                &key,
+                &got(Some(b"a\tb\xff")),
+                KeyForm::Text,
+                true,
+                ReceiptArg::None,
+                output,
+            )
         });
         assert_eq!((out.as_slice(), err.as_str()), (&b"a\tb\xff\n"[..], ""));
     }
@@ -251,7 +258,7 @@ mod tests {
     fn one_of_several_values_is_printed_with_its_key_on_one_line() {
         let key = Bytes::from_static(b"k");
         let (out, _) = printed(Format::Text, |output| {
-            print_got(&key, &got(Some(b"a\tb")), KeyForm::Text, false, ReceiptArg::None, output)
+            print_value(&key, &got(Some(b"a\tb")), KeyForm::Text, false, ReceiptArg::None, output)
         });
         assert_eq!(out, b"k\ta\\tb\n");
     }
@@ -260,18 +267,18 @@ mod tests {
     fn an_absent_key_prints_nothing_a_script_could_take_for_a_value() {
         let key = Bytes::from_static(b"k");
         let (out, err) = printed(Format::Text, |output| {
-            print_got(&key, &got(None), KeyForm::Text, true, ReceiptArg::None, output)
+            print_value(&key, &got(None), KeyForm::Text, true, ReceiptArg::None, output)
         });
         assert_eq!((out.as_slice(), err.as_str()), (&b""[..], "not found: k\n"));
     }
 
     #[test]
-    fn a_flag_that_is_off_says_so_and_an_empty_set_is_not_found() {
+    fn a_disabled_flag_prints_off_and_an_empty_set_is_not_found() {
         let key = Bytes::from_static(b"k");
         let print = |value: TypedValue, alone| {
             printed(Format::Text, |output| {
                 let held = answer(Held { value, version: None });
-                print_got(&key, &held, KeyForm::Text, alone, ReceiptArg::None, output)
+                print_value(&key, &held, KeyForm::Text, alone, ReceiptArg::None, output)
             })
         };
         assert_eq!(print(TypedValue::Flag(false), true), (b"off\n".to_vec(), String::new()));
@@ -281,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn siblings_are_lines_and_their_context_is_beside_them() {
+    fn siblings_go_to_stdout_and_their_context_to_stderr() {
         let key = Bytes::from_static(b"k");
         let siblings = latitude_client::Siblings {
             values: vec![latitude_client::Sibling { value: "a".into(), version: version() }],
@@ -289,7 +296,7 @@ mod tests {
         };
         let held = Held { value: TypedValue::Siblings(siblings), version: Some(version()) };
         let (out, err) = printed(Format::Text, |output| {
-            print_got(&key, &answer(held), KeyForm::Text, true, ReceiptArg::None, output)
+            print_value(&key, &answer(held), KeyForm::Text, true, ReceiptArg::None, output)
         });
         assert_eq!((out.as_slice(), err.as_str()), (&b"a\n"[..], "context: AQ==\n"));
     }
@@ -298,12 +305,12 @@ mod tests {
     fn a_receipt_goes_to_stderr_as_text_and_into_the_object_as_json() {
         let key = Bytes::from_static(b"k");
         let (out, err) = printed(Format::Text, |output| {
-            print_got(&key, &got(Some(b"v")), KeyForm::Text, true, ReceiptArg::Full, output)
+            print_value(&key, &got(Some(b"v")), KeyForm::Text, true, ReceiptArg::Full, output)
         });
         assert_eq!(out, b"v\n");
         assert!(err.contains("attempts        1"), "{err}");
         let (out, err) = printed(Format::Json, |output| {
-            print_got(&key, &got(Some(b"v")), KeyForm::Text, true, ReceiptArg::Full, output)
+            print_value(&key, &got(Some(b"v")), KeyForm::Text, true, ReceiptArg::Full, output)
         });
         let object: Json = serde_json::from_slice(&out).unwrap();
         assert_eq!((&object["value"], &object["receipt"]["attempts"]), (&json!("v"), &json!(1)));

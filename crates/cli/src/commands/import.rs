@@ -18,7 +18,7 @@ use encoding_rs::Encoding;
 use latitude_client::{Keyspace, Level, ReceiptDetail};
 use tokio::io::AsyncRead;
 
-use self::pipeline::Broken;
+use self::pipeline::Aborted;
 use self::tally::Tally;
 use self::write::Writer;
 use super::interrupted;
@@ -30,7 +30,7 @@ use crate::message::printable;
 use crate::output::progress::Progress;
 use crate::output::sink::refuse_overwrite;
 use crate::output::{Format, Output};
-use crate::rows::{Columns, Layout, NoTable, Parser, RowFormat, Source, Unreadable, ValueType};
+use crate::rows::{Columns, HeaderError, Layout, OpenError, Parser, RowFormat, Source, ValueType};
 use crate::text::one_line;
 
 pub(super) const EXAMPLES: &str = "\
@@ -139,7 +139,7 @@ fn encoding(label: &str) -> Result<&'static Encoding, String> {
 
 /// In `import`, `--key` can name a column, so the TLS key flag becomes `--tls-key`. `--cert-key` is a
 /// released alias.
-pub(super) fn beside_columns(key: clap::Arg) -> clap::Arg {
+pub(super) fn rename_tls_key(key: clap::Arg) -> clap::Arg {
     key.long("tls-key").alias(None).alias("cert-key")
 }
 
@@ -164,13 +164,13 @@ pub(super) async fn run(
     let layout = Layout { format, columns, separator: args.separator };
     let source = Source::open(file, args.encoding).await.map_err(|error| cannot(&error))?;
     let (parser, mut pieces) = Parser::open(source, layout).await.map_err(|why| match why {
-        Unreadable::Source(error) => cannot(&error),
-        Unreadable::Table(why) => {
+        OpenError::Source(error) => cannot(&error),
+        OpenError::Table(why) => {
             let message = format!("{name}: {why}");
             match why {
-                NoTable::Missing { wanted, names, .. } => {
+                HeaderError::Missing { wanted, names, .. } => {
                     let hint = advice::advice(&wanted, &names, &context.typed());
-                    Failure::Advised { message, hint }
+                    Failure::UsageWithHint { message, hint }
                 }
                 _ => Failure::Usage(message),
             }
@@ -210,11 +210,11 @@ pub(super) async fn run(
     let mut done = tokio::select! {
         done = pipeline::run(&mut pieces, options, put, &mut tally) => done,
         // The shell handles Ctrl-C itself.
-        () = interrupted(), if !context.is_of_shell() => Err(Broken::Interrupted),
+        () = interrupted(), if !context.is_shell() => Err(Aborted::Interrupted),
     };
     drop(progress);
     if let Some(rejects) = &mut rejects {
-        done = done.and(rejects.flush().map_err(Broken::Rejects));
+        done = done.and(rejects.flush().map_err(Aborted::Rejects));
     }
 
     // Print the summary even after an abort, because the rows written so far remain.
@@ -228,25 +228,25 @@ pub(super) async fn run(
             args.at.keyspace
         ))?;
     }
-    if tally.last_line_open {
+    if tally.lacks_final_newline {
         output.note(&format!(
             "the last line of {name} does not end with a newline: if the file was truncated, its last value is \
              incomplete"
         ))?;
     }
-    for (doubt, line) in &tally.doubts {
-        output.note(&format!("warning: line {line} of {name} {}", doubt.warning()))?;
+    for (warning, line) in &tally.warnings {
+        output.note(&format!("warning: line {line} of {name} {}", warning.message()))?;
     }
     match done {
         Ok(()) => Ok(tally.exit()),
-        Err(Broken::Source(error)) => {
+        Err(Aborted::Source(error)) => {
             Err(anyhow!("{name} cannot be read to its end: {error}").into())
         }
-        Err(Broken::Rejects(error)) => {
+        Err(Aborted::Rejects(error)) => {
             let path = args.rejects.unwrap_or_default();
             Err(anyhow!("{} cannot be written: {error}", path.display()).into())
         }
-        Err(Broken::Interrupted) => {
+        Err(Aborted::Interrupted) => {
             output.note(
                 "interrupted: rows in flight may still be written; it is safe to run the import again",
             )?;

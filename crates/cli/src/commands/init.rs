@@ -41,18 +41,20 @@ pub struct InitArgs {
 
 pub(super) async fn run(args: InitArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let admin = args.tls.client()?.seeds(seeds(&args.to)).build().admin();
-    let made = admin.init(Some(args.wait));
+    let initialized = admin.init(Some(args.wait));
     let why = async { "all nodes in the --join list must be running".to_string() };
-    let reply = waiting::told(made, why, |why| waiting::say(why, output.format())).await?;
+    let reply =
+        waiting::with_notice(initialized, why, |why| waiting::print_notice(why, output.format()))
+            .await?;
     match output.format() {
-        Format::Text => output.line(&cluster_made(&reply))?,
-        Format::Json => output.json(&cluster_made_json(&reply))?,
+        Format::Text => output.line(&init_text(&reply))?,
+        Format::Json => output.json(&init_json(&reply))?,
     }
     Ok(Exit::Success)
 }
 
 /// The result of `latitude init` as text.
-fn cluster_made(reply: &InitReply) -> String {
+fn init_text(reply: &InitReply) -> String {
     let id = hex::encode(&reply.cluster_id);
     let first = match (reply.created, reply.nodes.len()) {
         (true, 1) => format!("Initialized cluster {id} with 1 node."),
@@ -63,7 +65,7 @@ fn cluster_made(reply: &InitReply) -> String {
 }
 
 /// The result of `latitude init` as JSON.
-fn cluster_made_json(reply: &InitReply) -> Json {
+fn init_json(reply: &InitReply) -> Json {
     json!({
         "cluster": hex::encode(&reply.cluster_id),
         "created": reply.created,
@@ -79,7 +81,7 @@ mod tests {
     use crate::commands::admin::nodes::tests::two_nodes;
 
     #[test]
-    fn making_a_cluster_twice_is_told_from_making_it() {
+    fn a_repeated_init_reports_the_existing_cluster() {
         let reply = InitReply {
             cluster_id: Bytes::from_static(&[1; 16]),
             nodes: two_nodes(),
@@ -87,11 +89,10 @@ mod tests {
         };
         let id = "01".repeat(16);
         assert!(
-            cluster_made(&reply)
-                .starts_with(&format!("Initialized cluster {id} with 2 nodes.\nNODE"))
+            init_text(&reply).starts_with(&format!("Initialized cluster {id} with 2 nodes.\nNODE"))
         );
         let again = InitReply { created: false, ..reply };
-        assert!(cluster_made(&again).starts_with(&format!("Cluster {id} is already initialized.")));
-        assert_eq!(cluster_made_json(&again)["created"], false);
+        assert!(init_text(&again).starts_with(&format!("Cluster {id} is already initialized.")));
+        assert_eq!(init_json(&again)["created"], false);
     }
 }

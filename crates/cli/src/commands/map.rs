@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, keyspace, value};
-use crate::flags::session::{DurabilityFlags, InSession, durable};
+use crate::flags::session::{CommandSession, DurabilityFlags, durable};
 use crate::output::Output;
 use crate::output::receipt::print_written;
 use crate::text;
@@ -57,7 +57,7 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let key = text::key(&args.key, args.data.hex)?;
-    let mut session = InSession::of(&args.data.session)?;
+    let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
     let keyspace = session.on(keyspace, &args.data.session);
     let answer = match args.action {

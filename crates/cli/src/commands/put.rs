@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, keyspace, value};
-use crate::flags::session::{DurabilityFlags, InSession, durable};
+use crate::flags::session::{CommandSession, DurabilityFlags, durable};
 use crate::output::Output;
 use crate::output::receipt::print_written;
 use crate::text::{self, parse_context};
@@ -54,7 +54,7 @@ pub(super) async fn run(
     let key = text::key(&args.key, args.data.hex)?;
     let value = value(args.value.as_deref(), args.file.as_deref(), context)?
         .ok_or_else(|| Failure::Usage("the value is missing: give VALUE or --file".to_string()))?;
-    let mut session = InSession::of(&args.data.session)?;
+    let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
     let keyspace = session.on(keyspace, &args.data.session);
     let answer = match args.context {

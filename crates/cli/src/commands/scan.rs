@@ -9,7 +9,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keyspace, span_of};
 use crate::flags::receipt::ReceiptArg;
-use crate::flags::session::{FreshnessFlags, InSession, fresh};
+use crate::flags::session::{CommandSession, FreshnessFlags, fresh};
 use crate::output::receipt::{full_receipt, print_receipt};
 use crate::output::value::{KeyForm, row_json, row_line, value_json, value_row};
 use crate::output::{Format, Output};
@@ -65,7 +65,7 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let form = key_form(&args.data);
-    let mut session = InSession::of(&args.data.session)?;
+    let mut session = CommandSession::of(&args.data.session)?;
     let keyspace =
         session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
     let mut next = Some(span(&args)?);
@@ -147,12 +147,12 @@ mod tests {
     use latitude_types::KEY_LEN_MAX;
 
     use super::*;
-    use crate::commands::{Ask, Command};
+    use crate::commands::{ClusterCommand, Command};
     use crate::grammar::Cli;
 
     fn scan_args(line: &str) -> ScanArgs {
         match Cli::try_parse_from(line.split_whitespace()).unwrap().command {
-            Command::Ask(Ask::Scan(args)) => args,
+            Command::Cluster(ClusterCommand::Scan(args)) => args,
             other => panic!("{other:?} is not a scan"),
         }
     }

@@ -73,7 +73,7 @@ Examples:
 pub(super) fn run(args: &SessionArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     match &args.command {
         SessionCommand::Show { session } => {
-            let token = known(&session_of(session)?)?;
+            let token = decode(&session_of(session)?)?;
             match (output.format(), token) {
                 (Format::Text, Some(token)) => output.line(&session_text(&token))?,
                 (Format::Text, None) => output.note("the session is empty")?,
@@ -98,7 +98,7 @@ pub(super) fn run(args: &SessionArgs, output: &mut Output<'_>) -> Result<Exit, F
 }
 
 /// Decodes the session's token. Returns `None` for an empty session.
-fn known(session: &Session) -> Result<Option<Token>, Failure> {
+fn decode(session: &Session) -> Result<Option<Token>, Failure> {
     let Some(text) = session.token() else { return Ok(None) };
     let bytes = BASE64
         .decode(text)
@@ -110,20 +110,20 @@ fn known(session: &Session) -> Result<Option<Token>, Failure> {
 fn session_text(token: &Token) -> String {
     let past = token.past();
     let mut block = String::new();
-    let mut say = |label: &str, text: String| block += &format!("{label:<18} {text}\n");
-    say("cluster", token.cluster.id.to_string());
-    say("incarnation", token.cluster.incarnation.to_string());
-    say("clock", time(token.clock()));
-    say("session timestamp", stamp(token.stood()));
+    let mut add_line = |label: &str, text: String| block += &format!("{label:<18} {text}\n");
+    add_line("cluster", token.cluster.id.to_string());
+    add_line("incarnation", token.cluster.incarnation.to_string());
+    add_line("clock", time(token.clock()));
+    add_line("session timestamp", stamp(token.stood()));
     for (range, epoch, met) in &past.log {
-        say("log", format!("{range}{epoch} {}", stamp(*met)));
+        add_line("log", format!("{range}{epoch} {}", stamp(*met)));
     }
-    say("log, others", stamp(past.log_floor));
+    add_line("log, others", stamp(past.log_floor));
     for (label, positions) in [("seen", &past.seen), ("own writes", token.own())] {
         for (node, position) in &positions.by_node {
-            say(label, format!("{node} {}", time(*position)));
+            add_line(label, format!("{node} {}", time(*position)));
         }
-        say(&format!("{label}, others"), time(positions.floor));
+        add_line(&format!("{label}, others"), time(positions.floor));
     }
     block.truncate(block.trim_end().len());
     block
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_is_shown_with_dates_and_says_where_it_holds_nothing() {
+    fn a_session_is_shown_with_dates_and_empty_fields() {
         assert_eq!(
             session_text(&token()),
             "\
@@ -224,7 +224,7 @@ own writes, others none"
     }
 
     #[test]
-    fn machines_get_the_same_as_fields() {
+    fn json_has_the_same_fields() {
         let json = session_json(&token());
         assert_eq!(json["stands_at"]["node"], 2);
         assert_eq!(json["log"][0]["range"], 4);

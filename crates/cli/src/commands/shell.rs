@@ -100,7 +100,7 @@ pub(super) fn run(mut args: ShellArgs, output: &mut Output<'_>) -> Result<Exit, 
         shell.context.end_session();
     }
     let exit = if io::stdin().is_terminal() && io::stdout().is_terminal() {
-        shell.converse(output)
+        shell.run_interactive(output)
     } else {
         shell.run_lines(io::stdin(), stop_on_error, output)
     };
@@ -130,7 +130,7 @@ impl<'a> Shell<'a> {
     }
 
     /// Reads and runs lines from the terminal.
-    fn converse(&mut self, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    fn run_interactive(&mut self, output: &mut Output<'_>) -> Result<Exit, Failure> {
         let lookup =
             completion::Lookup::new(self.runtime.handle().clone(), Rc::clone(&self.context));
         let mut terminal = Terminal::open(lookup, output)?;
@@ -211,11 +211,11 @@ impl<'a> Shell<'a> {
         };
         let exit = match *command {
             Line::Quit => return Ok(Done::Quit),
-            Line::Ask(ask) => {
+            Line::Cluster(command) => {
                 self.context.set_typed(shlex::split(text).unwrap_or_default());
-                let (format, reads) = (ask.format(), ask.reads());
+                let (format, reads) = (command.format(), command.reads());
                 let mut output = output.of(format);
-                let run = commands::ask(ask, &self.context, &mut output);
+                let run = commands::run_on_cluster(command, &self.context, &mut output);
                 let exit = self.runtime.block_on(async {
                     tokio::select! {
                         exit = run => exit.map(Some),
@@ -326,14 +326,14 @@ mod tests {
     }
 
     #[test]
-    fn told_so_it_stops_at_the_first_failure() {
+    fn stop_on_error_stops_at_the_first_failure() {
         let (exit, _, err, state) = run_script("--stop-on-error", "nonsense\nuse users\n");
         assert_eq!((exit, state.keyspace.as_str()), (Exit::Refused, "default"));
         assert!(err.contains("unrecognized subcommand 'nonsense'"), "{err}");
     }
 
     #[test]
-    fn a_command_does_not_eat_the_lines_after_it() {
+    fn a_command_cannot_consume_the_following_lines() {
         for line in ["put k -", "import - --format tsv"] {
             let (exit, _, err, _) = run_script("", &format!("{line}\nk\tv\n"));
             assert_eq!(exit, Exit::Refused);
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_printed_as_the_shell_was_told_or_as_the_line_says() {
+    fn errors_use_the_output_format_of_the_shell_or_the_line() {
         let (_, _, err, _) = run_script("--output json", "get k\n");
         assert!(err.starts_with("{\"error\":"), "{err}");
         let (_, _, err, _) = run_script("", "get k --output json\n");

@@ -72,7 +72,7 @@ pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, 
         return Ok(Exit::Success);
     }
     for left in (0..args.count.unwrap_or(1)).rev() {
-        let (load, moves, health) = look(&admin, RANGES.0).await?;
+        let (load, moves, health) = fetch(&admin, RANGES.0).await?;
         let columns =
             Term::stdout().size_checked().map_or(usize::MAX, |(_, columns)| columns.into());
         let screen = Screen { columns, lines: usize::MAX, is_styled: false };
@@ -92,7 +92,7 @@ pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, 
 
 /// Redraws until it is dropped. After the first view, an error replaces the summary line.
 async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Result<(), Failure> {
-    let (mut view, mut trouble) = (look(admin, RANGES.1).await?, None::<String>);
+    let (mut view, mut last_error) = (fetch(admin, RANGES.1).await?, None::<String>);
     // Push the current screen content into the scrollback.
     output.raw("\n".repeat(Term::stdout().size().0.into()).as_bytes())?;
     loop {
@@ -100,22 +100,22 @@ async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Res
         let (lines, columns) = (usize::from(lines).saturating_sub(1), usize::from(columns));
         let screen = Screen { columns, lines, is_styled: console::colors_enabled() };
         let mut lines = top(&view.0, &view.1, &view.2, screen);
-        if let Some((first, trouble)) = lines.first_mut().zip(trouble.take()) {
-            *first = truncate_str(&trouble, columns, "…").into();
+        if let Some((first, last_error)) = lines.first_mut().zip(last_error.take()) {
+            *first = truncate_str(&last_error, columns, "…").into();
         }
         let lines: String = lines.iter().flat_map(|line| [CLEAR_LINE, line, "\n"]).collect();
         output.raw([HOME, &lines, CLEAR_BELOW].concat().as_bytes())?;
         output.flush()?;
         sleep(interval).await;
-        match look(admin, RANGES.1).await {
+        match fetch(admin, RANGES.1).await {
             Ok(new) => view = new,
-            Err(error) => trouble = Some(format!("REFRESH FAILED: {error}")),
+            Err(error) => last_error = Some(format!("REFRESH FAILED: {error}")),
         }
     }
 }
 
 /// Fetches the load, the moves in progress, and the health of the cluster.
-async fn look(
+async fn fetch(
     admin: &Admin,
     ranges: u32,
 ) -> latitude_types::Result<(LoadReply, ListMovesReply, ClusterHealth)> {

@@ -51,12 +51,12 @@ fn weaker_level() -> impl TypedValueParser<Value = Level> {
 
 /// The session of a command, if it has one.
 #[derive(Debug)]
-pub(crate) struct InSession {
+pub(crate) struct CommandSession {
     file: Option<SessionFile>,
     session: Option<Session>,
 }
 
-impl InSession {
+impl CommandSession {
     /// Opens the session that the flags name.
     ///
     /// # Errors

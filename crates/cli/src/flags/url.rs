@@ -75,21 +75,23 @@ mod tests {
     use super::*;
     use crate::commands::admin::AdminCommand;
     use crate::commands::admin::role::RoleCommand;
-    use crate::commands::{self, Ask};
+    use crate::commands::{self, ClusterCommand};
     use crate::grammar::Cli;
 
-    fn parse(line: &str) -> Ask {
+    fn parse(line: &str) -> ClusterCommand {
         let line = format!("latitude {line} --url latitude://ada@a,b:2/orders?level=causal");
         let words: Vec<_> = line.split(' ').map(Into::into).collect();
         let cli =
             <Cli>::from_arg_matches(&parse_with_url(<Cli>::command(), &words).unwrap()).unwrap();
-        let commands::Command::Ask(ask) = cli.command else { panic!("{line}") };
-        ask
+        let commands::Command::Cluster(cluster_command) = cli.command else { panic!("{line}") };
+        cluster_command
     }
 
     #[test]
-    fn a_url_gives_what_flags_leave_out() {
-        let Ask::Get(get) = parse("get k --keyspace other") else { panic!("it is a get") };
+    fn a_url_supplies_omitted_flags() {
+        let ClusterCommand::Get(get) = parse("get k --keyspace other") else {
+            panic!("it is a get")
+        };
         assert_eq!(
             (get.data.at.keyspace.as_str(), get.data.at.level),
             ("other", Some(Level::Causal))
@@ -100,7 +102,7 @@ mod tests {
 
     #[test]
     fn the_keyspace_of_a_url_does_not_narrow_a_role() {
-        let Ask::Admin(admin) = parse("admin role create r --allow read") else {
+        let ClusterCommand::Admin(admin) = parse("admin role create r --allow read") else {
             panic!("it is admin")
         };
         assert_eq!(admin.connect.to.len(), 2);

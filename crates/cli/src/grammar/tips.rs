@@ -8,7 +8,7 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 
 /// Groups of synonyms: our command names and those of other programs.
-const SAME: [&[&str]; 10] = [
+const SYNONYMS: [&[&str]; 10] = [
     &["delete", "drop", "del", "rm", "remove"],
     &["scan", "list", "ls", "keys", "show"],
     &["create", "new", "make"],
@@ -23,16 +23,16 @@ const SAME: [&[&str]; 10] = [
 
 /// Adds a tip to the error if one applies. `words` is the line that `command` failed to parse.
 pub(crate) fn with_tip(mut error: Error, command: &Command, words: &[OsString]) -> Error {
-    let said = |kind| match error.get(kind) {
-        Some(ContextValue::String(said)) => said.clone(),
+    let context_of = |kind| match error.get(kind) {
+        Some(ContextValue::String(context_of)) => context_of.clone(),
         _ => String::new(),
     };
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
     let is_typed = |name: &str| words.iter().any(|word| word == name);
-    let argument = said(ContextKind::InvalidArg);
+    let argument = context_of(ContextKind::InvalidArg);
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand => {
-            let word = said(ContextKind::InvalidSubcommand);
+            let word = context_of(ContextKind::InvalidSubcommand);
             // Find the command under which the unknown subcommand was typed.
             let before = words.iter().take_while(|typed| **typed != *word);
             let parent =
@@ -79,7 +79,7 @@ fn variable(command: &Command, flag: &str) -> Option<String> {
 /// The path below `parent` of the subcommand that `word` probably means.
 fn meant(parent: &Command, word: &str) -> Option<String> {
     let is_meant = |name: &str| {
-        let is_same = SAME.iter().any(|names| names.contains(&name) && names.contains(&word));
+        let is_same = SYNONYMS.iter().any(|names| names.contains(&name) && names.contains(&word));
         name == word || is_same || letters(name) == letters(word)
     };
     let names = || parent.get_subcommands().map(Command::get_name);
@@ -105,14 +105,14 @@ mod tests {
     use super::*;
     use crate::grammar::Cli;
 
-    fn told(line: &str) -> String {
+    fn error_text(line: &str) -> String {
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         let error = <Cli>::try_parse_from(&words).unwrap_err();
         with_tip(error, &<Cli>::command(), &words).to_string()
     }
 
     #[test]
-    fn a_word_that_is_no_command_is_answered_with_the_one_that_was_meant() {
+    fn an_unknown_command_suggests_the_intended_one() {
         for (line, meant) in [
             ("gte greeting", "'get'"),
             ("del greeting", "'delete'"),
@@ -124,17 +124,17 @@ mod tests {
             ("admin keyspace ls", "'list'"),
             ("admin keyspace rm users", "'drop'"),
         ] {
-            let told = told(&format!("latitude {line}"));
-            assert!(told.contains(&format!("exists: {meant}")), "{line}: {told}");
+            let error_text = error_text(&format!("latitude {line}"));
+            assert!(error_text.contains(&format!("exists: {meant}")), "{line}: {error_text}");
         }
-        assert!(!told("latitude frobnicate").contains("tip"));
+        assert!(!error_text("latitude frobnicate").contains("tip"));
     }
 
     #[test]
-    fn habits_from_elsewhere_are_answered_with_what_to_type() {
-        assert!(told("latitude set greeting hello").contains("`put` writes a value"));
-        assert!(told("latitude scan user/").contains("'--prefix user/'"));
+    fn syntax_of_other_databases_gets_a_tip() {
+        assert!(error_text("latitude set greeting hello").contains("`put` writes a value"));
+        assert!(error_text("latitude scan user/").contains("'--prefix user/'"));
         // A value from a flag needs no tip about the variable.
-        assert!(!told("latitude get k --to nowhere").contains("LATITUDE_TO"));
+        assert!(!error_text("latitude get k --to nowhere").contains("LATITUDE_TO"));
     }
 }

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_template_is_one() {
+    fn every_template_is_valid() {
         for total in [None, Some(1)] {
             let progress = Progress::new(total, Format::Text);
             progress.set(1, 1);

@@ -107,7 +107,7 @@ fn receipt_line<T>(answer: &Answer<T>) -> String {
 /// The fields of a receipt: JSON key, text value and JSON value.
 fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
     let mut fields = Vec::new();
-    let mut say = |name, text: String, json| fields.push((name, text, json));
+    let mut add = |name, text: String, json| fields.push((name, text, json));
     let ms = |duration: Duration| {
         let ms = duration.as_micros() as f64 / 1000.0;
         (format!("{ms:.3} ms"), json!(duration.as_micros() as u64))
@@ -116,83 +116,83 @@ fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
         let Receipt { node, region, range, epoch, keyspace, .. } = receipt;
         let name = |level: Option<latitude_types::Level>| level.map(latitude_types::Level::name);
         let (given, asked) = (name(receipt.level_given), name(receipt.level_asked));
-        say("level_asked", asked.unwrap_or("not reported").to_string(), json!(asked));
-        say("level_given", given.unwrap_or("not reported").to_string(), json!(given));
+        add("level_asked", asked.unwrap_or("not reported").to_string(), json!(asked));
+        add("level_given", given.unwrap_or("not reported").to_string(), json!(given));
         if let Some(why) = &receipt.fallback {
-            say("fallback", why.clone(), json!(why));
+            add("fallback", why.clone(), json!(why));
         }
-        say("node", node.to_string(), json!(node.0));
-        say("region", region.clone(), json!(region));
+        add("node", node.to_string(), json!(node.0));
+        add("region", region.clone(), json!(region));
         if let Some(role) = receipt.role {
-            say("role", role.to_string(), json!(role.to_string()));
+            add("role", role.to_string(), json!(role.to_string()));
         }
-        say("range", range.to_string(), json!(range.0));
-        say("epoch", epoch.to_string(), json!(epoch.0));
-        say("keyspace", keyspace.to_string(), json!(keyspace.0));
+        add("range", range.to_string(), json!(range.0));
+        add("epoch", epoch.to_string(), json!(epoch.0));
+        add("keyspace", keyspace.to_string(), json!(keyspace.0));
         if let Some(version) = receipt.version {
-            say("version", version.to_string(), json!(version.to_string()));
+            add("version", version.to_string(), json!(version.to_string()));
         }
         if let Some((term, index)) = receipt.log {
             let text = format!("term {term}, index {index}");
-            say("log", text, json!({ "term": term, "index": index }));
+            add("log", text, json!({ "term": term, "index": index }));
         }
         if let Some(closed) = receipt.closed {
-            say("closed", closed.to_string(), json!(closed.to_string()));
+            add("closed", closed.to_string(), json!(closed.to_string()));
         }
         if let Some(as_of) = receipt.as_of {
-            say("as_of", as_of.to_string(), json!(as_of.to_string()));
+            add("as_of", as_of.to_string(), json!(as_of.to_string()));
             let date = date(as_of.unix_ms());
-            say("as_of_utc", date.clone(), json!(date));
+            add("as_of_utc", date.clone(), json!(date));
         }
         if let Some(proof) = receipt.proof {
-            say("proof", proof.to_string(), json!(proof.to_string()));
+            add("proof", proof.to_string(), json!(proof.to_string()));
         }
         if let Some(duplicate) = receipt.duplicate {
-            say("duplicate", duplicate.to_string(), json!(duplicate.to_string()));
-            say("retry_safe", yes_or_no(receipt.retry_safe), json!(receipt.retry_safe));
+            add("duplicate", duplicate.to_string(), json!(duplicate.to_string()));
+            add("retry_safe", yes_or_no(receipt.retry_safe), json!(receipt.retry_safe));
         }
         if !receipt.durable_on.is_empty() {
             let nodes: Vec<String> = receipt.durable_on.iter().map(ToString::to_string).collect();
-            say("durable_on", nodes.join(", "), json!(receipt.durable_on));
+            add("durable_on", nodes.join(", "), json!(receipt.durable_on));
         }
         if receipt.superseded {
             let text = "yes: a write with a later timestamp already exists";
-            say("superseded", text.to_string(), json!(true));
+            add("superseded", text.to_string(), json!(true));
         }
         for of in &receipt.unfolded {
             let text = format!("{} from {}, the latest at {}", of.count, of.node, of.highest);
             let json =
                 json!({ "node": of.node, "count": of.count, "highest": of.highest.to_string() });
-            say("unfolded", text, json);
+            add("unfolded", text, json);
         }
         for (node, last) in &receipt.capped {
             let text = format!("{node} accepted no local writes in this range after {last}");
-            say("capped", text, json!({ "node": node, "last": last.to_string() }));
+            add("capped", text, json!({ "node": node, "last": last.to_string() }));
         }
         // Only a full receipt has a proof. In a short one, the remaining fields are unset.
         if receipt.proof.is_some() {
             let staleness = receipt.staleness.map(|staleness| staleness.as_millis() as u64);
             let text = staleness.map_or("unknown".to_string(), |ms| format!("at most {ms} ms"));
-            say("staleness_ms", text, json!(staleness));
-            say("covers_session", yes_or_no(receipt.covers_session), json!(receipt.covers_session));
+            add("staleness_ms", text, json!(staleness));
+            add("covers_session", yes_or_no(receipt.covers_session), json!(receipt.covers_session));
             let text = match receipt.not_closed {
                 true => {
                     "yes: rows from one range may depend on writes that are missing from another"
                 }
                 false => "no",
             };
-            say("not_closed", text.to_string(), json!(receipt.not_closed));
+            add("not_closed", text.to_string(), json!(receipt.not_closed));
             let (text, us) = ms(receipt.server_time);
-            say("server_us", text, us);
+            add("server_us", text, us);
         }
     }
     if !answer.token.is_empty() {
         let token = to_base64(&answer.token);
-        say("token", token.clone(), json!(token));
+        add("token", token.clone(), json!(token));
     }
-    say("attempts", answer.attempts.to_string(), json!(answer.attempts));
+    add("attempts", answer.attempts.to_string(), json!(answer.attempts));
     let (text, us) = ms(answer.latency);
-    say("latency_us", text, us);
+    add("latency_us", text, us);
     fields
 }
 
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receipt_is_an_aligned_block_for_people() {
+    fn a_text_receipt_is_an_aligned_block() {
         let (block, _) = full_receipt(&answer());
         assert_eq!(
             block,
@@ -273,7 +273,7 @@ latency         90.500 ms"
     }
 
     #[test]
-    fn a_short_receipt_is_a_line_with_level_node_and_how_fresh() {
+    fn a_short_receipt_has_level_node_and_staleness() {
         let mut answer = answer();
         assert_eq!(receipt_line(&answer), "strict from n2 (eu), on disk at n1, n2");
         let mut line = |given, staleness| {
@@ -291,7 +291,7 @@ latency         90.500 ms"
     }
 
     #[test]
-    fn a_receipt_keeps_numbers_as_numbers_for_machines() {
+    fn a_json_receipt_keeps_numbers_as_numbers() {
         let (_, json) = full_receipt(&answer());
         assert_eq!(json["node"], 2);
         assert_eq!(json["durable_on"], json!([1, 2]));
@@ -300,7 +300,7 @@ latency         90.500 ms"
     }
 
     #[test]
-    fn without_a_receipt_there_is_still_what_the_client_saw() {
+    fn attempts_and_latency_are_shown_without_a_receipt() {
         let answer = Answer { receipt: None, token: Bytes::new(), ..answer() };
         let (block, _) = full_receipt(&answer);
         assert_eq!(block, "attempts        1\nlatency         90.500 ms");

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn an_export_given_up_leaves_the_file_of_before() {
+    fn an_abandoned_export_leaves_the_old_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rows.tsv");
         std::fs::write(&path, "before").unwrap();
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_link_points_at_is_replaced_and_a_device_is_not() {
+    fn a_link_target_is_replaced_and_a_device_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let (target, link) = (dir.path().join("rows.tsv"), dir.path().join("link"));
         std::fs::write(&target, "before").unwrap();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_is_refused_before_anything_is_read() {
+    fn an_unwritable_path_fails_early() {
         for path in ["no/such/directory/rows.tsv", "/"] {
             let refused = Sink::create(Path::new(path)).err().expect("it cannot be written");
             assert_eq!(refused.exit(), Exit::Refused, "{refused}");

@@ -189,7 +189,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_absent_key_is_a_row_that_says_so() {
+    fn an_absent_key_has_found_false() {
         assert_eq!(
             row_json(KeyForm::Hex, b"\x01", None, true).to_string(),
             r#"{"key_hex":"01","found":false}"#
@@ -264,7 +264,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_does_not_exist_says_so_and_has_the_value_of_nothing() {
+    fn an_absent_counter_has_found_false_and_value_zero() {
         let held = Held { value: TypedValue::Counter(0), version: None };
         assert_eq!(
             value_json(KeyForm::Text, b"k", &held).to_string(),

@@ -95,7 +95,7 @@ mod tests {
     }
 
     fn export(table: &Rows) -> Vec<u8> {
-        let mut file = RowFormat::Csv.above().to_vec();
+        let mut file = RowFormat::Csv.header().to_vec();
         for (key, value) in table {
             write(key, value, &mut file);
         }

@@ -7,32 +7,32 @@ use tokio::io::BufReader;
 use super::*;
 
 /// The result of parsing a file: for each row, its line number and the row or its error.
-type Said = Vec<(u64, Result<Option<(bytes::Bytes, Value)>, Damage>)>;
+type ParsedRows = Vec<(u64, Result<Option<(bytes::Bytes, Value)>, RowError>)>;
 
 const LEN_MAX: usize = 2048;
 /// The number of rows per file that get a round trip, which is slower than parsing.
 const ROWS_WRITTEN: usize = 20;
 
-/// Parses a file that arrives in chunks of `at_once` bytes.
+/// Parses a file that arrives in chunks of `chunk_len` bytes.
 fn read(
     file: &[u8],
     layout: &Layout,
     value_type: ValueType,
     encoding: Option<&'static Encoding>,
-    at_once: usize,
-) -> Result<Said, String> {
+    chunk_len: usize,
+) -> Result<ParsedRows, String> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.build().expect("a runtime without drivers always builds").block_on(async {
-        let file = BufReader::with_capacity(at_once, file);
+        let file = BufReader::with_capacity(chunk_len, file);
         let source = Source::open(file, encoding).await.map_err(|error| error.to_string())?;
         let opened = Parser::open(source, layout.clone()).await;
         let (parser, mut pieces) = opened.map_err(|error| error.to_string())?;
         let mut parser = parser.of(value_type);
-        let mut said = Said::new();
+        let mut parsed = ParsedRows::new();
         while let Some(piece) = pieces.next().await.map_err(|error| error.to_string())? {
-            said.push((piece.number, parser.read(&piece)));
+            parsed.push((piece.number, parser.read(&piece)));
         }
-        Ok(said)
+        Ok(parsed)
     })
 }
 
@@ -57,16 +57,16 @@ fn check(file: &[u8], format: RowFormat) -> bool {
         (named(None), of_whole_rows, Some(encoding_rs::SHIFT_JIS)),
     ] {
         let layout = Layout { format, columns, separator: None };
-        let said = read(file, &layout, value_type, encoding, 64 << 10);
+        let parsed = read(file, &layout, value_type, encoding, 64 << 10);
         let in_parts = read(file, &layout, value_type, encoding, 7);
-        assert_eq!(said, in_parts, "the result depends on the chunk size");
-        let Ok(said) = said else { continue };
-        assert!(said.is_sorted_by_key(|(line, _)| *line), "{said:?}");
-        for row in said.into_iter().filter_map(|(_, row)| row.transpose()).take(ROWS_WRITTEN) {
+        assert_eq!(parsed, in_parts, "the result depends on the chunk size");
+        let Ok(parsed) = parsed else { continue };
+        assert!(parsed.is_sorted_by_key(|(line, _)| *line), "{parsed:?}");
+        for row in parsed.into_iter().filter_map(|(_, row)| row.transpose()).take(ROWS_WRITTEN) {
             let Ok((key, value)) = row else { continue };
             holds_rows = true;
             // Every accepted row survives a round trip.
-            let mut again = format.above().to_vec();
+            let mut again = format.header().to_vec();
             if key.is_empty() || format.write(&key, &value, &mut again).is_err() {
                 continue;
             }

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 
 use super::object::{Object, compact, text_of};
-use super::{Columns, Damage, RowFormat, Value, ValueType};
+use super::{Columns, RowError, RowFormat, Value, ValueType};
 
 pub(super) fn write(key: &[u8], value: &Value, to: &mut Vec<u8>) {
     to.push(b'{');
@@ -44,7 +44,7 @@ pub(super) fn read(
     json: &[u8],
     columns: &Columns,
     value_type: ValueType,
-) -> Result<(Bytes, Value), Damage> {
+) -> Result<(Bytes, Value), RowError> {
     let json = super::text(json, RowFormat::Jsonl)?;
     let object = Object::parse(json)?;
     let key = object.bytes(&columns.key)?;
@@ -70,11 +70,11 @@ pub(super) fn read(
 }
 
 /// Checks the `type` field that `export` and `scan` write.
-fn check_type(object: &Object<'_>, wanted: ValueType) -> Result<(), Damage> {
-    let said = object.get("type")?.map(text_of).transpose()?.unwrap_or_default();
-    match std::str::from_utf8(&said).ok().and_then(ValueType::from_name) {
+fn check_type(object: &Object<'_>, wanted: ValueType) -> Result<(), RowError> {
+    let declared = object.get("type")?.map(text_of).transpose()?.unwrap_or_default();
+    match std::str::from_utf8(&declared).ok().and_then(ValueType::from_name) {
         Some(found) if found != wanted => {
-            Err(Damage::Type { found: found.name(), wanted: wanted.name() })
+            Err(RowError::Type { found: found.name(), wanted: wanted.name() })
         }
         _ => Ok(()),
     }
@@ -84,7 +84,7 @@ fn check_type(object: &Object<'_>, wanted: ValueType) -> Result<(), Damage> {
 mod tests {
     use super::*;
 
-    fn read_as(line: &[u8], value_type: ValueType) -> Result<(Bytes, Value), Damage> {
+    fn read_as(line: &[u8], value_type: ValueType) -> Result<(Bytes, Value), RowError> {
         read(line, &Columns::default(), value_type)
     }
 
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_register_says_its_type() {
+    fn other_types_than_register_have_a_type_field() {
         let mut line = Vec::new();
         write(b"likes", &Value::Counter(-3), &mut line);
         assert_eq!(line, b"{\"key\":\"likes\",\"type\":\"counter\",\"value\":-3}\n");
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_scan_prints_is_read_too() {
+    fn scan_output_can_be_imported() {
         let line = br#"{"key":"a","found":true,"value":"1","version":"70.0@n1#3"}"#;
         assert_eq!(read_as(line, ValueType::Register), Ok(("a".into(), register("1"))));
         let line = br#"{"key":"a","type":"siblings","context":"AQ==","value":[{"value":"x","version":"7"}]}"#;
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_is_no_text_is_kept_as_it_is_written() {
+    fn a_non_string_value_keeps_its_json_text() {
         for (json, kept) in [
             ("42", "42"),
             ("1.10", "1.10"),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_named_and_without_one_for_the_value_it_is_the_whole_object() {
+    fn the_value_is_the_selected_field_or_the_whole_object() {
         let line = br#"{"id": 7, "city": "Lima", "n": 1}"#;
         let of = |value: Option<&str>, value_type| {
             let columns = Columns { key: "id".into(), value: value.map(ToString::to_string) };
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_line_says_what_is_wrong() {
+    fn a_malformed_line_has_a_specific_error() {
         for (line, name) in [
             (&b""[..], "LINE_JSON"),
             (b"[1]", "LINE_JSON"),
@@ -169,8 +169,8 @@ mod tests {
             (br#"{"key":"a","value":7,"value_base64":"YQ=="}"#, "LINE_FIELDS"),
             (br#"{"key_base64":"YQ","value":"b"}"#, "LINE_BASE64"),
         ] {
-            let damage = read_as(line, ValueType::Register).expect_err("the line is malformed");
-            assert_eq!(damage.name(), name, "{}: {damage}", line.escape_ascii());
+            let error = read_as(line, ValueType::Register).expect_err("the line is malformed");
+            assert_eq!(error.name(), name, "{}: {error}", line.escape_ascii());
         }
     }
 }

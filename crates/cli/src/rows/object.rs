@@ -9,15 +9,15 @@ use bytes::Bytes;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::Damage;
+use super::RowError;
 
 /// The fields of an object, in their original order.
 #[derive(Debug)]
 pub(super) struct Object<'a>(Vec<(Cow<'a, str>, &'a RawValue)>);
 
 impl<'a> Object<'a> {
-    pub(super) fn parse(json: &'a str) -> Result<Self, Damage> {
-        serde_json::from_str(json).map_err(|error| Damage::Json(error.to_string()))
+    pub(super) fn parse(json: &'a str) -> Result<Self, RowError> {
+        serde_json::from_str(json).map_err(|error| RowError::Json(error.to_string()))
     }
 
     pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &'a RawValue)> {
@@ -25,33 +25,33 @@ impl<'a> Object<'a> {
     }
 
     /// Returns the field with this name. A `null` field counts as present.
-    pub(super) fn get(&self, name: &str) -> Result<Option<&'a RawValue>, Damage> {
+    pub(super) fn get(&self, name: &str) -> Result<Option<&'a RawValue>, RowError> {
         let mut found = self.fields().filter(|(of, _)| *of == name).map(|(_, value)| value);
         let value = found.next();
         match found.next() {
-            Some(_) => Err(Damage::Json(format!("the field {name:?} appears twice"))),
+            Some(_) => Err(RowError::Json(format!("the field {name:?} appears twice"))),
             None => Ok(value),
         }
     }
 
     /// The bytes that `name` holds as text, or `name_base64` in base64.
-    pub(super) fn bytes(&self, name: &str) -> Result<Bytes, Damage> {
+    pub(super) fn bytes(&self, name: &str) -> Result<Bytes, RowError> {
         match (self.get(name)?, self.base64(&format!("{name}_base64"))?) {
-            (Some(value), None) => text_of(value).map_err(|damage| match damage {
-                Damage::Null { .. } => Damage::Null { name: name.to_string() },
+            (Some(value), None) => text_of(value).map_err(|error| match error {
+                RowError::Null { .. } => RowError::Null { name: name.to_string() },
                 other => other,
             }),
             (None, Some(bytes)) => Ok(bytes),
-            _ => Err(Damage::Field { name: name.to_string() }),
+            _ => Err(RowError::Field { name: name.to_string() }),
         }
     }
 
     /// Decodes a base64 field, if it is present.
-    pub(super) fn base64(&self, name: &str) -> Result<Option<Bytes>, Damage> {
+    pub(super) fn base64(&self, name: &str) -> Result<Option<Bytes>, RowError> {
         let Some(value) = self.get(name)? else { return Ok(None) };
         match BASE64.decode(text_of(value)?) {
             Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => Err(Damage::Base64 { name: name.to_string(), why: error.to_string() }),
+            Err(error) => Err(RowError::Base64 { name: name.to_string(), why: error.to_string() }),
         }
     }
 }
@@ -108,18 +108,18 @@ impl<'de> Deserialize<'de> for Name<'de> {
 }
 
 /// Parses one JSON value.
-pub(super) fn parse(json: &str) -> Result<&RawValue, Damage> {
-    serde_json::from_str(json).map_err(|error| Damage::Json(error.to_string()))
+pub(super) fn parse(json: &str) -> Result<&RawValue, RowError> {
+    serde_json::from_str(json).map_err(|error| RowError::Json(error.to_string()))
 }
 
 /// Converts a value to bytes: the content of a string, or the original text of any other value without white
 /// space, so that no number loses a digit.
-pub(super) fn text_of(value: &RawValue) -> Result<Bytes, Damage> {
+pub(super) fn text_of(value: &RawValue) -> Result<Bytes, RowError> {
     match value.get() {
-        "null" => Err(Damage::Null { name: "a value".to_string() }),
+        "null" => Err(RowError::Null { name: "a value".to_string() }),
         text if text.starts_with('"') => serde_json::from_str::<String>(text)
             .map(Bytes::from)
-            .map_err(|error| Damage::Json(error.to_string())),
+            .map_err(|error| RowError::Json(error.to_string())),
         other => Ok(compact(other).into_bytes().into()),
     }
 }

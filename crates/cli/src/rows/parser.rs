@@ -7,12 +7,12 @@ use std::io;
 use bytes::Bytes;
 use tokio::io::AsyncRead;
 
-use super::cut::Cut;
 use super::object::compact;
 use super::pieces::{Ending, Piece, Pieces};
 use super::source::Source;
-use super::table::{Header, NoTable, Table};
-use super::{Columns, Damage, Doubt, LINE_LEN_MAX, RowFormat, Value, ValueType, jsonl, tsv};
+use super::splitter::Splitter;
+use super::table::{Header, HeaderError, Table};
+use super::{Columns, LINE_LEN_MAX, RowError, RowFormat, RowWarning, Value, ValueType, jsonl, tsv};
 
 /// The number of keys that are remembered to detect duplicates. They take about 70 MB.
 const KEYS_REMEMBERED: usize = (4 << 20) / 8 * 7;
@@ -33,8 +33,8 @@ pub(crate) struct Parser {
     kind: Kind,
     value_type: ValueType,
     /// The keys seen so far, if duplicates are errors.
-    seen: Option<Seen>,
-    doubt: Option<Doubt>,
+    seen: Option<SeenKeys>,
+    warning: Option<RowWarning>,
 }
 
 #[derive(Debug)]
@@ -52,13 +52,13 @@ enum Kind {
 
 /// The reason why a file cannot be opened for import.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unreadable {
+pub(crate) enum OpenError {
     /// Reading failed.
     #[error("{0}")]
     Source(#[from] io::Error),
     /// The table has no usable header.
     #[error("{0}")]
-    Table(#[from] NoTable),
+    Table(#[from] HeaderError),
 }
 
 impl Parser {
@@ -67,37 +67,41 @@ impl Parser {
     pub(crate) async fn open<R: AsyncRead + Unpin>(
         mut source: Source<R>,
         layout: Layout,
-    ) -> Result<(Self, Pieces<R>), Unreadable> {
+    ) -> Result<(Self, Pieces<R>), OpenError> {
         let Layout { format, columns, separator } = layout;
         let line_end = source.line_end().await?;
-        let seen = (columns.is_some() || format == RowFormat::Csv).then(Seen::default);
+        let seen = (columns.is_some() || format == RowFormat::Csv).then(SeenKeys::default);
         let is_table = columns.is_some() || separator.is_some();
         let separator = separator.or((format == RowFormat::Tsv).then_some(b'\t'));
         let columns = columns.unwrap_or_default();
         let mut line = 1;
-        let (kind, cut) = match format {
-            RowFormat::Tsv if !is_table => (Kind::Tsv, Cut::lines(line_end)),
+        let (kind, splitter) = match format {
+            RowFormat::Tsv if !is_table => (Kind::Tsv, Splitter::lines(line_end)),
             RowFormat::Jsonl => {
-                let cut =
-                    source.look(|head, is_all| keeps_to_lines(head, is_all, line_end)).await?;
-                let cut =
-                    if cut.unwrap_or(true) { Cut::lines(line_end) } else { Cut::items(line_end) };
-                (Kind::Json { columns }, cut)
+                let one_per_line = source
+                    .peek(|head, is_all| has_one_row_per_line(head, is_all, line_end))
+                    .await?;
+                let splitter = if one_per_line.unwrap_or(true) {
+                    Splitter::lines(line_end)
+                } else {
+                    Splitter::items(line_end)
+                };
+                (Kind::Json { columns }, splitter)
             }
             RowFormat::Csv | RowFormat::Tsv => {
-                let found = source.look(|head, is_all| {
+                let found = source.peek(|head, is_all| {
                     let found = Header::find(head, is_all, &columns, separator, line_end)?;
                     Some(found.map(|header| (head[header.begins..header.ends].to_vec(), header)))
                 });
-                let (names, header) = found.await?.unwrap_or(Err(NoTable::Empty))?;
+                let (names, header) = found.await?.unwrap_or(Err(HeaderError::Empty))?;
                 source.consume(header.ends);
                 line = header.next_line;
-                let cut = header.table.cut(line_end);
-                (Kind::Table { table: header.table, names }, cut)
+                let splitter = header.table.splitter(line_end);
+                (Kind::Table { table: header.table, names }, splitter)
             }
         };
-        let pieces = Pieces::new(source, cut, line, LINE_LEN_MAX);
-        Ok((Self { kind, value_type: ValueType::Register, seen, doubt: None }, pieces))
+        let pieces = Pieces::new(source, splitter, line, LINE_LEN_MAX);
+        Ok((Self { kind, value_type: ValueType::Register, seen, warning: None }, pieces))
     }
 
     /// Sets the type of the values.
@@ -107,12 +111,12 @@ impl Parser {
     }
 
     /// Parses a piece as a row. Returns `None` for a blank line.
-    pub(crate) fn read(&mut self, piece: &Piece) -> Result<Option<(Bytes, Value)>, Damage> {
-        self.doubt = None;
+    pub(crate) fn read(&mut self, piece: &Piece) -> Result<Option<(Bytes, Value)>, RowError> {
+        self.warning = None;
         match (piece.ending, &self.kind) {
-            (Ending::Limit, _) => return Err(Damage::TooLong),
-            (Ending::Open, Kind::Table { .. }) => return Err(Damage::QuoteOpen),
-            (Ending::Open, _) => return Err(Damage::CutOff),
+            (Ending::Limit, _) => return Err(RowError::TooLong),
+            (Ending::Open, Kind::Table { .. }) => return Err(RowError::QuoteOpen),
+            (Ending::Open, _) => return Err(RowError::Truncated),
             (Ending::Whole | Ending::FileEnd, _) => {}
         }
         // Remove the rest of a CR LF line ending.
@@ -123,18 +127,18 @@ impl Parser {
             Kind::Tsv if line.iter().all(|byte| *byte == b' ') => None,
             Kind::Json { .. } if line.iter().all(u8::is_ascii_whitespace) => None,
             Kind::Tsv => {
-                self.doubt = tsv::doubt(line);
+                self.warning = tsv::warning(line);
                 Some(tsv::read(line, self.value_type)?)
             }
             Kind::Json { columns } => Some(jsonl::read(line, columns, self.value_type)?),
             Kind::Table { table, .. } if table.has_stray_quote(line) => {
                 let last = (piece.last > piece.number).then_some(piece.last);
-                return Err(Damage::StrayQuote { last });
+                return Err(RowError::StrayQuote { last });
             }
             Kind::Table { table, names } => {
                 let ends_in_cr = line.len() < piece.bytes.len() && !names.ends_with(b"\r\n");
                 table.read(line, ends_in_cr, self.value_type)?.map(|row| {
-                    self.doubt = row.doubt;
+                    self.warning = row.warning;
                     (row.key, row.value)
                 })
             }
@@ -146,17 +150,17 @@ impl Parser {
     }
 
     /// Whether a truncated last value would still parse.
-    pub(crate) fn hides_a_cut(&self) -> bool {
+    pub(crate) fn may_hide_truncation(&self) -> bool {
         !matches!(self.kind, Kind::Json { .. })
     }
 
     /// The warning for the most recent row, if it has one.
-    pub(crate) fn doubt(&self) -> Option<Doubt> {
-        self.doubt
+    pub(crate) fn warning(&self) -> Option<RowWarning> {
+        self.warning
     }
 
     /// The header for a file of rows that are copied from this one.
-    pub(crate) fn above(&self) -> &[u8] {
+    pub(crate) fn header(&self) -> &[u8] {
         match &self.kind {
             Kind::Table { names, .. } => names,
             _ => &[],
@@ -178,7 +182,7 @@ impl Parser {
 
 /// Whether the JSON has one row per line. It does not if it starts with an array, or with a brace alone on a
 /// line.
-fn keeps_to_lines(head: &[u8], is_all: bool, line_end: u8) -> Option<bool> {
+fn has_one_row_per_line(head: &[u8], is_all: bool, line_end: u8) -> Option<bool> {
     let begins = head.iter().position(|byte| !byte.is_ascii_whitespace())?;
     let text = &head[begins..];
     if text[0] == b'[' {
@@ -194,16 +198,19 @@ fn keeps_to_lines(head: &[u8], is_all: bool, line_end: u8) -> Option<bool> {
 /// The line number of each key, by its 64-bit hash. With four million keys, one file in two million has a
 /// collision, which rejects a valid row.
 #[derive(Debug, Default)]
-struct Seen {
+struct SeenKeys {
     lines: HashMap<u64, u64>,
     hash: RandomState,
 }
 
-impl Seen {
-    fn check(&mut self, key: &[u8], line: u64) -> Result<(), Damage> {
+impl SeenKeys {
+    fn check(&mut self, key: &[u8], line: u64) -> Result<(), RowError> {
         let hash = self.hash.hash_one(key);
         if let Some(first) = self.lines.get(&hash) {
-            return Err(Damage::KeyTwice { key: crate::message::excerpt(key), first: *first });
+            return Err(RowError::DuplicateKey {
+                key: crate::message::excerpt(key),
+                first: *first,
+            });
         }
         if self.lines.len() < KEYS_REMEMBERED {
             self.lines.insert(hash, line);
@@ -247,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_says_the_same_however_it_was_saved() {
+    async fn encodings_and_line_endings_give_the_same_rows() {
         let rows = "user/1=Zoë, user/2=42";
         for (format, text) in [
             (RowFormat::Tsv, "user/1\tZoë\n\nuser/2\t42\n\t\n"),
@@ -296,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_column_for_the_value_it_is_the_whole_row() {
+    async fn without_a_value_column_the_whole_row_is_stored() {
         let file = "id,name,\n007,\"Zoë, \"\"1st\"\"\",x\n".as_bytes();
         let row = r#"007={"id":"007","name":"Zoë, \"1st\""}"#;
         assert_eq!(read(file, RowFormat::Csv, Some(("id", None))).await, row);
@@ -306,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_table_that_cannot_be_read_says_where_and_why() {
+    async fn a_table_error_has_its_line_and_reason() {
         for (text, why) in [
             ("", "the file is empty"),
             (
@@ -339,25 +346,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rows_that_look_like_mistakes_are_read_with_a_doubt() {
-        for (format, text, doubt) in [
+    async fn suspicious_rows_are_read_with_a_warning() {
+        for (format, text, warning) in [
             (RowFormat::Csv, "key,value\na,\n", None),
             (RowFormat::Csv, "key,value\na,\"two\nlines\"\n", None),
-            (RowFormat::Csv, "key,value\nkey,value\n", Some(Doubt::Header)),
-            (RowFormat::Csv, "key,value,note\nNorth Europe,,\n", Some(Doubt::Title)),
-            (RowFormat::Csv, "key,value\na,\"Open\nb,two\nc,5\"\n", Some(Doubt::JoinedRows)),
-            (RowFormat::Tsv, "key\tvalue\n", Some(Doubt::Header)),
+            (RowFormat::Csv, "key,value\nkey,value\n", Some(RowWarning::Header)),
+            (RowFormat::Csv, "key,value,note\nNorth Europe,,\n", Some(RowWarning::Title)),
+            (RowFormat::Csv, "key,value\na,\"Open\nb,two\nc,5\"\n", Some(RowWarning::JoinedRows)),
+            (RowFormat::Tsv, "key\tvalue\n", Some(RowWarning::Header)),
         ] {
             let source = Source::open(text.as_bytes(), None).await.unwrap();
             let layout = Layout { format, columns: None, separator: None };
             let (mut parser, mut pieces) = Parser::open(source, layout).await.unwrap();
             assert!(parser.read(&pieces.next().await.unwrap().unwrap()).unwrap().is_some());
-            assert_eq!(parser.doubt(), doubt, "{text:?}");
+            assert_eq!(parser.warning(), warning, "{text:?}");
         }
     }
 
     #[tokio::test]
-    async fn an_array_without_its_end_was_cut_off() {
+    async fn an_unclosed_array_is_reported_as_truncated() {
         let read = read(b"[{\"key\":\"a\",\"value\":\"b\"},\n", RowFormat::Jsonl, None).await;
         assert!(read.starts_with("error: 2 LINE_CUT_OFF"), "{read}");
     }

@@ -4,8 +4,8 @@ use std::io;
 
 use tokio::io::AsyncRead;
 
-use super::cut::{Cut, EndedBy};
 use super::source::Source;
+use super::splitter::{EndedBy, Splitter};
 
 /// The place where a piece ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Piece {
 /// Reads a file row by row.
 pub(crate) struct Pieces<R> {
     source: Source<R>,
-    cut: Cut,
+    splitter: Splitter,
     /// The bytes of the current piece so far.
     piece: Vec<u8>,
     /// The maximum length of a piece.
@@ -52,14 +52,14 @@ pub(crate) struct Pieces<R> {
 impl<R: AsyncRead + Unpin> Pieces<R> {
     /// Reads the rows of a source whose next line number is `line`. Rows longer than `limit` arrive in
     /// several pieces.
-    pub(crate) fn new(source: Source<R>, cut: Cut, line: u64, limit: usize) -> Self {
-        Self { source, cut, piece: Vec::new(), limit, number: line, line, begins: true }
+    pub(crate) fn new(source: Source<R>, splitter: Splitter, line: u64, limit: usize) -> Self {
+        Self { source, splitter, piece: Vec::new(), limit, number: line, line, begins: true }
     }
 
     /// Reads a source line by line.
     pub(crate) async fn lines(mut source: Source<R>, limit: usize) -> io::Result<Self> {
-        let cut = Cut::lines(source.line_end().await?);
-        Ok(Self::new(source, cut, 1, limit))
+        let splitter = Splitter::lines(source.line_end().await?);
+        Ok(Self::new(source, splitter, 1, limit))
     }
 
     /// Sets the maximum length of a piece.
@@ -78,7 +78,7 @@ impl<R: AsyncRead + Unpin> Pieces<R> {
         loop {
             let chunk = self.source.fill().await?;
             if chunk.is_empty() {
-                let open = self.cut.ends_open();
+                let open = self.splitter.ends_open();
                 if self.piece.is_empty() && self.begins && !open {
                     return Ok(None);
                 }
@@ -91,7 +91,7 @@ impl<R: AsyncRead + Unpin> Pieces<R> {
             // Read one byte beyond the limit, to detect that it is exceeded.
             let room = self.limit + 1 - self.piece.len();
             let chunk = &chunk[..chunk.len().min(room)];
-            let step = self.cut.step(chunk);
+            let step = self.splitter.step(chunk);
             self.piece.extend_from_slice(&chunk[step.skipped..step.skipped + step.taken]);
             let line_end = usize::from(step.ends == Some(EndedBy::LineEnd));
             self.source.consume(step.skipped + step.taken + line_end);
@@ -126,15 +126,15 @@ impl<R: AsyncRead + Unpin> Pieces<R> {
 mod tests {
     use tokio::io::BufReader;
 
-    use super::super::cut::Separators;
+    use super::super::splitter::Separators;
     use super::*;
 
     /// Formats pieces as `number:bytes` and their ending: `.` whole, `$` file end, `?` open, `…` limit. `+`
     /// marks the continuation of a row. A row of several lines also shows its last line.
-    async fn pieces(text: &str, buffer: usize, cut: Cut, limit: usize) -> Vec<String> {
+    async fn pieces(text: &str, buffer: usize, splitter: Splitter, limit: usize) -> Vec<String> {
         let file = BufReader::with_capacity(buffer, text.as_bytes());
         let source = Source::open(file, None).await.unwrap();
-        let mut rows = Pieces::new(source, cut, 1, limit);
+        let mut rows = Pieces::new(source, splitter, 1, limit);
         let mut pieces = Vec::new();
         while let Some(piece) = rows.next().await.unwrap() {
             let Piece { number, last, bytes, begins, ending } = piece;
@@ -153,9 +153,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_is_its_lines_however_it_is_read() {
+    async fn lines_do_not_depend_on_the_chunk_size() {
         for buffer in 1..9 {
-            let pieces = async |text| pieces(text, buffer, Cut::lines(b'\n'), 4).await;
+            let pieces = async |text| pieces(text, buffer, Splitter::lines(b'\n'), 4).await;
             assert_eq!(pieces("").await, [""; 0]);
             assert_eq!(pieces("\n").await, ["1:."]);
             assert_eq!(pieces("a\nbcde\n\nf").await, ["1:a.", "2:bcde.", "3:.", "4:f$"]);
@@ -165,7 +165,7 @@ mod tests {
     #[tokio::test]
     async fn a_line_too_long_comes_in_pieces_and_the_next_one_is_whole() {
         for buffer in 1..12 {
-            let pieces = async |text| pieces(text, buffer, Cut::lines(b'\n'), 4).await;
+            let pieces = async |text| pieces(text, buffer, Splitter::lines(b'\n'), 4).await;
             assert_eq!(pieces("abcdef\ng\n").await, ["1:abcde…", "1+f.", "2:g."]);
             assert_eq!(pieces("abcdefgh\n").await, ["1:abcde…", "1+fgh."]);
             assert_eq!(pieces("abcdefghijk").await, ["1:abcde…", "1+fghij…", "1+k$"]);
@@ -173,11 +173,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_row_of_a_table_goes_on_through_line_ends_in_quotes() {
+    async fn a_table_row_continues_through_quoted_newlines() {
         let separators = Separators { separator: b';', is_spaced: false };
         for buffer in 1..12 {
-            let cut = || Cut::table(separators, b'\n');
-            let pieces = async |text| pieces(text, buffer, cut(), 99).await;
+            let splitter = || Splitter::table(separators, b'\n');
+            let pieces = async |text| pieces(text, buffer, splitter(), 99).await;
             let rows = pieces("a;\"b\n\"\"c\n\"\nd;5\"\n\n\"e\"").await;
             assert_eq!(rows, ["1-3:a;\"b\n\"\"c\n\".", "4:d;5\".", "5:.", "6:\"e\"$"]);
             assert_eq!(pieces("a\nb;\"c\nd;e\n").await, ["1:a.", "2-4:b;\"c\nd;e\n?"]);
@@ -185,9 +185,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn objects_may_stand_in_an_array_over_as_many_lines_as_they_like() {
+    async fn objects_in_an_array_may_span_lines() {
         for buffer in 1..12 {
-            let pieces = async |text| pieces(text, buffer, Cut::items(b'\n'), 99).await;
+            let pieces = async |text| pieces(text, buffer, Splitter::items(b'\n'), 99).await;
             let text = "[\n {\"a\":\n  [\"}\\\"]\"]},\n7, {\"b\":{}}\n ]\n";
             let rows = ["2-3:{\"a\":\n  [\"}\\\"]\"]}.", "4:7.", "4:{\"b\":{}}."];
             assert_eq!(pieces(text).await, rows);

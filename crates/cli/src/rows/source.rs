@@ -57,7 +57,7 @@ impl<R: AsyncRead + Unpin> Source<R> {
         }
         source.read = length as u64;
         let start = &source.raw[..length];
-        if let Some(why) = no_text(start) {
+        if let Some(why) = unsupported_format(start) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let (found, mark) = match Encoding::for_bom(start) {
@@ -90,7 +90,7 @@ impl<R: AsyncRead + Unpin> Source<R> {
 
     /// Reads ahead until `find` returns a value, without consuming anything. The second argument of `find` is
     /// true on the last call: at the end of the file, or at [`HEAD_BYTES`].
-    pub(super) async fn look<T>(
+    pub(super) async fn peek<T>(
         &mut self,
         mut find: impl FnMut(&[u8], bool) -> Option<T>,
     ) -> io::Result<Option<T>> {
@@ -107,7 +107,7 @@ impl<R: AsyncRead + Unpin> Source<R> {
 
     /// The byte that ends lines: a line feed, or a carriage return if the start of the file has only those.
     pub(super) async fn line_end(&mut self) -> io::Result<u8> {
-        let found = self.look(|head, is_all| match head.contains(&b'\n') {
+        let found = self.peek(|head, is_all| match head.contains(&b'\n') {
             true => Some(b'\n'),
             false => (is_all && head.contains(&b'\r')).then_some(b'\r'),
         });
@@ -160,7 +160,7 @@ impl<R: AsyncRead + Unpin> Source<R> {
 }
 
 /// Detects a file in an unsupported binary format, and returns the error message.
-fn no_text(start: &[u8]) -> Option<&'static str> {
+fn unsupported_format(start: &[u8]) -> Option<&'static str> {
     let kinds: [(&[u8], &str); 5] = [
         (b"PK\x03\x04", "it is a workbook or a ZIP archive: save the sheet as CSV, or unpack it"),
         (b"\xd0\xcf\x11\xe0", "it is an old workbook: save the sheet as CSV"),
@@ -190,9 +190,9 @@ mod tests {
     use super::*;
 
     /// Decodes a file that is read a few bytes at a time.
-    async fn text(file: &[u8], at_once: usize, label: Option<&str>) -> io::Result<Vec<u8>> {
+    async fn text(file: &[u8], chunk_len: usize, label: Option<&str>) -> io::Result<Vec<u8>> {
         let encoding = label.map(|label| Encoding::for_label(label.as_bytes()).unwrap());
-        let mut source = Source::open(BufReader::with_capacity(at_once, file), encoding).await?;
+        let mut source = Source::open(BufReader::with_capacity(chunk_len, file), encoding).await?;
         let mut text = Vec::new();
         loop {
             let chunk = source.fill().await?;
@@ -212,33 +212,33 @@ mod tests {
 
     #[tokio::test]
     async fn a_text_is_the_same_however_it_was_saved() {
-        let said = "größe\t𝄞\r\n";
-        let little = utf16(said, u16::to_le_bytes);
+        let content = "größe\t𝄞\r\n";
+        let little = utf16(content, u16::to_le_bytes);
         for (file, label) in [
-            (said.as_bytes().to_vec(), None),
-            ([b"\xef\xbb\xbf", said.as_bytes()].concat(), None),
+            (content.as_bytes().to_vec(), None),
+            ([b"\xef\xbb\xbf", content.as_bytes()].concat(), None),
             ([&b"\xff\xfe"[..], &little].concat(), None),
-            ([b"\xfe\xff".to_vec(), utf16(said, u16::to_be_bytes)].concat(), None),
+            ([b"\xfe\xff".to_vec(), utf16(content, u16::to_be_bytes)].concat(), None),
             // The byte-order mark overrides the given encoding.
             ([&b"\xff\xfe"[..], &little].concat(), Some("windows-1252")),
             (little, Some("utf-16le")),
         ] {
-            for at_once in [1, 2, 3, 7, 100] {
-                let read = text(&file, at_once, label).await.unwrap();
-                assert_eq!(read, said.as_bytes(), "{}", file.escape_ascii());
+            for chunk_len in [1, 2, 3, 7, 100] {
+                let read = text(&file, chunk_len, label).await.unwrap();
+                assert_eq!(read, content.as_bytes(), "{}", file.escape_ascii());
             }
         }
         let ascii = utf16("a\t1\n", u16::to_le_bytes);
         assert_eq!(text(&ascii, 1, None).await.unwrap(), b"a\t1\n");
         assert_eq!(text(b"Zo\xeb", 1, Some("windows-1252")).await.unwrap(), "Zoë".as_bytes());
         for short in [&b""[..], b"a", b"\xef\xbb\xbf"] {
-            let said = short.strip_prefix(b"\xef\xbb\xbf").unwrap_or(short);
-            assert_eq!(text(short, 1, None).await.unwrap(), said);
+            let content = short.strip_prefix(b"\xef\xbb\xbf").unwrap_or(short);
+            assert_eq!(text(short, 1, None).await.unwrap(), content);
         }
     }
 
     #[tokio::test]
-    async fn what_is_no_character_is_no_text_and_stays_in_its_place() {
+    async fn invalid_bytes_stay_invalid_and_in_place() {
         assert_eq!(text(b"a\xffb", 1, None).await.unwrap(), b"a\xffb");
         // An unpaired surrogate, and half of a code unit at the end.
         let file = b"\xff\xfea\0\x00\xd8b\0c";
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_archive_is_refused_with_what_to_do() {
+    async fn an_archive_is_rejected_with_a_remedy() {
         for (file, word) in [(&b"PK\x03\x04..."[..], "CSV"), (b"\x1f\x8b\x08\0", "zcat")] {
             let refused = text(file, 1, None).await.unwrap_err();
             assert!(refused.to_string().contains(word), "{refused}");
@@ -254,7 +254,7 @@ mod tests {
     }
     /// This would take minutes if each invalid byte cost time proportional to the rest of the chunk.
     #[tokio::test]
-    async fn a_file_of_nothing_but_damage_is_read_as_fast_as_any() {
+    async fn invalid_bytes_are_decoded_in_linear_time() {
         let file = vec![0xff; 1 << 20];
         assert_eq!(text(&file, 1 << 20, Some("shift_jis")).await.unwrap(), file);
     }

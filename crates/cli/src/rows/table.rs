@@ -6,16 +6,16 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde_json::{Map, Value as Json};
 
-use super::cut::{Cell, Cut, Separators};
 use super::source::HEAD_BYTES;
-use super::{Columns, Damage, Doubt, RowFormat, Value, ValueType, formula};
+use super::splitter::{Cell, Separators, Splitter};
+use super::{Columns, RowError, RowFormat, RowWarning, Value, ValueType, formula};
 use crate::message::excerpt;
 
 /// The separators to try if none is given.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
 /// The number of lines that are searched for the header. A title, an author or a date may precede it.
-const LINES_ABOVE: usize = 20;
+const HEADER_SEARCH_LINES: usize = 20;
 
 /// The layout of a table, as detected from its header.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,7 +34,7 @@ pub(super) struct Table {
 pub(super) struct Row {
     pub(super) key: Bytes,
     pub(super) value: Value,
-    pub(super) doubt: Option<Doubt>,
+    pub(super) warning: Option<RowWarning>,
 }
 
 /// The header of a table, and its position.
@@ -50,7 +50,7 @@ pub(super) struct Header {
 
 /// The reason why a table has no usable header.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum NoTable {
+pub(crate) enum HeaderError {
     /// The file is empty.
     #[error("the file is empty: a table must start with a header")]
     Empty,
@@ -80,10 +80,10 @@ pub(crate) enum NoTable {
     TooLong { line: u64 },
     /// A required name belongs to two columns.
     #[error("line {line}: two columns are named {}: rename one of them", quoted(.name))]
-    Twice { line: u64, name: String },
+    Duplicate { line: u64, name: String },
     /// A line is malformed.
-    #[error("line {line}: {damage}")]
-    Damaged { line: u64, damage: Damage },
+    #[error("line {line}: {error}")]
+    Malformed { line: u64, error: RowError },
 }
 
 impl Header {
@@ -95,12 +95,13 @@ impl Header {
         columns: &Columns,
         separator: Option<u8>,
         line_end: u8,
-    ) -> Option<Result<Self, NoTable>> {
+    ) -> Option<Result<Self, HeaderError>> {
         // Spreadsheets accept a first line `sep=X` that names the separator.
-        let said = head.strip_prefix(b"sep=").filter(|rest| matches!(rest, [_, b'\r' | b'\n', ..]));
-        let said = separator.or(said.map(|rest| rest[0]));
+        let given =
+            head.strip_prefix(b"sep=").filter(|rest| matches!(rest, [_, b'\r' | b'\n', ..]));
+        let given = separator.or(given.map(|rest| rest[0]));
         let mut best = None;
-        for separator in said.map_or(SEPARATORS.to_vec(), |separator| vec![separator]) {
+        for separator in given.map_or(SEPARATORS.to_vec(), |separator| vec![separator]) {
             match Self::separated(head, is_all, columns, separator, line_end)? {
                 Ok(header) => return Some(Ok(header)),
                 Err((width, failure)) => {
@@ -121,12 +122,12 @@ impl Header {
         columns: &Columns,
         separator: u8,
         line_end: u8,
-    ) -> Option<Result<Self, (usize, NoTable)>> {
-        let mut cut = Cut::table(Separators { separator, is_spaced: false }, line_end);
+    ) -> Option<Result<Self, (usize, HeaderError)>> {
+        let mut splitter = Splitter::table(Separators { separator, is_spaced: false }, line_end);
         let (mut begins, mut line) = (0, 1);
-        let mut failure = (0, NoTable::Empty);
-        for _ in 0..LINES_ABOVE {
-            let step = cut.step(&head[begins..]);
+        let mut failure = (0, HeaderError::Empty);
+        for _ in 0..HEADER_SEARCH_LINES {
+            let step = splitter.step(&head[begins..]);
             if step.ends.is_none() && !is_all {
                 return None;
             }
@@ -138,32 +139,38 @@ impl Header {
             let has_header = failure.0 > 1;
             let fail =
                 |failure, width, why| Some(Err(if has_header { failure } else { (width, why) }));
-            if step.ends.is_none() && cut.ends_open() {
+            if step.ends.is_none() && splitter.ends_open() {
                 // A quote is recognized only at the start of a cell, so this separator is probably right.
-                return fail(failure, 2, NoTable::Damaged { line, damage: Damage::QuoteOpen });
+                return fail(
+                    failure,
+                    2,
+                    HeaderError::Malformed { line, error: RowError::QuoteOpen },
+                );
             }
             if step.ends.is_none() && head.len() >= HEAD_BYTES {
-                return fail(failure, 0, NoTable::TooLong { line });
+                return fail(failure, 0, HeaderError::TooLong { line });
             }
             let ends = begins + step.taken + usize::from(step.ends.is_some());
             let next_line = line + step.taken_lines + 1;
             let (names, separators) = match names(row, separator) {
                 Ok(names) => names,
-                Err(damage) => return fail(failure, 0, NoTable::Damaged { line, damage }),
+                Err(error) => return fail(failure, 0, HeaderError::Malformed { line, error }),
             };
             let width = names.iter().filter(|name| !name.is_empty()).count();
             match (Table::new(row, names, separators, columns, line), &failure) {
-                (Ok(_), (most, NoTable::Missing { line: title, .. }))
+                (Ok(_), (most, HeaderError::Missing { line: title, .. }))
                     if has_header && width <= *most =>
                 {
-                    return Some(Err((*most, NoTable::Title { line: *title, header: line })));
+                    return Some(Err((*most, HeaderError::Title { line: *title, header: line })));
                 }
                 (Ok(table), _) if table.has_stray_quote(row) => {
-                    let damage = Damage::StrayQuote { last: None };
-                    return fail(failure, width, NoTable::Damaged { line, damage });
+                    let error = RowError::StrayQuote { last: None };
+                    return fail(failure, width, HeaderError::Malformed { line, error });
                 }
                 (Ok(table), _) => return Some(Ok(Self { table, begins, ends, next_line })),
-                (Err(twice @ NoTable::Twice { .. }), _) => return fail(failure, width, twice),
+                (Err(twice @ HeaderError::Duplicate { .. }), _) => {
+                    return fail(failure, width, twice);
+                }
                 (Err(missing), _) if !has_header && width > failure.0 => failure = (width, missing),
                 (Err(_), _) => {}
             }
@@ -180,7 +187,7 @@ impl Table {
         separators: Separators,
         columns: &Columns,
         line: u64,
-    ) -> Result<Self, NoTable> {
+    ) -> Result<Self, HeaderError> {
         let key = find(&names, &columns.key, line)?;
         let value = columns.value.as_ref().map(|name| find(&names, name, line)).transpose()?;
         if value.is_none() {
@@ -189,13 +196,13 @@ impl Table {
                 .filter(|name| !name.is_empty())
                 .try_for_each(|name| find(&names, name, line).map(drop))?;
         }
-        let is_export = header.trim_ascii_end() == RowFormat::Csv.above().trim_ascii_end();
+        let is_export = header.trim_ascii_end() == RowFormat::Csv.header().trim_ascii_end();
         Ok(Self { names, key, value, separators, is_export })
     }
 
     /// A splitter for the rows of this table.
-    pub(super) fn cut(&self, line_end: u8) -> Cut {
-        Cut::table(self.separators, line_end)
+    pub(super) fn splitter(&self, line_end: u8) -> Splitter {
+        Splitter::table(self.separators, line_end)
     }
 
     /// Whether text follows the closing quote of a cell. The `csv` crate accepts that and drops the quotes, so an
@@ -217,7 +224,7 @@ impl Table {
         line: &[u8],
         ends_in_cr: bool,
         value_type: ValueType,
-    ) -> Result<Option<Row>, Damage> {
+    ) -> Result<Option<Row>, RowError> {
         super::text(line, RowFormat::Csv)?;
         let cells = cells(line, self.separators)?;
         let is_quoted = line.contains(&b'"');
@@ -227,14 +234,14 @@ impl Table {
         }
         let surplus = cells.iter().skip(self.names.len()).any(|cell| !cell.is_empty());
         if cells.len() < self.names.len() || surplus {
-            return Err(Damage::Cells { found: cells.len(), columns: self.names.len() });
+            return Err(RowError::Cells { found: cells.len(), columns: self.names.len() });
         }
         let mut cells: Vec<&[u8]> = cells.iter().take(self.names.len()).collect();
-        let doubt = self.doubt(line, &cells);
+        let warning = self.warning(line, &cells);
         if self.is_export {
             formula::restore(line, ends_in_cr, &mut cells);
-        } else if doubt == Some(Doubt::Header) {
-            return Err(Damage::RepeatedHeader);
+        } else if warning == Some(RowWarning::Header) {
+            return Err(RowError::RepeatedHeader);
         }
         let cell = |column: usize| Bytes::copy_from_slice(cells[column]);
         let value = match self.value {
@@ -244,24 +251,24 @@ impl Table {
                 whole(named.map(|(column, name)| (name.as_str(), cell(column))), value_type)
             }
         };
-        Ok(Some(Row { key: cell(self.key), value, doubt }))
+        Ok(Some(Row { key: cell(self.key), value, warning }))
     }
 
     /// The warning for a row that looks like a mistake. `cells` has one cell per column.
-    fn doubt(&self, line: &[u8], cells: &[&[u8]]) -> Option<Doubt> {
+    fn warning(&self, line: &[u8], cells: &[&[u8]]) -> Option<RowWarning> {
         if cells.iter().zip(&self.names).all(|(cell, name)| cell.trim_ascii() == name.as_bytes()) {
-            return Some(Doubt::Header);
+            return Some(RowWarning::Header);
         }
         let (first, others) = cells.split_first()?;
         let is_words = first.contains(&b' ') || !first.iter().any(u8::is_ascii_digit);
         if others.len() > 1 && others.iter().all(|cell| cell.is_empty()) && is_words {
-            return Some(Doubt::Title);
+            return Some(RowWarning::Title);
         }
         let is_row = |part: &[u8]| {
             part.iter().filter(|byte| **byte == self.separators.separator).count() == others.len()
         };
         let is_joined = line.contains(&b'\n') && line.split(|byte| *byte == b'\n').all(is_row);
-        (is_joined && !others.is_empty()).then_some(Doubt::JoinedRows)
+        (is_joined && !others.is_empty()).then_some(RowWarning::JoinedRows)
     }
 }
 
@@ -279,7 +286,7 @@ fn whole<'a>(cells: impl Iterator<Item = (&'a str, Bytes)>, value_type: ValueTyp
 }
 
 /// Finds a column by its exact name, or else ignoring case.
-fn find(names: &[String], wanted: &str, line: u64) -> Result<usize, NoTable> {
+fn find(names: &[String], wanted: &str, line: u64) -> Result<usize, HeaderError> {
     let same = |name: &&String| **name == wanted;
     let alike = |name: &&String| name.to_lowercase() == wanted.to_lowercase();
     let found: Vec<&String> = match names.iter().any(|name| name == wanted) {
@@ -290,9 +297,9 @@ fn find(names: &[String], wanted: &str, line: u64) -> Result<usize, NoTable> {
         [one] => Ok(names.iter().position(|name| name == one).unwrap_or_default()),
         [] => {
             let names = names.iter().filter(|name| !name.is_empty()).cloned().collect();
-            Err(NoTable::Missing { line, wanted: wanted.to_string(), names })
+            Err(HeaderError::Missing { line, wanted: wanted.to_string(), names })
         }
-        [first, ..] => Err(NoTable::Twice { line, name: first.clone() }),
+        [first, ..] => Err(HeaderError::Duplicate { line, name: first.clone() }),
     }
 }
 
@@ -306,7 +313,7 @@ fn quoted(name: &str) -> String {
 }
 
 /// Parses the trimmed column names, and detects whether a space follows each separator.
-fn names(line: &[u8], separator: u8) -> Result<(Vec<String>, Separators), Damage> {
+fn names(line: &[u8], separator: u8) -> Result<(Vec<String>, Separators), RowError> {
     super::text(line, RowFormat::Csv)?;
     let plain = Separators { separator, is_spaced: false };
     let mut found = cells(line, plain)?;
@@ -320,7 +327,7 @@ fn names(line: &[u8], separator: u8) -> Result<(Vec<String>, Separators), Damage
 }
 
 /// Splits a line into cells.
-fn cells(line: &[u8], separators: Separators) -> Result<csv::ByteRecord, Damage> {
+fn cells(line: &[u8], separators: Separators) -> Result<csv::ByteRecord, RowError> {
     let line = if separators.is_spaced { unspaced(line, separators) } else { Cow::Borrowed(line) };
     let mut reader = csv::ReaderBuilder::new()
         .has_headers(false)
@@ -334,7 +341,7 @@ fn cells(line: &[u8], separators: Separators) -> Result<csv::ByteRecord, Damage>
     read(&mut cells);
     // The reader treats a carriage return as the end of a row.
     if read(&mut rest) {
-        return Err(Damage::CarriageReturn);
+        return Err(RowError::CarriageReturn);
     }
     Ok(cells)
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Damage, Doubt, RowFormat, Value, ValueType};
+use super::{RowError, RowFormat, RowWarning, Value, ValueType};
 use crate::text::one_line;
 
 /// A byte order mark, which readers skip at the beginning of a file.
@@ -19,42 +19,42 @@ pub(super) fn write(key: &[u8], value: &[u8], to: &mut Vec<u8>) {
     to.push(b'\n');
 }
 
-pub(super) fn read(line: &[u8], value_type: ValueType) -> Result<(Bytes, Value), Damage> {
+pub(super) fn read(line: &[u8], value_type: ValueType) -> Result<(Bytes, Value), RowError> {
     let line = super::text(line, RowFormat::Tsv)?;
-    let (key, rest) = line.split_once('\t').ok_or(Damage::NoTab)?;
+    let (key, rest) = line.split_once('\t').ok_or(RowError::NoTab)?;
     // Spreadsheets leave a tab for each empty column.
     let value = match rest.split_once('\t') {
         Some((value, more)) if more.bytes().all(|byte| byte == b'\t') => value,
-        Some(_) => return Err(Damage::TwoTabs),
+        Some(_) => return Err(RowError::TwoTabs),
         None => rest,
     };
     // CR LF and CR line endings were removed earlier, so this one is inside the line.
     if line.contains(['\r', '\n']) {
-        return Err(Damage::CarriageReturn);
+        return Err(RowError::CarriageReturn);
     }
     Ok((unescaped(key)?, Value::from_cell(value_type, unescaped(value)?)?))
 }
 
 /// The warning for a line that looks like a mistake.
-pub(super) fn doubt(line: &[u8]) -> Option<Doubt> {
+pub(super) fn warning(line: &[u8]) -> Option<RowWarning> {
     let line = line.trim_ascii_end();
     let is_quoted =
         |cell: &[u8]| cell.len() > 1 && cell.starts_with(b"\"") && cell.ends_with(b"\"");
     if line.eq_ignore_ascii_case(b"key\tvalue") {
-        return Some(Doubt::Header);
+        return Some(RowWarning::Header);
     }
-    line.split(|byte| *byte == b'\t').all(is_quoted).then_some(Doubt::Quoted)
+    line.split(|byte| *byte == b'\t').all(is_quoted).then_some(RowWarning::Quoted)
 }
 
 /// Reverses [`one_line`].
-fn unescaped(text: &str) -> Result<Bytes, Damage> {
+fn unescaped(text: &str) -> Result<Bytes, RowError> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((plain, escaped)) = rest.split_once('\\') {
         bytes.extend_from_slice(plain.as_bytes());
         let (byte, length) = escape(escaped).ok_or_else(|| {
             let shown = if escaped.starts_with('x') { 3 } else { 1 };
-            Damage::Escape {
+            RowError::Escape {
                 found: format!("\\{}", escaped.chars().take(shown).collect::<String>()),
             }
         })?;
@@ -87,7 +87,7 @@ mod tests {
 
     /// The row may be the first in its file, where a byte-order mark is skipped.
     #[test]
-    fn a_key_that_begins_like_a_file_survives() {
+    fn a_key_that_starts_with_a_byte_order_mark_survives() {
         let mut row = Vec::new();
         write("\u{feff}b".as_bytes(), b"v", &mut row);
         assert_eq!(row, b"\\xef\\xbb\\xbfb\tv\n");
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_written_by_hand_reads_as_what_it_says() {
+    fn hand_written_rows_are_parsed() {
         for (line, key, value) in [
             ("a\tb", &b"a"[..], &b"b"[..]),
             ("a\t", b"a", b""),
@@ -118,22 +118,22 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_line_says_what_is_wrong() {
-        let escape = |found: &str| Damage::Escape { found: found.to_string() };
-        for (line, damage) in [
-            (&b""[..], Damage::NoTab),
-            (b"key", Damage::NoTab),
-            (b"a\tb\tc", Damage::TwoTabs),
-            (b"a\tb\rc", Damage::CarriageReturn),
-            (b"a\tb\nc", Damage::CarriageReturn),
-            (b"a\t\xff", Damage::NotUtf8 { at: 3, format: RowFormat::Tsv }),
+    fn a_malformed_line_has_a_specific_error() {
+        let escape = |found: &str| RowError::Escape { found: found.to_string() };
+        for (line, error) in [
+            (&b""[..], RowError::NoTab),
+            (b"key", RowError::NoTab),
+            (b"a\tb\tc", RowError::TwoTabs),
+            (b"a\tb\rc", RowError::CarriageReturn),
+            (b"a\tb\nc", RowError::CarriageReturn),
+            (b"a\t\xff", RowError::NotUtf8 { at: 3, format: RowFormat::Tsv }),
             (b"a\t\\", escape("\\")),
             (b"a\t\\q", escape("\\q")),
             (b"a\t\\x4", escape("\\x4")),
             (b"a\t\\x4g1", escape("\\x4g")),
             ("a\t\\x4é".as_bytes(), escape("\\x4é")),
         ] {
-            assert_eq!(read(line, ValueType::Register), Err(damage), "{}", line.escape_ascii());
+            assert_eq!(read(line, ValueType::Register), Err(error), "{}", line.escape_ascii());
         }
     }
 }

@@ -21,7 +21,7 @@ use latitude_client::TypedValue;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value as Json, json};
 
-use super::Damage;
+use super::RowError;
 use super::object::{Object, compact, parse, text_of};
 
 /// The type of a keyspace's values.
@@ -167,11 +167,11 @@ impl Value {
     }
 
     /// Parses a table cell.
-    pub(super) fn from_cell(value_type: ValueType, cell: Bytes) -> Result<Self, Damage> {
+    pub(super) fn from_cell(value_type: ValueType, cell: Bytes) -> Result<Self, RowError> {
         if value_type == ValueType::Register {
             return Ok(Self::Register(cell));
         }
-        let wrong = || Damage::value(value_type, &String::from_utf8_lossy(&cell));
+        let wrong = || RowError::value(value_type, &String::from_utf8_lossy(&cell));
         let text = std::str::from_utf8(&cell).map_err(|_| wrong())?.trim();
         match value_type {
             ValueType::Counter => text.parse().map(Self::Counter).map_err(|_| wrong()),
@@ -181,8 +181,8 @@ impl Value {
     }
 
     /// Parses a JSON value.
-    pub(super) fn from_json(value_type: ValueType, json: &RawValue) -> Result<Self, Damage> {
-        let wrong = || Damage::value(value_type, json.get());
+    pub(super) fn from_json(value_type: ValueType, json: &RawValue) -> Result<Self, RowError> {
+        let wrong = || RowError::value(value_type, json.get());
         let is_text = json.get().starts_with('"');
         Ok(match value_type {
             ValueType::Register => Self::Register(text_of(json)?),
@@ -214,7 +214,7 @@ impl Value {
     }
 }
 
-impl Damage {
+impl RowError {
     /// The error for a value that does not match the keyspace's type.
     fn value(value_type: ValueType, found: &str) -> Self {
         let found = crate::message::excerpt(found.as_bytes());
@@ -235,19 +235,19 @@ fn list(json: &RawValue) -> Option<Vec<&RawValue>> {
 }
 
 /// `"text"`, or `{"base64":"…"}`.
-fn element(json: &RawValue) -> Result<Bytes, Damage> {
+fn element(json: &RawValue) -> Result<Bytes, RowError> {
     if !json.get().starts_with('{') {
         return text_of(json);
     }
     let object = Object::parse(json.get())?;
     match object.base64("base64")? {
         Some(bytes) => Ok(bytes),
-        None => Err(Damage::value(ValueType::Set, &compact(json.get()))),
+        None => Err(RowError::value(ValueType::Set, &compact(json.get()))),
     }
 }
 
 /// `{"value":"…"}`, `{"value_base64":"…"}` or `"text"`.
-fn sibling(json: &RawValue) -> Result<Bytes, Damage> {
+fn sibling(json: &RawValue) -> Result<Bytes, RowError> {
     if json.get().starts_with('{') {
         Object::parse(json.get())?.bytes("value")
     } else {
@@ -256,7 +256,7 @@ fn sibling(json: &RawValue) -> Result<Bytes, Damage> {
 }
 
 /// `{"field":"…","value":"…"}`, or either with `_base64`.
-fn field(json: &RawValue) -> Result<(Bytes, Bytes), Damage> {
+fn field(json: &RawValue) -> Result<(Bytes, Bytes), RowError> {
     let object = Object::parse(json.get())?;
     Ok((object.bytes("field")?, object.bytes("value")?))
 }

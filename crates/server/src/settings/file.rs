@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_is_refused_with_its_line_and_the_names_there_are() {
+    fn an_unknown_key_is_rejected_with_its_line_and_the_valid_keys() {
         let error = error("[node]\nregion = \"eu\"\nlisen = \"127.0.0.1:7400\"\n");
         assert!(error.starts_with("node.toml, line 3: unknown field `lisen`"), "{error}");
         assert!(error.contains("`listen`"), "{error}");
@@ -188,14 +188,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_section_is_refused_with_the_sections_there_are() {
+    fn an_unknown_section_is_rejected_with_the_valid_sections() {
         let error = error("[node]\n\n[limit]\ncache_size = 1\n");
         assert!(error.starts_with("node.toml, line 3: unknown field `limit`"), "{error}");
         assert!(error.contains("`limits`"), "{error}");
     }
 
     #[test]
-    fn a_wrong_type_is_refused_with_its_line_and_what_is_expected() {
+    fn a_wrong_type_is_rejected_with_its_line_and_the_expected_type() {
         for (text, line, expected) in [
             ("[node]\nregion = 7\n", 2, "expected a string"),
             ("[limits]\n\ncache_size = true\n", 3, "expected a size such as \"256MiB\""),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_does_not_parse_is_refused_with_its_line_and_what_is_allowed() {
+    fn an_invalid_value_is_rejected_with_its_line_and_the_allowed_values() {
         for (text, line, allowed) in [
             ("[node]\n\nlisten = \"7400\"\n", 3, "write HOST:PORT"),
             ("[node]\nzone = \"a b\"\n", 2, "use 1 to 64 letters"),
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_there_is_named() {
+    fn a_missing_file_is_named() {
         let error = ConfigFile::read(Path::new("no/such.toml")).unwrap_err().to_string();
         assert!(error.starts_with("no/such.toml: the file cannot be read"), "{error}");
     }

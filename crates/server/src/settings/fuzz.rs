@@ -5,7 +5,7 @@ use std::path::Path;
 use latitude_kit::fuzz::fuzz;
 
 use super::file::ConfigFile;
-use super::{StartFlags, settle, to_toml};
+use super::{StartFlags, load, to_toml};
 use crate::telemetry::LogFilter;
 
 const FILE: &str = r#"
@@ -35,16 +35,16 @@ level = "info,latitude_node=debug"
 
 #[test]
 fn configuration_files() {
-    let settled = |text: &str| {
+    let loaded = |text: &str| {
         let file = ConfigFile::parse(Path::new("node.toml"), text.to_string())?;
-        settle(StartFlags::default(), Some(file))
+        load(StartFlags::default(), Some(file))
     };
     fuzz([FILE, "[limits]\ncache_size = 1073741824\n"], |bytes| {
         let Ok(text) = std::str::from_utf8(bytes) else { return false };
-        match settled(text) {
+        match loaded(text) {
             Ok(options) => {
                 let printed = to_toml(&options);
-                assert_eq!(settled(&printed), Ok(options), "{printed}");
+                assert_eq!(loaded(&printed), Ok(options), "{printed}");
                 true
             }
             Err(error) => {

@@ -11,17 +11,17 @@ fn file(text: &str) -> ConfigFile {
     ConfigFile::parse(Path::new("node.toml"), text.to_string()).unwrap()
 }
 
-fn settled(flags: StartFlags, text: &str) -> Result<StartOptions, String> {
-    settle(flags, Some(file(text))).map_err(|error| error.to_string())
+fn loaded(flags: StartFlags, text: &str) -> Result<StartOptions, String> {
+    load(flags, Some(file(text))).map_err(|error| error.to_string())
 }
 
 fn refused(text: &str) -> String {
-    settled(StartFlags::default(), text).unwrap_err()
+    loaded(StartFlags::default(), text).unwrap_err()
 }
 
 #[test]
-fn without_anything_a_node_is_a_cluster_of_its_own_on_loopback() {
-    let options = settle(StartFlags::default(), None).unwrap();
+fn the_defaults_give_a_single_node_on_loopback() {
+    let options = load(StartFlags::default(), None).unwrap();
     assert_eq!(options.settings.listen.as_str(), "127.0.0.1:7400");
     assert_eq!((options.settings.region.as_str(), options.settings.zone.as_str()), ("local", "a"));
     assert_eq!(options.settings.store, PathBuf::from("latitude-data"));
@@ -32,10 +32,10 @@ fn without_anything_a_node_is_a_cluster_of_its_own_on_loopback() {
 }
 
 #[test]
-fn a_node_that_joins_others_plans_for_an_ocean_between_them() {
+fn join_defaults_to_wide_area_timeouts() {
     let join = vec!["10.0.0.1:7400".parse().unwrap()];
     let options =
-        settle(start_flags(Flags { join: Some(join), ..Default::default() }), None).unwrap();
+        load(start_flags(Flags { join: Some(join), ..Default::default() }), None).unwrap();
     assert_eq!(options.settings.round_trip_max, Millis::new(300));
     assert_eq!(options.settings.heartbeat_interval, Millis::new(600));
     assert_eq!(options.settings.election_timeout_min, Millis::new(2400));
@@ -49,7 +49,7 @@ fn a_flag_overrides_the_file_and_the_file_the_default() {
         join: Some(vec!["c:1".parse().unwrap()]),
         ..Default::default()
     });
-    let options = settled(flags, text).unwrap();
+    let options = loaded(flags, text).unwrap();
     assert_eq!(options.settings.region.as_str(), "us");
     assert_eq!(options.settings.zone.as_str(), "b");
     assert_eq!(options.settings.store, PathBuf::from("latitude-data"));
@@ -57,7 +57,7 @@ fn a_flag_overrides_the_file_and_the_file_the_default() {
 }
 
 #[test]
-fn times_that_do_not_fit_each_other_are_refused_with_the_line() {
+fn conflicting_timeouts_are_rejected_with_the_line() {
     let error = refused("[raft]\nround_trip_max = 200\nheartbeat_interval = \"300ms\"\n");
     assert!(error.starts_with("node.toml, line 3: heartbeat_interval is 300ms"), "{error}");
     assert!(error.contains("at least 400ms"), "{error}");
@@ -80,14 +80,14 @@ fn times_that_do_not_fit_each_other_are_refused_with_the_line() {
 fn a_flag_that_does_not_fit_the_file_is_named_as_the_flag() {
     let flags =
         start_flags(Flags { heartbeat_interval: Some(Millis::new(100)), ..Default::default() });
-    let error = settled(flags, "[raft]\nround_trip_max = 80\n").unwrap_err();
+    let error = loaded(flags, "[raft]\nround_trip_max = 80\n").unwrap_err();
     assert!(error.starts_with("--heartbeat-interval is 100ms"), "{error}");
 }
 
 #[test]
 fn the_file_is_named_when_a_flag_makes_its_value_too_small() {
     let flags = start_flags(Flags { round_trip_max: Some(Millis::new(100)), ..Default::default() });
-    let error = settled(flags, "[raft]\nheartbeat_interval = 150\n").unwrap_err();
+    let error = loaded(flags, "[raft]\nheartbeat_interval = 150\n").unwrap_err();
     assert!(error.starts_with("node.toml, line 2: heartbeat_interval is 150ms"), "{error}");
 }
 
@@ -108,7 +108,7 @@ fn values_out_of_range_are_refused_with_the_line_and_the_range() {
 }
 
 #[test]
-fn addresses_nobody_can_dial_are_refused_with_the_line() {
+fn undiallable_addresses_are_rejected_with_the_line() {
     for (text, line) in [
         ("[node]\nlisten = \"0.0.0.0:7400\"\n", 2),
         ("[node]\n\nadvertise = \"0.0.0.0:7400\"\n", 3),
@@ -123,7 +123,7 @@ fn addresses_nobody_can_dial_are_refused_with_the_line() {
 
 #[test]
 fn a_free_port_may_be_listened_on_without_being_advertised() {
-    let options = settled(StartFlags::default(), "[node]\nlisten = \"127.0.0.1:0\"\n").unwrap();
+    let options = loaded(StartFlags::default(), "[node]\nlisten = \"127.0.0.1:0\"\n").unwrap();
     assert_eq!(options.settings.advertise, None);
 }
 
@@ -145,16 +145,16 @@ fn a_printed_configuration_gives_the_same_options() {
         level = "info,latitude_node=debug"
     "#;
     for text in ["", text] {
-        let options = settled(StartFlags::default(), text).unwrap();
+        let options = loaded(StartFlags::default(), text).unwrap();
         let printed = to_toml(&options);
-        assert_eq!(settled(StartFlags::default(), &printed), Ok(options), "{printed}");
+        assert_eq!(loaded(StartFlags::default(), &printed), Ok(options), "{printed}");
     }
 }
 
 #[test]
 fn the_memory_sizes_the_parts_that_are_not_set() {
     let parts = |text| {
-        let options = settled(StartFlags::default(), text).unwrap();
+        let options = loaded(StartFlags::default(), text).unwrap();
         format!("{} {}", options.settings.cache_size, options.settings.unfolded_bytes)
     };
     assert_eq!(parts("limits.memory = '512MiB'"), "32MiB 32MiB");
@@ -165,13 +165,13 @@ fn the_memory_sizes_the_parts_that_are_not_set() {
 
 #[test]
 fn printed_defaults_are_comments_and_follow_a_later_join() {
-    let printed = to_toml(&settled(StartFlags::default(), "node.region = 'eu'").unwrap());
+    let printed = to_toml(&loaded(StartFlags::default(), "node.region = 'eu'").unwrap());
     let is_setting = |line: &&str| !line.is_empty() && !line.starts_with(['#', '[']);
     assert_eq!(printed.lines().filter(is_setting).collect::<Vec<_>>(), ["region = \"eu\""]);
     assert!(printed.contains("\n# round_trip_max = \"10ms\"\n"), "{printed}");
     let edited = printed.replace("# join = []", "join = ['a:1']");
     assert_eq!(
-        settled(StartFlags::default(), &edited).unwrap().settings.round_trip_max,
+        loaded(StartFlags::default(), &edited).unwrap().settings.round_trip_max,
         Millis::new(300)
     );
 }
@@ -179,15 +179,15 @@ fn printed_defaults_are_comments_and_follow_a_later_join() {
 #[test]
 fn the_region_variable_ranks_below_the_file_and_the_store() {
     let flags = StartFlags { first_region: Some("us".parse().unwrap()), ..Default::default() };
-    let options = settled(flags.clone(), "").unwrap();
+    let options = loaded(flags.clone(), "").unwrap();
     assert_eq!((options.settings.region.as_str(), options.keeps_region), ("us", true));
-    let options = settled(flags, "node.region = 'eu'").unwrap();
+    let options = loaded(flags, "node.region = 'eu'").unwrap();
     assert_eq!((options.settings.region.as_str(), options.keeps_region), ("eu", false));
 }
 
 #[test]
 fn parts_that_exceed_the_memory_get_a_warning() {
-    let warnings = |text| settled(StartFlags::default(), text).unwrap().warnings.concat();
+    let warnings = |text| loaded(StartFlags::default(), text).unwrap().warnings.concat();
     assert_eq!(warnings("limits.memory = '128MiB'"), "");
     let warning = warnings("limits = { memory = '128MiB', cache_size = '4GiB' }");
     assert!(warning.contains("exceed --memory 128MiB"), "{warning}");
@@ -201,7 +201,7 @@ fn lists_and_switches_are_read_from_flags() {
                 --certs certs --allow-plaintext --rebalance false";
     let command = StartFlags::augment_args(clap::Command::new("start"));
     let matches = command.try_get_matches_from(line.split_whitespace()).unwrap();
-    let settings = settle(StartFlags::from_arg_matches(&matches).unwrap(), None).unwrap().settings;
+    let settings = load(StartFlags::from_arg_matches(&matches).unwrap(), None).unwrap().settings;
     assert_eq!(settings.join, ["a:1".parse().unwrap(), "b:1".parse().unwrap()]);
     assert_eq!(settings.advertise_from.len(), 2);
     assert_eq!(settings.certs, Some("certs".into()));

@@ -20,7 +20,7 @@ impl Signals {
     }
 
     /// Resolves at the next signal that stops the node. Until then, each SIGHUP reloads `tls`.
-    pub(super) async fn told_to_stop(&mut self, tls: Option<&Tls>) {
+    pub(super) async fn stop_requested(&mut self, tls: Option<&Tls>) {
         loop {
             tokio::select! {
                 _ = self.terminate.recv() => return,

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// The capacity of the queue. Further lines are dropped.
 const LINES_MAX: usize = 4096;
 /// How long an exiting process waits for its last lines.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Queues log lines. It never fails and never blocks. Clones share the queue.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ impl LogWriter {
         let (written, is_written) = sync_channel(0);
         if self.queue.try_send(Item::Flush(written)).is_ok() {
             // Both outcomes are errors: the sender was dropped, or the wait timed out.
-            let _ = is_written.recv_timeout(FLUSH_PATIENCE);
+            let _ = is_written.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 }
@@ -80,11 +80,11 @@ fn write_lines(mut out: impl Write, lines: &Receiver<Item>, lost: &AtomicU64) {
             }
         };
         let missing = lost.swap(0, Ordering::Relaxed);
-        let told = match missing {
+        let reported = match missing {
             0 => Ok(()),
             missing => writeln!(out, "({missing} log lines could not be written)"),
         };
-        if told.and_then(|()| out.write_all(&line)).is_err() {
+        if reported.and_then(|()| out.write_all(&line)).is_err() {
             lost.fetch_add(missing + 1, Ordering::Relaxed);
         }
     }

@@ -31,7 +31,7 @@ pub(crate) struct AuditArgs {
 }
 
 /// The number of ranges that are audited concurrently.
-const AUDITS_AT_ONCE: usize = 4;
+const AUDITS_IN_FLIGHT: usize = 4;
 
 /// Audits ranges concurrently, and prints the results in order.
 pub(super) async fn run(
@@ -51,7 +51,7 @@ pub(super) async fn run(
         let found = admin.audit(range, Some(wait)).await;
         (range, found)
     });
-    let mut audits = futures::stream::iter(audits).buffered(AUDITS_AT_ONCE);
+    let mut audits = futures::stream::iter(audits).buffered(AUDITS_IN_FLIGHT);
     let mut exit = Exit::Success;
     while let Some((range, found)) = audits.next().await {
         match found {
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn that_replicas_differ_is_told_whatever_else_was_found() {
+    fn differing_replicas_decide_the_exit_code() {
         let exits = |verdicts: &[AuditVerdict]| {
             verdicts.iter().map(|verdict| of_verdict(*verdict)).fold(Exit::Success, worse)
         };
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_audit_says_who_differs_and_who_was_not_compared() {
+    fn an_audit_lists_differing_and_uncompared_replicas() {
         let replica = |node, checksum| ReplicaAudit {
             node,
             generation: 1,
@@ -201,7 +201,7 @@ mod tests {
             ..ReplicaAudit::default()
         };
         let gone = |node| ReplicaAudit { role: 0, why: "n4 is gone".into(), ..replica(node, None) };
-        let damaged = ReplicaAudit { differs: true, ..gone(5) };
+        let malformed = ReplicaAudit { differs: true, ..gone(5) };
         let mut found = AuditReply {
             range_id: 7,
             epoch: 2,
@@ -220,7 +220,7 @@ n2g1  eu      follower  10    12    00000000000000ab
 n4g1  eu      -         -     -     -                 not compared: n4 is gone"
         );
         found.replicas[1] = ReplicaAudit { differs: true, ..replica(2, Some(0xac)) };
-        found.replicas.push(damaged);
+        found.replicas.push(malformed);
         found.set_verdict(AuditVerdict::Differs);
         let text = audit_text(&found);
         assert!(

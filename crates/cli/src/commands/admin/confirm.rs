@@ -7,17 +7,17 @@ use crate::output::Output;
 
 /// Prompts the user to type `name` before an irreversible change. Fails if there is no terminal.
 pub(super) fn confirm(
-    what: &str,
+    warning: &str,
     name: &str,
-    person: Option<&mut dyn BufRead>,
+    terminal: Option<&mut dyn BufRead>,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let Some(person) = person else {
-        return Err(Failure::Usage(format!("{what} Confirm with --yes")));
+    let Some(terminal) = terminal else {
+        return Err(Failure::Usage(format!("{warning} Confirm with --yes")));
     };
-    output.error_line(&format!("{what} Type {name} to confirm:"))?;
+    output.error_line(&format!("{warning} Type {name} to confirm:"))?;
     let mut typed = String::new();
-    person.read_line(&mut typed)?;
+    terminal.read_line(&mut typed)?;
     if typed.trim() != name {
         return Err(Failure::Usage(format!(
             "the input does not match {name}: nothing was changed"
@@ -32,10 +32,10 @@ mod tests {
     use crate::exit::Exit;
     use crate::output::Format;
 
-    fn asked(person: Option<&str>) -> (Result<(), Failure>, String) {
+    fn prompt(terminal: Option<&str>) -> (Result<(), Failure>, String) {
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let mut output = Output::new(Format::Text, &mut out, &mut err);
-        let mut typed = person.map(str::as_bytes);
+        let mut typed = terminal.map(str::as_bytes);
         let typed = typed.as_mut().map(|typed| typed as &mut dyn BufRead);
         let confirmed = confirm("This deletes users.", "users", typed, &mut output);
         (confirmed, String::from_utf8(err).unwrap())
@@ -43,18 +43,18 @@ mod tests {
 
     #[test]
     fn a_script_cannot_drop_a_keyspace_by_accident() {
-        let (confirmed, _) = asked(None);
+        let (confirmed, _) = prompt(None);
         let error = confirmed.unwrap_err();
         assert_eq!(error.exit(), Exit::Refused);
         assert!(error.to_string().contains("--yes"), "{error}");
     }
 
     #[test]
-    fn a_person_drops_a_keyspace_by_typing_its_name() {
-        let (confirmed, text) = asked(Some("users\n"));
+    fn typing_the_name_confirms() {
+        let (confirmed, text) = prompt(Some("users\n"));
         assert!(confirmed.is_ok());
         assert!(text.contains("This deletes users. Type users"), "{text}");
-        assert!(asked(Some("user\n")).0.is_err());
-        assert!(asked(Some("")).0.is_err());
+        assert!(prompt(Some("user\n")).0.is_err());
+        assert!(prompt(Some("")).0.is_err());
     }
 }

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_writes_are_told_with_what_holds_them_back() {
+    fn unfolded_writes_are_listed_with_their_state() {
         let of = |held_back: HeldBack, held_back_by: &[u32]| UnfoldedDeltas {
             range_id: 7,
             keyspace: "carts".into(),

@@ -28,8 +28,8 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let mut load = admin.load(&keyspace.unwrap_or_default(), limit).await?;
     load.ranges.retain(|range| !range.regions.is_empty());
-    for silent in load.nodes.iter().filter(|node| !node.answered) {
-        output.note(&format!("n{} is unreachable: its load is not included", silent.node))?;
+    for unreachable in load.nodes.iter().filter(|node| !node.answered) {
+        output.note(&format!("n{} is unreachable: its load is not included", unreachable.node))?;
     }
     match output.format() {
         Format::Text if load.ranges.is_empty() => output.note("all ranges are idle")?,

@@ -164,10 +164,10 @@ pub(super) async fn run(
             // The node refuses to drop this one, so there is nothing to confirm.
             if !yes && name != "default" {
                 let mut stdin = std::io::stdin().lock();
-                let person = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-                let person = person.then_some(&mut stdin as &mut dyn BufRead);
-                let what = format!("This permanently deletes keyspace {name} and all its keys.");
-                confirm(&what, &name, person, output)?;
+                let terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+                let terminal = terminal.then_some(&mut stdin as &mut dyn BufRead);
+                let warning = format!("This permanently deletes keyspace {name} and all its keys.");
+                confirm(&warning, &name, terminal, output)?;
             }
             let id = admin.drop_keyspace(&name).await?;
             match output.format() {
@@ -315,12 +315,12 @@ mod tests {
 
     use super::*;
     use crate::commands::admin::{AdminArgs, AdminCommand};
-    use crate::commands::{Ask, Command};
+    use crate::commands::{ClusterCommand, Command};
     use crate::grammar::Cli;
 
     fn request(line: &str) -> Result<CreateKeyspaceRequest, Failure> {
         match Cli::try_parse_from(line.split_whitespace()).unwrap().command {
-            Command::Ask(Ask::Admin(AdminArgs {
+            Command::Cluster(ClusterCommand::Admin(AdminArgs {
                 command: AdminCommand::Keyspace(KeyspaceCommand::Create(args)),
                 ..
             })) => create_request(args),
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_of_a_keyspace_is_left_to_the_cluster() {
+    fn omitted_flags_leave_the_defaults_to_the_cluster() {
         let request = request("latitude admin keyspace create users").unwrap();
         let expected = CreateKeyspaceRequest {
             name: "users".to_string(),
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_said_of_a_keyspace_is_asked_for() {
+    fn create_flags_reach_the_request() {
         let request = request(
             "latitude admin keyspace create users --split-at g --split-at n --place eu=2,us=1 \
              --log-only --default-level strict --value-limit 2MiB",
@@ -355,10 +355,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_said_of_a_keyspace_is_changed() {
+    fn set_changes_only_the_given_settings() {
         let alter = |line: &str| match Cli::try_parse_from(line.split_whitespace()).unwrap().command
         {
-            Command::Ask(Ask::Admin(AdminArgs {
+            Command::Cluster(ClusterCommand::Admin(AdminArgs {
                 command: AdminCommand::Keyspace(KeyspaceCommand::Set(args)),
                 ..
             })) => alter_request(args),
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_keyspace_shows_where_it_lives_and_its_limit() {
+    fn a_keyspace_shows_its_placement_and_its_limit() {
         let keyspace = KeyspaceStatus {
             keyspace_id: 16,
             name: "users".to_string(),

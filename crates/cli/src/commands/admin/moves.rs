@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moves_say_why_how_long_and_what_they_wait_for() {
+    fn moves_show_reason_duration_and_progress() {
         let of = |state: MoveState, ended_unix_ms, progress: &str| MoveStatus {
             range_id: 7,
             keyspace: "users".into(),

@@ -70,9 +70,9 @@ pub(crate) enum NodeCommand {
     },
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_EVERY: Duration = Duration::from_millis(500);
 /// If no replica leaves the node for this long, the command checks for blocked moves.
-const STANDS_STILL: Duration = Duration::from_secs(10);
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(
     command: NodeCommand,
@@ -91,13 +91,13 @@ pub(super) async fn run(
         NodeCommand::Forget { node, yes } => {
             if !yes {
                 let mut stdin = std::io::stdin().lock();
-                let person = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-                let person = person.then_some(&mut stdin as &mut dyn BufRead);
-                let what = format!(
+                let terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+                let terminal = terminal.then_some(&mut stdin as &mut dyn BufRead);
+                let warning = format!(
                     "This permanently removes {node}, and loses every write that only it has. It must never run \
                      again."
                 );
-                confirm(&what, &node.to_string(), person, output)?;
+                confirm(&warning, &node.to_string(), terminal, output)?;
             }
             let status = admin.set_node(node, NodeState::Gone).await?;
             print(
@@ -135,8 +135,8 @@ async fn decommission(
             }
         }
         // A node that is down cannot replicate its local writes, so there is no point in waiting.
-        let stands_still = since.elapsed() >= STANDS_STILL || !status.live;
-        let blocked = if stands_still { blocked(admin).await? } else { Vec::new() };
+        let is_stalled = since.elapsed() >= STALLED_AFTER || !status.live;
+        let blocked = if is_stalled { blocked(admin).await? } else { Vec::new() };
         if !blocked.is_empty() || begun.elapsed() >= wait {
             let text = format!(
                 "{node} is leaving, and still holds {}. {}",
@@ -153,16 +153,16 @@ async fn decommission(
             }
             return Ok(Exit::Unavailable);
         }
-        if !stands_still {
-            sleep(LOOK_EVERY).await;
+        if !is_stalled {
+            sleep(POLL_EVERY).await;
         }
         let nodes = admin.nodes().await?;
         match nodes.into_iter().find(|other| NodeId(other.node) == node) {
             Some(now) => status = now,
             None => status.set_state(NodeState::Gone),
         }
-        if stands_still {
-            sleep(LOOK_EVERY).await;
+        if is_stalled {
+            sleep(POLL_EVERY).await;
         }
     }
     if status.state() == NodeState::Up {
@@ -196,7 +196,7 @@ async fn can_stop(
         return Err(Error::new(Reason::Unreachable, message).into());
     };
     if health.healthy.is_none() {
-        return Err(Failure::Advised {
+        return Err(Failure::UsageWithHint {
             message: "the nodes run a release that does not support can-stop".into(),
             hint: "use `latitude admin status` until one node is upgraded".into(),
         });

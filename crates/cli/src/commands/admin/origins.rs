@@ -61,11 +61,11 @@ async fn list(
     output: &mut Output<'_>,
 ) -> Result<Vec<OriginStatus>, Failure> {
     let mut ranges: BTreeMap<u64, Vec<OriginStatus>> = BTreeMap::new();
-    let (mut heard, mut last) = (false, None);
+    let (mut any_replied, mut last) = (false, None);
     for node in client.admin().nodes().await? {
         match client.origins_at(&node.address, keyspace).await {
             Ok(reply) => {
-                heard = true;
+                any_replied = true;
                 let mut of_node: BTreeMap<u64, Vec<OriginStatus>> = BTreeMap::new();
                 for origin in reply.origins {
                     of_node.entry(origin.range_id).or_default().push(origin);
@@ -83,7 +83,7 @@ async fn list(
             }
         }
     }
-    match last.filter(|_| !heard) {
+    match last.filter(|_| !any_replied) {
         Some(error) => Err(error.into()),
         None => Ok(ranges.into_values().flatten().collect()),
     }
@@ -111,7 +111,7 @@ pub(super) async fn set(
         }
     };
     if ranges.is_empty() {
-        return Err(Failure::Advised {
+        return Err(Failure::UsageWithHint {
             message: format!("{node} has never accepted local writes in these ranges"),
             hint: "`latitude admin origins` lists the nodes that do".to_string(),
         });
@@ -127,9 +127,9 @@ pub(super) async fn set(
             set.map_err(|error| (range, error))
         }
     };
-    let mut under_way: FuturesUnordered<_> = ranges.into_iter().map(one).collect();
+    let mut in_flight: FuturesUnordered<_> = ranges.into_iter().map(one).collect();
     let mut exit = Exit::Success;
-    while let Some(set) = under_way.next().await {
+    while let Some(set) = in_flight.next().await {
         match (set, output.format()) {
             (Ok(origin), Format::Text) => output.line(&origin_line(&origin))?,
             (Ok(origin), Format::Json) => output.json(&origin_json(&origin))?,
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn origins_are_told_with_what_a_seal_waits_for() {
+    fn origins_show_the_pending_step_of_a_seal() {
         let of = |state: OriginState, last, live| OriginStatus {
             range_id: 7,
             keyspace: "carts".into(),

@@ -57,12 +57,12 @@ fn plan_text(plan: &PlanReply) -> String {
         None => node(of.to_node),
     };
     let row = |of: &PlannedMove| {
-        let what = if of.leader { "preferred leader" } else { "replica" };
+        let kind = if of.leader { "preferred leader" } else { "replica" };
         [
             RangeId(of.range_id).to_string(),
             of.keyspace.clone(),
             of.reason.clone(),
-            what.into(),
+            kind.into(),
             node(of.from_node),
             to(of),
             size(of.bytes),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_names_new_nodes_and_what_is_in_the_way() {
+    fn a_plan_shows_new_nodes_and_blocked_moves() {
         assert_eq!(plan_text(&PlanReply::default()), "Nothing would move.");
         let one = PlannedMove {
             range_id: 7,

@@ -37,8 +37,8 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let admin = client.admin();
-    let is_healthy = |status: &StatusReply| status.health.as_ref().is_some_and(is_well);
-    let first = poll(client, wait, is_healthy, output).await?;
+    let reports_healthy = |status: &StatusReply| status.health.as_ref().is_some_and(is_healthy);
+    let first = poll(client, wait, reports_healthy, output).await?;
     let status = in_region(first, client, connect, output).await?;
     match output.format() {
         Format::Text => {
@@ -49,7 +49,7 @@ pub(super) async fn run(
         }
         Format::Json => output.json(&status_json(&status))?,
     }
-    Ok(if is_healthy(&status) { Exit::Success } else { Exit::No })
+    Ok(if reports_healthy(&status) { Exit::Success } else { Exit::No })
 }
 
 /// Polls the status until it `is_final` or `wait` has elapsed, and returns the last one. Reports changes on
@@ -111,9 +111,9 @@ async fn in_region(
     else {
         return Ok(first);
     };
-    let there = || first.nodes.iter().filter(|node| node.region == region.as_str());
+    let nodes_in_region = || first.nodes.iter().filter(|node| node.region == region.as_str());
     if connect.to.len() > 1 {
-        for node in there().filter(|node| node.live) {
+        for node in nodes_in_region().filter(|node| node.live) {
             if let Ok(status) = client.status_of(&node.address).await {
                 return Ok(status);
             }
@@ -124,7 +124,7 @@ async fn in_region(
         "this status is from {node} in region {}, not from region {region}: ",
         first.region
     );
-    note += &match there().next() {
+    note += &match nodes_in_region().next() {
         Some(node) if connect.to.len() == 1 => {
             format!("to query {} in that region, use --to {}", NodeId(node.node), node.address)
         }
@@ -137,7 +137,7 @@ async fn in_region(
 
 /// Whether the cluster is healthy. A node of an earlier release reports only unreachable nodes and missing
 /// replicas.
-pub(crate) fn is_well(health: &ClusterHealth) -> bool {
+pub(crate) fn is_healthy(health: &ClusterHealth) -> bool {
     health.healthy.unwrap_or(health.silent_nodes.is_empty() && health.under_replicated.is_empty())
 }
 
@@ -153,7 +153,7 @@ fn health(status: &StatusReply) -> String {
     };
     let (nodes, ranges) =
         (count(health.nodes.into(), "node"), count(health.ranges.into(), "range"));
-    if is_well(health) {
+    if is_healthy(health) {
         return format!("healthy: {nodes}, {ranges}");
     }
     if health.healthy.is_none() {
@@ -251,7 +251,7 @@ fn status_json(status: &StatusReply) -> Json {
         "snapshots_sent": status.snapshots_sent,
         "snapshots_installed": status.snapshots_installed,
         "health": status.health.as_ref().map(|health| json!({
-            "healthy": is_well(health),
+            "healthy": is_healthy(health),
             "nodes": health.nodes,
             "ranges": health.ranges,
             "silent_nodes": health.silent_nodes,
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_no_cluster_says_how_to_make_one() {
+    fn a_node_without_a_cluster_suggests_init() {
         let text = status_text(&StatusReply::default());
         assert!(
             text.starts_with("NOT HEALTHY: this node has not joined a cluster\n\ncluster     none yet: create one \
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_refuses_writes_says_so() {
+    fn status_shows_that_writes_are_rejected() {
         let full = StatusReply { free_bytes: 5 << 20, writes_refused: true, ..Default::default() };
         assert!(
             status_text(&full)
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_serve_says_why() {
+    fn status_shows_why_a_node_is_not_serving() {
         let why = "this host's clock is 3600s ahead of those of most nodes";
         let waits = StatusReply { not_serving: why.into(), ..Default::default() };
         assert!(

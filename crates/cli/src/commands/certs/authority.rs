@@ -15,7 +15,7 @@ use time::{Duration, OffsetDateTime};
 /// An authority is valid for ten years.
 const DAYS: u32 = 3650;
 /// A new certificate is backdated by this much, to allow for clock skew.
-const EARLIER: Duration = Duration::hours(1);
+const BACKDATE: Duration = Duration::hours(1);
 
 /// A certificate and its key, in PEM.
 #[derive(Debug)]
@@ -132,7 +132,7 @@ impl Authority {
         };
         let number = previous.iter().map(|list| list.number).max().unwrap_or_default();
         let params = CertificateRevocationListParams {
-            this_update: now - EARLIER,
+            this_update: now - BACKDATE,
             next_update: now + Duration::days(DAYS.into()),
             crl_number: number.saturating_add(1).into(),
             issuing_distribution_point: None,
@@ -168,7 +168,7 @@ impl Authority {
 
 fn valid_for(mut params: CertificateParams, days: u32) -> CertificateParams {
     let now = OffsetDateTime::now_utc();
-    params.not_before = now - EARLIER;
+    params.not_before = now - BACKDATE;
     params.not_after = now + Duration::days(days.into());
     // The library sets a default name, which must not remain.
     params.distinguished_name = rcgen::DistinguishedName::new();

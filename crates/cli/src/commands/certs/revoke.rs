@@ -78,19 +78,19 @@ fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Certificat
     let name = target.display();
     let in_dir = [format!("client.{name}.crt"), format!("{name}.crt")].map(|file| dir.join(file));
     let path = std::iter::once(target.to_path_buf()).chain(in_dir).find(|path| path.is_file());
-    let path = path.ok_or_else(|| Failure::Advised {
+    let path = path.ok_or_else(|| Failure::UsageWithHint {
         message: format!("{target:?} is neither a file nor a client in {}", dir.display()),
         hint: "name the file of the certificate, or give its number with --serial".to_owned(),
     })?;
     let certificate = certificates(&path)?.swap_remove(0);
     if certificate.public_key() == authority.public_key() {
-        return Err(Failure::Advised {
+        return Err(Failure::UsageWithHint {
             message: format!("{} is the authority itself, which cannot be revoked", path.display()),
             hint: "rotate to a new authority, as docs/operating/security.md describes".to_owned(),
         });
     }
     if !certificate.is_signed_by(authority) {
-        return Err(Failure::Advised {
+        return Err(Failure::UsageWithHint {
             message: format!("the authority in {} did not sign {}", dir.display(), path.display()),
             hint: "name the directory of its authority with --certs".to_owned(),
         });

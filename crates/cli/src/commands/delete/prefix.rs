@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::key_form;
-use crate::flags::session::{InSession, durable};
+use crate::flags::session::{CommandSession, durable};
 use crate::output::human::count;
 use crate::output::{Format, Output};
 use crate::text;
@@ -39,7 +39,7 @@ pub(super) async fn run(
             "this deletes all keys {which}: confirm with --yes, or list them first with `latitude scan --prefix`"
         )));
     }
-    let mut session = InSession::of(&args.data.session)?;
+    let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = context.keyspace(&args.data.at, &args.data.connect)?;
     let keyspace = durable(keyspace.with_receipt(ReceiptDetail::None), &args.durability);
     let keyspace = session.on(keyspace, &args.data.session).pinned();

@@ -4,10 +4,10 @@ use crate::message::command_line;
 use crate::rows::Columns;
 
 /// Common names of key columns.
-const LIKE_A_KEY: [&str; 5] = ["id", "key", "uuid", "code", "email"];
+const KEY_NAMES: [&str; 5] = ["id", "key", "uuid", "code", "email"];
 
 /// The hint if no specific command can be suggested.
-const IN_GENERAL: &str = "select the key column with --key-column and the value column with --value; if the listed \
+const GENERIC_HINT: &str = "select the key column with --key-column and the value column with --value; if the listed \
     columns look wrong, set --separator";
 
 /// The hint for a table that has the columns `names` but not `wanted`. If possible, it is a corrected form of
@@ -18,7 +18,7 @@ pub(super) fn advice(wanted: &str, names: &[String], typed: &[String]) -> String
             "{wanted} contains no private key, so --key treated it as a column: pass a TLS key with --tls-key"
         );
     }
-    command(wanted, names, typed).unwrap_or_else(|| IN_GENERAL.to_string())
+    command(wanted, names, typed).unwrap_or_else(|| GENERIC_HINT.to_string())
 }
 
 fn command(wanted: &str, names: &[String], typed: &[String]) -> Option<String> {
@@ -34,21 +34,21 @@ fn command(wanted: &str, names: &[String], typed: &[String]) -> Option<String> {
     {
         return None;
     }
-    let (column, what) = match names.iter().find(|name| name.to_lowercase() == default.key) {
+    let (column, label) = match names.iter().find(|name| name.to_lowercase() == default.key) {
         Some(key) => (key, "store whole rows"),
-        None => (like_a_key(names)?, "select the key column"),
+        None => (guess_key_column(names)?, "select the key column"),
     };
     // A name that the message would escape or truncate cannot be copied from it.
     let can_be_typed = column.len() <= 100 && !column.contains(char::is_control);
-    can_be_typed.then(|| format!("{what}: {}", command_line(&with_key(typed, wanted, column))))
+    can_be_typed.then(|| format!("{label}: {}", command_line(&with_key(typed, wanted, column))))
 }
 
 /// The first column whose name ends in a common key name, or else the first column.
-fn like_a_key(names: &[String]) -> Option<&String> {
+fn guess_key_column(names: &[String]) -> Option<&String> {
     let is_like_one = |name: &&String| {
         let name = name.to_lowercase();
         let last = name.rsplit(|letter: char| !letter.is_alphanumeric()).next();
-        last.is_some_and(|last| LIKE_A_KEY.contains(&last))
+        last.is_some_and(|last| KEY_NAMES.contains(&last))
     };
     names.iter().find(is_like_one).or(names.first())
 }
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_to_type_names_a_column_that_looks_like_a_key() {
+    fn the_suggestion_picks_a_column_that_looks_like_a_key() {
         for (names, column) in [
             (&["name", "id", "city"][..], "id"),
             (&["name", "Customer ID"], "'Customer ID'"),
@@ -121,8 +121,8 @@ mod tests {
         let advised = |line| advised(line, "value", &["Key", "name"]);
         let whole = "store whole rows: latitude import a.csv --key-column Key";
         assert_eq!(advised("latitude import a.csv"), whole);
-        assert_eq!(advised("latitude import a.csv --key key --value value"), IN_GENERAL);
-        assert_eq!(advised("latitude import a.csv --value value"), IN_GENERAL);
+        assert_eq!(advised("latitude import a.csv --key key --value value"), GENERIC_HINT);
+        assert_eq!(advised("latitude import a.csv --value value"), GENERIC_HINT);
     }
 
     #[test]
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_column_is_no_reason_to_guess() {
-        assert_eq!(advised("latitude import a.csv", "key", &["id:name"]), IN_GENERAL);
+    fn a_single_column_gets_the_generic_hint() {
+        assert_eq!(advised("latitude import a.csv", "key", &["id:name"]), GENERIC_HINT);
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct Options<'a> {
 
 /// The reason why an import ended before its input did.
 #[derive(Debug)]
-pub(super) enum Broken {
+pub(super) enum Aborted {
     /// Reading the input failed.
     Source(io::Error),
     /// Writing the file for rejected lines failed.
@@ -52,7 +52,7 @@ pub(super) async fn run<'a, R, P, F>(
     options: Options<'a>,
     put: P,
     tally: &'a mut Tally,
-) -> Result<(), Broken>
+) -> Result<(), Aborted>
 where
     R: AsyncRead + Unpin,
     P: Fn(Bytes, Value) -> F,
@@ -68,23 +68,23 @@ where
         mid_line: false,
         ended: false,
         stopped: false,
-        broken: None,
+        aborted: None,
     };
-    let mut flying = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
-        if let Some(row) = pipeline.next_to_fly(flying.len()) {
+        if let Some(row) = pipeline.next_to_send(in_flight.len()) {
             let answer = put(row.key.clone(), row.value.clone());
-            flying.push(async move { (row, answer.await) });
+            in_flight.push(async move { (row, answer.await) });
         }
         tokio::select! {
             biased;
-            Some((row, answer)) = flying.next() => pipeline.answered(row, answer),
+            Some((row, answer)) = in_flight.next() => pipeline.on_reply(row, answer),
             piece = pieces.next(), if pipeline.reads() => pipeline.take(piece),
             else => break,
         }
         pipeline.options.progress.set(pipeline.tally.written, pieces.bytes_read());
     }
-    pipeline.broken.map_or(Ok(()), Err)
+    pipeline.aborted.map_or(Ok(()), Err)
 }
 
 struct Row {
@@ -118,7 +118,7 @@ struct Pipeline<'a> {
     /// Whether the input has ended.
     ended: bool,
     stopped: bool,
-    broken: Option<Broken>,
+    aborted: Option<Aborted>,
 }
 
 impl Pipeline<'_> {
@@ -128,18 +128,18 @@ impl Pipeline<'_> {
     }
 
     /// Takes the waiting row if the limits allow it and its key is not in flight.
-    fn next_to_fly(&mut self, flying: usize) -> Option<Row> {
+    fn next_to_send(&mut self, in_flight: usize) -> Option<Row> {
         let row = self.waiting.take_if(|row| {
-            flying < self.options.concurrency
+            in_flight < self.options.concurrency
                 && !self.keys.contains(&row.key)
-                && (flying == 0 || self.bytes + row.size() <= BYTES_IN_FLIGHT)
+                && (in_flight == 0 || self.bytes + row.size() <= BYTES_IN_FLIGHT)
         })?;
         self.keys.insert(row.key.clone());
         self.bytes += row.size();
         Some(row)
     }
 
-    fn answered(&mut self, row: Row, answer: Result<(), Error>) {
+    fn on_reply(&mut self, row: Row, answer: Result<(), Error>) {
         self.keys.remove(&row.key);
         self.bytes -= row.size();
         match answer {
@@ -157,7 +157,7 @@ impl Pipeline<'_> {
             }
             Err(error) => {
                 self.ended = true;
-                self.broken.get_or_insert(Broken::Source(error));
+                self.aborted.get_or_insert(Aborted::Source(error));
                 return;
             }
         };
@@ -175,9 +175,10 @@ impl Pipeline<'_> {
             Ok(None) => {}
             Ok(Some((key, value))) => {
                 let parser = &self.options.parser;
-                self.tally.last_line_open = ending == Ending::FileEnd && parser.hides_a_cut();
-                if let Some(doubt) = parser.doubt() {
-                    self.tally.doubts.entry(doubt).or_insert(number);
+                self.tally.lacks_final_newline =
+                    ending == Ending::FileEnd && parser.may_hide_truncation();
+                if let Some(warning) = parser.warning() {
+                    self.tally.warnings.entry(warning).or_insert(number);
                 }
                 let keeps_lines = self.options.rejects.is_some();
                 let line = if keeps_lines { self.options.parser.copy(piece) } else { Bytes::new() };
@@ -192,8 +193,8 @@ impl Pipeline<'_> {
                     _ => self.waiting = Some(Row { number, key, value, line }),
                 }
             }
-            Err(damage) => {
-                self.tally.damaged(number, &damage);
+            Err(error) => {
+                self.tally.malformed(number, &error);
                 self.reject_piece(piece);
                 self.stop_if(self.options.on_error == OnError::Stop);
             }
@@ -204,7 +205,7 @@ impl Pipeline<'_> {
     fn failed(&mut self, number: u64, line: &[u8], error: &Error) {
         self.tally.failed(number, error);
         self.reject(line);
-        self.stop_if(self.options.on_error == OnError::Stop || befalls_every_row(error));
+        self.stop_if(self.options.on_error == OnError::Stop || affects_every_row(error));
     }
 
     fn reject_piece(&mut self, piece: Piece) {
@@ -216,10 +217,10 @@ impl Pipeline<'_> {
 
     fn reject(&mut self, line: &[u8]) {
         let Some(rejects) = &mut self.options.rejects else { return };
-        let above = if self.has_rejected { &[] } else { self.options.parser.above() };
+        let header = if self.has_rejected { &[] } else { self.options.parser.header() };
         self.has_rejected = true;
-        if let Err(error) = rejects.write_all(above).and_then(|()| rejects.write_all(line)) {
-            self.broken.get_or_insert(Broken::Rejects(error));
+        if let Err(error) = rejects.write_all(header).and_then(|()| rejects.write_all(line)) {
+            self.aborted.get_or_insert(Aborted::Rejects(error));
             self.stop_if(true);
         }
     }
@@ -246,7 +247,7 @@ impl Pipeline<'_> {
 }
 
 /// Whether the error is permanent and independent of the row, so that every later row would fail too.
-fn befalls_every_row(error: &Error) -> bool {
+fn affects_every_row(error: &Error) -> bool {
     matches!(error.kind(), Kind::NotFound | Kind::Unimplemented)
         || matches!(
             error.reason,
@@ -268,7 +269,7 @@ mod tests {
     use super::*;
     use crate::exit::Exit;
     use crate::output::Format;
-    use crate::rows::{Doubt, Layout, RowFormat, Source};
+    use crate::rows::{Layout, RowFormat, RowWarning, Source};
 
     /// An in-memory store. A value that is the name of a reason fails with that reason; a leading `?` makes
     /// the outcome unknown. A write yields N times if its value has `@N`, and otherwise five times.
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rows_are_written_together_and_never_more_than_allowed() {
+    async fn rows_are_written_concurrently_up_to_the_limit() {
         let text: String = (0..100).map(|n| format!("k{n}\tv{n}\n")).collect();
         let store = Store::default();
         let (tally, rejects) = import(&text, &store, OnError::Stop, 8).await;
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_two_lines_with_one_key_the_later_one_wins_however_slow_the_first_is() {
+    async fn the_later_row_of_a_key_wins_even_if_the_first_is_slow() {
         let store = Store::default();
         let text = "a\tfirst@900\nb\tother\na\tsecond@1\nc\tother\n";
         let (tally, _) = import(text, &store, OnError::Stop, 64).await;
@@ -387,7 +388,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rejected_rows_of_a_table_have_its_names_above_them_and_can_be_imported() {
+    async fn rejected_table_rows_keep_the_header_and_can_be_imported() {
         let text = "id;n\na;1\nb\na;2\nc;KEY_TOO_LONG\n".replace("id;n", "key;value");
         let mut rejects = text.clone();
         for expected in ["key;value\nb\na;2\nc;KEY_TOO_LONG\n", "key;value\nb\nc;KEY_TOO_LONG\n"] {
@@ -409,17 +410,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_may_be_misread_is_remembered_with_its_line() {
+    async fn warnings_are_recorded_with_their_line() {
         let of = async |text| {
             let (tally, _) = import(text, &Store::default(), OnError::Stop, 1).await;
-            (tally.written, tally.doubts.get(&Doubt::Quoted).copied(), tally.last_line_open)
+            (
+                tally.written,
+                tally.warnings.get(&RowWarning::Quoted).copied(),
+                tally.lacks_final_newline,
+            )
         };
         assert_eq!(of("a\t\"1\"\n\"b\"\t\"2\"\n").await, (2, Some(2), false));
         assert_eq!(of("a\t1\nb\t2").await, (2, None, true));
     }
 
     #[tokio::test]
-    async fn with_stop_nothing_is_tried_after_a_failure_is_known_and_what_is_under_way_ends() {
+    async fn with_stop_a_failure_ends_reading_and_rows_in_flight_finish() {
         let store = Store::default();
         let text = "a\tslow@900\nb\tKEY_TOO_LONG\nc\t3@900\nd\t4@900\n";
         let (tally, rejects) = import(text, &store, OnError::Stop, 2).await;
@@ -437,7 +442,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_befalls_every_row_stops_in_any_case() {
+    async fn an_error_that_affects_every_row_always_stops() {
         let store = Store::default();
         let text = "a\tKEYSPACE_UNKNOWN\n".repeat(10);
         let (tally, _) = import(&text, &store, OnError::Continue, 1).await;
@@ -465,8 +470,8 @@ mod tests {
             progress: &Progress::new(None, Format::Json),
         };
         let put = |key, value| store.put(key, value);
-        let broken = run(&mut pieces, options, put, &mut tally).await;
-        assert!(matches!(broken, Err(Broken::Rejects(_))), "{broken:?}");
+        let aborted = run(&mut pieces, options, put, &mut tally).await;
+        assert!(matches!(aborted, Err(Aborted::Rejects(_))), "{aborted:?}");
         assert_eq!((tally.lines, tally.written), (1, 0));
     }
 }

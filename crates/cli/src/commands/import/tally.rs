@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use crate::exit::Exit;
 use crate::message::shorten;
 use crate::output::human::count;
-use crate::rows::{Damage, Doubt};
+use crate::rows::{RowError, RowWarning};
 
 /// The maximum length of a message, in characters. A parser's message can quote a whole line.
 const MESSAGE_LEN_MAX: usize = 600;
@@ -21,18 +21,18 @@ pub(super) struct Tally {
     /// Rows written.
     pub(super) written: u64,
     /// Failures by outcome and reason, in the order of the summary.
-    failures: BTreeMap<(Fate, &'static str), Failures>,
+    failures: BTreeMap<(RowOutcome, &'static str), Failures>,
     /// Whether the last line lacks a newline, so that its value may be truncated.
-    pub(super) last_line_open: bool,
+    pub(super) lacks_final_newline: bool,
     /// The first line with each kind of warning.
-    pub(super) doubts: BTreeMap<Doubt, u64>,
+    pub(super) warnings: BTreeMap<RowWarning, u64>,
     /// The last line that was attempted, if the import stopped before the end of the file.
     pub(super) stopped_after: Option<u64>,
 }
 
 /// The outcome of a row that did not succeed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Fate {
+enum RowOutcome {
     /// The write may have been applied, or may still be.
     Unknown,
     /// The write was not applied.
@@ -41,7 +41,7 @@ enum Fate {
     Malformed,
 }
 
-impl Fate {
+impl RowOutcome {
     fn name(self) -> &'static str {
         match self {
             Self::Unknown => "unknown",
@@ -63,15 +63,16 @@ struct Failures {
 
 impl Tally {
     pub(super) fn failed(&mut self, line: u64, error: &Error) {
-        let fate = if error.may_have_applied() { Fate::Unknown } else { Fate::NotApplied };
-        self.count((fate, error.reason.name()), line, &error.message, Exit::of(error));
+        let outcome =
+            if error.may_have_applied() { RowOutcome::Unknown } else { RowOutcome::NotApplied };
+        self.count((outcome, error.reason.name()), line, &error.message, Exit::of(error));
     }
 
-    pub(super) fn damaged(&mut self, line: u64, damage: &Damage) {
-        self.count((Fate::Malformed, damage.name()), line, &damage.to_string(), Exit::Refused);
+    pub(super) fn malformed(&mut self, line: u64, error: &RowError) {
+        self.count((RowOutcome::Malformed, error.name()), line, &error.to_string(), Exit::Refused);
     }
 
-    fn count(&mut self, why: (Fate, &'static str), line: u64, message: &str, exit: Exit) {
+    fn count(&mut self, why: (RowOutcome, &'static str), line: u64, message: &str, exit: Exit) {
         let of = |line| Failures {
             count: 0,
             first_line: line,
@@ -91,9 +92,9 @@ impl Tally {
         self.failures.keys().any(|(_, reason)| *reason == Reason::KeyspaceUnknown.name())
     }
 
-    fn sum(&self, fate: Fate) -> u64 {
-        let of_fate = self.failures.iter().filter(|((of, _), _)| *of == fate);
-        of_fate.map(|(_, failures)| failures.count).sum()
+    fn sum(&self, outcome: RowOutcome) -> u64 {
+        let with_outcome = self.failures.iter().filter(|((of, _), _)| *of == outcome);
+        with_outcome.map(|(_, failures)| failures.count).sum()
     }
 
     /// The most serious exit code of any row.
@@ -106,14 +107,14 @@ impl Tally {
     /// The summary as text. `file` is the display name of the input.
     pub(super) fn text(&self, file: &str) -> String {
         let mut text = format!("{} written", count(self.written, "row"));
-        for (fate, what) in [
-            (Fate::Unknown, "with an unknown outcome (run the import again)"),
-            (Fate::NotApplied, "not written"),
-            (Fate::Malformed, "malformed"),
+        for (outcome, label) in [
+            (RowOutcome::Unknown, "with an unknown outcome (run the import again)"),
+            (RowOutcome::NotApplied, "not written"),
+            (RowOutcome::Malformed, "malformed"),
         ] {
-            match self.sum(fate) {
+            match self.sum(outcome) {
                 0 => {}
-                count => text += &format!(", {count} {what}"),
+                count => text += &format!(", {count} {label}"),
             }
         }
         for ((_, reason), Failures { count, first_line, message, .. }) in &self.failures {
@@ -131,10 +132,10 @@ impl Tally {
         let reasons: Vec<Json> = self
             .failures
             .iter()
-            .map(|((fate, reason), failures)| {
+            .map(|((outcome, reason), failures)| {
                 json!({
                     "reason": reason,
-                    "outcome": fate.name(),
+                    "outcome": outcome.name(),
                     "count": failures.count,
                     "first_line": failures.first_line,
                     "message": failures.message,
@@ -144,9 +145,9 @@ impl Tally {
         json!({
             "lines": self.lines,
             "written": self.written,
-            "unknown": self.sum(Fate::Unknown),
-            "not_applied": self.sum(Fate::NotApplied),
-            "malformed": self.sum(Fate::Malformed),
+            "unknown": self.sum(RowOutcome::Unknown),
+            "not_applied": self.sum(RowOutcome::NotApplied),
+            "malformed": self.sum(RowOutcome::Malformed),
             "stopped_after_line": self.stopped_after,
             "reasons": reasons,
         })
@@ -161,7 +162,7 @@ mod tests {
         let mut tally = Tally { lines: 9, written: 4, ..Tally::default() };
         tally.failed(7, &Error::new(Reason::ValueTooLarge, "the value of line 7 is too large"));
         tally.failed(3, &Error::new(Reason::ValueTooLarge, "the value of line 3 is too large"));
-        tally.damaged(5, &Damage::NoTab);
+        tally.malformed(5, &RowError::NoTab);
         tally
     }
 
@@ -194,7 +195,7 @@ stopped after line 9: later lines were not attempted"
     }
 
     #[test]
-    fn an_import_ends_as_its_worst_row() {
+    fn the_worst_row_decides_the_exit_code() {
         let with = |errors: &[Error]| {
             let mut tally = Tally::default();
             errors.iter().for_each(|error| tally.failed(1, error));

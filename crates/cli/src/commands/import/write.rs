@@ -21,7 +21,7 @@ const PARTS_IN_FLIGHT: usize = 1024;
 const ATTEMPTS: usize = 16;
 
 /// The maximum number of siblings that one context covers.
-const SIBLINGS_NAMED: usize = 1000;
+const CONTEXT_SIBLINGS_MAX: usize = 1000;
 
 /// Writes rows to a keyspace.
 pub(super) struct Writer {
@@ -95,7 +95,7 @@ impl Writer {
     async fn siblings(&self, key: &Bytes, wanted: Vec<Bytes>) -> Result<(), Error> {
         let read = loop {
             let read = self.keyspace.siblings(key).await?.value;
-            if read.values.len() <= SIBLINGS_NAMED {
+            if read.values.len() <= CONTEXT_SIBLINGS_MAX {
                 break read;
             }
             self.keyspace.delete_siblings(key, read.context).await?;

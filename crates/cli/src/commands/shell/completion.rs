@@ -1,8 +1,8 @@
 //! Tab completion.
 //!
 //! ```text
-//!   line up to the cursor ─▶ words ─▶ grammar ─▶ Wanted: fixed words │ keyspaces │ keys │ files
-//!                                                                     └── Lookup queries the cluster
+//!   line up to the cursor ─▶ words ─▶ grammar ─▶ Completion: fixed words │ keyspaces │ keys │ files
+//!                                                                         └── Lookup queries the cluster
 //! ```
 
 use std::ops::ControlFlow;
@@ -25,7 +25,7 @@ const KEYS_MAX: usize = 50;
 
 /// The word at the cursor, and the kind of its candidates.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Wanted {
+pub(super) struct Completion {
     /// The byte offset of the word.
     pub(super) start: usize,
     /// The text typed so far, without quotes.
@@ -49,19 +49,19 @@ pub(super) enum Kind {
 }
 
 /// Determines how to complete the last word of a line.
-pub(super) fn wanted(grammar: &Command, line: &str) -> Wanted {
+pub(super) fn completion_at(grammar: &Command, line: &str) -> Completion {
     let (words, start, word) = split(line);
-    let mut context = WordsRead { command: grammar, positionals: 0, open: None, keyspace: None };
+    let mut context = ParserState { command: grammar, positionals: 0, open: None, keyspace: None };
     for before in &words {
         if context.read(before).is_break() {
-            return Wanted { start, word, kind: Kind::Anything };
+            return Completion { start, word, kind: Kind::Anything };
         }
     }
     context.at_cursor(start, word)
 }
 
 /// The parser state after the words before the cursor.
-struct WordsRead<'a> {
+struct ParserState<'a> {
     /// The innermost subcommand.
     command: &'a Command,
     /// The number of its positional arguments so far.
@@ -71,7 +71,7 @@ struct WordsRead<'a> {
     keyspace: Option<String>,
 }
 
-impl<'a> WordsRead<'a> {
+impl<'a> ParserState<'a> {
     /// Consumes one word. Breaks on an unknown command.
     fn read(&mut self, word: &str) -> ControlFlow<()> {
         if let Some(flag) = self.open.take() {
@@ -113,26 +113,26 @@ impl<'a> WordsRead<'a> {
         Some((self.command.get_arguments().find(named)?, value))
     }
 
-    fn at_cursor(self, start: usize, word: String) -> Wanted {
+    fn at_cursor(self, start: usize, word: String) -> Completion {
         if let Some(flag) = self.open {
-            return Wanted { kind: self.values(flag), start, word };
+            return Completion { kind: self.values(flag), start, word };
         }
         if word.starts_with('-') {
             if let Some((flag, Some(value))) = self.flag(&word) {
                 // Only the text after `=` is replaced.
                 let start = start + word.len() - value.len();
-                return Wanted { kind: self.values(flag), start, word: value.to_string() };
+                return Completion { kind: self.values(flag), start, word: value.to_string() };
             }
             let flags = self.command.get_arguments().filter_map(Arg::get_long);
             let mut flags: Vec<String> = flags.map(|long| format!("--{long}")).collect();
             flags.push("--help".to_string());
-            return Wanted { start, word, kind: Kind::OneOf(flags) };
+            return Completion { start, word, kind: Kind::OneOf(flags) };
         }
         if self.command.has_subcommands() {
             let mut names: Vec<String> =
                 self.command.get_subcommands().map(|command| command.get_name().into()).collect();
             names.push("help".to_string());
-            return Wanted { start, word, kind: Kind::OneOf(names) };
+            return Completion { start, word, kind: Kind::OneOf(names) };
         }
         let positionals: Vec<&Arg> = self.command.get_positionals().collect();
         let last = positionals.last().filter(|arg| arg.get_action().takes_values());
@@ -141,7 +141,7 @@ impl<'a> WordsRead<'a> {
             Some(positional) => self.values(positional),
             None => Kind::Anything,
         };
-        Wanted { start, word, kind }
+        Completion { start, word, kind }
     }
 
     fn values(&self, arg: &Arg) -> Kind {
@@ -235,12 +235,12 @@ mod tests {
     use crate::commands::Command as CliCommand;
     use crate::grammar::Cli;
 
-    fn wants(line: &str) -> Wanted {
+    fn wants(line: &str) -> Completion {
         let CliCommand::Shell(args) = Cli::try_parse_from(["latitude", "shell"]).unwrap().command
         else {
             panic!("it is a shell")
         };
-        wanted(&grammar(&State::of(args)), line)
+        completion_at(&grammar(&State::of(args)), line)
     }
 
     fn one_of(line: &str) -> Vec<String> {
@@ -260,7 +260,7 @@ mod tests {
         );
         assert_eq!(
             wants("  ge"),
-            Wanted { start: 2, word: "ge".into(), kind: Kind::OneOf(commands) }
+            Completion { start: 2, word: "ge".into(), kind: Kind::OneOf(commands) }
         );
         assert!(one_of("admin keyspace ").contains(&"create".to_string()));
     }
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_is_followed_by_what_it_takes() {
+    fn a_flag_completes_its_values() {
         assert!(one_of("get k --level ").contains(&"causal".to_string()));
         assert!(one_of("get k -l ").contains(&"causal".to_string()));
         let by_equals = wants("get k --level=ca");
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_what_their_place_says() {
+    fn positional_arguments_complete_by_position() {
         assert_eq!(wants("get a b c").kind, Kind::Key { keyspace: None });
         let elsewhere = Kind::Key { keyspace: Some("users".into()) };
         assert_eq!(wants("get -k users a").kind, elsewhere);
@@ -315,8 +315,8 @@ mod tests {
             ("get 'it' x", 9, "x"),
             ("get é ü", 7, "ü"),
         ] {
-            let wanted = wants(line);
-            assert_eq!((wanted.start, wanted.word.as_str()), (start, word), "{line}");
+            let completion = wants(line);
+            assert_eq!((completion.start, completion.word.as_str()), (start, word), "{line}");
         }
     }
 }

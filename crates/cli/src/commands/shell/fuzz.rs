@@ -3,7 +3,7 @@
 use clap::Parser;
 use latitude_kit::fuzz::fuzz;
 
-use super::completion::wanted;
+use super::completion::completion_at;
 use super::line::{Parsed, grammar, parse};
 use super::state::State;
 use crate::commands::Command;
@@ -50,8 +50,8 @@ fn lines_to_complete() {
     let grammar = grammar(&state());
     fuzz(LINES, |bytes| {
         let Ok(line) = std::str::from_utf8(bytes) else { return false };
-        let wanted = wanted(&grammar, line);
-        assert!(line.is_char_boundary(wanted.start), "{wanted:?}");
+        let completion = completion_at(&grammar, line);
+        assert!(line.is_char_boundary(completion.start), "{completion:?}");
         true
     });
 }

@@ -9,7 +9,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, Subcommand, Val
 use latitude_types::Level;
 
 use super::state::State;
-use crate::commands::Ask;
+use crate::commands::ClusterCommand;
 use crate::failure::Failure;
 use crate::flags::receipt::{ReceiptArg, join_receipt};
 use crate::flags::url::parse_with_url;
@@ -33,7 +33,7 @@ struct Grammar {
 pub(super) enum Line {
     /// The commands that also work on the command line.
     #[command(flatten)]
-    Ask(Ask),
+    Cluster(ClusterCommand),
     /// Switch to another keyspace
     #[command(visible_alias = "keyspace")]
     Use {
@@ -159,19 +159,19 @@ pub(super) fn grammar(state: &State) -> Command {
         grammar.get_subcommands().map(|command| command.get_name().to_string()).collect();
     for name in names {
         grammar = grammar.mut_subcommand(&name, |command| {
-            let patient = matches!(name.as_str(), "import" | "export");
+            let long_timeout = matches!(name.as_str(), "import" | "export");
             let command = match command.get_after_help().map(ToString::to_string) {
-                Some(examples) => command.after_help(as_typed_here(&examples)),
+                Some(examples) => command.after_help(adapt_examples(&examples)),
                 None => command,
             };
-            command.mut_args(|arg| with_default(arg, state, patient))
+            command.mut_args(|arg| with_default(arg, state, long_timeout))
         });
     }
     grammar
 }
 
 /// Adapts examples to the shell: removes the program name, and the lines that need pipes or redirections.
-fn as_typed_here(examples: &str) -> String {
+fn adapt_examples(examples: &str) -> String {
     let of_unix = |line: &&str| [" | ", " < ", " > "].iter().any(|sign| line.contains(sign));
     let lines: Vec<&str> = examples.lines().filter(|line| !of_unix(line)).collect();
     lines.join("\n").replace("  latitude ", "  ")
@@ -185,7 +185,7 @@ fn with_value(arg: Arg, value: Option<impl AsRef<OsStr>>) -> Arg {
     }
 }
 
-fn with_default(arg: Arg, state: &State, patient: bool) -> Arg {
+fn with_default(arg: Arg, state: &State, long_timeout: bool) -> Arg {
     // A positional keyspace or level is the argument of `use` or `level`, and has no default.
     if arg.is_positional() {
         return arg;
@@ -214,7 +214,7 @@ fn with_default(arg: Arg, state: &State, patient: bool) -> Arg {
         "user" => with_value(arg, state.tls.user.as_deref()),
         "login_password" => with_value(arg, state.tls.login_password.as_deref()),
         "url" => arg.env(no_env),
-        "timeout" if !patient => arg.default_value(format!("{}ms", state.timeout.as_millis())),
+        "timeout" if !long_timeout => arg.default_value(format!("{}ms", state.timeout.as_millis())),
         _ => arg,
     }
 }
@@ -243,18 +243,20 @@ mod tests {
     fn get(line: &str, state: &State) -> GetArgs {
         let parsed = parse(line, state).unwrap();
         let Parsed::Line(parsed) = parsed else { panic!("{line:?} is not a command") };
-        let Line::Ask(Ask::Get(args)) = *parsed else { panic!("{line:?} is not a get") };
+        let Line::Cluster(ClusterCommand::Get(args)) = *parsed else {
+            panic!("{line:?} is not a get")
+        };
         args
     }
 
     #[test]
-    fn the_grammar_holds_together() {
+    fn the_grammar_is_valid() {
         grammar(&state("")).debug_assert();
         grammar(&state("--region eu --level causal --to a:1,b:2")).debug_assert();
     }
 
     #[test]
-    fn the_state_is_what_a_line_does_not_say() {
+    fn the_state_supplies_the_flags_that_a_line_omits() {
         let state = state("-k users --level causal --to a:1,b:2 --timeout 7s --output json");
         let args = get("get alice", &state);
         assert_eq!(args.data.at.keyspace, "users");
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_makes_no_sense_is_refused_in_a_sentence() {
+    fn an_invalid_line_is_a_usage_error() {
         for line in ["get 'a", "get a\\", "get", "frobnicate", "level weak", "timing", "admin"] {
             let refused = parse(line, &state("")).err();
             let Some(Failure::Usage(message)) = refused else { panic!("{line}: {refused:?}") };

@@ -14,7 +14,7 @@ use rustyline::history::DefaultHistory;
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Editor, Helper};
 
-use super::completion::{Kind, Lookup, wanted};
+use super::completion::{Kind, Lookup, completion_at};
 use super::line::grammar;
 use super::state::State;
 use crate::failure::Failure;
@@ -25,7 +25,7 @@ const HISTORY_LINES: usize = 10_000;
 
 /// The terminal of a shell.
 pub(super) struct Terminal {
-    editor: Editor<Assistant, DefaultHistory>,
+    editor: Editor<PromptHelper, DefaultHistory>,
     history: Option<PathBuf>,
 }
 
@@ -42,12 +42,12 @@ impl Terminal {
     pub(super) fn open(lookup: Lookup, output: &mut Output<'_>) -> Result<Self, Failure> {
         let config = Config::builder()
             .max_history_size(HISTORY_LINES)
-            .map_err(broken)?
+            .map_err(terminal_error)?
             .history_ignore_space(true)
             .completion_type(CompletionType::List)
             .build();
-        let mut editor = Editor::with_config(config).map_err(broken)?;
-        editor.set_helper(Some(Assistant {
+        let mut editor = Editor::with_config(config).map_err(terminal_error)?;
+        editor.set_helper(Some(PromptHelper {
             lookup,
             state: None,
             files: FilenameCompleter::new(),
@@ -70,18 +70,19 @@ impl Terminal {
 
     /// Prompts for a line.
     pub(super) fn read(&mut self, state: &State) -> Result<Read, Failure> {
-        if let Some(assistant) = self.editor.helper_mut() {
-            assistant.state = Some(state.clone());
+        if let Some(helper) = self.editor.helper_mut() {
+            helper.state = Some(state.clone());
         }
         let line = match self.editor.readline(&state.prompt()) {
             Ok(line) => line,
             Err(ReadlineError::Interrupted) => return Ok(Read::Interrupted),
             Err(ReadlineError::Eof) => return Ok(Read::End),
-            Err(error) => return Err(broken(error)),
+            Err(error) => return Err(terminal_error(error)),
         };
         // A URL with a user may also contain a password.
         let is_secret = line.contains("latitude://") && line.contains('@');
-        let added = !is_secret && self.editor.add_history_entry(line.as_str()).map_err(broken)?;
+        let added =
+            !is_secret && self.editor.add_history_entry(line.as_str()).map_err(terminal_error)?;
         if let Some(path) = self.history.as_deref().filter(|_| added) {
             // Append immediately, so that the line survives a crash. A full disk must not stop the shell.
             let _ = self.editor.append_history(path);
@@ -90,7 +91,7 @@ impl Terminal {
     }
 }
 
-fn broken(error: ReadlineError) -> Failure {
+fn terminal_error(error: ReadlineError) -> Failure {
     anyhow::anyhow!("the terminal cannot be used: {error}").into()
 }
 
@@ -109,7 +110,7 @@ fn make_private(directory: &Path) -> io::Result<()> {
 }
 
 /// Provides completions and hints to the line editor.
-struct Assistant {
+struct PromptHelper {
     lookup: Lookup,
     /// The shell's state at the prompt.
     state: Option<State>,
@@ -117,7 +118,7 @@ struct Assistant {
     hinter: HistoryHinter,
 }
 
-impl Completer for Assistant {
+impl Completer for PromptHelper {
     type Candidate = Pair;
 
     fn complete(
@@ -127,15 +128,15 @@ impl Completer for Assistant {
         _: &rustyline::Context<'_>,
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
         let Some(state) = &self.state else { return Ok((pos, Vec::new())) };
-        let wanted = wanted(&grammar(state), &line[..pos]);
-        let words = match wanted.kind {
+        let completion = completion_at(&grammar(state), &line[..pos]);
+        let words = match completion.kind {
             Kind::OneOf(words) => words,
             Kind::Keyspace => self.lookup.keyspaces(state),
-            Kind::Key { keyspace } => self.lookup.keys(state, keyspace, &wanted.word),
+            Kind::Key { keyspace } => self.lookup.keys(state, keyspace, &completion.word),
             Kind::File => return self.files.complete_path(line, pos),
             Kind::Anything => Vec::new(),
         };
-        Ok((wanted.start, candidates(words, &wanted.word)))
+        Ok((completion.start, candidates(words, &completion.word)))
     }
 }
 
@@ -154,7 +155,7 @@ fn candidates(words: Vec<String>, begun: &str) -> Vec<Pair> {
     candidates
 }
 
-impl Hinter for Assistant {
+impl Hinter for PromptHelper {
     type Hint = String;
 
     fn hint(&self, line: &str, pos: usize, context: &rustyline::Context<'_>) -> Option<String> {
@@ -162,16 +163,16 @@ impl Hinter for Assistant {
     }
 }
 
-impl Highlighter for Assistant {
+impl Highlighter for PromptHelper {
     fn highlight_hint<'h>(&self, hint: &'h str) -> Cow<'h, str> {
         // The escape sequence for dim text.
         Cow::Owned(format!("\x1b[2m{hint}\x1b[0m"))
     }
 }
 
-impl Validator for Assistant {}
+impl Validator for PromptHelper {}
 
-impl Helper for Assistant {}
+impl Helper for PromptHelper {}
 
 #[cfg(test)]
 mod tests {

@@ -11,7 +11,7 @@ use latitude_types::RangeId;
 use serde_json::{Value as Json, json};
 
 use crate::commands::admin::moves::move_json;
-use crate::commands::admin::status::is_well;
+use crate::commands::admin::status::is_healthy;
 use crate::output::grid::Column::{Extra, Number, Text};
 use crate::output::grid::{Grid, cut};
 use crate::output::human::{count, node, number, size, span};
@@ -81,7 +81,7 @@ pub(super) fn top_json(load: &LoadReply, moves: &ListMovesReply, health: &Cluste
     };
     let mut all = hot_json(load);
     all["range_count"] = load.range_count.into();
-    all["healthy"] = is_well(health).into();
+    all["healthy"] = is_healthy(health).into();
     all["problems"] = health.problems.clone().into();
     all["without_quorum"] = health.without_quorum.len().into();
     all["nodes"] = load.nodes.iter().map(node).collect();
@@ -94,16 +94,16 @@ pub(super) fn top_json(load: &LoadReply, moves: &ListMovesReply, health: &Cluste
 
 fn summary(load: &LoadReply, moves: &ListMovesReply, health: &ClusterHealth) -> String {
     let (reads, writes) = reads_and_writes(load.nodes.iter().filter_map(|node| node.served));
-    let silent = load.nodes.iter().filter(|node| !node.answered).count();
+    let unreachable = load.nodes.iter().filter(|node| !node.answered).count();
     let down = health.without_quorum.len();
     let mut parts = vec![count(load.nodes.len() as u64, "node")];
-    parts.extend((silent > 0).then(|| format!("{silent} UNREACHABLE")));
+    parts.extend((unreachable > 0).then(|| format!("{unreachable} UNREACHABLE")));
     parts.push(count(load.range_count, "range"));
     parts.extend((down > 0).then(|| format!("{down} WITHOUT QUORUM")));
     parts.push(format!("{} reads/s, {} writes/s", number(reads), number(writes)));
     parts.push(count(moves.moves.len() as u64, "move"));
     parts.extend(moves.paused.then(|| "rebalancer paused".into()));
-    format!("{}: {}", if is_well(health) { "healthy" } else { "NOT HEALTHY" }, parts.join(", "))
+    format!("{}: {}", if is_healthy(health) { "healthy" } else { "NOT HEALTHY" }, parts.join(", "))
 }
 
 /// Stacks tables vertically, each after an empty line. Removes rows from the longest tables until all fit.

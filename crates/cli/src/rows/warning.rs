@@ -2,7 +2,7 @@
 
 /// Why a row looks like a mistake.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Doubt {
+pub(crate) enum RowWarning {
     /// The key and value of a TSV row are in quotes, which that format keeps.
     Quoted,
     /// The row is `key`, `value`. An export can hold this row, so it cannot be refused.
@@ -13,9 +13,9 @@ pub(crate) enum Doubt {
     JoinedRows,
 }
 
-impl Doubt {
+impl RowWarning {
     /// The warning, to follow "line N of FILE".
-    pub(crate) fn warning(self) -> &'static str {
+    pub(crate) fn message(self) -> &'static str {
         match self {
             Self::Quoted => {
                 "is in quotes, which are now part of its key and value: if a program added them, give the file a \

@@ -8,7 +8,7 @@
 
 /// Finds the ends of rows in text that arrives in chunks.
 #[derive(Clone, Debug)]
-pub(crate) struct Cut {
+pub(crate) struct Splitter {
     kind: Kind,
     /// The byte that ends a line: `\n`, or `\r` in classic Mac OS files.
     line_end: u8,
@@ -96,7 +96,7 @@ pub(super) enum EndedBy {
     LineEnd,
 }
 
-impl Cut {
+impl Splitter {
     /// One row per line.
     pub(crate) fn lines(line_end: u8) -> Self {
         Self { kind: Kind::Lines, line_end }
