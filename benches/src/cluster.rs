@@ -20,11 +20,11 @@ pub(crate) struct Subject {
     /// The regions of its nodes, if known.
     pub(crate) regions: Vec<String>,
     /// `None` if the cluster was already running.
-    own: Option<Own>,
+    started: Option<StartedNodes>,
     client: Builder,
 }
 
-struct Own {
+struct StartedNodes {
     nodes: Nodes,
     /// Dropped after the nodes, because fields are dropped in this order.
     _dir: TempDir,
@@ -66,7 +66,7 @@ impl Subject {
             label: String::new(),
             addresses: addresses.to_vec(),
             regions: Vec::new(),
-            own: None,
+            started: None,
             client: client.clone(),
         }
     }
@@ -114,8 +114,8 @@ impl Subject {
         let cluster = builder.start().await?;
         let addresses = cluster.nodes().iter().map(|node| node.address().to_string()).collect();
         let regions = regions.into_iter().map(str::to_string).collect();
-        let own = Own { nodes: Nodes::Latitude(Box::new(cluster)), _dir: temp };
-        Ok(Self { label, addresses, regions, own: Some(own), client })
+        let started = StartedNodes { nodes: Nodes::Latitude(Box::new(cluster)), _dir: temp };
+        Ok(Self { label, addresses, regions, started: Some(started), client })
     }
 
     /// Starts a peer on this machine. Its label is its name.
@@ -130,15 +130,15 @@ impl Subject {
     ) -> Result<Self> {
         let temp = new_dir(dir)?;
         let running = peer.start(program, temp.path(), nodes).await?;
-        let own = Own { nodes: Nodes::Peer(running), _dir: temp };
+        let started = StartedNodes { nodes: Nodes::Peer(running), _dir: temp };
         let label = peer.name().to_string();
         let (addresses, regions) = (Vec::new(), Vec::new());
-        Ok(Self { label, addresses, regions, own: Some(own), client: Client::builder() })
+        Ok(Self { label, addresses, regions, started: Some(started), client: Client::builder() })
     }
 
     /// Returns the cluster, if it is a Latitude cluster that this process started.
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
-        match &self.own.as_ref()?.nodes {
+        match &self.started.as_ref()?.nodes {
             Nodes::Latitude(cluster) => Some(cluster),
             Nodes::Peer(_) => None,
         }
@@ -158,7 +158,7 @@ impl Subject {
 
     /// The peer, unless this is a cluster of Latitude.
     pub(crate) fn peer(&self) -> Option<&Running> {
-        match &self.own.as_ref()?.nodes {
+        match &self.started.as_ref()?.nodes {
             Nodes::Latitude(_) => None,
             Nodes::Peer(running) => Some(running),
         }

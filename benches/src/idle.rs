@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Subject, Wiring};
 use crate::report::IdleRow;
-use crate::run::{Idle, Own, Progress};
+use crate::run::{Idle, Progress, TemporaryClusters};
 
 /// Larger counts are spread over several keyspaces, so that creating one does not time out on a busy machine.
 const KEYSPACE_RANGES_MAX: u32 = 250;
@@ -25,14 +25,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts a cluster with `ranges` additional ranges and measures it without load.
 pub(crate) async fn measure(
-    own: &Own,
+    clusters: &TemporaryClusters,
     idle: &Idle,
     ranges: u32,
     progress: Progress<'_>,
 ) -> Result<IdleRow> {
-    let binary = own.binaries.first().context("no binary was given")?;
-    let dir = own.dir.as_ref();
-    let subject = Subject::start(binary, String::new(), dir, own.nodes, Wiring::Counted).await?;
+    let binary = clusters.binaries.first().context("no binary was given")?;
+    let dir = clusters.dir.as_ref();
+    let subject =
+        Subject::start(binary, String::new(), dir, clusters.nodes, Wiring::Counted).await?;
     let client = Client::builder().seeds(&subject.addresses).timeout(CREATE_TIMEOUT).build();
     for first in (0..ranges).step_by(KEYSPACE_RANGES_MAX as usize) {
         let (name, ranges) = (format!("idle{first}"), KEYSPACE_RANGES_MAX.min(ranges - first));

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::keys::{Chooser, Keys};
-use crate::manner::Manner;
+use crate::request_options::RequestOptions;
 use crate::service::Service;
 use crate::workload::{Step, Workload};
 
@@ -26,8 +26,8 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 /// The number of clients that write the keys before the measurement.
 const PRELOADERS: u64 = 64;
 /// The request options for those writes.
-const LOADING: Manner =
-    Manner { level: Level::Strict, in_session: false, receipt: ReceiptDetail::Short };
+const LOADING: RequestOptions =
+    RequestOptions { level: Level::Strict, in_session: false, receipt: ReceiptDetail::Short };
 
 /// Generates new random bytes for each write, so that values neither compress nor share bytes that the
 /// journal could deduplicate.
@@ -105,7 +105,7 @@ impl Running {
     pub(crate) fn start(
         common: &Arc<Common>,
         services: &[Service],
-        (workload, manner): (Workload, Manner),
+        (workload, request_options): (Workload, RequestOptions),
         chooser: Chooser,
         clients: u32,
         window: (Instant, Instant),
@@ -114,7 +114,7 @@ impl Running {
         let mut running = JoinSet::new();
         for (client, service) in (0..clients).zip(services.iter().cycle()) {
             let rng = SmallRng::seed_from_u64(seed ^ (u64::from(client) << 32));
-            let (common, service) = (Arc::clone(common), service.client(manner));
+            let (common, service) = (Arc::clone(common), service.client(request_options));
             running.spawn(run_client(common, service, workload, chooser, window, rng));
         }
         Self(running)

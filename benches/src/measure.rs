@@ -52,7 +52,7 @@ pub(crate) async fn measure(
     let running = Running::start(
         common,
         &side.services,
-        (case.workload, case.manner),
+        (case.workload, case.request_options),
         chooser,
         case.clients,
         (begin, end),

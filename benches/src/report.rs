@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 mod wide_area;
 
 use crate::keys::Distribution;
-use crate::manner::Manner;
+use crate::request_options::RequestOptions;
 use crate::wide_area::WideAreaRow;
 use crate::workload::Workload;
 
@@ -36,16 +36,16 @@ pub enum Style {
 pub(crate) struct Case {
     pub(crate) label: String,
     pub(crate) workload: Workload,
-    pub(crate) manner: Manner,
+    pub(crate) request_options: RequestOptions,
     pub(crate) distribution: Distribution,
     pub(crate) clients: u32,
 }
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { label, workload, manner, clients, .. } = self;
+        let Self { label, workload, request_options, clients, .. } = self;
         let space = if label.is_empty() { "" } else { " " };
-        write!(f, "{label}{space}{} with {clients} clients, {manner}", workload.name())
+        write!(f, "{label}{space}{} with {clients} clients, {request_options}", workload.name())
     }
 }
 
@@ -188,9 +188,13 @@ impl Report {
         let labelled = self.rounds.iter().any(|round| !round.case.label.is_empty());
         let skipped = usize::from(!labelled);
         let row_of = |median: &Round| {
-            let Case { label, workload, manner, clients, .. } = &median.case;
-            let case =
-                [label.clone(), workload.name().into(), manner.to_string(), clients.to_string()];
+            let Case { label, workload, request_options, clients, .. } = &median.case;
+            let case = [
+                label.clone(),
+                workload.name().into(),
+                request_options.to_string(),
+                clients.to_string(),
+            ];
             Some(case.into_iter().skip(skipped).chain(figures(median)?).collect())
         };
         let rows: Vec<Vec<String>> = self.medians().iter().filter_map(row_of).collect();
@@ -280,9 +284,9 @@ impl Round {
             "kind": kind,
             "binary": self.case.label,
             "workload": self.case.workload.name(),
-            "level": self.case.manner.level.name(),
-            "in_sessions": self.case.manner.in_session,
-            "receipts": self.case.manner.receipt_name(),
+            "level": self.case.request_options.level.name(),
+            "in_sessions": self.case.request_options.in_session,
+            "receipts": self.case.request_options.receipt_name(),
             "distribution": self.case.distribution.name(),
             "clients": self.case.clients,
             "seconds": self.seconds,
@@ -363,7 +367,7 @@ mod tests {
             case: Case {
                 label: String::new(),
                 workload: Workload::Put,
-                manner: Manner {
+                request_options: RequestOptions {
                     level: Level::Sequential,
                     in_session: true,
                     receipt: ReceiptDetail::Short,

@@ -12,10 +12,10 @@ use crate::cluster::{Subject, Wiring};
 use crate::idle;
 use crate::keys::{Chooser, Distribution, Keys};
 use crate::load::{Common, Values, preload};
-use crate::manner::Manner;
 use crate::measure::measure;
 use crate::peer::Peer;
 use crate::report::{Case, Report, Round};
+use crate::request_options::RequestOptions;
 use crate::service::Service;
 use crate::wide_area::{self, WideArea};
 use crate::workload::Workload;
@@ -46,12 +46,12 @@ pub enum Target {
     /// resource usage of its processes is not measured.
     Running(Vec<String>, Builder),
     /// Clusters that are started for the run and removed after it.
-    Own(Own),
+    Temporary(TemporaryClusters),
 }
 
 /// The clusters to start for a run.
 #[derive(Clone, Debug)]
-pub struct Own {
+pub struct TemporaryClusters {
     /// The binaries to compare. Each gets one cluster, and their rounds alternate. A binary named `etcd` or
     /// `redis-server` is a peer, which gets the same load.
     pub binaries: Vec<PathBuf>,
@@ -89,7 +89,7 @@ pub struct Load {
     /// The number of its ranges, if it is created.
     pub ranges: u32,
     /// The sets of request options to measure.
-    pub manners: Vec<Manner>,
+    pub request_options: Vec<RequestOptions>,
     /// The seed for the choice of keys.
     pub seed: u64,
 }
@@ -113,18 +113,18 @@ pub async fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Re
         report.rounds = Box::pin(run_load(&options.target, load, progress)).await?;
     }
     if let Some(idle) = &options.idle {
-        let Target::Own(own) = &options.target else {
+        let Target::Temporary(clusters) = &options.target else {
             bail!("--idle-ranges needs a temporary cluster: remove --to");
         };
         for ranges in &idle.ranges {
-            report.idle.push(Box::pin(idle::measure(own, idle, *ranges, progress)).await?);
+            report.idle.push(Box::pin(idle::measure(clusters, idle, *ranges, progress)).await?);
         }
     }
     if let Some(wide) = &options.wide_area {
-        let Target::Own(own) = &options.target else {
+        let Target::Temporary(clusters) = &options.target else {
             bail!("--wide-area needs a temporary cluster: remove --to");
         };
-        report.wide_area = Box::pin(wide_area::measure(own, wide, 0, progress)).await?;
+        report.wide_area = Box::pin(wide_area::measure(clusters, wide, 0, progress)).await?;
     }
     Ok(report)
 }
@@ -140,7 +140,7 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
     ensure!(load.connections > 0, "--connections must be at least 1");
     let subjects = match target {
         Target::Running(addresses, client) => vec![Subject::running(addresses, client)],
-        Target::Own(own) => start_all(own, progress).await?,
+        Target::Temporary(clusters) => start_all(clusters, progress).await?,
     };
     let peer = subjects.iter().find(|subject| subject.peer().is_some());
     if let (Some(peer), true) = (peer, load.workloads.contains(&Workload::Mixed)) {
@@ -163,15 +163,15 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
             let chooser = Chooser::new(distribution, load.keys);
             // Run the cases to be compared back to back, because the machine's load changes over time.
             for clients in &load.clients {
-                for (manner, side) in load
-                    .manners
-                    .iter()
-                    .flat_map(|manner| sides.iter().map(move |side| (manner, side)))
+                for (request_options, side) in
+                    load.request_options.iter().flat_map(|request_options| {
+                        sides.iter().map(move |side| (request_options, side))
+                    })
                 {
                     let case = Case {
                         label: side.subject.label.clone(),
                         workload: *workload,
-                        manner: *manner,
+                        request_options: *request_options,
                         distribution,
                         clients: *clients,
                     };
@@ -189,24 +189,25 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
     Ok(rounds)
 }
 
-async fn start_all(own: &Own, progress: Progress<'_>) -> Result<Vec<Subject>> {
+async fn start_all(clusters: &TemporaryClusters, progress: Progress<'_>) -> Result<Vec<Subject>> {
     let mut subjects = Vec::new();
-    for (at, binary) in own.binaries.iter().enumerate() {
-        let label = if own.binaries.len() > 1 { format!("#{}", at + 1) } else { String::new() };
-        let dir = own.dir.as_ref();
+    for (at, binary) in clusters.binaries.iter().enumerate() {
+        let label =
+            if clusters.binaries.len() > 1 { format!("#{}", at + 1) } else { String::new() };
+        let dir = clusters.dir.as_ref();
         if let Some(peer) = Peer::of(binary) {
             progress(&format!("starting {}", binary.display()));
-            subjects.push(Subject::start_peer(peer, binary, dir, own.nodes).await?);
+            subjects.push(Subject::start_peer(peer, binary, dir, clusters.nodes).await?);
             continue;
         }
-        progress(&format!("starting {} nodes of {}", own.nodes, binary.display()));
-        let wirings: &[_] = match own.with_tls {
+        progress(&format!("starting {} nodes of {}", clusters.nodes, binary.display()));
+        let wirings: &[_] = match clusters.with_tls {
             true => &[("plain", Wiring::Direct), ("TLS", Wiring::Encrypted)],
             false => &[("", Wiring::Direct)],
         };
         for (name, wiring) in wirings {
             let label = format!("{label} {name}").trim().to_owned();
-            subjects.push(Subject::start(binary, label, dir, own.nodes, *wiring).await?);
+            subjects.push(Subject::start(binary, label, dir, clusters.nodes, *wiring).await?);
         }
     }
     Ok(subjects)
@@ -218,7 +219,7 @@ async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Service>> {
     let most = load.clients.iter().copied().max().context("--clients needs at least one count")?;
     let connections = load.connections.min(most.max(1)) as usize;
     if let Some(peer) = subject.peer() {
-        let connection = |_| Ok(Service::Peer(peer.connect()?, load.manners[0]));
+        let connection = |_| Ok(Service::Peer(peer.connect()?, load.request_options[0]));
         return (0..connections).map(connection).collect();
     }
     let client = |region: &str| {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use latitude_client::{Error, Expected, Keyspace, Level, Role};
 use tonic::Status;
 
-use crate::manner::Manner;
 use crate::peer::PeerClient;
+use crate::request_options::RequestOptions;
 use crate::workload::Step;
 
 /// Why an operation failed.
@@ -46,19 +46,19 @@ impl From<io::Error> for Failure {
 #[derive(Clone, Debug)]
 pub(crate) enum Service {
     Latitude(Keyspace),
-    Peer(PeerClient, Manner),
+    Peer(PeerClient, RequestOptions),
 }
 
 impl Service {
     /// Creates a client on this connection with the given options. For peers, the only option that matters is
     /// whether reads are strict.
-    pub(crate) fn client(&self, manner: Manner) -> Self {
+    pub(crate) fn client(&self, request_options: RequestOptions) -> Self {
         match self {
-            Self::Latitude(keyspace) => Self::Latitude(manner.client(keyspace)),
+            Self::Latitude(keyspace) => Self::Latitude(request_options.client(keyspace)),
             Self::Peer(PeerClient::Redis(redis), _) => {
-                Self::Peer(PeerClient::Redis(redis.new_client()), manner)
+                Self::Peer(PeerClient::Redis(redis.new_client()), request_options)
             }
-            Self::Peer(client, _) => Self::Peer(client.clone(), manner),
+            Self::Peer(client, _) => Self::Peer(client.clone(), request_options),
         }
     }
 
@@ -71,8 +71,9 @@ impl Service {
     ) -> Result<Option<Role>, Failure> {
         match self {
             Self::Latitude(keyspace) => Ok(send(keyspace, step, key, value).await?),
-            Self::Peer(client, manner) => {
-                send_to_peer(client, step, key, value, manner.level == Level::Strict).await?;
+            Self::Peer(client, request_options) => {
+                send_to_peer(client, step, key, value, request_options.level == Level::Strict)
+                    .await?;
                 Ok(None)
             }
         }

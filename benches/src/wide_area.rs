@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::cluster::{Subject, Wiring};
 use crate::idle::await_stable_leaders;
 use crate::keys::Keys;
-use crate::run::{Own, Progress};
+use crate::run::{Progress, TemporaryClusters};
 use crate::scrape::{self, Buckets};
 
 const KEYSPACE: &str = "wide";
@@ -74,13 +74,13 @@ pub(crate) struct WideAreaRow {
 
 /// Starts both clusters, one after the other, and measures them.
 pub(crate) async fn measure(
-    own: &Own,
+    clusters: &TemporaryClusters,
     wide: &WideArea,
     seed: u64,
     progress: Progress<'_>,
 ) -> Result<Vec<WideAreaRow>> {
-    let binary = own.binaries.first().context("no binary was given")?;
-    let start = |wiring| Subject::start(binary, String::new(), own.dir.as_ref(), 3, wiring);
+    let binary = clusters.binaries.first().context("no binary was given")?;
+    let start = |wiring| Subject::start(binary, String::new(), clusters.dir.as_ref(), 3, wiring);
     let together = start(Wiring::Counted).await?;
     progress("side by side: waiting for stable leaders");
     let clients = prepare(&together).await?;

@@ -16,15 +16,15 @@ mod bank;
 pub mod bed;
 pub mod edn;
 pub mod judge;
-mod kept;
 pub mod load;
 mod lossy_net;
 pub mod nemesis;
 pub mod raw;
 pub mod report;
 pub mod run;
+mod run_dir;
 pub mod target;
 
-pub use kept::Kept;
 pub use load::{Load, Workload};
+pub use run_dir::RunDir;
 pub use target::Target;

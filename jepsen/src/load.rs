@@ -82,10 +82,10 @@ struct Shared {
     /// Writes whose retry returned the result of an earlier attempt.
     deduplicated: AtomicU64,
     /// Local writes that were acknowledged during the fault, by region.
-    taken_during: BTreeMap<String, AtomicU64>,
+    local_writes_during_fault: BTreeMap<String, AtomicU64>,
     stop: AtomicBool,
     /// Operations that continued a session by its token.
-    handed_on: AtomicU64,
+    resumed_sessions: AtomicU64,
     /// Released sessions, as process and token. Other processes resume them.
     released: Mutex<Vec<(u64, String)>>,
 }
@@ -107,7 +107,7 @@ pub struct Finished {
 
 /// The size and speed of a load.
 #[derive(Clone, Copy, Debug)]
-pub struct Extent {
+pub struct LoadSize {
     /// The number of clients. Each region gets an equal share.
     pub clients: usize,
     /// The maximum operations per second over all clients. `None`: no limit.
@@ -122,7 +122,7 @@ impl Load {
     pub fn start(
         target: &Target,
         workload: Workload,
-        extent: Extent,
+        size: LoadSize,
         started: Instant,
         history: &Path,
     ) -> Result<Self> {
@@ -140,16 +140,16 @@ impl Load {
             ok: Default::default(),
             by_closed_time: AtomicU64::new(0),
             deduplicated: AtomicU64::new(0),
-            taken_during: target.regions().map(taken).collect(),
+            local_writes_during_fault: target.regions().map(taken).collect(),
             stop: AtomicBool::new(false),
-            handed_on: AtomicU64::new(0),
+            resumed_sessions: AtomicU64::new(0),
             released: Mutex::default(),
         });
-        let pause = extent
+        let pause = size
             .rate
-            .map_or(Duration::ZERO, |rate| Duration::from_secs_f64(extent.clients as f64 / rate));
+            .map_or(Duration::ZERO, |rate| Duration::from_secs_f64(size.clients as f64 / rate));
         let mut processes = JoinSet::new();
-        for (at, region) in target.regions().cycle().take(extent.clients).enumerate() {
+        for (at, region) in target.regions().cycle().take(size.clients).enumerate() {
             let role = Role {
                 transport: Transport::Sdk(recorded(target.client(region), workload)),
                 location: region.to_owned(),
@@ -237,8 +237,8 @@ impl Load {
     }
 
     /// The number of operations that continued a session of another process by its token.
-    pub fn handed_on(&self) -> u64 {
-        self.shared.handed_on.load(Ordering::SeqCst)
+    pub fn resumed_sessions(&self) -> u64 {
+        self.shared.resumed_sessions.load(Ordering::SeqCst)
     }
 
     /// The number of reads that a replica served from its closed timestamp.
@@ -252,8 +252,11 @@ impl Load {
     }
 
     /// The number of local writes that were acknowledged in a region during the fault.
-    pub fn taken_during(&self, region: &str) -> u64 {
-        self.shared.taken_during.get(region).map_or(0, |taken| taken.load(Ordering::SeqCst))
+    pub fn local_writes_during_fault(&self, region: &str) -> u64 {
+        self.shared
+            .local_writes_during_fault
+            .get(region)
+            .map_or(0, |taken| taken.load(Ordering::SeqCst))
     }
 
     /// Waits until `count` returns at least `least`.

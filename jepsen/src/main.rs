@@ -18,7 +18,7 @@ use latitude_jepsen::bed::{Bed, ClusterSpec};
 use latitude_jepsen::judge::{Finding, judge, worst};
 use latitude_jepsen::nemesis::Fault;
 use latitude_jepsen::run::{Plan, RunResult, WorkloadResult, run};
-use latitude_jepsen::{Kept, Target, edn, report};
+use latitude_jepsen::{RunDir, Target, edn, report};
 use latitude_testbed::enter_own_network;
 
 use crate::args::Args;
@@ -67,14 +67,14 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
     }
     let has_power = args.faults().contains(&Fault::Power);
     ensure!(has_power || !args.skip_syncs, "--skip-syncs needs --nemesis power");
-    let (dir, kept) = match &args.dir {
+    let (dir, temporary) = match &args.dir {
         Some(dir) => {
             fs::create_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
             (dir.clone(), None)
         }
         None => {
-            let kept = Kept::new("jepsen")?;
-            (kept.path().to_owned(), Some(kept))
+            let temporary = RunDir::new("jepsen")?;
+            (temporary.path().to_owned(), Some(temporary))
         }
     };
     let mut plan = Plan {
@@ -136,8 +136,8 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         fs::write(file, report::render(&run, &events)).with_context(|| cannot_write(file))?;
     }
     write_histories(args, &results)?;
-    if let Some(kept) = kept.filter(|_| verdict.worst == Finding::Holds) {
-        kept.discard();
+    if let Some(temporary) = temporary.filter(|_| verdict.worst == Finding::Holds) {
+        temporary.discard();
     }
     Ok(verdict.worst)
 }

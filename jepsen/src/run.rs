@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::bed::Bed;
 use crate::judge::{Check, Finding, judge};
-use crate::load::{Extent, Finished, Load, RANGES, Workload, unserved};
+use crate::load::{Finished, Load, LoadSize, RANGES, Workload, unserved};
 use crate::nemesis::Fault;
 use crate::target::Target;
 
@@ -101,12 +101,12 @@ pub async fn run(
     let started = Instant::now();
     let mut loads = Vec::new();
     for &workload in &plan.workloads {
-        let extent = Extent {
+        let size = LoadSize {
             clients: plan.clients.unwrap_or_else(|| workload.clients()),
             rate: Some(plan.rate),
         };
         let file = plan.dir.join(format!("{workload}.jsonl"));
-        let mut load = Load::start(target, workload, extent, started, &file)?;
+        let mut load = Load::start(target, workload, size, started, &file)?;
         load.watch_nodes(target, plan.watch_every)?;
         loads.push(load);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::{Client, NodeId, RangeId, wire};
-pub use latitude_jepsen::Kept;
+pub use latitude_jepsen::RunDir;
 use latitude_jepsen::Target;
 use latitude_testbed::{AP, Cluster, ClusterBuilder, EU, RoundTrips, US};
 use tokio::sync::{Mutex, MutexGuard};
@@ -50,7 +50,7 @@ pub fn binary() -> Result<PathBuf> {
 /// A cluster under test.
 pub struct Fixture {
     cluster: Cluster,
-    dir: Kept,
+    dir: RunDir,
     _turn: MutexGuard<'static, ()>,
 }
 
@@ -78,7 +78,7 @@ impl Fixture {
         configure: impl FnOnce(ClusterBuilder) -> ClusterBuilder,
     ) -> Result<Self> {
         let turn = turn().await;
-        let dir = Kept::new(name)?;
+        let dir = RunDir::new(name)?;
         let builder = ClusterBuilder::new(binary()?, dir.path());
         let cluster = configure(builder).start().await?;
         Ok(Self { cluster, dir, _turn: turn })

@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use anyhow::{Result, ensure};
 use latitude_checker::history::Outcome;
 use latitude_jepsen::judge::{Finding, judge, worst};
-use latitude_jepsen::load::{Extent, Finished};
+use latitude_jepsen::load::{Finished, LoadSize};
 pub use latitude_jepsen::load::{Phase, RANGES, Workload};
 use tokio::time::Instant;
 
@@ -35,11 +35,11 @@ impl Load {
     /// If the history cannot be written.
     pub fn start(fixture: &Fixture, workload: Workload) -> Result<Self> {
         let history = fixture.dir().join(format!("{workload}.jsonl"));
-        let extent = Extent { clients: workload.clients(), rate: None };
+        let size = LoadSize { clients: workload.clients(), rate: None };
         let load = latitude_jepsen::Load::start(
             &fixture.target(),
             workload,
-            extent,
+            size,
             Instant::now(),
             &history,
         );
@@ -66,8 +66,9 @@ impl Load {
         let missing = wanted.ok.saturating_sub(so_far).max(wanted.ok / 5);
         self.until_ok(Phase::After, missing).await?;
         let most = TIMEOUT * 2;
-        let handed_on = "tokens were transferred";
-        self.until(handed_on, wanted.handed_on, most, |load| load.handed_on()).await?;
+        let resumed_sessions = "tokens were transferred";
+        self.until(resumed_sessions, wanted.resumed_sessions, most, |load| load.resumed_sessions())
+            .await?;
         let closed = "reads were served by a closed timestamp";
         self.until(closed, wanted.by_closed_time, most, |load| load.by_closed_time()).await?;
 
@@ -88,7 +89,7 @@ struct Minimum {
     /// Operations that succeeded; a fifth of them after the fault.
     ok: u64,
     /// Operations that continued a session by its token.
-    handed_on: u64,
+    resumed_sessions: u64,
     /// Sequential reads that a replica served by its closed timestamp.
     by_closed_time: u64,
 }
@@ -96,9 +97,9 @@ struct Minimum {
 impl Minimum {
     fn of(workload: Workload) -> Self {
         match workload {
-            Workload::Register => Self { ok: 5_000, handed_on: 20, by_closed_time: 200 },
-            Workload::Mixed => Self { ok: 5_000, handed_on: 20, by_closed_time: 0 },
-            _ => Self { ok: 1_000, handed_on: 5, by_closed_time: 0 },
+            Workload::Register => Self { ok: 5_000, resumed_sessions: 20, by_closed_time: 200 },
+            Workload::Mixed => Self { ok: 5_000, resumed_sessions: 20, by_closed_time: 0 },
+            _ => Self { ok: 1_000, resumed_sessions: 5, by_closed_time: 0 },
         }
     }
 }

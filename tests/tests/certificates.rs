@@ -86,7 +86,8 @@ fn a_certificate_has_usable_names_and_identifies_its_authority() -> Result<()> {
     {
         workdir.refuses(&format!("certs node eu1 {host}"), "not a valid host name")?;
     }
-    workdir.refuses("certs node --node-cert-name root", "cannot be the name in node certificates")?;
+    workdir
+        .refuses("certs node --node-cert-name root", "cannot be the name in node certificates")?;
     workdir.refuses("certs client node", "reserved for nodes")?;
     workdir.run("certs node eu1.example.com. *.db.example.com [fd00::1] 10.0.0.1")?;
     let listed = workdir.run("certs list")?;

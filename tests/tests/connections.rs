@@ -8,7 +8,7 @@ use futures::StreamExt;
 use latitude_client::{Client, Level, Reason};
 use latitude_rpc::pb::v1::{self, command::Operation};
 use latitude_testbed::{Binary, Link, LinkOptions, Process, RoundTrips};
-use latitude_tests::fixture::{Kept, TIMEOUT, binary};
+use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::raw::{self, Raw};
 use latitude_tests::single::Single;
 use latitude_tests::{Fixture, eventually};
@@ -156,7 +156,7 @@ async fn unread_replies_are_not_buffered_without_limit() -> Result<()> {
 }
 
 /// Starts a single node by a shell command in which `"$0" "$@"` is the node's own command.
-fn start_by(shell: &str, dir: &Kept, flags: &[&str]) -> Result<(Process, SocketAddr)> {
+fn start_by(shell: &str, dir: &RunDir, flags: &[&str]) -> Result<(Process, SocketAddr)> {
     let address = Single::free_address()?;
     let start = Binary::new("/bin/sh")
         .args(["-c".into(), shell.into(), binary()?.into_os_string(), "start".into()])
@@ -179,7 +179,7 @@ async fn serves(address: SocketAddr) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_do_not_exhaust_a_nodes_file_descriptors() -> Result<()> {
     const FILES: usize = 256;
-    let dir = Kept::new("files")?;
+    let dir = RunDir::new("files")?;
     let (mut node, address) =
         start_by(&format!("ulimit -n {FILES} && exec \"$0\" \"$@\""), &dir, &[])?;
     serves(address).await?;
@@ -202,7 +202,7 @@ async fn idle_connections_do_not_exhaust_a_nodes_file_descriptors() -> Result<()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_cannot_be_written_goes_on() -> Result<()> {
-    let dir = Kept::new("mute")?;
+    let dir = RunDir::new("mute")?;
     let (mut node, address) =
         start_by("exec \"$0\" \"$@\" 2>/dev/full", &dir, &["--log-level", "debug"])?;
     serves(address).await?;

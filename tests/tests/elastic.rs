@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use latitude_client::wire::{CreateKeyspaceRequest, NodeState, NodeStatus};
 use latitude_client::{Admin, Client, Level, NodeId, RangeId};
 use latitude_testbed::ClusterBuilder;
-use latitude_tests::fixture::{Kept, TIMEOUT, binary};
+use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::single::Single;
 use latitude_tests::{Fixture, eventually};
 use tokio::time::timeout;
@@ -43,7 +43,7 @@ async fn is_healthy(client: &Client, nodes: u32) -> Result<()> {
 /// automatically. Then all restart at other addresses, and a fourth node replaces one that leaves.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_heals_moves_and_decommissions_a_node() -> Result<()> {
-    let dir = Kept::new("elastic")?;
+    let dir = RunDir::new("elastic")?;
     let free = || Single::free_address();
     let at = [free()?, free()?, free()?];
     let first = start(dir.path(), "n1", at[0], &[])?;
@@ -114,7 +114,7 @@ async fn a_cluster_grows_heals_moves_and_decommissions_a_node() -> Result<()> {
 
 /// Three nodes, of which the third has stopped.
 struct Absent {
-    dir: Kept,
+    dir: RunDir,
     at: [SocketAddr; 3],
     others: [Single; 2],
     admin: Admin,
@@ -123,7 +123,7 @@ struct Absent {
 
 impl Absent {
     async fn new(name: &str) -> Result<Self> {
-        let dir = Kept::new(name)?;
+        let dir = RunDir::new(name)?;
         let at = [Single::free_address()?, Single::free_address()?, Single::free_address()?];
         let first = start(dir.path(), "n1", at[0], &[])?;
         first.serves().await?;
@@ -205,7 +205,7 @@ async fn a_node_corrects_its_record_after_a_start_with_wrong_flags() -> Result<(
 /// A node that is killed is replaced as leader within moments, not after a lease and an election timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_death_of_a_leader_is_noticed_at_once() -> Result<()> {
-    let dir = Kept::new("succession")?;
+    let dir = RunDir::new("succession")?;
     let at = [Single::free_address()?, Single::free_address()?, Single::free_address()?];
     // Raft's own timeouts would take a minute.
     let join: Vec<_> = at.iter().map(SocketAddr::to_string).collect();

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use latitude_client::Level;
 use latitude_tests::eventually;
-use latitude_tests::fixture::{Kept, binary};
+use latitude_tests::fixture::{RunDir, binary};
 use latitude_tests::single::Single;
 
 /// The command line of one node, in a working directory.
@@ -44,7 +44,7 @@ impl Cli<'_> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_handle_files_scripts_and_prefixes() -> Result<()> {
-    let dir = Kept::new("user-files")?;
+    let dir = RunDir::new("user-files")?;
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
     node.serves().await?;
     let cli = Cli { node: &node, dir: dir.path() };

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use latitude_tests::fixture::Kept;
+use latitude_tests::fixture::RunDir;
 use latitude_tests::single::Single;
 
 const PAGE: &str = include_str!("../../docs/guide/grpc.md");
@@ -24,7 +24,7 @@ for _ in range(500):
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> {
-    let dir = Kept::new("grpc")?;
+    let dir = RunDir::new("grpc")?;
     let python = match python_with_grpc(dir.path()) {
         Ok(python) => python,
         // In CI everything that the program needs is available.

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::{Level, Scan};
-use latitude_tests::fixture::{Kept, TIMEOUT, binary};
+use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::single::Single;
 use latitude_tests::{Fixture, eventually};
 use rand::SeedableRng;
@@ -287,7 +287,7 @@ const TYPED: [(&str, &[&str], &[&str]); 6] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_type_goes_to_a_file_and_back_however_often_it_is_imported() -> Result<()> {
-    let dir = Kept::new("files")?;
+    let dir = RunDir::new("files")?;
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
     node.serves().await?;
     let cli = Cli { to: node.address().to_string(), region: "local" };

@@ -51,7 +51,7 @@ impl Loads {
         let registers = &self.0[0];
         eventually("the regions accept local writes", async || {
             for region in regions {
-                let taken = registers.taken_during(region);
+                let taken = registers.local_writes_during_fault(region);
                 ensure!(taken >= ACCEPTED_MIN, "{region} has accepted {taken}");
             }
             Ok(())

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use latitude_client::{RangeId, wire as v1};
 use latitude_tests::eventually;
-use latitude_tests::fixture::Kept;
+use latitude_tests::fixture::RunDir;
 use latitude_tests::raw::{self, Raw, http};
 use latitude_tests::single::Single;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,7 +39,7 @@ async fn health(node: &Raw, service: &str) -> Result<ServingStatus, Code> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_reports_liveness_readiness_and_documented_metrics() -> Result<()> {
-    let dir = Kept::new("probes")?;
+    let dir = RunDir::new("probes")?;
     let start = |name: &str, flags: &[&str]| {
         Single::start(&dir.path().join(name), Single::free_address()?, flags)
     };

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use latitude_tests::fixture::{Kept, binary};
+use latitude_tests::fixture::{RunDir, binary};
 use latitude_tests::single::Single;
 
 /// Rows of the keyspace `logonly` in `store-1`.
@@ -37,7 +37,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Starts a node on a copy of a released store.
-async fn start(dir: &Kept, name: &str) -> Result<Single> {
+async fn start(dir: &RunDir, name: &str) -> Result<Single> {
     let store = dir.path().join("store");
     copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(name), &store)?;
     let node = Single::start(&store, Single::free_address()?, &[])?;
@@ -47,7 +47,7 @@ async fn start(dir: &Kept, name: &str) -> Result<Single> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_store_of_format_1_opens_with_the_same_content() -> Result<()> {
-    let dir = Kept::new("released-store")?;
+    let dir = RunDir::new("released-store")?;
     let node = start(&dir, "store-1").await?;
 
     let mut wrong = Vec::new();
@@ -91,7 +91,7 @@ async fn the_store_of_format_1_opens_with_the_same_content() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_with_split_ranges_opens_and_splits_further() -> Result<()> {
-    let dir = Kept::new("released-splits")?;
+    let dir = RunDir::new("released-splits")?;
     let node = start(&dir, "store-splits").await?;
     for (line, expected) in [
         ("scan --level strict", "a\t1\nh\t1\nx\t2\n"),
@@ -122,7 +122,7 @@ async fn the_store_of_format_3_opens_with_the_same_content() -> Result<()> {
 
 /// Rows point into the first segment of the store's journal. The second one must be replayed: the node was killed.
 async fn check_journal(store: &str, value: fn(&str) -> String) -> Result<()> {
-    let dir = Kept::new(&format!("released-{store}"))?;
+    let dir = RunDir::new(&format!("released-{store}"))?;
     let node = start(&dir, store).await?;
     let expected = ["a", "b", "c", "d"].map(|key| format!("{key}\t{}\n", value(key))).concat();
     // The strict read waits until the log is applied. `d` is a causal write that may not be folded yet.
@@ -182,7 +182,7 @@ const LINES: &str = "\
 
 #[tokio::test(flavor = "multi_thread")]
 async fn command_lines_of_the_first_release_work() -> Result<()> {
-    let dir = Kept::new("released-lines")?;
+    let dir = RunDir::new("released-lines")?;
     let flags = ["--region", "eu", "--zone", "a", "--log-format", "json"];
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &flags)?;
     node.serves().await?;
@@ -205,7 +205,7 @@ async fn command_lines_of_the_first_release_work() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drop_of_the_default_keyspace_is_refused_without_a_question() -> Result<()> {
-    let dir = Kept::new("released-default")?;
+    let dir = RunDir::new("released-default")?;
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
     node.serves().await?;
     let done = latitude(dir.path(), &node, "admin keyspace drop default")?;

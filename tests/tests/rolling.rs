@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_client::{NodeId, RangeId};
 use latitude_testbed::Node;
-use latitude_tests::fixture::{Kept, TIMEOUT, binary};
+use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::steady::Steady;
 use latitude_tests::{Fixture, eventually};
 use rand::rngs::SmallRng;
@@ -51,7 +51,7 @@ async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
 #[ignore = "needs the program of an earlier release: `cargo xtask upgrade` builds it and runs this"]
 async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     let released = std::env::var_os(RELEASED_VAR).context(RELEASED_VAR)?;
-    let dir = Kept::new("upgrade-program")?;
+    let dir = RunDir::new("upgrade-program")?;
     // Nodes are started by this link. It changes to the new program while they run.
     let program = dir.path().join("latitude");
     symlink(&released, &program)?;

@@ -9,19 +9,19 @@ use anyhow::{Result, ensure};
 use latitude_client::{Client, Level};
 use latitude_testbed::{Binary, Certs, Process};
 use latitude_tests::eventually;
-use latitude_tests::fixture::{Kept, TIMEOUT, binary};
+use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::single::Single;
 use tokio::time::timeout;
 
 /// The store and the address of one node, which are passed in environment variables.
 struct Place {
-    dir: Kept,
+    dir: RunDir,
     address: SocketAddr,
 }
 
 impl Place {
     fn new(name: &str) -> Result<Self> {
-        Ok(Self { dir: Kept::new(name)?, address: Single::free_address()? })
+        Ok(Self { dir: RunDir::new(name)?, address: Single::free_address()? })
     }
 
     fn log(&self) -> PathBuf {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_client::Level;
 use latitude_testbed::{Binary, Process};
-use latitude_tests::fixture::{Kept, TIMEOUT, binary};
+use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::single::Single;
 use latitude_tests::{Fixture, eventually};
 use tokio::time::sleep;
@@ -16,7 +16,7 @@ const AN_HOUR_AHEAD: [&str; 2] = ["--clock-skew-ms", "3600000"];
 /// A command that is entered immediately after `start` succeeds, whichever command it is.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_after_the_first_start_is_served() -> Result<()> {
-    let dir = Kept::new("first")?;
+    let dir = RunDir::new("first")?;
     let commands = [
         &["put", "k", "v"][..],
         &["scan"],
@@ -41,7 +41,7 @@ async fn the_command_after_the_first_start_is_served() -> Result<()> {
 /// Each of the two nodes finds the other as a member right after it has joined itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_and_two_that_join_at_once_are_three() -> Result<()> {
-    let dir = Kept::new("alone-then-three")?;
+    let dir = RunDir::new("alone-then-three")?;
     let addresses: Vec<SocketAddr> =
         (0..3).map(|_| Single::free_address()).collect::<Result<_>>()?;
     let first = Single::start(&dir.path().join("n1"), addresses[0], &[])?;
@@ -109,7 +109,7 @@ async fn a_node_started_with_a_wrong_clock_reports_it_stops_and_recovers() -> Re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_serves_after_a_run_with_a_clock_an_hour_ahead() -> Result<()> {
-    let dir = Kept::new("ahead-alone")?;
+    let dir = RunDir::new("ahead-alone")?;
     let (store, address) = (dir.path().join("store"), Single::free_address()?);
     let ahead = Single::start(&store, address, &AN_HOUR_AHEAD)?;
     ahead.serves().await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_client::{Keyspace, Level, Reason, wire as v1};
 use latitude_testbed::Node;
-use latitude_tests::fixture::{Kept, TIMEOUT};
+use latitude_tests::fixture::{RunDir, TIMEOUT};
 use latitude_tests::single::Single;
 use latitude_tests::{Fixture, eventually};
 use rand::rngs::SmallRng;
@@ -19,7 +19,7 @@ const SYNC_RECORDED: Duration = Duration::from_millis(2_500);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_of_a_newer_format_is_refused_with_the_reason() -> Result<()> {
-    let dir = Kept::new("format")?;
+    let dir = RunDir::new("format")?;
     let store = dir.path().join("store");
     let address = Single::free_address()?;
     let node = Single::start(&store, address, &[])?;
@@ -47,7 +47,7 @@ async fn a_store_of_a_newer_format_is_refused_with_the_reason() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn below_the_free_space_floor_only_deletes_and_reads_are_served() -> Result<()> {
-    let dir = Kept::new("floor")?;
+    let dir = RunDir::new("floor")?;
     let store = dir.path().join("store");
     let address = Single::free_address()?;
     let node = Single::start(&store, address, &["--free-space-floor", "0"])?;
@@ -282,7 +282,7 @@ fn shorten_log(journal: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_background_error_of_the_store_stops_the_node_with_the_reason() -> Result<()> {
-    let dir = Kept::new("failed")?;
+    let dir = RunDir::new("failed")?;
     let store = dir.path().join("store");
     let node = Single::start(&store, Single::free_address()?, &["--memory", "128MiB"])?;
     node.serves().await?;

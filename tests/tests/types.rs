@@ -4,7 +4,7 @@
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use latitude_tests::fixture::{Kept, binary};
+use latitude_tests::fixture::{RunDir, binary};
 use latitude_tests::single::Single;
 use serde_json::{Value, json};
 
@@ -49,7 +49,7 @@ impl Cli {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_type_supports_its_own_operations_and_rejects_others() -> Result<()> {
-    let dir = Kept::new("types")?;
+    let dir = RunDir::new("types")?;
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
     node.serves().await?;
     let cli = Cli { to: node.address().to_string() };

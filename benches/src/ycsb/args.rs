@@ -12,7 +12,7 @@ use super::levels::Levels;
 use super::run::{Options, Phases};
 use latitude_client::Builder;
 
-use crate::run::{Own, Target};
+use crate::run::{Target, TemporaryClusters};
 
 /// Shown below the flags.
 pub const EXAMPLES: &str = "\
@@ -127,7 +127,7 @@ impl YcsbArgs {
         }
         let target = if self.to.is_empty() {
             let binaries = vec![self.binary.unwrap_or(this)];
-            Target::Own(Own {
+            Target::Temporary(TemporaryClusters {
                 binaries,
                 dir: self.dir,
                 nodes: self.nodes as usize,

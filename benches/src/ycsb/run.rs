@@ -145,11 +145,12 @@ pub async fn run(
 async fn start(options: &Options, progress: Progress<'_>) -> Result<Subject> {
     match &options.target {
         Target::Running(addresses, client) => Ok(Subject::running(addresses, client)),
-        Target::Own(own) => {
-            let binary = own.binaries.first().context("no binary was given")?;
-            progress(&format!("starting {} nodes of {}", own.nodes, binary.display()));
+        Target::Temporary(clusters) => {
+            let binary = clusters.binaries.first().context("no binary was given")?;
+            progress(&format!("starting {} nodes of {}", clusters.nodes, binary.display()));
             let wiring = if options.wide_area { Wiring::Published } else { Wiring::Direct };
-            Subject::start(binary, String::new(), own.dir.as_ref(), own.nodes, wiring).await
+            Subject::start(binary, String::new(), clusters.dir.as_ref(), clusters.nodes, wiring)
+                .await
         }
     }
 }

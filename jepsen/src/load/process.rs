@@ -145,7 +145,7 @@ impl Shared {
             is_final: options.is_final,
             ..Extras::default()
         };
-        self.handed_on.fetch_add(u64::from(extras.token_from.is_some()), Ordering::SeqCst);
+        self.resumed_sessions.fetch_add(u64::from(extras.token_from.is_some()), Ordering::SeqCst);
         let phase = self.phase.load(Ordering::SeqCst);
         let process = caller.process;
         self.recorder.invoke(process, self.nanos(), vec![micro_op.clone()], extras)?;
@@ -202,7 +202,7 @@ impl Shared {
     fn count_local_write(&self, options: OperationOptions<'_>, phase: usize, done: &MicroOp) {
         let is_write = !matches!(done, MicroOp::Read { .. });
         if is_local(options.level) && is_write && phase == Phase::During as usize {
-            let taken = self.taken_during.get(options.location);
+            let taken = self.local_writes_during_fault.get(options.location);
             taken.inspect(|taken| _ = taken.fetch_add(1, Ordering::SeqCst));
         }
     }

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
-use latitude_tests::fixture::{Kept, TIMEOUT, binary, eventually};
+use latitude_tests::fixture::{RunDir, TIMEOUT, binary, eventually};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
@@ -29,13 +29,13 @@ pub(super) struct Shell {
     exit_codes: Lines<BufReader<ChildStdout>>,
     addresses: Addresses,
     commands: usize,
-    dir: Kept,
+    dir: RunDir,
 }
 
 impl Shell {
     /// Starts bash in an empty directory, with no variable of the caller but `PATH`.
     pub(super) async fn start() -> Result<Self> {
-        let dir = Kept::new("guide")?;
+        let dir = RunDir::new("guide")?;
         let (home, bin) = (dir.path().join(HOME), dir.path().join("bin"));
         fs::create_dir(&home)?;
         fs::create_dir(&bin)?;

@@ -9,7 +9,8 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, value_parser};
 use latitude_bench::ycsb::{self, YcsbArgs};
 use latitude_bench::{
-    Distribution, Idle, Load, Manner, Options, Own, Style, Target, WideArea, Workload,
+    Distribution, Idle, Load, Options, RequestOptions, Style, Target, TemporaryClusters, WideArea,
+    Workload,
 };
 use latitude_types::Level;
 use tokio::signal::unix::{SignalKind, signal};
@@ -232,7 +233,7 @@ fn own_program() -> Result<PathBuf, Failure> {
 fn options(args: BenchArgs) -> Result<Options, Failure> {
     let target = if args.to.is_empty() {
         let binaries = if args.binary.is_empty() { vec![own_program()?] } else { args.binary };
-        Target::Own(Own {
+        Target::Temporary(TemporaryClusters {
             binaries,
             dir: args.dir,
             nodes: args.nodes as usize,
@@ -249,12 +250,12 @@ fn options(args: BenchArgs) -> Result<Options, Failure> {
         let wide_area = Some(WideArea { operations });
         return Ok(Options { target, load: None, idle: None, wide_area });
     }
-    let mut manners = Vec::new();
+    let mut request_options = Vec::new();
     for level in &args.level {
         for in_session in &args.session {
             for receipt in &args.receipt {
                 let (level, in_session, receipt) = (*level, *in_session, receipt.detail());
-                manners.push(Manner { level, in_session, receipt });
+                request_options.push(RequestOptions { level, in_session, receipt });
             }
         }
     }
@@ -270,7 +271,7 @@ fn options(args: BenchArgs) -> Result<Options, Failure> {
         distribution: args.distribution,
         keyspace: args.keyspace,
         ranges: args.ranges,
-        manners,
+        request_options,
         seed: args.seed,
     };
     Ok(Options { target, load: Some(load), idle: None, wide_area: None })

@@ -6,7 +6,7 @@ use latitude_client::{Keyspace, Level, ReceiptDetail, Session};
 
 /// The consistency level, session use and receipt detail of requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Manner {
+pub struct RequestOptions {
     /// The consistency level.
     pub level: Level,
     /// Whether all operations of a client share a session. Otherwise each has its own.
@@ -15,7 +15,7 @@ pub struct Manner {
     pub receipt: ReceiptDetail,
 }
 
-impl Manner {
+impl RequestOptions {
     /// Creates a client with these options.
     pub(crate) fn client(self, keyspace: &Keyspace) -> Keyspace {
         let keyspace = keyspace.clone().with_level(self.level).with_receipt(self.receipt);
@@ -33,7 +33,7 @@ impl Manner {
 }
 
 /// Formats as `sequential in sessions`. The receipt detail appears only if it is not the default.
-impl fmt::Display for Manner {
+impl fmt::Display for RequestOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.level)?;
         if self.in_session {
@@ -52,9 +52,16 @@ mod tests {
 
     #[test]
     fn only_non_default_options_are_displayed() {
-        let manner = |level, in_session, receipt| Manner { level, in_session, receipt }.to_string();
-        assert_eq!(manner(Level::Strict, false, ReceiptDetail::Short), "strict");
-        assert_eq!(manner(Level::Sequential, true, ReceiptDetail::Short), "sequential in sessions");
-        assert_eq!(manner(Level::Strict, false, ReceiptDetail::None), "strict, receipts none");
+        let request_options =
+            |level, in_session, receipt| RequestOptions { level, in_session, receipt }.to_string();
+        assert_eq!(request_options(Level::Strict, false, ReceiptDetail::Short), "strict");
+        assert_eq!(
+            request_options(Level::Sequential, true, ReceiptDetail::Short),
+            "sequential in sessions"
+        );
+        assert_eq!(
+            request_options(Level::Strict, false, ReceiptDetail::None),
+            "strict, receipts none"
+        );
     }
 }

@@ -5,10 +5,10 @@ use std::path::Path;
 use anyhow::Result;
 use tempfile::TempDir;
 
-/// A temporary directory that stays on disk unless [`Kept::discard`] is called.
-pub struct Kept(Option<TempDir>);
+/// A temporary directory that stays on disk unless [`RunDir::discard`] is called.
+pub struct RunDir(Option<TempDir>);
 
-impl Kept {
+impl RunDir {
     /// Creates a directory; `name` is part of its name.
     ///
     /// # Errors
@@ -29,7 +29,7 @@ impl Kept {
     }
 }
 
-impl Drop for Kept {
+impl Drop for RunDir {
     fn drop(&mut self) {
         if let Some(dir) = self.0.take() {
             eprintln!("stores and logs are kept in {}", dir.keep().display());
