@@ -140,7 +140,14 @@ pub(crate) fn abort_on_panic() {
         let backtrace = Backtrace::capture();
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then_some(backtrace);
         let backtrace = backtrace.map(tracing::field::display);
-        tracing::error!(reason, at, backtrace, "the node stops: a task panicked, which is a bug");
+        let task = latitude_node::current_task_name();
+        tracing::error!(
+            reason,
+            task,
+            at,
+            backtrace,
+            "the node stops: a task panicked, which is a bug"
+        );
         flush();
         std::process::abort();
     }));
