@@ -201,7 +201,7 @@ fn endless_input_is_refused_with_a_short_message() {
         ("put k -", "VALUE_TOO_LARGE"),
         ("put k --file /dev/zero", "VALUE_TOO_LARGE"),
         ("admin user create ada --password", "line 1 is longer than"),
-        ("get k --ca /dev/zero", "more than 16 MiB"),
+        ("get k --ca /dev/zero", "larger than 16 MiB"),
         ("import - --format csv", "not a header"),
         ("import - --format tsv", "LINE_TOO_LONG"),
         ("import - --format jsonl", "LINE_TOO_LONG"),

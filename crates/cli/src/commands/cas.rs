@@ -34,6 +34,9 @@ Examples:
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("expected").required(true).args(["expect", "expect_absent", "expect_version"]))]
 #[command(group = ArgGroup::new("change").required(true).args(["new", "file", "delete"]))]
+// clap would list the key after both groups.
+#[command(override_usage = "latitude cas [OPTIONS] <KEY> \
+    <--expect <VALUE>|--expect-absent|--expect-version <VERSION>> <NEW|--file <FILE>|--delete>")]
 pub struct CasArgs {
     /// The key, 1 to 4096 bytes
     #[arg(value_name = "KEY")]

@@ -97,7 +97,7 @@ pub struct ImportArgs {
     concurrency: NonZeroUsize,
     /// The action when a row fails. An error that affects every row, such as a missing keyspace, always stops
     /// the import
-    #[arg(long, value_name = "WHAT", default_value = "stop")]
+    #[arg(long, value_name = "ACTION", default_value = "stop")]
     on_error: OnError,
     /// Copy the lines that failed to this file
     #[arg(long, value_name = "FILE")]

@@ -21,7 +21,7 @@ A client authenticates with a certificate, a password or a token. `root` has all
 its certificate. Unauthenticated clients act as the user `anonymous`, if you create that user.
 
 Examples:
-  latitude admin role create app --allow read,write --keyspace orders --prefix eu/ --max-level causal
+  latitude admin role create app --allow read,write --keyspace orders --max-level causal
   latitude admin user create ada --role app --password
   latitude admin user create shop --role app --token --rate 1000/s --bandwidth 10MiB/s
   latitude admin user set shop --token --revoke-token 3fa94c07
