@@ -43,7 +43,9 @@ pub(crate) fn missing(cluster: &Cluster, handle: &Replica) -> Option<Error> {
 
 /// The same by the directory, for a request that no reachable node has served.
 pub(crate) fn missing_by_record(cluster: &Cluster, record: &RangeRecord) -> Option<Error> {
-    majority_out(record.id, record.voters.iter(), |node| is_unreachable(cluster, node))
+    let directory = cluster.catalog.current();
+    let is_out = |node| directory.is_gone(node) || is_unreachable(cluster, node);
+    majority_out(record.id, record.voters.iter(), is_out)
 }
 
 /// Resolves with the `NO_QUORUM` error once the quorum is known to be missing, or with `None` at `until`.

@@ -273,6 +273,22 @@ fn a_node_can_be_forgotten_right_after_it_stops_and_not_before() {
 }
 
 #[test]
+fn a_forgotten_voter_does_not_count_for_the_quorum_of_the_meta_range() {
+    let mut cluster = started(Layout::small(111));
+    let forget = |cluster: &mut Cluster, node| {
+        cluster.crash(node, Crash::Killed);
+        cluster.run_for(Duration::from_secs(5)).unwrap();
+        run_near(cluster, 1, move |host| async move {
+            Ok(host.client.admin().set_node(NodeId(node), NodeState::Gone).await)
+        })
+    };
+    // No spare node can replace n3, so it stays a voter.
+    forget(&mut cluster, 3).unwrap();
+    let refused = forget(&mut cluster, 2).unwrap_err();
+    assert_eq!(refused.reason, Reason::NoQuorum, "{refused}");
+}
+
+#[test]
 fn the_plan_names_a_leaving_node_that_is_down() {
     let mut cluster = started(Layout::small(109));
     run_near(&mut cluster, 1, |host| async move {
