@@ -47,7 +47,8 @@ pub(crate) async fn init(
 ) -> Result<v1::InitReply, Error> {
     let deadline = Instant::now() + patience;
     let mut phase = bootstrap.cluster.phase.subscribe();
-    let settled = phase.wait_for(|_| check_settled(&bootstrap.cluster).is_ok());
+    // The closure runs under the lock of `phase`, so it must not read the phase.
+    let settled = phase.wait_for(|_| bootstrap.host.clock.is_settled());
     let _ = timeout_at(deadline, settled).await;
     check_settled(&bootstrap.cluster)?;
     // A node that makes a cluster of itself may be told to at the same time.
