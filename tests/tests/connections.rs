@@ -256,7 +256,7 @@ async fn the_last_node_of_a_cluster_stops_without_a_hand_over() -> Result<()> {
     let node = fixture.cluster().node(last);
     node.terminate(TIMEOUT).await?;
     let log = std::fs::read_to_string(node.log())?;
-    ensure!(!log.contains("stops while it still leads"), "{}", node.log_tail(20));
+    ensure!(!log.contains("stopping while still the leader"), "{}", node.log_tail(20));
     fixture.passed();
     Ok(())
 }
@@ -284,7 +284,7 @@ async fn a_stopping_node_hands_over_a_range_with_entries_in_flight() -> Result<(
     let node = fixture.cluster().node(at);
     node.terminate(TIMEOUT).await?;
     let log = std::fs::read_to_string(node.log())?;
-    ensure!(!log.contains("stops while it still leads"), "{}", node.log_tail(20));
+    ensure!(!log.contains("stopping while still the leader"), "{}", node.log_tail(20));
     keyspace.put("k", "w").await?;
     fixture.passed();
     Ok(())

@@ -210,7 +210,7 @@ async fn a_drop_of_the_default_keyspace_is_refused_without_a_question() -> Resul
     node.serves().await?;
     let done = latitude(dir.path(), &node, "admin keyspace drop default")?;
     let stderr = String::from_utf8_lossy(&done.stderr);
-    ensure!(done.status.code() == Some(2) && stderr.contains("always exists"), "{done:?}");
+    ensure!(done.status.code() == Some(2) && stderr.contains("cannot be dropped"), "{done:?}");
     node.stop().await?;
     dir.discard();
     Ok(())

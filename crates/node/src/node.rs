@@ -68,7 +68,7 @@ pub enum StartError {
     #[error("{0}")]
     Identity(String),
     /// The address cannot be listened on.
-    #[error("{address} cannot be listened on: {source}")]
+    #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: String,
@@ -76,7 +76,7 @@ pub enum StartError {
         source: std::io::Error,
     },
     /// What is left of snapshots in the store cannot be used.
-    #[error("the store's snapshots: {0}")]
+    #[error("cannot recover the store's snapshots: {0}")]
     Snapshots(String),
     /// A fault of ours.
     #[error("{0}")]
@@ -211,7 +211,7 @@ impl Node {
             && !balancer::hand_over(control, HAND_OVER_PATIENCE).await
         {
             tracing::warn!(
-                "this node stops while it still leads: no other voter took over in time"
+                "stopping while still the leader of some ranges: no other voter took over in time"
             );
         }
         // Not earlier: the node serves clients while it transfers its leaderships.

@@ -109,7 +109,7 @@ async fn applications_share_a_bucket_and_a_node_that_is_cut_off_allows_its_part(
         (0..3).map(|node| Ok(keyspace(it.at(node, Some("root"))?))).collect::<Result<Vec<_>>>()?;
     allow(&nodes, "whole", 12).await?;
     let rate = Rate::new(1, Duration::from_secs(1), 2)?;
-    refused(nodes[0].take_tokens("k", rate, 3).await, ArgumentInvalid, "never holds 3")?;
+    refused(nodes[0].take_tokens("k", rate, 3).await, ArgumentInvalid, "cannot take 3")?;
     refused(nodes[0].take_tokens([7; 257], rate, 1).await, KeyTooLong, "256")?;
 
     let token = it.root("admin user create ada --role app --token", "")?;

@@ -79,7 +79,7 @@ async fn credentials_work_until_they_are_taken_away_also_on_open_streams() -> Re
 
     for line in ["admin user create node", "admin user set ada --cert-subject node"] {
         let error = it.root(line, "").err().context("a user has the nodes' name")?;
-        ensure!(error.to_string().contains("certificates of nodes"), "{error}");
+        ensure!(error.to_string().contains("node certificates"), "{error}");
     }
     ensure!(it.root("admin user revoke ada ap", "").is_err(), "a mistyped role is revoked");
 

@@ -115,7 +115,7 @@ async fn answer_here(
         }
         Some(AuditOutcome::NotMade(why)) => Some(Outcome::NotMade(why)),
         None if applied_index >= index => Some(Outcome::NotMade(
-            "it was started during the audit, or took a snapshot of what came later".into(),
+            "it restarted during the audit, or installed a later snapshot".into(),
         )),
         Some(AuditOutcome::UnderWay) | None => None,
     };
@@ -143,7 +143,7 @@ async fn begin(replicas: &Replicas, record: &RangeRecord, deadline: Instant) -> 
         for node in likely_leaders(replicas, record) {
             let until = deadline.min(Instant::now() + SILENCE_MAX);
             let asked = timeout_at(until, ask(replicas, node, record.id, None)).await;
-            match asked.unwrap_or_else(|_| Err("no answer in time".into())) {
+            match asked.unwrap_or_else(|_| Err("timed out".into())) {
                 Ok(answer) => return Ok(answer.index),
                 Err(why) => refusals.insert(node, why),
             };
@@ -152,7 +152,7 @@ async fn begin(replicas: &Replicas, record: &RangeRecord, deadline: Instant) -> 
             let whys: Vec<_> =
                 refusals.iter().map(|(node, why)| format!("{node}: {why}")).collect();
             let message = format!(
-                "no node began an audit of range {} in time: {}",
+                "timed out starting an audit of range {}: {}",
                 record.id,
                 whys.join("; ")
             );
@@ -171,7 +171,7 @@ async fn look(
     deadline: Instant,
 ) -> Found {
     let mut role = v1::Role::Unspecified as i32;
-    let mut why = "it did not answer in time".to_string();
+    let mut why = "it is unreachable".to_string();
     let (mut heard, mut pause) = (Instant::now(), ASK_PAUSE.0);
     let outcome = loop {
         let until = deadline.min(heard + SILENCE_MAX);
@@ -187,9 +187,9 @@ async fn look(
                     Some(Outcome::Unreadable(why)) => break Err(Missing::Unreadable(why)),
                     Some(Outcome::NotMade(why)) => break Err(Missing::NotCompared(why)),
                     None if answer.applied_index < index => {
-                        why = format!("its log is applied up to {} in time", answer.applied_index);
+                        why = format!("it had applied its log only up to index {} at the deadline", answer.applied_index);
                     }
-                    None => why = "its rows were not read in time".into(),
+                    None => why = "it did not finish reading its rows in time".into(),
                 }
             }
         }
@@ -261,7 +261,7 @@ fn tell(host: &Host, reply: &v1::AuditReply) {
             index = reply.index,
             checksum = ?replica.checksum,
             why = replica.why,
-            "ALARM: an audit found that a replica does not hold what the others hold"
+            "ALARM: an audit found a replica that differs from the others"
         );
     }
 }

@@ -23,14 +23,14 @@ pub(crate) async fn explain(
     let Explanation { mut reasons, mut improvements } =
         plan::explain(&cluster, id, &range.keyspace).ok_or_else(unknown)?;
     if let Some(preferred) = record.voters.first().filter(|first| first.node.0 != range.leader) {
-        reasons.push(format!("{} is to lead, once it answers and has caught up.", preferred.node));
+        reasons.push(format!("{} will lead once it is reachable and has caught up.", preferred.node));
     }
     if !control.host.config.rebalance || directory.is_paused() {
-        reasons.push("The rebalancer is off or paused, so nothing moves by itself.".into());
+        reasons.push("The rebalancer is off or paused, so nothing moves automatically.".into());
     }
     let split = |state: &str| match why_no_split(&control.host, &directory, record, range.bytes) {
         Some(why) => format!("It is {state}, and does not split: {why}."),
-        None => format!("It is {state}: its leader splits it if a key divides it."),
+        None => format!("It is {state}: its leader splits it if it finds a split key."),
     };
     let is_large = id != RangeId::META && range.bytes > control.host.config.thresholds.bytes;
     improvements.extend(is_large.then(|| split("large")));
@@ -62,7 +62,7 @@ pub(crate) async fn explain(
     }
     if range.regions.iter().any(|sender| sender.region.is_empty()) {
         improvements.push(
-            "Some clients name no region, so nothing follows them: give them --region.".into(),
+            "Some clients set no region, so placement ignores their load: run them with --region.".into(),
         );
     }
     let replicas = record.voters.iter().chain(&record.learners).filter_map(|replica| {

@@ -71,7 +71,7 @@ pub(crate) async fn create_keyspace(
             id: RangeId(first + index as u64),
             epoch: Epoch(1),
             keyspace,
-            span: span.ok_or_else(|| invalid("the split points do not ascend".into()))?,
+            span: span.ok_or_else(|| invalid("the split points are not in ascending order".into()))?,
             voters: first_generation(replicas.voters),
             learners: first_generation(replicas.learners),
             value_type,
@@ -99,7 +99,7 @@ pub(crate) async fn create_keyspace(
     let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(nothing_yet)? };
     publish(kv, &record, deadline).await?;
     let served = wait_until_served(kv, &record.name, deadline).await;
-    served.map_err(|error| done_but("the keyspace is created, and not served yet", error))?;
+    served.map_err(|error| done_but("the keyspace was created, but is not available yet", error))?;
     Ok(v1::CreateKeyspaceReply { keyspace: Some(status) })
 }
 
@@ -140,7 +140,7 @@ pub(crate) async fn alter_keyspace(
         meta::replace(kv, Some(&**known), &changed).await?;
     }
     let status = prefer::set(kv, &changed, request.prefer, request.follow_readers).await;
-    let status = status.map_err(|error| done_but("the keyspace may be changed in part", error))?;
+    let status = status.map_err(|error| done_but("the keyspace may be partly changed", error))?;
     Ok(v1::AlterKeyspaceReply { keyspace: Some(status) })
 }
 
@@ -150,7 +150,7 @@ pub(crate) async fn drop_keyspace(
 ) -> Result<v1::DropKeyspaceReply, Error> {
     let deadline = Instant::now() + PATIENCE;
     if request.name == "default" {
-        return Err(Error::new(Reason::ArgumentInvalid, "the keyspace \"default\" always exists"));
+        return Err(Error::new(Reason::ArgumentInvalid, "the keyspace \"default\" cannot be dropped"));
     }
     lookup::keyspace(&kv.replicas, &request.name).await?;
     let directory = kv.cluster.catalog.current();
@@ -163,7 +163,7 @@ pub(crate) async fn drop_keyspace(
     if !meta::compare_and_set(kv, &dropped.key(), Some(keyspace.row()), dropped.row(), deadline)
         .await?
     {
-        let message = "the keyspace was changed concurrently: look again";
+        let message = "the keyspace was changed concurrently: check it and retry";
         return Err(Error::new(Reason::KeyspaceChanged, message));
     }
     // Range records that remain after a failure are garbage, not data.
@@ -172,7 +172,7 @@ pub(crate) async fn drop_keyspace(
         .map(|range| directory_key::range(range.id))
         .collect();
     try_join_all(keys.iter().map(|key| meta::delete_by(kv, key, deadline))).await.map_err(
-        |error| done_but("the keyspace is dropped, and not all of its records are removed", error),
+        |error| done_but("the keyspace was dropped, but some of its records remain", error),
     )?;
     prefer::forget(kv, keyspace.id).await;
     Ok(v1::DropKeyspaceReply { keyspace_id: keyspace.id.0 })
@@ -239,7 +239,7 @@ fn value_len_max(asked: u32) -> Result<u32, Error> {
         asked if asked <= VALUE_LEN.1 => Ok(asked),
         asked => Err(Error::new(
             Reason::ArgumentInvalid,
-            format!("values of {asked} bytes are too long: up to {} are taken", VALUE_LEN.1),
+            format!("a value limit of {asked} bytes is too large: the maximum is {}", VALUE_LEN.1),
         )),
     }
 }
@@ -270,8 +270,8 @@ fn check_name(name: &str) -> Result<(), Error> {
     Err(Error::new(
         Reason::ArgumentInvalid,
         format!(
-            "{name:?} cannot name a keyspace: a name has 1 to {NAME_LEN_MAX} letters, digits, `-`, `_` and `.`, and \
-             begins with a letter"
+            "invalid keyspace name {name:?}: use 1 to {NAME_LEN_MAX} letters, digits, `-`, `_` and `.`, starting \
+             with a letter"
         ),
     ))
 }
@@ -284,7 +284,7 @@ fn split_at(request: &v1::CreateKeyspaceRequest) -> Result<Vec<Vec<u8>>, Error> 
     }
     if request.split_at.len() >= SPLIT_RANGES_MAX {
         return Err(invalid(format!(
-            "{} split points are too many: a keyspace begins with up to {SPLIT_RANGES_MAX} ranges",
+            "too many split points ({}): a new keyspace can have at most {SPLIT_RANGES_MAX} ranges",
             request.split_at.len()
         )));
     }
@@ -299,14 +299,14 @@ fn split_at(request: &v1::CreateKeyspaceRequest) -> Result<Vec<Vec<u8>>, Error> 
         return Err(invalid(message));
     }
     if points.iter().any(|point| point.is_empty() || point.len() > KEY_LEN_MAX) {
-        return Err(invalid(format!("a split point has 1 to {KEY_LEN_MAX} bytes")));
+        return Err(invalid(format!("a split point must have 1 to {KEY_LEN_MAX} bytes")));
     }
     if points.windows(2).any(|pair| pair[0] >= pair[1]) {
-        return Err(invalid("the split points must strictly ascend".into()));
+        return Err(invalid("the split points must be in strictly ascending order".into()));
     }
     Ok(points)
 }
 
 fn exists(name: &str) -> Error {
-    Error::new(Reason::KeyspaceExists, format!("there is a keyspace {name:?} already"))
+    Error::new(Reason::KeyspaceExists, format!("keyspace {name:?} already exists"))
 }

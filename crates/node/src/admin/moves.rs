@@ -43,13 +43,13 @@ pub(crate) async fn move_replica(
     // A command that is repeated has the answer of the first.
     if !is_moved(&record) || !directory.moves().any(|noted| was_moved(&noted)) {
         if !control.cluster.is_live(to) {
-            return Err(invalid(format!("{to} does not answer: choose another node")));
+            return Err(invalid(format!("{to} is unreachable: choose another node")));
         }
         if let Some(lost) = record.joining().filter(|new| !control.cluster.is_live(new.node)) {
             // It would wait for that node for ever.
             let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
             meta::replace_range(&control.kv, &record, &cancelled).await?;
-            tracing::info!(%range, node = %lost.node, "a move to a silent node is taken back");
+            tracing::info!(%range, node = %lost.node, "cancelled a move to an unreachable node");
             directory = newest(&control.replicas, deadline).await?;
             record = find(&directory)?;
         }
@@ -97,7 +97,7 @@ pub(crate) async fn cancel(
     let record = record.ok_or_else(|| invalid(format!("there is no range {range}")))?;
     if let (None, [old, ..]) = (record.next(), record.leaving()) {
         let message =
-            format!("too late: the new replica serves, and the old one leaves {}", old.node);
+            format!("too late to cancel: the new replica is serving, and the old one is being removed from {}", old.node);
         return Err(invalid(message));
     }
     if let Some(new) = record.joining().filter(|new| record.replica_on(new.node).is_some()) {
@@ -108,7 +108,7 @@ pub(crate) async fn cancel(
     }
     let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
     meta::replace_range(kv, record, &cancelled).await?;
-    tracing::info!(%range, "a move is taken back");
+    tracing::info!(%range, "cancelled a move");
     Ok(v1::CancelMoveReply {})
 }
 
@@ -194,7 +194,7 @@ fn replaced(record: &RangeRecord, from: NodeId, to: NodeId) -> Result<Placement,
         return Err(format!("{from} has no replica of range {range}"));
     }
     if record.target().replicas().any(|replica| replica.node == to) {
-        return Err(format!("{to} has a replica of range {range} already"));
+        return Err(format!("{to} already has a replica of range {range}"));
     }
     let new = ReplicaId { node: to, generation: record.next_generation() };
     let replace = |replicas: &[ReplicaId]| {
@@ -210,9 +210,9 @@ fn waits_for(record: &RangeRecord) -> Option<String> {
         replicas.iter().map(|replica| replica.node.to_string()).collect::<Vec<_>>().join(", ")
     };
     match (record.next(), record.joining(), record.leaving()) {
-        (Some(_), Some(new), _) => Some(format!("{} gets its replica", new.node)),
-        (Some(_), None, _) => Some("the voters change".into()),
+        (Some(_), Some(new), _) => Some(format!("{} is receiving its replica", new.node)),
+        (Some(_), None, _) => Some("the voters are changing".into()),
         (None, _, []) => None,
-        (None, _, leaving) => Some(format!("the old replica leaves {}", list(leaving))),
+        (None, _, leaving) => Some(format!("the old replica is being removed from {}", list(leaving))),
     }
 }

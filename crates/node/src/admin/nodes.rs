@@ -24,7 +24,7 @@ pub(crate) async fn set_node(
     let record = directory.node(id).ok_or_else(|| invalid(format!("there is no node {id}")))?;
     let (level, oldest) = control.cluster.peers.lowest_level(own);
     let changed = match request.wanted() {
-        v1::NodeState::Unspecified => return Err(invalid("say what the node is to do".into())),
+        v1::NodeState::Unspecified => return Err(invalid("the request specifies no node state".into())),
         v1::NodeState::Leaving if has_damaged_store(control, id) => {
             return Err(invalid(format!(
                 "{id} cannot be decommissioned, because its store is quarantined: run \

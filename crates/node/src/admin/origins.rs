@@ -83,7 +83,7 @@ pub(crate) async fn set(
     let wanted = match request.wanted() {
         v1::OriginState::Active => OriginState::Active,
         v1::OriginState::Sealed => OriginState::Sealed,
-        _ => return Err(invalid("an origin can be made active or sealed".into())),
+        _ => return Err(invalid("an origin can only be set to active or sealed".into())),
     };
     loop {
         let directory = kv.cluster.catalog.current();
@@ -108,7 +108,7 @@ pub(crate) async fn set(
         if is_late && error.reason == Reason::Unreachable {
             // Asking another node would take as long again.
             let message =
-                format!("the leader of range {range} cannot be reached: {}", error.message);
+                format!("the leader of range {range} is unreachable: {}", error.message);
             return Err(Error::unknown(Reason::SealPending, message));
         }
         unknown |= error.may_have_applied();
@@ -133,7 +133,7 @@ async fn lead(
     loop {
         let found = origins.borrow_and_update().iter().find(|origin| origin.node == node).cloned();
         let Some(origin) = found else {
-            let message = format!("{node} takes no local writes of range {range}, and never did");
+            let message = format!("{node} has never been an origin of range {range}");
             return Err(Error::new(Reason::ArgumentInvalid, message));
         };
         let change = match (origin.state, wanted) {
@@ -172,12 +172,13 @@ fn may_have(happened: bool, error: Error) -> Error {
 fn pending(kv: &Kv, handle: &Replica, origin: &Origin) -> Error {
     let (node, range) = (origin.node, handle.id());
     let why = match kv.streams.stopped_at(range, origin.admission()) {
-        Some(at) => format!("what it took up to {at} is not in the log yet"),
-        None if kv.cluster.is_live(node) => "it has not said that it has stopped".into(),
-        None => "it is not heard from".into(),
+        Some(at) => format!("its local writes up to {at} are not in the log yet"),
+        None if kv.cluster.is_live(node) => "it has not confirmed that it stopped accepting local writes".into(),
+        None => "it is unreachable".into(),
     };
     let message = format!(
-        "{node} is not sealed in range {range} yet: {why}. The seal goes on by itself; `latitude admin origins` shows it"
+        "{node} is not sealed in range {range} yet: {why}. Sealing continues in the background: see `latitude \
+         admin origins`"
     );
     Error::unknown(Reason::SealPending, message)
 }
@@ -195,8 +196,8 @@ async fn pass_on(
     let request = passed_on(v1::SetOriginRequest { timeout_ms, ..request });
     // It may fall silent while it waits.
     let reply = timeout(left + ON_THE_WAY, admin.set_origin(request)).await;
-    let reply = reply.map_err(|_| unreachable(format!("{target} has not answered")))?;
+    let reply = reply.map_err(|_| unreachable(format!("{target} did not reply in time")))?;
     let reply = reply.map_err(|status| latitude_rpc::error_from_status(&status))?;
     let origin = reply.into_inner().origin;
-    origin.ok_or_else(|| Error::new(Reason::Internal, "an answer without an origin"))
+    origin.ok_or_else(|| Error::new(Reason::Internal, "the reply has no origin"))
 }

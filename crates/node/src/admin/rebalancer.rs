@@ -110,7 +110,7 @@ fn join(
 ) -> Result<Vec<v1::NewNode>, Error> {
     let count = regions.iter().fold(0, |sum: u32, of| sum.saturating_add(of.replicas));
     if count > JOIN_MAX {
-        return Err(invalid(format!("{count} new nodes are too many: ask about {JOIN_MAX}")));
+        return Err(invalid(format!("too many new nodes ({count}): the limit is {JOIN_MAX}")));
     }
     let mut last = directory.last_node().unwrap_or_default();
     let mut new = Vec::new();

@@ -26,7 +26,7 @@ const ANONYMOUS_OPERATIONS: Rate = Rate::per_second(100, 100);
 const ANONYMOUS_BYTES: Rate = Rate::per_second(1 << 20, 1 << 20);
 
 fn name_of_nodes(name: &str) -> Error {
-    invalid(format!("{name:?} is the name in the certificates of nodes: choose another one"))
+    invalid(format!("{name:?} is reserved for node certificates: choose another name"))
 }
 
 /// Makes, changes or removes a user.
@@ -39,19 +39,19 @@ pub(crate) async fn set_user(
     check_name(&name)?;
     if name == ROOT {
         return Err(invalid(format!(
-            "{ROOT:?} may do everything, and logs in with its certificate only"
+            "user {ROOT:?} cannot be changed: it has all rights, and logs in only with its certificate"
         )));
     }
     let directory = meta::newest(&kv.replicas, Instant::now()).await?;
     let known = directory.users().user(&name);
     let missing = || {
         invalid(format!(
-            "there is no user {name:?}: make it with `latitude admin user create {name}`"
+            "there is no user {name:?}: create it with `latitude admin user create {name}`"
         ))
     };
     let mut user = match (change, known) {
-        (Change::Unspecified, _) => return Err(invalid("say what is to change".into())),
-        (Change::Create, Some(_)) => return Err(invalid(format!("user {name:?} exists"))),
+        (Change::Unspecified, _) => return Err(invalid("the request specifies no change".into())),
+        (Change::Create, Some(_)) => return Err(invalid(format!("user {name:?} already exists"))),
         (Change::Create, None) if name == kv.host.net.node_name() => {
             return Err(name_of_nodes(&name));
         }
@@ -70,7 +70,7 @@ pub(crate) async fn set_user(
         return Ok(v1::SetUserReply::default());
     }
     if change == Change::Alter && !request.roles.is_empty() {
-        return Err(invalid("roles are granted or revoked, not altered".into()));
+        return Err(invalid("cannot alter the roles of a user: grant or revoke them".into()));
     }
     let token = set_credentials(auth, &directory, &mut user, &request).await?;
     for (limit, wire) in
@@ -89,7 +89,7 @@ pub(crate) async fn set_user(
             user.roles.insert(role);
         } else {
             return Err(invalid(format!(
-                "there is no role {role:?}: make it with `latitude admin role create {role}`"
+                "there is no role {role:?}: create it with `latitude admin role create {role}`"
             )));
         }
     }
@@ -108,13 +108,13 @@ async fn set_credentials(
     let v1::SetUserRequest { name, password, new_token, revoke_tokens, cert_subject, .. } = request;
     if name == ANONYMOUS && (password.is_some() || *new_token || cert_subject.is_some()) {
         return Err(invalid(format!(
-            "{ANONYMOUS:?} is the user of clients without credentials, and has none"
+            "user {ANONYMOUS:?} cannot have credentials: it is for clients that send none"
         )));
     }
     if let Some(subject) = cert_subject {
         if subject.len() > SUBJECT_LEN_MAX || subject == ROOT {
             return Err(invalid(format!(
-                "a subject has at most {SUBJECT_LEN_MAX} bytes, and is not {ROOT:?}"
+                "a certificate subject must have at most {SUBJECT_LEN_MAX} bytes, and must not be {ROOT:?}"
             )));
         }
         if subject == auth.host.net.node_name() {
@@ -137,7 +137,7 @@ async fn set_credentials(
         }
         Some(_) => {
             let (least, most) = PASSWORD_LEN.into_inner();
-            return Err(invalid(format!("a password has {least} to {most} characters")));
+            return Err(invalid(format!("a password must have {least} to {most} characters")));
         }
     }
     for id in revoke_tokens {
@@ -151,7 +151,7 @@ async fn set_credentials(
     user.tokens.extend(token.as_deref().map(token_hash));
     if user.tokens.len() > TOKENS_MAX {
         return Err(invalid(format!(
-            "user {name:?} has {TOKENS_MAX} tokens, the most there may be: revoke one"
+            "user {name:?} has reached the limit of {TOKENS_MAX} tokens: revoke one"
         )));
     }
     Ok(token)
@@ -178,7 +178,7 @@ pub(crate) async fn set_role(
     kv: &Kv,
     request: v1::SetRoleRequest,
 ) -> Result<v1::SetRoleReply, Error> {
-    let wire = request.role.ok_or_else(|| invalid("name the role".into()))?;
+    let wire = request.role.ok_or_else(|| invalid("the request specifies no role".into()))?;
     check_name(&wire.name)?;
     let directory = meta::newest(&kv.replicas, Instant::now()).await?;
     let known = directory.users().role(&wire.name);
@@ -194,7 +194,7 @@ pub(crate) async fn set_role(
     }
     if known.is_some() && !request.replace {
         return Err(invalid(format!(
-            "role {:?} exists: --replace changes it for all its users",
+            "role {:?} already exists: use --replace to change it for all its users",
             wire.name
         )));
     }
@@ -242,7 +242,7 @@ fn check_name(name: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(invalid(format!(
-        "{name:?} is no name: use 1 to {NAME_LEN_MAX} letters, digits, `-`, `_`, `.` and `@`"
+        "invalid name {name:?}: use 1 to {NAME_LEN_MAX} letters, digits, `-`, `_`, `.` and `@`"
     )))
 }
 
@@ -273,22 +273,22 @@ fn role_from_wire(wire: v1::RoleGrant) -> Result<Role, Error> {
         let found = Right::ALL.into_iter().find(|right| right.name() == name);
         found.ok_or_else(|| {
             let names = Right::ALL.map(Right::name).join(", ");
-            invalid(format!("{name:?} is no right: the rights are {names}"))
+            invalid(format!("unknown right {name:?}: the rights are {names}"))
         })
     };
     let rights = wire.rights.iter().map(right).collect::<Result<BTreeSet<_>, _>>()?;
     if rights.is_empty() {
-        return Err(invalid("the role allows nothing: name its rights".into()));
+        return Err(invalid("the role allows nothing: specify at least one right".into()));
     }
     let is_limited = !wire.keyspace.is_empty() || !wire.prefix.is_empty() || wire.max_level != 0;
     if is_limited && rights.iter().any(|right| matches!(right, Right::Monitor | Right::Admin)) {
-        let message = "`monitor` and `admin` are for the whole cluster: a role with a keyspace, a prefix or a level has only \
-                       `read` and `write`";
+        let message = "`monitor` and `admin` apply to the whole cluster: a role with a keyspace, a prefix or a \
+         level can have only `read` and `write`";
         return Err(invalid(message.into()));
     }
     if wire.prefix.len() > KEY_LEN_MAX {
         return Err(invalid(format!(
-            "the prefix has more than {KEY_LEN_MAX} bytes, as no key has"
+            "the prefix is longer than the key limit of {KEY_LEN_MAX} bytes"
         )));
     }
     Ok(Role {

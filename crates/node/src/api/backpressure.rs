@@ -253,7 +253,7 @@ mod tests {
         let mut held = Vec::new();
         while let Some(reserved) = unsent.reserve(&get()) {
             held.extend(reserved.settled(&got(len)));
-            assert!(held.len() < 100_000, "there is no end");
+            assert!(held.len() < 100_000, "the budget is never exhausted");
         }
         held
     }
@@ -264,7 +264,7 @@ mod tests {
         let connections: Vec<_> =
             (0..10).map(|_| Arc::new(Unsent::new(Arc::clone(&room)))).collect();
         let held: Vec<_> = connections.iter().map(|unsent| fill(unsent, MIB)).collect();
-        assert!(held[0].len() > 50, "the first one had {} answers", held[0].len());
+        assert!(held[0].len() > 50, "the first connection had {} replies", held[0].len());
         assert!(!room.is_overfull(), "{} bytes are held", room.held());
         let reads = Arc::new(Unsent::new(Arc::clone(&room)));
         for _ in 0..1000 {
@@ -296,7 +296,7 @@ mod tests {
         let unsent = Arc::new(Unsent::new(Arc::new(Room::new(16 * MIB))));
         drop(unsent.reserve(&get()).unwrap().settled(&got(4 * MIB)));
         let first = unsent.reserve(&get()).unwrap();
-        assert!(unsent.reserve(&get()).is_none(), "it expects another one as large");
+        assert!(unsent.reserve(&get()).is_none(), "the next reply is estimated to be as large");
         drop(first);
         for _ in 0..100 {
             drop(unsent.reserve(&get()).unwrap().settled(&got(10)));

@@ -135,7 +135,7 @@ impl Connections {
                     }
                     Err(error) if is_of_one_connection(&error) => {}
                     Err(error) => {
-                        connections.make_room(&format!("a connection cannot be accepted: {error}"));
+                        connections.make_room(&format!("cannot accept a connection: {error}"));
                         sleep(ACCEPT_PAUSE).await;
                     }
                 }
@@ -147,7 +147,7 @@ impl Connections {
     /// Takes a connection in, unless there are too many and none gives way.
     fn admit(self: &Arc<Self>, io: net::Connection) -> Option<Guarded> {
         let is_full = self.open.lock().by_number.len() >= self.open_max;
-        if is_full && !self.make_room("there are as many connections as this node takes") {
+        if is_full && !self.make_room("the node has reached its connection limit") {
             return None;
         }
         let mut open = self.open.lock();
@@ -187,7 +187,7 @@ impl Connections {
         let seat = match caller {
             Caller::Client => {
                 let seat = Arc::clone(&self.client_seats).try_acquire_owned().map_err(|_| {
-                    let message = "the node has as many clients as it takes: ask another one";
+                    let message = "too many client connections: try another node";
                     Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_secs(1))
                 })?;
                 Some(seat)
@@ -207,7 +207,7 @@ impl Connections {
             let stuck = open.by_number.values().filter(|connection| connection.0.unsent.is_stuck());
             let closed = stuck.inspect(|connection| connection.close()).count();
             if closed > 0 {
-                tracing::warn!(closed, "connections were closed: they ask and do not read");
+                tracing::warn!(closed, "closed connections that do not read their replies");
             }
         }
     }

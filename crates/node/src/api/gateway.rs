@@ -126,11 +126,11 @@ impl Gateway {
         let permit = self.admission.try_acquire();
         // Checked second: a draining node takes all permits, and must not report that as overload.
         if self.host.is_draining() {
-            return Err(Error::new(Reason::ShuttingDown, "the node is stopping: ask another one"));
+            return Err(Error::new(Reason::ShuttingDown, "the node is stopping: try another node"));
         }
         permit.map_err(|_| {
             let message = format!(
-                "the node has {} requests in hand, as many as it takes: wait and retry",
+                "the node has reached its limit of {} requests in flight: wait and retry",
                 self.host.config.limits.requests_in_flight_max
             );
             Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(50))

@@ -67,7 +67,7 @@ async fn known(request: Request, next: Next) -> Response {
         // Browsers speak HTTP/1.1 without TLS, so a web page could reach the node by DNS rebinding.
         return (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC requires HTTP/2\n").into_response();
     }
-    let message = format!("there is no {path} here: ask for {}\n", PATHS.join(", "));
+    let message = format!("{path} not found: the paths are {}\n", PATHS.join(", "));
     (StatusCode::NOT_FOUND, message).into_response()
 }
 
@@ -77,7 +77,7 @@ async fn in_time(request: Request, next: Next) -> Response {
     let Some(within) = within.and_then(parse_timeout) else { return next.run(request).await };
     let answered = timeout(within.saturating_sub(AHEAD), next.run(request)).await;
     answered.unwrap_or_else(|_| {
-        let message = format!("the call was to take {within:?}, and its answer is not there yet");
+        let message = format!("the call timed out after {within:?}");
         status_from_error(&Error::unknown(Reason::DeadlineExceeded, message)).into_http()
     })
 }

@@ -75,7 +75,7 @@ fn unled(replicas: &Replicas, level: Level) -> Option<String> {
         let others = |node: &NodeId| *node != own && replicas.cluster.is_live(*node);
         return match directory.nodes().map(|node| node.id).any(|node| others(&node)) {
             true => None,
-            false => Some("the node has no replicas, and hears no other node".into()),
+            false => Some("the node has no replicas, and all other nodes are unreachable".into()),
         };
     }
     let is_local = matches!(level, Level::Causal | Level::Eventual);
@@ -86,8 +86,8 @@ fn unled(replicas: &Replicas, level: Level) -> Option<String> {
         directory.nodes().map(|node| node.id).filter(|node| !replicas.cluster.is_live(*node));
     let silent: Vec<_> = nodes.map(|node| node.to_string()).collect();
     let silent = match &silent[..] {
-        [] => "an election is under way".to_string(),
-        silent => format!("it does not hear {}", silent.join(", ")),
+        [] => "an election is in progress".to_string(),
+        silent => format!("it cannot reach {}", silent.join(", ")),
     };
     Some(format!("none of the node's {} replicas knows a leader: {silent}", ranges.len()))
 }
@@ -124,7 +124,7 @@ impl Health for Checks {
         let service = request.into_inner().service;
         match serving(&self.services, &service).await {
             ServingStatus::ServiceUnknown => {
-                Err(Status::not_found(format!("there is no service {service:?} here")))
+                Err(Status::not_found(format!("unknown service {service:?}")))
             }
             status => Ok(Response::new(response(status))),
         }

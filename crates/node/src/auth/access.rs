@@ -142,7 +142,7 @@ fn check_access(principal: &Principal, access: Access, directory: &Directory) ->
         Access::Probe | Access::Known | Access::Data => return Ok(()),
         Access::Monitor => (Intent::Monitor, "monitor"),
         Access::Admin => (Intent::Admin, "admin"),
-        Access::Peer => return Err(denied(name, "is no node, and the call is for nodes only")),
+        Access::Peer => return Err(denied(name, "may not make this call: it is for nodes only")),
     };
     match directory.users().allows(name, intent) {
         true => Ok(()),
@@ -240,7 +240,7 @@ fn is_known(directory: &Directory) -> bool {
 
 fn not_known() -> Error {
     let message =
-        "the node has just started, and does not know the users yet: ask another one, or try again";
+        "the node has just started and has not loaded the users yet: retry, or try another node";
     Error::new(Reason::NoLeader, message).retry_after(Duration::from_millis(100))
 }
 

@@ -83,7 +83,7 @@ impl Table {
             let count = self.counts.entry(keyspace).or_default();
             if *count >= LIMITS_MAX {
                 let message = format!(
-                    "the keyspace has {LIMITS_MAX} rate limits in use, as many as a node takes"
+                    "the keyspace has {LIMITS_MAX} rate limits in use, the maximum per node: retry later"
                 );
                 return Err(Error::new(Reason::TooManyRequests, message).retry_after(SWEEP_EVERY));
             }

@@ -105,7 +105,7 @@ impl Logins {
             return Ok(true);
         }
         let busy = || {
-            let message = "the node is busy with other passwords: try again, or use a token";
+            let message = "the node is busy checking other passwords: retry, or use a token";
             Error::new(Reason::TooManyRequests, message).retry_after(TURN_WITHIN)
         };
         let turn = timeout(TURN_WITHIN, Arc::clone(&self.checker).lock_owned()).await;

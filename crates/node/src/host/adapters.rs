@@ -89,7 +89,7 @@ impl Flush for FlushThread {
         async move {
             result
                 .await
-                .unwrap_or_else(|_| Err(Error::new(Kind::Fatal, "the syncing thread ended")))
+                .unwrap_or_else(|_| Err(Error::new(Kind::Fatal, "the sync thread has stopped")))
         }
         .boxed()
     }

@@ -58,8 +58,8 @@ impl Host {
         if !self.config.adversary || range == RangeId::META || !random() {
             return Ok(());
         }
-        let message = "an adversary lost the answer: the write may have taken effect. Read the key, or write again what \
-                       may be written twice";
+        let message = "--adversary dropped the reply: the write may have taken effect. Read the key, or retry if \
+         the write is safe to apply twice";
         Err(Error::unknown(Reason::DeadlineExceeded, message))
     }
 }

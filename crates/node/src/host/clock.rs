@@ -43,7 +43,7 @@ pub(crate) fn durable_bound(engine: &dyn Engine) -> latitude_storage::Result<Tim
         None => Ok(Timestamp::ZERO),
         Some(Ok(bound)) => Ok(Timestamp(bound)),
         Some(Err(_)) => {
-            let message = "the bound of the node's clock has the wrong length";
+            let message = "the stored clock bound has the wrong length";
             Err(latitude_storage::Error::new(latitude_storage::Kind::Corrupt, message))
         }
     }
@@ -57,7 +57,7 @@ pub(crate) async fn in_time<T>(
 ) -> Result<T, Error> {
     timeout_at(give_up_at, wanted).await.unwrap_or_else(|_| {
         let message =
-            "the deadline passed while this node's clock waited for its disk: ask another node";
+            "the deadline passed while this node's clock waited for its disk: try another node";
         Err(Error::new(Reason::DeadlineExceeded, message))
     })
 }
@@ -119,8 +119,8 @@ impl Clock {
         self.admit_or(birth, || {
             Error::new(
                 Reason::IdFromFuture,
-                "the write's id was born further ahead of this cluster's clock than clocks may differ: \
-                 make births from the clock in replies",
+                "the birth of the write id is ahead of the cluster's clock by more than the maximum clock offset: \
+                 derive births from the clock in replies",
             )
         })
         .await
@@ -131,9 +131,9 @@ impl Clock {
         self.admit_or(clock, || {
             Error::new(
                 Reason::TokenFromFuture,
-                "the session is further ahead of this node's clock than clocks may differ: this node's clock is \
-                 slow, the one that made the token was fast, or the token is made up. Ask another node, or begin \
-                 a new session",
+                "the session is ahead of this node's clock by more than the maximum clock offset: this node's \
+                 clock is slow, the token came from a node with a fast clock, or the token is invalid. Try another \
+                 node, or start a new session",
             )
         })
         .await

@@ -21,11 +21,11 @@ fn check(host: &Host) {
     let floor = if least == 0 { 0 } else { least.max(host.engine.room_needed()) };
     let free = match host.engine.free_space() {
         Ok(free) => free,
-        Err(error) => return tracing::warn!(%error, "the free space cannot be read"),
+        Err(error) => return tracing::warn!(%error, "cannot read the free disk space"),
     };
     // Writes resume only at an eighth above the floor, so that the state does not flap.
     let is_full = free < if host.is_disk_full() { floor + floor / 8 } else { floor };
     if host.disk_full.swap(is_full, Ordering::Relaxed) != is_full {
-        tracing::warn!(free, floor, refused = is_full, "writes and free space");
+        tracing::warn!(free, floor, refused = is_full, "free disk space crossed the floor for writes");
     }
 }

@@ -40,8 +40,8 @@ pub(crate) fn fitting(reply: v1::Reply) -> v1::Reply {
         return reply;
     }
     let message = format!(
-        "the answer has {len} bytes, and a message carries up to {REPLY_LEN_MAX}: a scan may ask for fewer at once or \
-         for keys alone; of a key that holds so much some must be removed"
+        "the reply has {len} bytes, and the limit is {REPLY_LEN_MAX}: scan fewer keys at once or keys only, or \
+         remove part of the key's value"
     );
     refused(&reply, &Error::new(Reason::ValueTooLarge, message))
 }
@@ -54,8 +54,8 @@ pub(crate) fn fitting_batch(replies: Vec<v1::Reply>) -> Vec<v1::Reply> {
         return replies;
     }
     let message = format!(
-        "the answers of the batch have more than the {MESSAGE_LEN_MAX} bytes that a message carries, and this one had \
-         no more room: ask again, in a smaller batch"
+        "the replies to the batch exceed the message limit of {MESSAGE_LEN_MAX} bytes: retry this read in a \
+         smaller batch"
     );
     let no_room = Error::new(Reason::BatchTooLarge, message);
     let least = |reply: &v1::Reply| {

@@ -137,10 +137,10 @@ impl Metrics {
         );
         let build = [("version", env!("CARGO_PKG_VERSION").to_string())];
         let build = build.into_iter().chain([("feature_level", CHANGES_LEVEL.to_string())]);
-        registry.register("build", "What runs here", Info::new(build.collect::<Vec<_>>()));
+        registry.register("build", "The version and feature level of this node", Info::new(build.collect::<Vec<_>>()));
         registry.register(
             "operations",
-            "Operations answered, by level and by reason of failure",
+            "Completed operations, by level and failure reason",
             self.operations.clone(),
         );
         registry.register(
@@ -150,7 +150,7 @@ impl Metrics {
         );
         registry.register(
             "passed_on",
-            "Operations that another node served for this one: both count them",
+            "Operations that this node forwarded to another node; both nodes count them",
             self.passed_on.clone(),
         );
         registry.register(
@@ -170,12 +170,12 @@ impl Metrics {
         );
         registry.register(
             "requests",
-            "Requests answered, by the kind of answer; latitude_operations_total says more",
+            "Completed requests, by kind of reply; latitude_operations_total has more detail",
             self.requests.clone(),
         );
         registry.register(
             "request_seconds",
-            "Time a request took on this node; latitude_operation_seconds says more",
+            "Time a request took on this node; latitude_operation_seconds has more detail",
             self.request_seconds.clone(),
         );
         registry.register(
@@ -185,17 +185,17 @@ impl Metrics {
         );
         registry.register(
             "sequential_waits",
-            "Sequential reads that waited until the replica knew enough",
+            "Sequential reads that waited for the replica to catch up",
             self.sequential_waits.clone(),
         );
         registry.register(
             "local_write_folded_seconds",
-            "Time from a local write taken by this node to its fold being applied here",
+            "Time from accepting a local write to applying its fold on this node",
             self.local_write_folded.clone(),
         );
         registry.register(
             "audits",
-            "Audits of ranges run from here, by what they found",
+            "Range audits run from this node, by verdict",
             self.audits.clone(),
         );
     }

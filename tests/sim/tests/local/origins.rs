@@ -176,7 +176,7 @@ fn a_seal_waits_for_a_node_that_is_down_and_for_all_its_writes() {
         let admin = host.client.admin();
         let error = admin.seal(range, NodeId(2), Duration::from_secs(3)).await.unwrap_err();
         ensure!(error.reason == Reason::SealPending && error.is_retryable(), "{error}");
-        ensure!(error.message.contains("n2") && error.message.contains("not heard"), "{error}");
+        ensure!(error.message.contains("n2") && error.message.contains("unreachable"), "{error}");
         let found = origins(&host, 1, 2).await?;
         let of_range = found
             .iter()

@@ -24,7 +24,7 @@ pub(crate) fn check(prefer: &str, voters: &Policy, directory: &Directory) -> Res
     regions.dedup();
     let (named, regions) = (&prefer[..prefer.floor_char_boundary(64)], regions.join(", "));
     let message = format!(
-        "the keyspace can have no leader in {named:?}: prefer {regions}, {FOLLOW_LOAD} or {NONE}"
+        "the keyspace cannot have a leader in {named:?}: prefer {regions}, {FOLLOW_LOAD} or {NONE}"
     );
     Err(Error::new(Reason::ArgumentInvalid, message))
 }
@@ -55,7 +55,7 @@ pub(crate) async fn set(
 pub(crate) async fn forget(kv: &Kv, keyspace: KeyspaceId) {
     for row in [key::prefer(keyspace), key::readers(keyspace)] {
         if let Err(error) = meta::delete(kv, &row).await {
-            tracing::debug!(?row, %error, "a row of a dropped keyspace stays");
+            tracing::debug!(?row, %error, "cannot delete a row of a dropped keyspace");
         }
     }
 }

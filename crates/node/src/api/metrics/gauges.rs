@@ -50,11 +50,11 @@ const LEVELS: &[Reading] = &[
         "Replicas on this node without a live leader that has a quorum",
         |at| at.ranges_that(|handle| !handle.is_led(&at.services.cluster)),
     ),
-    ("healthy", "1: the cluster is healthy, as `admin status` at this node says", |at| {
+    ("healthy", "1 if `admin status` on this node reports a healthy cluster", |at| {
         u64::from(at.health.is_some_and(ClusterHealth::healthy))
     }),
     ("ranges", "Ranges of the cluster", |at| at.directory.ranges().count() as u64),
-    ("ranges_without_quorum", "Ranges of which this node reaches no majority of voters", |at| {
+    ("ranges_without_quorum", "Ranges for which this node cannot reach a majority of voters", |at| {
         at.health.map_or(0, |health| health.without_quorum.len() as u64)
     }),
     ("under_replicated_ranges", "Ranges that lack live, caught-up and undamaged replicas", |at| {
@@ -68,31 +68,31 @@ const LEVELS: &[Reading] = &[
             false => at.services.replicas.quarantined.lock().len() as u64,
         }
     }),
-    ("store_free_bytes", "Bytes free where the store lives", |at| {
+    ("store_free_bytes", "Free bytes on the store's file system", |at| {
         at.services.host.engine.free_space().unwrap_or(0)
     }),
     ("store_bytes", "Bytes of the store's tables and journal", |at| at.usage.data_bytes),
     ("compaction_pending_bytes", "Bytes that the store has yet to compact", |at| {
         at.usage.compaction_pending_bytes
     }),
-    ("memory_budget_bytes", "The memory that the node is sized for, by --memory", |at| {
+    ("memory_budget_bytes", "The node's memory budget (--memory)", |at| {
         at.services.host.config.limits.memory_bytes
     }),
-    ("writes_refused", "1: the disk has too little free space, and writes are refused", |at| {
+    ("writes_refused", "1 if writes are refused because the disk is nearly full", |at| {
         u64::from(at.services.host.is_disk_full())
     }),
-    ("requests_in_flight", "Requests in hand", |at| at.services.gateway.in_flight() as u64),
-    ("unsent_bytes", "Bytes of answers that clients have not taken yet", |at| {
+    ("requests_in_flight", "Requests in flight", |at| at.services.gateway.in_flight() as u64),
+    ("unsent_bytes", "Bytes of replies that clients have not read yet", |at| {
         at.services.connections.unsent_bytes() as u64
     }),
     ("nodes", "Nodes of the cluster", |at| at.directory.nodes().count() as u64),
-    ("live_nodes", "Nodes this one hears from, itself among them", |at| {
+    ("live_nodes", "Nodes that this node can reach, including itself", |at| {
         at.directory.nodes().filter(|node| at.services.cluster.is_live(node.id)).count() as u64
     }),
-    ("ready", "1: the node is ready, as /readyz says", |at| {
+    ("ready", "1 if /readyz reports that the node is ready", |at| {
         u64::from(readiness::obstacles(&at.services.replicas, Level::Strict).is_empty())
     }),
-    ("clock_unsynced", "1: the node's clock differs from those of most nodes", |at| {
+    ("clock_unsynced", "1 if the node's clock differs from those of most nodes", |at| {
         u64::from(
             at.services.cluster.membership().is_some() && at.services.cluster.peers.is_unsynced(),
         )
@@ -103,7 +103,7 @@ const LEVELS: &[Reading] = &[
     ("unfolded_writes", "Local writes held here that are not in their range's log yet", |at| {
         at.unfolded.count as u64
     }),
-    ("unfolded_bytes", "The memory they take", |at| at.unfolded.bytes as u64),
+    ("unfolded_bytes", "Memory used by unfolded local writes", |at| at.unfolded.bytes as u64),
 ];
 
 /// What only rises, since the start.
@@ -112,19 +112,19 @@ const TOTALS: &[Reading] = &[
     ("synced_writes", "Writes that syncs of the store made durable", |at| {
         at.services.host.committer.stats().completions()
     }),
-    ("shortened_logs", "Times that a log was shortened", |at| {
+    ("shortened_logs", "Raft log truncations", |at| {
         at.services.replicas.snapshots.stats().purges()
     }),
-    ("sent_snapshots", "Snapshots that others have taken whole", |at| {
+    ("sent_snapshots", "Snapshots sent completely", |at| {
         at.services.replicas.snapshots.stats().sent()
     }),
-    ("received_snapshots", "Snapshots received whole", |at| {
+    ("received_snapshots", "Snapshots received completely", |at| {
         at.services.replicas.snapshots.stats().received()
     }),
     ("installed_snapshots", "Snapshots installed", |at| {
         at.services.replicas.snapshots.stats().installed()
     }),
-    ("broken_snapshots", "Transfers of snapshots, to or from here, that broke", |at| {
+    ("broken_snapshots", "Failed snapshot transfers to or from this node", |at| {
         at.services.replicas.snapshots.stats().broken()
     }),
     ("sent_snapshot_bytes", "Bytes of snapshots sent", |at| {
@@ -188,7 +188,7 @@ impl Readings {
             (Seconds::default(), Family::default(), Family::default());
         registry.register(
             "unfolded_age_seconds",
-            "How long ago the oldest local write was taken that is not in its range's log yet; 0: there is none",
+            "Age of the oldest local write that is not in its range's log yet, or 0 if there is none",
             unfolded_age.clone(),
         );
         registry.register(

@@ -27,7 +27,7 @@ impl HotKeys {
         let keys = Family::default();
         registry.register(
             "hot_key_rate",
-            "Operations a second on the hottest keys here",
+            "Operations per second on this node's hottest keys",
             keys.clone(),
         );
         Self(keys)

@@ -54,7 +54,7 @@ impl Latitude for Services {
         let bytes = batch.encoded_len();
         if bytes > BATCH_BYTES_MAX {
             let message = format!(
-                "the batch has {bytes} bytes, and {BATCH_BYTES_MAX} are taken at once: send several"
+                "the batch has {bytes} bytes, and the limit is {BATCH_BYTES_MAX}: split it"
             );
             return Err(status(Error::new(Reason::BatchTooLarge, message)));
         }
@@ -151,7 +151,7 @@ fn limit_timeout(command: &mut v1::Command, call: Option<Duration>) -> Result<()
     if ms == 0 {
         return Err(Error::new(
             Reason::DeadlinePast,
-            "the deadline had passed when the request arrived: allow more",
+            "the deadline had passed when the request arrived: use a longer timeout",
         ));
     }
     if command.timeout_ms == 0 || command.timeout_ms > ms {
@@ -193,14 +193,14 @@ async fn room(host: &Host, unsent: &Arc<Unsent>, command: &mut v1::Command) -> R
 }
 
 fn no_room() -> Error {
-    let message = "as much waits to be sent as this node holds: read the answers, then ask again";
+    let message = "too many unread replies: read them, then retry";
     Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(100))
 }
 
 /// Their number is not known: they are not all decoded.
 pub(super) fn too_many_commands(of: &str) -> Status {
     let message = format!(
-        "the {of} has more than the {COMMANDS_MAX} commands that are taken at once: send several"
+        "the {of} has more than {COMMANDS_MAX} commands: split it"
     );
     status(Error::new(Reason::BatchTooLarge, message))
 }

@@ -41,14 +41,14 @@ async fn take(
         quota.admit(auth, request.key.len()).await?;
     }
     if request.key.len() > KEY_LEN_MAX {
-        let message = format!("the key of a limit has at most {KEY_LEN_MAX} bytes");
+        let message = format!("the key of a rate limit must have at most {KEY_LEN_MAX} bytes");
         return Err(Error::new(Reason::KeyTooLong, message));
     }
     let key = Key::new(&request.key)?;
     let (rate, tokens) = (Rate::try_from(request.rate.unwrap_or_default())?, request.tokens.max(1));
     if tokens > rate.burst() {
         let message =
-            format!("a bucket with a burst of {} never holds {tokens} tokens", rate.burst());
+            format!("cannot take {tokens} tokens from a bucket with a burst of {}", rate.burst());
         return Err(Error::new(Reason::ArgumentInvalid, message));
     }
     let keyspace = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };

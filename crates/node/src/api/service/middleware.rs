@@ -98,7 +98,7 @@ pub(super) async fn on_its_connection(
 pub(super) fn has_left(cluster: &Cluster, path: &str) -> Option<Error> {
     let is_for_cluster = path.starts_with("/latitude.v1.") && !path.ends_with("/Status");
     let own = cluster.node().ok().filter(|_| is_for_cluster)?;
-    let message = format!("{own} has left the cluster: ask another node");
+    let message = format!("{own} has left the cluster: try another node");
     let has_left = cluster.catalog.current().is_gone(own);
     has_left.then(|| Error::new(Reason::ShuttingDown, message))
 }
@@ -124,7 +124,7 @@ const UNDECODABLE: &str = "failed to decode Protobuf message";
 pub(super) fn malformed(status: &Status) -> Option<Status> {
     let why = status.message().strip_prefix(UNDECODABLE)?;
     let message = format!(
-        "the request is not a message of this service{why}: make it from the files in /proto"
+        "cannot decode the request{why}: generate the client from the files in /proto"
     );
     Some(status_from_error(&Error::new(Reason::Malformed, message)))
 }

@@ -41,7 +41,7 @@ impl Peer for Services {
         self.cluster.peers.met(from, &greeting);
         let (frames, answers) = mpsc::channel(16);
         let hello = self.cluster.peers.hello(from, greeting.class);
-        frames.send(Ok(hello)).await.map_err(|_| Status::internal("the connection is gone"))?;
+        frames.send(Ok(hello)).await.map_err(|_| Status::internal("the connection is closed"))?;
         let peer =
             exchange::Peer { id: from, auth: Arc::clone(&self.auth), control: Arc::clone(control) };
         self.host.tasks.spawn("peer connection", peer.serve(incoming, frames));

@@ -45,7 +45,7 @@ pub(crate) fn warning(auth: &Auth) -> Option<String> {
     let confirmed = auth.permissions_confirmed.lock().unwrap_or(auth.host.started);
     (auth.host.net.is_encrypted() && confirmed.elapsed() > most).then(|| {
         format!(
-            "the node serves only root: it reaches no quorum of the meta range, and could not confirm its users and \
+            "the node serves only root: it cannot reach a quorum of the meta range, and could not confirm its users and \
              roles for {most:?} (--permissions-max-age)"
         )
     })

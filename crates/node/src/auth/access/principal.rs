@@ -126,15 +126,14 @@ impl Principal {
         let why = match (&self.0.proof, users.user(name)) {
             _ if !is_known(directory) => return Err(not_known()),
             (Proof::Nothing, None) => {
-                "the node accepts only clients that prove their user: give --cert, --user or \
-                                       LATITUDE_TOKEN"
+                "the node requires authentication: use --cert, --user or LATITUDE_TOKEN"
                     .to_owned()
             }
             (Proof::Certificate(subject), _)
                 if users.of_subject(subject).is_none_or(|of| of.name != name) =>
             {
                 let message = format!(
-                    "the certificate of {subject:?} belongs to no user: an operator makes one with `latitude admin \
+                    "the certificate of {subject:?} belongs to no user: an operator can create one with `latitude admin \
                      user create`"
                 );
                 return Err(Error::new(Reason::PermissionDenied, message));
