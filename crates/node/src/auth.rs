@@ -58,7 +58,7 @@ impl Auth {
     {
         // Without TLS there are no users.
         if self.host.net.is_encrypted() {
-            self.host.tasks.spawn("permissions", expiry::keep_confirmed(Arc::clone(self), refresh));
+            self.host.tasks.spawn("permissions", expiry::run(Arc::clone(self), refresh));
         }
     }
 }

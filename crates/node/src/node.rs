@@ -35,7 +35,7 @@ use crate::cluster::{Cluster, catalog, wall_clock};
 use crate::control::bootstrap::Bootstrap;
 use crate::control::{Control, balancer};
 use crate::host::Host;
-use crate::host::adversary::Late;
+use crate::host::adversary::DelayedApply;
 use crate::host::clock::{self, Clock};
 use crate::host::config::NodeConfig;
 use crate::host::metrics::Metrics;
@@ -46,11 +46,11 @@ use crate::replica::Replicas;
 use crate::streams::{LocalMarks, Streams};
 
 /// How long a stopping node waits for others to take over its ranges.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long it then waits for what it has in hand.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long all of that may take, and what the store must still write.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running node.
 pub struct Node {
@@ -105,7 +105,7 @@ impl Node {
         identity.starts += 1;
         let history = History::begin(&*engine, identity.starts, seed)?;
         let failpoints = match config.adversary {
-            true => Arc::new(Late(failpoints)) as Arc<dyn Failpoints>,
+            true => Arc::new(DelayedApply(failpoints)) as Arc<dyn Failpoints>,
             false => failpoints,
         };
         let snapshots = Snapshots::open(&*engine, config.snapshots, failpoints)
@@ -118,7 +118,7 @@ impl Node {
             clock::durable_bound(&*engine)?,
             config.max_clock_offset,
         );
-        first_batch(&*engine, &committer, &identity, &history, &promise).await?;
+        persist_start(&*engine, &committer, &identity, &history, &promise).await?;
         let incarnations = Incarnations::new(history, Arc::clone(&engine), committer.clone())?;
         let clock = Clock::new(hybrid, Arc::clone(&engine), committer.clone());
         let leases = Leases::new(promise, silent_until, physical, clock.clone());
@@ -200,22 +200,22 @@ impl Node {
     /// because its store is stalled; what it acknowledged is durable, and the process can only be killed.
     pub async fn shut_down(self) -> bool {
         // By itself: the task that waits for a stalled store does not notice how late it is.
-        let stopping = spawn_detached("shutdown", self.wind_up());
-        matches!(timeout(STOP_PATIENCE, stopping).await, Ok(Ok(())))
+        let stopping = spawn_detached("shutdown", self.stop_gracefully());
+        matches!(timeout(STOP_TIMEOUT, stopping).await, Ok(Ok(())))
     }
 
-    async fn wind_up(self) {
+    async fn stop_gracefully(self) {
         let Services { host, cluster, replicas, control, gateway, .. } = &*self.services;
         host.stopping.cancel();
         if let Ok(control) = control.get()
-            && !balancer::hand_over(control, HAND_OVER_PATIENCE).await
+            && !balancer::hand_over(control, TRANSFER_TIMEOUT).await
         {
             tracing::warn!(
                 "stopping while still the leader of some ranges: no other voter took over in time"
             );
         }
         // Not earlier: the node serves clients while it transfers its leaderships.
-        gateway.drain(DRAIN_PATIENCE).await;
+        gateway.drain(DRAIN_TIMEOUT).await;
         // Lets the last replies leave before the connections close.
         sleep(Duration::from_millis(50)).await;
         host.tasks.stop();
@@ -231,7 +231,7 @@ impl Node {
 
 /// What a start writes first, synced: the start is counted, what was found is noted; and what this incarnation promises
 /// to leaders, or a former one did, is kept.
-async fn first_batch(
+async fn persist_start(
     engine: &dyn Engine,
     committer: &Committer,
     identity: &Identity,
@@ -254,7 +254,7 @@ async fn start_up(services: Arc<Services>, kv: Arc<AfterJoin<Kv>>) {
         // The store has failed. The task that watches it stops the node.
         return;
     }
-    host.tasks.spawn("clock bound", host.clock.clone().keep());
+    host.tasks.spawn("clock bound", host.clock.clone().run());
     bootstrap.start();
     if let Err(reason) = join(&services, &kv, bootstrap.membership().await) {
         host.tasks.fail(reason);

@@ -30,14 +30,14 @@ use crate::host::Host;
 use crate::replica::Replicas;
 
 /// How long an audit may take unless the operator says.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A replica that says nothing for so long is waited for no more.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a replica is asked again: doubles up to the last.
-const ASK_PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+const POLL_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// What one replica came to, or why it was not compared.
-struct Found {
+struct ReplicaResult {
     replica: ReplicaId,
     role: i32,
     outcome: Result<Audited, Missing>,
@@ -62,30 +62,30 @@ pub(crate) async fn run(
     let record = replicas.cluster.catalog.current().range(range).cloned();
     let record = record
         .ok_or_else(|| Error::new(Reason::ArgumentInvalid, format!("there is no range {range}")))?;
-    let patience = match request.timeout_ms {
-        0 => PATIENCE,
+    let timeout = match request.timeout_ms {
+        0 => DEFAULT_TIMEOUT,
         ms => Duration::from_millis(u64::from(ms)),
     };
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let index = begin(replicas, &record, deadline).await?;
-    let found = record.replicas().map(|replica| look(replicas, range, replica, index, deadline));
+    let found = record.replicas().map(|replica| poll_replica(replicas, range, replica, index, deadline));
     let reply = reply(&replicas.cluster, &record, index, join_all(found).await);
-    tell(&replicas.host, &reply);
+    record_verdict(&replicas.host, &reply);
     Ok(reply)
 }
 
 /// Answers another node: begins an audit, or says what came of one here.
-pub(crate) async fn answer(
+pub(crate) async fn on_request(
     replicas: &Replicas,
     range: RangeId,
     question: Bytes,
 ) -> Result<pb::AuditAnswer, Error> {
     let malformed = |error: prost::DecodeError| Error::new(Reason::Malformed, error.to_string());
     let question = pb::AuditQuestion::decode(question).map_err(malformed)?;
-    answer_here(replicas, range, question).await
+    serve_locally(replicas, range, question).await
 }
 
-async fn answer_here(
+async fn serve_locally(
     replicas: &Replicas,
     range: RangeId,
     question: pb::AuditQuestion,
@@ -122,7 +122,7 @@ async fn answer_here(
     Ok(pb::AuditAnswer { index, applied_index, role: handle.role() as i32, outcome })
 }
 
-async fn ask(
+async fn query(
     replicas: &Replicas,
     node: NodeId,
     range: RangeId,
@@ -130,7 +130,7 @@ async fn ask(
 ) -> Result<pb::AuditAnswer, String> {
     let question = pb::AuditQuestion { index };
     if replicas.cluster.node() == Ok(node) {
-        answer_here(replicas, range, question).await.map_err(|error| error.to_string())
+        serve_locally(replicas, range, question).await.map_err(|error| error.to_string())
     } else {
         replicas.cluster.peers.audit(node, range, question).await.map_err(|error| error.0)
     }
@@ -141,45 +141,45 @@ async fn begin(replicas: &Replicas, record: &RangeRecord, deadline: Instant) -> 
     let mut refusals = BTreeMap::new();
     loop {
         for node in likely_leaders(replicas, record) {
-            let until = deadline.min(Instant::now() + SILENCE_MAX);
-            let asked = timeout_at(until, ask(replicas, node, record.id, None)).await;
-            match asked.unwrap_or_else(|_| Err("timed out".into())) {
+            let until = deadline.min(Instant::now() + REPLY_TIMEOUT);
+            let result = timeout_at(until, query(replicas, node, record.id, None)).await;
+            match result.unwrap_or_else(|_| Err("timed out".into())) {
                 Ok(answer) => return Ok(answer.index),
                 Err(why) => refusals.insert(node, why),
             };
         }
-        if Instant::now() + ASK_PAUSE.1 >= deadline {
-            let whys: Vec<_> =
+        if Instant::now() + POLL_BACKOFF.1 >= deadline {
+            let reasons: Vec<_> =
                 refusals.iter().map(|(node, why)| format!("{node}: {why}")).collect();
             let message = format!(
                 "timed out starting an audit of range {}: {}",
                 record.id,
-                whys.join("; ")
+                reasons.join("; ")
             );
             return Err(Error::new(Reason::DeadlineExceeded, message));
         }
-        sleep(ASK_PAUSE.1).await;
+        sleep(POLL_BACKOFF.1).await;
     }
 }
 
 /// What came of the audit at one replica, as soon as that is known there.
-async fn look(
+async fn poll_replica(
     replicas: &Replicas,
     range: RangeId,
     replica: ReplicaId,
     index: u64,
     deadline: Instant,
-) -> Found {
+) -> ReplicaResult {
     let mut role = v1::Role::Unspecified as i32;
     let mut why = "it is unreachable".to_string();
-    let (mut heard, mut pause) = (Instant::now(), ASK_PAUSE.0);
+    let (mut last_reply, mut pause) = (Instant::now(), POLL_BACKOFF.0);
     let outcome = loop {
-        let until = deadline.min(heard + SILENCE_MAX);
-        match timeout_at(until, ask(replicas, replica.node, range, Some(index))).await {
+        let until = deadline.min(last_reply + REPLY_TIMEOUT);
+        match timeout_at(until, query(replicas, replica.node, range, Some(index))).await {
             Err(_) => break Err(Missing::NotCompared(why)),
             Ok(Err(refused)) => why = refused,
             Ok(Ok(answer)) => {
-                (heard, role) = (Instant::now(), answer.role);
+                (last_reply, role) = (Instant::now(), answer.role);
                 match answer.outcome {
                     Some(Outcome::Sum(pb::AuditSum { checksum, rows, keys })) => {
                         break Ok(Audited { checksum, rows, keys });
@@ -194,12 +194,12 @@ async fn look(
             }
         }
         sleep(pause).await;
-        pause = (pause * 2).min(ASK_PAUSE.1);
+        pause = (pause * 2).min(POLL_BACKOFF.1);
     };
-    Found { replica, role, outcome }
+    ReplicaResult { replica, role, outcome }
 }
 
-fn reply(cluster: &Cluster, record: &RangeRecord, index: u64, found: Vec<Found>) -> v1::AuditReply {
+fn reply(cluster: &Cluster, record: &RangeRecord, index: u64, found: Vec<ReplicaResult>) -> v1::AuditReply {
     let directory = cluster.catalog.current();
     let region = |node| directory.node(node).map_or_else(String::new, |node| node.region.clone());
     let keyspace = directory.keyspaces().find(|keyspace| keyspace.id == record.keyspace);
@@ -210,7 +210,7 @@ fn reply(cluster: &Cluster, record: &RangeRecord, index: u64, found: Vec<Found>)
     };
     let audited = found.iter().filter_map(|of| Some((of.replica, *of.outcome.as_ref().ok()?)));
     let differ = differing(&audited.collect());
-    let replicas = found.into_iter().map(|Found { replica, role, outcome }| {
+    let replicas = found.into_iter().map(|ReplicaResult { replica, role, outcome }| {
         let mut audit = v1::ReplicaAudit {
             node: replica.node.0,
             generation: replica.generation.0,
@@ -248,7 +248,7 @@ fn reply(cluster: &Cluster, record: &RangeRecord, index: u64, found: Vec<Found>)
 }
 
 /// Counts what was found; and says it if a person must look.
-fn tell(host: &Host, reply: &v1::AuditReply) {
+fn record_verdict(host: &Host, reply: &v1::AuditReply) {
     host.metrics.observe_audit(match reply.verdict() {
         v1::AuditVerdict::Equal => "equal",
         v1::AuditVerdict::Differs => "differs",

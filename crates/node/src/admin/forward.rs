@@ -18,24 +18,24 @@ use crate::replica::proposer::not_leader;
 
 /// Marks a request that a node has passed on. The node that gets it answers from what it knows, so that two nodes that
 /// each take the other for the leader do not pass it to and fro.
-const PASSED_ON: &str = "latitude-passed-on";
+const FORWARDED: &str = "latitude-passed-on";
 /// How long another node may take to answer a question that goes to all.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The request, marked as passed on.
-pub(crate) fn passed_on<T>(request: T) -> Request<T> {
+pub(crate) fn forwarded<T>(request: T) -> Request<T> {
     let mut request = Request::new(request);
-    request.metadata_mut().insert(PASSED_ON, MetadataValue::from_static("1"));
+    request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
     request
 }
 
 /// Whether another node has passed a request on.
-pub(crate) fn is_passed_on<T>(request: &Request<T>) -> bool {
-    request.metadata().contains_key(PASSED_ON)
+pub(crate) fn is_forwarded<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(FORWARDED)
 }
 
 /// The administration of another node.
-pub(crate) fn admin_of(cluster: &Cluster, node: NodeId) -> Result<AdminClient<Channel>, Error> {
+pub(crate) fn admin_client(cluster: &Cluster, node: NodeId) -> Result<AdminClient<Channel>, Error> {
     let address = cluster.peers.address_of(node).unwrap_or_default();
     let channel = cluster.peers.channel(&address);
     channel.map(AdminClient::new).map_err(|error| Error::new(Reason::Unreachable, error.0))
@@ -58,7 +58,7 @@ fn known_leader(replicas: &Replicas, record: &RangeRecord) -> Option<ReplicaId> 
 pub(crate) async fn at_leader<T, F>(
     replicas: &Replicas,
     record: &RangeRecord,
-    passed_on: bool,
+    forwarded: bool,
     call: impl Fn(NodeId) -> F,
 ) -> Result<T, Error>
 where
@@ -67,7 +67,7 @@ where
     let (own, known) = (replicas.cluster.node()?, known_leader(replicas, record));
     let mut refusal = not_leader(record.id, known);
     let is_electing = known.is_none() && replicas.get(record.id).is_some();
-    if passed_on || is_electing {
+    if forwarded || is_electing {
         return Err(refusal);
     }
     for node in likely_leaders(replicas, record).into_iter().filter(|node| *node != own) {
@@ -75,16 +75,16 @@ where
             Err(error) if error.reason == Reason::NotLeader && !error.may_have_applied() => {
                 refusal = error
             }
-            answer => return answer,
+            result => return result,
         }
     }
     Err(refusal)
 }
 
 /// Asks all other live nodes. Those that do not answer soon are left out.
-pub(crate) async fn ask_all<R, F>(
+pub(crate) async fn broadcast<R, F>(
     cluster: &Cluster,
-    ask: impl Fn(AdminClient<Channel>) -> F,
+    call: impl Fn(AdminClient<Channel>) -> F,
 ) -> Vec<R>
 where
     F: Future<Output = Result<Response<R>, Status>>,
@@ -93,10 +93,10 @@ where
     let directory = cluster.catalog.current();
     let others = directory.nodes().map(|node| node.id);
     let others = others.filter(|node| Some(*node) != own && cluster.is_live(*node));
-    let answers = others.filter_map(|node| {
-        let admin = admin_of(cluster, node).ok()?;
-        Some(timeout(ANSWER_WITHIN, ask(admin)))
+    let replies = others.filter_map(|node| {
+        let admin = admin_client(cluster, node).ok()?;
+        Some(timeout(BROADCAST_TIMEOUT, call(admin)))
     });
-    let answers = join_all(answers.collect::<Vec<_>>()).await;
-    answers.into_iter().flatten().flatten().map(Response::into_inner).collect()
+    let replies = join_all(replies.collect::<Vec<_>>()).await;
+    replies.into_iter().flatten().flatten().map(Response::into_inner).collect()
 }

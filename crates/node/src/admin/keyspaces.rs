@@ -27,7 +27,7 @@ use crate::kv::probe::wait_until_served;
 use crate::kv::{Kv, lookup, values};
 
 /// How long an operator's command may take on the server.
-const PATIENCE: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NAME_LEN_MAX: usize = 64;
 
@@ -38,7 +38,7 @@ pub(crate) async fn create_keyspace(
     kv: &Kv,
     request: v1::CreateKeyspaceRequest,
 ) -> Result<v1::CreateKeyspaceReply, Error> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + COMMAND_TIMEOUT;
     check_name(&request.name)?;
     let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
     let value_type = values::value_type_from_wire(request.r#type)?;
@@ -58,11 +58,11 @@ pub(crate) async fn create_keyspace(
     }
     let placed = place_on_live(&kv.cluster, &policy, &learners, points.len() + 1).await?;
     // Numbers and ranges that no keyspace names are not in use: until it is published, nothing has happened.
-    let nothing_yet = |error: Error| Error { outcome: Outcome::NotApplied, ..error };
-    let keyspace = allocate(kv, Counter::Keyspace, 1, deadline).await.map_err(nothing_yet)?;
+    let not_applied = |error: Error| Error { outcome: Outcome::NotApplied, ..error };
+    let keyspace = allocate(kv, Counter::Keyspace, 1, deadline).await.map_err(not_applied)?;
     let keyspace = KeyspaceId(keyspace as u32);
     let first = allocate(kv, Counter::Range, placed.len() as u64, deadline).await;
-    let first = first.map_err(nothing_yet)?;
+    let first = first.map_err(not_applied)?;
     let mut ranges = Vec::with_capacity(placed.len());
     for (index, replicas) in placed.into_iter().enumerate() {
         let start = index.checked_sub(1).map_or(&[][..], |before| &points[before]);
@@ -82,7 +82,7 @@ pub(crate) async fn create_keyspace(
     }
     try_join_all(ranges.iter().map(|range| meta::insert_range(kv, range, deadline)))
         .await
-        .map_err(nothing_yet)?;
+        .map_err(not_applied)?;
     let record = KeyspaceRecord {
         id: keyspace,
         name: request.name.clone(),
@@ -96,10 +96,10 @@ pub(crate) async fn create_keyspace(
         value_len_max,
     };
     let status = prefer::set(kv, &record, request.prefer, request.follow_readers).await;
-    let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(nothing_yet)? };
+    let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(not_applied)? };
     publish(kv, &record, deadline).await?;
     let served = wait_until_served(kv, &record.name, deadline).await;
-    served.map_err(|error| done_but("the keyspace was created, but is not available yet", error))?;
+    served.map_err(|error| partly_done("the keyspace was created, but is not available yet", error))?;
     Ok(v1::CreateKeyspaceReply { keyspace: Some(status) })
 }
 
@@ -140,7 +140,7 @@ pub(crate) async fn alter_keyspace(
         meta::replace(kv, Some(&**known), &changed).await?;
     }
     let status = prefer::set(kv, &changed, request.prefer, request.follow_readers).await;
-    let status = status.map_err(|error| done_but("the keyspace may be partly changed", error))?;
+    let status = status.map_err(|error| partly_done("the keyspace may be partly changed", error))?;
     Ok(v1::AlterKeyspaceReply { keyspace: Some(status) })
 }
 
@@ -148,7 +148,7 @@ pub(crate) async fn drop_keyspace(
     kv: &Kv,
     request: v1::DropKeyspaceRequest,
 ) -> Result<v1::DropKeyspaceReply, Error> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + COMMAND_TIMEOUT;
     if request.name == "default" {
         return Err(Error::new(Reason::ArgumentInvalid, "the keyspace \"default\" cannot be dropped"));
     }
@@ -172,7 +172,7 @@ pub(crate) async fn drop_keyspace(
         .map(|range| directory_key::range(range.id))
         .collect();
     try_join_all(keys.iter().map(|key| meta::delete_by(kv, key, deadline))).await.map_err(
-        |error| done_but("the keyspace was dropped, but some of its records remain", error),
+        |error| partly_done("the keyspace was dropped, but some of its records remain", error),
     )?;
     prefer::forget(kv, keyspace.id).await;
     Ok(v1::DropKeyspaceReply { keyspace_id: keyspace.id.0 })
@@ -228,18 +228,18 @@ async fn publish(kv: &Kv, record: &KeyspaceRecord, deadline: Instant) -> Result<
 }
 
 /// The error of a command whose effect is there, and not all that follows from it.
-fn done_but(what: &str, error: Error) -> Error {
+fn partly_done(what: &str, error: Error) -> Error {
     Error { outcome: Outcome::Unknown, message: format!("{what}: {}", error.message), ..error }
 }
 
 /// The longest value of a keyspace that is to have this limit; 0: the default one.
-fn value_len_max(asked: u32) -> Result<u32, Error> {
-    match asked {
+fn value_len_max(requested: u32) -> Result<u32, Error> {
+    match requested {
         0 => Ok(VALUE_LEN.0),
-        asked if asked <= VALUE_LEN.1 => Ok(asked),
-        asked => Err(Error::new(
+        requested if requested <= VALUE_LEN.1 => Ok(requested),
+        requested => Err(Error::new(
             Reason::ArgumentInvalid,
-            format!("a value limit of {asked} bytes is too large: the maximum is {}", VALUE_LEN.1),
+            format!("a value limit of {requested} bytes is too large: the maximum is {}", VALUE_LEN.1),
         )),
     }
 }

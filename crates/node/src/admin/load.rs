@@ -17,7 +17,7 @@ use crate::kv::{Kv, lookup};
 /// The most ranges and keys in an answer, and how many if the request names no limit.
 const LISTED: (usize, usize) = (1000, 10);
 
-pub(crate) async fn answer(
+pub(crate) async fn report(
     kv: &Kv,
     principal: &Principal,
     request: &v1::LoadRequest,

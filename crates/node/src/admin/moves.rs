@@ -8,7 +8,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, RangeId, Reason, ReplicaId};
 use tokio::time::{Instant, timeout_at};
 
-use crate::admin::forward::{ask_all, passed_on};
+use crate::admin::forward::{broadcast, forwarded};
 use crate::admin::name_of_keyspace;
 use crate::cluster::liveness::unheard;
 use crate::control::Control;
@@ -39,9 +39,9 @@ pub(crate) async fn move_replica(
             && target.replicas().all(|replica| replica.node != from)
     };
     let was_moved =
-        |noted: &Move| (noted.range, noted.from, noted.to) == (range, Some(from), Some(to));
+        |entry: &Move| (entry.range, entry.from, entry.to) == (range, Some(from), Some(to));
     // A command that is repeated has the answer of the first.
-    if !is_moved(&record) || !directory.moves().any(|noted| was_moved(&noted)) {
+    if !is_moved(&record) || !directory.moves().any(|entry| was_moved(&entry)) {
         if !control.cluster.is_live(to) {
             return Err(invalid(format!("{to} is unreachable: choose another node")));
         }
@@ -114,10 +114,10 @@ pub(crate) async fn cancel(
 
 /// The changes that are under way, and the last that have ended. `passed_on`: another node wants to know how far those
 /// are whose ranges this one leads.
-pub(crate) async fn list(control: &Control, passed_on: bool) -> Result<v1::ListMovesReply, Error> {
-    if passed_on {
-        let told = control.progress.lock().clone();
-        let moves = told.into_iter().map(|(range, progress)| v1::MoveStatus {
+pub(crate) async fn list(control: &Control, forwarded: bool) -> Result<v1::ListMovesReply, Error> {
+    if forwarded {
+        let reported = control.progress.lock().clone();
+        let moves = reported.into_iter().map(|(range, progress)| v1::MoveStatus {
             range_id: range.0,
             progress,
             ..v1::MoveStatus::default()
@@ -126,13 +126,13 @@ pub(crate) async fn list(control: &Control, passed_on: bool) -> Result<v1::ListM
     }
     let directory = control.cluster.catalog.current();
     let mut moves: Vec<_> = directory.moves().collect();
-    moves.sort_by_key(|noted| noted.began_ms);
-    let is_over = |noted: &Move| matches!(stage(&directory, noted), Stage::Ended(_));
+    moves.sort_by_key(|entry| entry.began_ms);
+    let is_over = |entry: &Move| matches!(stage(&directory, entry), Stage::Ended(_));
     let progress = match moves.iter().all(is_over) {
         true => BTreeMap::new(),
         false => progress(control).await,
     };
-    let moves = moves.iter().filter_map(|noted| status(&directory, noted, &progress));
+    let moves = moves.iter().filter_map(|entry| status(&directory, entry, &progress));
     Ok(v1::ListMovesReply {
         moves: moves.collect(),
         paused: directory.is_paused(),
@@ -140,18 +140,18 @@ pub(crate) async fn list(control: &Control, passed_on: bool) -> Result<v1::ListM
     })
 }
 
-fn stage(directory: &Directory, noted: &Move) -> Stage {
-    noted.stage(directory.range(noted.range).map(|record| &**record))
+fn stage(directory: &Directory, entry: &Move) -> Stage {
+    entry.stage(directory.range(entry.range).map(|record| &**record))
 }
 
 /// What the leaders of ranges whose replicas change say that these wait for.
 async fn progress(control: &Control) -> BTreeMap<RangeId, String> {
-    let request = || passed_on(v1::ListMovesRequest {});
-    let told =
-        ask_all(&control.cluster, |mut admin| async move { admin.list_moves(request()).await })
+    let request = || forwarded(v1::ListMovesRequest {});
+    let reported =
+        broadcast(&control.cluster, |mut admin| async move { admin.list_moves(request()).await })
             .await;
-    let told = told.into_iter().flat_map(|reply| reply.moves);
-    let mut progress: BTreeMap<_, _> = told.map(|of| (RangeId(of.range_id), of.progress)).collect();
+    let reported = reported.into_iter().flat_map(|reply| reply.moves);
+    let mut progress: BTreeMap<_, _> = reported.map(|of| (RangeId(of.range_id), of.progress)).collect();
     progress.extend(control.progress.lock().clone());
     progress
 }
@@ -159,10 +159,10 @@ async fn progress(control: &Control) -> BTreeMap<RangeId, String> {
 /// A move as an operator sees it; `None`: it has not begun yet.
 fn status(
     directory: &Directory,
-    noted: &Move,
+    entry: &Move,
     progress: &BTreeMap<RangeId, String>,
 ) -> Option<v1::MoveStatus> {
-    let state = match stage(directory, noted) {
+    let state = match stage(directory, entry) {
         Stage::Announced => return None,
         Stage::Joining => v1::MoveState::Joining,
         Stage::Leaving => v1::MoveState::Leaving,
@@ -170,20 +170,20 @@ fn status(
         Stage::Ended(Ending::Cancelled) => v1::MoveState::Cancelled,
         Stage::Ended(Ending::Dropped) => v1::MoveState::Dropped,
     };
-    let is_under_way = matches!(state, v1::MoveState::Joining | v1::MoveState::Leaving);
-    let known = || waits_for(directory.range(noted.range)?);
-    let waits_for = progress.get(&noted.range).cloned().or_else(known);
+    let is_in_progress = matches!(state, v1::MoveState::Joining | v1::MoveState::Leaving);
+    let known = || waits_for(directory.range(entry.range)?);
+    let waits_for = progress.get(&entry.range).cloned().or_else(known);
     Some(v1::MoveStatus {
-        range_id: noted.range.0,
-        keyspace: name_of_keyspace(directory, noted.range),
-        reason: noted.reason.clone(),
-        from_node: noted.from.unwrap_or_default().0,
-        to_node: noted.to.unwrap_or_default().0,
-        bytes: noted.bytes,
-        began_unix_ms: noted.began_ms,
-        ended_unix_ms: noted.ended.map_or(0, |(at, _)| at),
+        range_id: entry.range.0,
+        keyspace: name_of_keyspace(directory, entry.range),
+        reason: entry.reason.clone(),
+        from_node: entry.from.unwrap_or_default().0,
+        to_node: entry.to.unwrap_or_default().0,
+        bytes: entry.bytes,
+        began_unix_ms: entry.began_ms,
+        ended_unix_ms: entry.ended.map_or(0, |(at, _)| at),
         state: state as i32,
-        progress: waits_for.filter(|_| is_under_way).unwrap_or_default(),
+        progress: waits_for.filter(|_| is_in_progress).unwrap_or_default(),
     })
 }
 

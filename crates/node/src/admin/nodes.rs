@@ -35,7 +35,7 @@ pub(crate) async fn set_node(
         v1::NodeState::Up => record.stay(),
         v1::NodeState::Gone if record.state.is_gone() => Ok(record.clone()),
         v1::NodeState::Gone
-            if !has_damaged_store(control, id) && answers_again(&control.cluster, id).await =>
+            if !has_damaged_store(control, id) && is_still_reachable(&control.cluster, id).await =>
         {
             return Err(invalid(format!(
                 "{id} is running, and only a lost node can be forgotten: run `latitude admin node decommission {id}` \
@@ -78,9 +78,9 @@ fn with_remedy(error: Error) -> Error {
 }
 
 /// Whether a node answers a ping from now on: it may have stopped a moment ago. Waits while the node counts as live.
-async fn answers_again(cluster: &Cluster, id: NodeId) -> bool {
-    let asked = Instant::now();
-    while cluster.silence(id) > asked.elapsed() {
+async fn is_still_reachable(cluster: &Cluster, id: NodeId) -> bool {
+    let started = Instant::now();
+    while cluster.silence(id) > started.elapsed() {
         if !cluster.is_live(id) {
             return false;
         }

@@ -11,18 +11,18 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, Outcome, RangeId, Reason, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::forward::{admin_of, at_leader, passed_on};
+use crate::admin::forward::{admin_client, at_leader, forwarded};
 use crate::cluster::Cluster;
 use crate::kv::{Kv, lookup};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
 /// How long a command waits unless it says.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long before the deadline the answer of another node is wanted.
-const ON_THE_WAY: Duration = Duration::from_millis(500);
+const FORWARD_MARGIN: Duration = Duration::from_millis(500);
 /// How often it is looked whether this node still leads.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The origins of the ranges that have replicas here.
 pub(crate) async fn list(
@@ -46,7 +46,7 @@ fn status(kv: &Kv, handle: &Replica, origin: &Origin) -> v1::OriginStatus {
     let keyspace = directory.keyspaces().find(|of| of.id == handle.record.keyspace);
     // The hybrid clock of a node at rest stands still.
     let now_ms = Timestamp::from_unix_ms(kv.host.clock.hybrid().physical_us() / 1000).ms();
-    let said = || kv.streams.stopped_at(handle.id(), origin.admission());
+    let reported = || kv.streams.stopped_at(handle.id(), origin.admission());
     let state = match origin.state {
         OriginState::Active => v1::OriginState::Active,
         OriginState::Sealing => v1::OriginState::Sealing,
@@ -60,7 +60,7 @@ fn status(kv: &Kv, handle: &Replica, origin: &Origin) -> v1::OriginStatus {
         state: state as i32,
         folded: origin.folded.0,
         folded_age_ms: now_ms.saturating_sub(origin.folded.ms()),
-        last: origin.last.or_else(said).map(|last| last.0),
+        last: origin.last.or_else(reported).map(|last| last.0),
         applied_index: handle.group.applied_position().0.index,
         live: kv.cluster.is_live(origin.node),
     }
@@ -70,13 +70,13 @@ fn status(kv: &Kv, handle: &Replica, origin: &Origin) -> v1::OriginStatus {
 pub(crate) async fn set(
     kv: &Kv,
     request: v1::SetOriginRequest,
-    passed_on: bool,
+    forwarded: bool,
 ) -> Result<v1::SetOriginReply, Error> {
-    let patience = match request.timeout_ms {
-        0 => PATIENCE,
+    let wait_max = match request.timeout_ms {
+        0 => DEFAULT_TIMEOUT,
         ms => Duration::from_millis(ms.into()),
     };
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + wait_max;
     let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
     let mut unknown = false;
     let range = RangeId(request.range_id);
@@ -92,10 +92,10 @@ pub(crate) async fn set(
         let handle = kv.replicas.get(range);
         let leading = handle.as_ref().filter(|h| h.group.leadership().token.is_some());
         let attempt = match leading {
-            Some(handle) => lead(kv, handle, NodeId(request.node), wanted, deadline).await,
+            Some(handle) => set_as_leader(kv, handle, NodeId(request.node), wanted, deadline).await,
             None => {
-                at_leader(&kv.replicas, record, passed_on, |node| {
-                    pass_on(&kv.cluster, node, request, deadline)
+                at_leader(&kv.replicas, record, forwarded, |node| {
+                    forward_to(&kv.cluster, node, request, deadline)
                 })
                 .await
             }
@@ -104,7 +104,7 @@ pub(crate) async fn set(
             Ok(origin) => return Ok(v1::SetOriginReply { origin: Some(origin) }),
             Err(error) => error,
         };
-        let is_late = Instant::now() + ON_THE_WAY >= deadline;
+        let is_late = Instant::now() + FORWARD_MARGIN >= deadline;
         if is_late && error.reason == Reason::Unreachable {
             // Asking another node would take as long again.
             let message =
@@ -112,15 +112,15 @@ pub(crate) async fn set(
             return Err(Error::unknown(Reason::SealPending, message));
         }
         unknown |= error.may_have_applied();
-        if passed_on || is_late || !error.is_retryable() {
-            return Err(may_have(unknown, error));
+        if forwarded || is_late || !error.is_retryable() {
+            return Err(unknown_if(unknown, error));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// At the leader: proposes what there is to propose, and waits for the rest.
-async fn lead(
+async fn set_as_leader(
     kv: &Kv,
     handle: &Replica,
     node: NodeId,
@@ -149,22 +149,22 @@ async fn lead(
         };
         if let Some(change) = change {
             let changed = handle.proposer.propose_entry(change).await;
-            changed.map_err(|error| may_have(proposed, error))?;
+            changed.map_err(|error| unknown_if(proposed, error))?;
             proposed = true;
         }
         let leadership = handle.group.leadership();
         if leadership.token.is_none() {
-            return Err(may_have(proposed, not_leader(range, leadership.leader)));
+            return Err(unknown_if(proposed, not_leader(range, leadership.leader)));
         }
         if Instant::now() >= deadline {
             return Err(pending(kv, handle, &origin));
         }
-        drop(timeout(LOOK_EVERY, origins.changed()).await);
+        drop(timeout(POLL_INTERVAL, origins.changed()).await);
     }
 }
 
 /// The error of a command of which something may have happened before.
-fn may_have(happened: bool, error: Error) -> Error {
+fn unknown_if(happened: bool, error: Error) -> Error {
     if happened { Error { outcome: Outcome::Unknown, ..error } } else { error }
 }
 
@@ -183,19 +183,19 @@ fn pending(kv: &Kv, handle: &Replica, origin: &Origin) -> Error {
     Error::unknown(Reason::SealPending, message)
 }
 
-async fn pass_on(
+async fn forward_to(
     cluster: &Cluster,
     target: NodeId,
     request: v1::SetOriginRequest,
     deadline: Instant,
 ) -> Result<v1::OriginStatus, Error> {
-    let left = deadline.saturating_duration_since(Instant::now() + ON_THE_WAY);
+    let left = deadline.saturating_duration_since(Instant::now() + FORWARD_MARGIN);
     let unreachable = |message: String| Error::unknown(Reason::Unreachable, message);
-    let mut admin = admin_of(cluster, target)?;
+    let mut admin = admin_client(cluster, target)?;
     let timeout_ms = left.as_millis().clamp(1, u128::from(u32::MAX)) as u32;
-    let request = passed_on(v1::SetOriginRequest { timeout_ms, ..request });
+    let request = forwarded(v1::SetOriginRequest { timeout_ms, ..request });
     // It may fall silent while it waits.
-    let reply = timeout(left + ON_THE_WAY, admin.set_origin(request)).await;
+    let reply = timeout(left + FORWARD_MARGIN, admin.set_origin(request)).await;
     let reply = reply.map_err(|_| unreachable(format!("{target} did not reply in time")))?;
     let reply = reply.map_err(|status| latitude_rpc::error_from_status(&status))?;
     let origin = reply.into_inner().origin;

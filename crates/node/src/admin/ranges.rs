@@ -8,7 +8,7 @@ use latitude_rpc::error_from_status;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, NodeId, RangeId, Reason, RoutingKey};
 
-use crate::admin::forward::{self, ask_all, passed_on};
+use crate::admin::forward::{self, broadcast, forwarded};
 use crate::cluster::Cluster;
 use crate::control::split::split;
 use crate::kv::lookup::{self, DEFAULT};
@@ -21,15 +21,15 @@ use crate::replica::handle::no_quorum;
 pub(crate) async fn list(
     replicas: &Replicas,
     request: v1::ListRangesRequest,
-    passed_on: bool,
+    forwarded: bool,
 ) -> Result<v1::ListRangesReply, Error> {
-    let mut reply = known_here(replicas, &request).await?;
+    let mut reply = list_locally(replicas, &request).await?;
     let is_unknown = |range: &v1::RangeStatus| range.leader == 0;
-    if !passed_on && reply.ranges.iter().any(is_unknown) {
-        let told = ask_others(&replicas.cluster, &request).await;
+    if !forwarded && reply.ranges.iter().any(is_unknown) {
+        let reported = leaders_from_peers(&replicas.cluster, &request).await;
         for range in reply.ranges.iter_mut().filter(|range| is_unknown(range)) {
             // The latest term that a node has seen.
-            if let Some((term, leader)) = told.get(&range.range_id) {
+            if let Some((term, leader)) = reported.get(&range.range_id) {
                 (range.term, range.leader) = (*term, *leader);
             }
         }
@@ -38,22 +38,22 @@ pub(crate) async fn list(
 }
 
 /// By range: its term and leader, as other nodes know them.
-async fn ask_others(
+async fn leaders_from_peers(
     cluster: &Cluster,
     request: &v1::ListRangesRequest,
 ) -> BTreeMap<u64, (u64, u32)> {
-    let request = || passed_on(request.clone());
-    let told =
-        ask_all(cluster, |mut admin| async move { admin.list_ranges(request()).await }).await;
+    let request = || forwarded(request.clone());
+    let reported =
+        broadcast(cluster, |mut admin| async move { admin.list_ranges(request()).await }).await;
     let mut leaders = BTreeMap::new();
-    for range in told.into_iter().flat_map(|reply| reply.ranges).filter(|range| range.leader != 0) {
+    for range in reported.into_iter().flat_map(|reply| reply.ranges).filter(|range| range.leader != 0) {
         let known: &mut (u64, u32) = leaders.entry(range.range_id).or_default();
         *known = (*known).max((range.term, range.leader));
     }
     leaders
 }
 
-async fn known_here(
+async fn list_locally(
     replicas: &Replicas,
     request: &v1::ListRangesRequest,
 ) -> Result<v1::ListRangesReply, Error> {
@@ -94,7 +94,7 @@ async fn known_here(
 pub(crate) async fn split_range(
     kv: &Kv,
     request: &v1::SplitRangeRequest,
-    passed_on: bool,
+    forwarded: bool,
 ) -> Result<v1::SplitRangeReply, Error> {
     let at = Key::new(&request.key)?;
     let directory = meta::newest_with_quorum(&kv.replicas).await?;
@@ -114,13 +114,13 @@ pub(crate) async fn split_range(
     if kv.replicas.get(left.id).is_some_and(|handle| handle.leads()) {
         return Ok(reply(Box::pin(split(kv, left.id, at)).await?, true));
     }
-    let pass_on = |node| async move {
-        let reply = forward::admin_of(&kv.cluster, node)?
-            .split_range(forward::passed_on(request.clone()))
+    let forward_to = |node| async move {
+        let reply = forward::admin_client(&kv.cluster, node)?
+            .split_range(forward::forwarded(request.clone()))
             .await;
         reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
     };
-    let reply = forward::at_leader(&kv.replicas, &left, passed_on, pass_on).await?;
+    let reply = forward::at_leader(&kv.replicas, &left, forwarded, forward_to).await?;
     // The operator's next question to this node must find the new range.
     kv.replicas.refresh_catalog().await;
     Ok(reply)
@@ -139,7 +139,7 @@ fn check_quorum(cluster: &Cluster, record: &RangeRecord) -> Result<(), Error> {
 pub(crate) async fn transfer_leader(
     replicas: &Replicas,
     request: v1::TransferLeaderRequest,
-    passed_on: bool,
+    forwarded: bool,
 ) -> Result<v1::TransferLeaderReply, Error> {
     let own = replicas.cluster.node()?;
     let range = RangeId(request.range_id);
@@ -166,13 +166,13 @@ pub(crate) async fn transfer_leader(
             Ok(v1::TransferLeaderReply {})
         }
         _ => {
-            let pass_on = |node| async move {
-                let reply = forward::admin_of(&replicas.cluster, node)?
-                    .transfer_leader(forward::passed_on(request))
+            let forward_to = |node| async move {
+                let reply = forward::admin_client(&replicas.cluster, node)?
+                    .transfer_leader(forward::forwarded(request))
                     .await;
                 reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
             };
-            forward::at_leader(replicas, record, passed_on, pass_on).await
+            forward::at_leader(replicas, record, forwarded, forward_to).await
         }
     }
 }

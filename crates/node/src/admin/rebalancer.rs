@@ -18,12 +18,12 @@ use crate::kv::{Kv, meta};
 use crate::replica::Replicas;
 
 /// What a move takes besides its bytes: elections, admissions, and the leave of the old replica.
-const MOVE_TAKES: Duration = Duration::from_secs(5);
+const MOVE_OVERHEAD: Duration = Duration::from_secs(5);
 /// New nodes that can be asked about at once.
 const JOIN_MAX: u32 = 1_000;
 
 /// Answers what would move, now or if nodes came and left.
-pub(crate) async fn answer(
+pub(crate) async fn plan_moves(
     control: &Control,
     request: &v1::PlanRequest,
 ) -> Result<v1::PlanReply, Error> {
@@ -59,7 +59,7 @@ pub(crate) async fn answer(
         why: one.why.clone(),
     });
     Ok(v1::PlanReply {
-        takes_ms: takes(&plan.next, rate).as_millis() as u64,
+        takes_ms: estimate_duration(&plan.next, rate).as_millis() as u64,
         blocked: blocked.collect(),
         moves: plan.next.iter().filter_map(|one| to_wire(one, keyspace(one.range))).collect(),
         new_nodes,
@@ -129,13 +129,13 @@ fn join(
 }
 
 /// About how long the moves take: those of a round together, at the rate at which each node sends.
-fn takes(moves: &[Proposal], bytes_per_second: u64) -> Duration {
+fn estimate_duration(moves: &[Proposal], bytes_per_second: u64) -> Duration {
     let mut rounds: BTreeMap<usize, u64> = BTreeMap::new();
     for one in moves.iter().filter(|one| matches!(one.action, Action::Begin(_))) {
         *rounds.entry(one.round).or_default() += one.bytes;
     }
     let sent = |bytes: &u64| Duration::from_secs_f64(*bytes as f64 / bytes_per_second as f64);
-    rounds.values().map(|bytes| LOOK_EVERY + MOVE_TAKES + sent(bytes)).sum()
+    rounds.values().map(|bytes| LOOK_EVERY + MOVE_OVERHEAD + sent(bytes)).sum()
 }
 
 fn to_wire(proposal: &Proposal, keyspace: String) -> Option<v1::PlannedMove> {

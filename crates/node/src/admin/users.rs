@@ -10,7 +10,7 @@ use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, KEY_LEN_MAX, Level, Rate};
 use tokio::time::Instant;
 
-use crate::admin::forward::ask_all;
+use crate::admin::forward::broadcast;
 use crate::admin::invalid;
 use crate::auth::Auth;
 use crate::auth::login::{token_hash, token_id};
@@ -25,7 +25,7 @@ const TOKENS_MAX: usize = 16;
 const ANONYMOUS_OPERATIONS: Rate = Rate::per_second(100, 100);
 const ANONYMOUS_BYTES: Rate = Rate::per_second(1 << 20, 1 << 20);
 
-fn name_of_nodes(name: &str) -> Error {
+fn reserved_name(name: &str) -> Error {
     invalid(format!("{name:?} is reserved for node certificates: choose another name"))
 }
 
@@ -53,7 +53,7 @@ pub(crate) async fn set_user(
         (Change::Unspecified, _) => return Err(invalid("the request specifies no change".into())),
         (Change::Create, Some(_)) => return Err(invalid(format!("user {name:?} already exists"))),
         (Change::Create, None) if name == kv.host.net.node_name() => {
-            return Err(name_of_nodes(&name));
+            return Err(reserved_name(&name));
         }
         (Change::Create, None) => User {
             name: name.clone(),
@@ -66,7 +66,7 @@ pub(crate) async fn set_user(
     };
     if change == Change::Remove {
         meta::delete(kv, &key::user(&name)).await?;
-        spread(&kv.replicas).await;
+        propagate(&kv.replicas).await;
         return Ok(v1::SetUserReply::default());
     }
     if change == Change::Alter && !request.roles.is_empty() {
@@ -94,7 +94,7 @@ pub(crate) async fn set_user(
         }
     }
     write_user(kv, known, &user).await?;
-    spread(&kv.replicas).await;
+    propagate(&kv.replicas).await;
     Ok(v1::SetUserReply { user: Some(user_to_wire(&user)), token: token.unwrap_or_default() })
 }
 
@@ -118,7 +118,7 @@ async fn set_credentials(
             )));
         }
         if subject == auth.host.net.node_name() {
-            return Err(name_of_nodes(subject));
+            return Err(reserved_name(subject));
         }
         user.cert_subject = Some(subject.clone()).filter(|subject| !subject.is_empty());
     }
@@ -158,16 +158,16 @@ async fn set_credentials(
 }
 
 /// Waits until the nodes that answer know a change, so that it holds when the operator's command ends.
-async fn spread(replicas: &Replicas) {
-    let others = ask_all(&replicas.cluster, |mut admin| async move {
+async fn propagate(replicas: &Replicas) {
+    let others = broadcast(&replicas.cluster, |mut admin| async move {
         admin.list_users(v1::ListUsersRequest {}).await
     });
-    futures::join!(learn(replicas), others);
+    futures::join!(refresh_durably(replicas), others);
 }
 
 /// Learns the newest users, durably: entries are applied without a sync, and a node that restarts while it is cut off
 /// would not know that they were committed.
-async fn learn(replicas: &Replicas) {
+async fn refresh_durably(replicas: &Replicas) {
     replicas.refresh_catalog().await;
     // A failed sync stops the node.
     let _ = replicas.host.committer.durable().await;
@@ -188,8 +188,8 @@ pub(crate) async fn set_role(
         }
         // First, so that it allows nothing from now on.
         meta::delete(kv, &key::role(&wire.name)).await?;
-        take_away(kv, &directory, &wire.name).await?;
-        spread(&kv.replicas).await;
+        revoke_from_all(kv, &directory, &wire.name).await?;
+        propagate(&kv.replicas).await;
         return Ok(v1::SetRoleReply {});
     }
     if known.is_some() && !request.replace {
@@ -201,15 +201,15 @@ pub(crate) async fn set_role(
     let role = role_from_wire(wire)?;
     if known.is_none() {
         // A removal that did not finish has left its name with users.
-        take_away(kv, &directory, &role.name).await?;
+        revoke_from_all(kv, &directory, &role.name).await?;
     }
     meta::replace(kv, known, &role).await?;
-    spread(&kv.replicas).await;
+    propagate(&kv.replicas).await;
     Ok(v1::SetRoleReply {})
 }
 
 /// Takes a role from every user that has it.
-async fn take_away(kv: &Kv, directory: &Directory, role: &str) -> Result<(), Error> {
+async fn revoke_from_all(kv: &Kv, directory: &Directory, role: &str) -> Result<(), Error> {
     for user in directory.users().users().filter(|user| user.roles.contains(role)) {
         let mut changed = user.clone();
         changed.roles.remove(role);
@@ -227,7 +227,7 @@ async fn write_user(kv: &Kv, known: Option<&User>, user: &User) -> Result<(), Er
 
 /// Every user and every role: the newest, if the meta range answers.
 pub(crate) async fn list(replicas: &Replicas) -> Result<v1::ListUsersReply, Error> {
-    learn(replicas).await;
+    refresh_durably(replicas).await;
     let directory = replicas.cluster.catalog.current();
     let users = directory.users();
     Ok(v1::ListUsersReply {
@@ -237,8 +237,8 @@ pub(crate) async fn list(replicas: &Replicas) -> Result<v1::ListUsersReply, Erro
 }
 
 fn check_name(name: &str) -> Result<(), Error> {
-    let is_fit = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
-    if !name.is_empty() && name.len() <= NAME_LEN_MAX && name.chars().all(is_fit) {
+    let is_allowed = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
+    if !name.is_empty() && name.len() <= NAME_LEN_MAX && name.chars().all(is_allowed) {
         return Ok(());
     }
     Err(invalid(format!(

@@ -26,17 +26,17 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 /// How often what waits for room that other connections take looks again.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What waits to be sent from a node.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct ReplyBudget {
     /// Bytes that all connections together are to hold at most. With twice as many no further one is kept.
     max: usize,
     held: AtomicUsize,
 }
 
-impl Room {
+impl ReplyBudget {
     pub(crate) fn new(max: usize) -> Self {
         Self { max, held: AtomicUsize::new(0) }
     }
@@ -47,12 +47,12 @@ impl Room {
     }
 
     /// Whether more waits than should.
-    pub(crate) fn is_overfull(&self) -> bool {
+    pub(crate) fn is_exceeded(&self) -> bool {
         self.held() > self.max
     }
 
     /// Whether no answer of any length can be taken.
-    fn is_at_its_end(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         self.held() > 2 * self.max
     }
 }
@@ -60,54 +60,54 @@ impl Room {
 /// What waits to be sent on one connection.
 #[derive(Debug)]
 pub(crate) struct Unsent {
-    room: Arc<Room>,
+    budget: Arc<ReplyBudget>,
     held: AtomicUsize,
-    scans: Expected,
-    gets: Expected,
+    scans: SizeEstimate,
+    gets: SizeEstimate,
     /// Whether anything was sent since this was last asked.
-    moved: AtomicBool,
+    made_progress: AtomicBool,
     freed: Notify,
 }
 
 /// What an answer of some kind is taken to need before it is there: the most of the last ones, slowly
 /// forgotten.
 #[derive(Debug)]
-struct Expected(AtomicUsize);
+struct SizeEstimate(AtomicUsize);
 
-impl Expected {
-    fn learn(&self, bytes: usize) {
+impl SizeEstimate {
+    fn observe(&self, bytes: usize) {
         let before = self.0.load(Ordering::Relaxed);
         self.0.store(bytes.max(before - before / 8), Ordering::Relaxed);
     }
 }
 
 impl Unsent {
-    pub(crate) fn new(room: Arc<Room>) -> Self {
+    pub(crate) fn new(budget: Arc<ReplyBudget>) -> Self {
         Self {
-            room,
+            budget,
             held: AtomicUsize::new(0),
             // As much as a scan may bring; most values are far shorter than the longest.
-            scans: Expected(AtomicUsize::new(8 << 20)),
-            gets: Expected(AtomicUsize::new(64 << 10)),
-            moved: AtomicBool::new(true),
+            scans: SizeEstimate(AtomicUsize::new(8 << 20)),
+            gets: SizeEstimate(AtomicUsize::new(64 << 10)),
+            made_progress: AtomicBool::new(true),
             freed: Notify::new(),
         }
     }
 
     /// Whether something waits, and nothing was sent since this was last asked.
     pub(crate) fn is_stuck(&self) -> bool {
-        let moved = self.moved.swap(false, Ordering::Relaxed);
-        !moved && self.held.load(Ordering::Relaxed) > 0
+        let made_progress = self.made_progress.swap(false, Ordering::Relaxed);
+        !made_progress && self.held.load(Ordering::Relaxed) > 0
     }
 
     /// Holds bytes that are there already.
     pub(crate) fn hold(self: &Arc<Self>, bytes: usize) -> Held {
         self.held.fetch_add(bytes, Ordering::Relaxed);
-        self.room.held.fetch_add(bytes, Ordering::Relaxed);
+        self.budget.held.fetch_add(bytes, Ordering::Relaxed);
         Held { unsent: Arc::clone(self), bytes }
     }
 
-    fn expected(&self, command: &v1::Command) -> Option<&Expected> {
+    fn expected(&self, command: &v1::Command) -> Option<&SizeEstimate> {
         match command.operation.as_ref()?.traits().class {
             OperationClass::Scan => Some(&self.scans),
             OperationClass::Get => Some(&self.gets),
@@ -121,8 +121,8 @@ impl Unsent {
         let Some(expected) = self.expected(command) else { return Some(self.hold(0)) };
         let expected = expected.0.load(Ordering::Relaxed);
         let has_room = match self.held.load(Ordering::Relaxed) {
-            0 => !self.room.is_at_its_end(),
-            held => held + expected <= self.room.max.saturating_sub(self.room.held()) / 2,
+            0 => !self.budget.is_exhausted(),
+            held => held + expected <= self.budget.max.saturating_sub(self.budget.held()) / 2,
         };
         has_room.then(|| self.hold(expected))
     }
@@ -130,7 +130,7 @@ impl Unsent {
     /// Waits until there may be room again.
     pub(crate) async fn freed(&self) {
         // Time that is up is no failure: other connections tell nothing here.
-        let _ = timeout(LOOK_AGAIN, self.freed.notified()).await;
+        let _ = timeout(POLL_INTERVAL, self.freed.notified()).await;
     }
 }
 
@@ -144,15 +144,15 @@ pub(crate) struct Held {
 impl Held {
     /// Holds what an answer takes, in place of what it was expected to. An error if the node cannot: then the
     /// answer must not be kept.
-    pub(crate) fn settled(self, reply: &v1::Reply) -> Result<Self, Self> {
+    pub(crate) fn resize_for(self, reply: &v1::Reply) -> Result<Self, Self> {
         let bytes = reply.encoded_len();
         match reply.result {
-            Some(reply::Result::Scan(_)) => self.unsent.scans.learn(bytes),
-            Some(reply::Result::Get(_)) => self.unsent.gets.learn(bytes),
+            Some(reply::Result::Scan(_)) => self.unsent.scans.observe(bytes),
+            Some(reply::Result::Get(_)) => self.unsent.gets.observe(bytes),
             // Neither what was written nor an error is ever refused for its length.
             _ => return Ok(self.unsent.hold(bytes)),
         }
-        if bytes > self.bytes && self.unsent.room.is_at_its_end() {
+        if bytes > self.bytes && self.unsent.budget.is_exhausted() {
             return Err(self.unsent.hold(0));
         }
         Ok(self.unsent.hold(bytes))
@@ -162,26 +162,26 @@ impl Held {
 impl Drop for Held {
     fn drop(&mut self) {
         self.unsent.held.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.unsent.room.held.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.unsent.budget.held.fetch_sub(self.bytes, Ordering::Relaxed);
         self.unsent.freed.notify_one();
     }
 }
 
 /// The bytes of an answer on their way into a connection: held until they have left.
-struct Leaving {
+struct Outgoing {
     bytes: Bytes,
     held: Held,
 }
 
-impl AsRef<[u8]> for Leaving {
+impl AsRef<[u8]> for Outgoing {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Leaving {
+impl Drop for Outgoing {
     fn drop(&mut self) {
-        self.held.unsent.moved.store(true, Ordering::Relaxed);
+        self.held.unsent.made_progress.store(true, Ordering::Relaxed);
     }
 }
 
@@ -213,7 +213,7 @@ impl HttpBody for HeldBody {
             frame.map_data(|bytes| {
                 let held = unsent.hold(bytes.len());
                 drop(message.take());
-                Bytes::from_owner(Leaving { bytes, held })
+                Bytes::from_owner(Outgoing { bytes, held })
             })
         })
     }
@@ -252,7 +252,7 @@ mod tests {
     fn fill(unsent: &Arc<Unsent>, len: usize) -> Vec<Held> {
         let mut held = Vec::new();
         while let Some(reserved) = unsent.reserve(&get()) {
-            held.extend(reserved.settled(&got(len)));
+            held.extend(reserved.resize_for(&got(len)));
             assert!(held.len() < 100_000, "the budget is never exhausted");
         }
         held
@@ -260,46 +260,46 @@ mod tests {
 
     #[test]
     fn clients_that_do_not_read_leave_room_for_one_that_does() {
-        let room = Arc::new(Room::new(256 * MIB));
+        let budget = Arc::new(ReplyBudget::new(256 * MIB));
         let connections: Vec<_> =
-            (0..10).map(|_| Arc::new(Unsent::new(Arc::clone(&room)))).collect();
+            (0..10).map(|_| Arc::new(Unsent::new(Arc::clone(&budget)))).collect();
         let held: Vec<_> = connections.iter().map(|unsent| fill(unsent, MIB)).collect();
         assert!(held[0].len() > 50, "the first connection had {} replies", held[0].len());
-        assert!(!room.is_overfull(), "{} bytes are held", room.held());
-        let reads = Arc::new(Unsent::new(Arc::clone(&room)));
+        assert!(!budget.is_exceeded(), "{} bytes are held", budget.held());
+        let reads = Arc::new(Unsent::new(Arc::clone(&budget)));
         for _ in 0..1000 {
             let reserved = reads.reserve(&get()).expect("it holds nothing");
-            assert!(reserved.settled(&got(MIB)).is_ok(), "there is room");
+            assert!(reserved.resize_for(&got(MIB)).is_ok(), "there is room");
         }
         drop(held);
-        assert_eq!(room.held(), 0);
+        assert_eq!(budget.held(), 0);
     }
 
     #[test]
-    fn answers_longer_than_expected_never_take_twice_the_room() {
-        let room = Arc::new(Room::new(16 * MIB));
-        let unsent = Arc::new(Unsent::new(Arc::clone(&room)));
+    fn replies_larger_than_estimated_stop_at_twice_the_budget() {
+        let budget = Arc::new(ReplyBudget::new(16 * MIB));
+        let unsent = Arc::new(Unsent::new(Arc::clone(&budget)));
         // All began while answers were short.
         let begun: Vec<_> = (0..50).map(|_| unsent.reserve(&get()).unwrap()).collect();
         let (kept, refused): (Vec<_>, Vec<_>) =
-            begun.into_iter().map(|held| held.settled(&got(MIB))).partition(Result::is_ok);
+            begun.into_iter().map(|held| held.resize_for(&got(MIB))).partition(Result::is_ok);
         assert!(!kept.is_empty() && !refused.is_empty());
-        assert!(room.held() <= 33 * MIB, "{} bytes are held", room.held());
+        assert!(budget.held() <= 33 * MIB, "{} bytes are held", budget.held());
         assert!(unsent.reserve(&get()).is_none());
         let write = v1::Command::default();
         let written = unsent.reserve(&write).expect("a write never waits");
-        assert!(written.settled(&v1::Reply::default()).is_ok());
+        assert!(written.resize_for(&v1::Reply::default()).is_ok());
     }
 
     #[test]
-    fn what_was_large_once_is_not_expected_for_ever() {
-        let unsent = Arc::new(Unsent::new(Arc::new(Room::new(16 * MIB))));
-        drop(unsent.reserve(&get()).unwrap().settled(&got(4 * MIB)));
+    fn the_size_estimate_decays_after_a_large_reply() {
+        let unsent = Arc::new(Unsent::new(Arc::new(ReplyBudget::new(16 * MIB))));
+        drop(unsent.reserve(&get()).unwrap().resize_for(&got(4 * MIB)));
         let first = unsent.reserve(&get()).unwrap();
         assert!(unsent.reserve(&get()).is_none(), "the next reply is estimated to be as large");
         drop(first);
         for _ in 0..100 {
-            drop(unsent.reserve(&get()).unwrap().settled(&got(10)));
+            drop(unsent.reserve(&get()).unwrap().resize_for(&got(10)));
         }
         let many: Vec<_> = (0..100).map_while(|_| unsent.reserve(&get())).collect();
         assert_eq!(many.len(), 100);

@@ -30,14 +30,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::transport::server::Connected;
 
-use crate::api::backpressure::{Room, Unsent};
+use crate::api::backpressure::{ReplyBudget, Unsent};
 use crate::auth::access::Remote;
 
 /// One seat in so many is for other nodes only.
 const PEERS_SHARE: usize = 4;
 /// A connection from which so long nothing comes is closed, at the latest after twice as long. One whose
 /// other end lives is not so silent: that is asked to answer.
-const SILENCE_MAX: Duration = KEEPALIVE_INTERVAL.saturating_add(KEEPALIVE_TIMEOUT);
+const IDLE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_add(KEEPALIVE_TIMEOUT);
 /// After a connection could not be accepted, the next one is waited for.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// While too much waits to be sent, connections that take nothing of it are looked for so often.
@@ -58,8 +58,8 @@ pub(crate) enum Caller {
 pub(crate) struct Connections {
     /// The most there may be.
     open_max: usize,
-    client_seats: Arc<Semaphore>,
-    room: Arc<Room>,
+    client_slots: Arc<Semaphore>,
+    budget: Arc<ReplyBudget>,
     open: Mutex<Open>,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Connections {
 struct Open {
     next: u64,
     by_number: BTreeMap<u64, Connection>,
-    without_seat: BTreeSet<u64>,
+    without_slot: BTreeSet<u64>,
     warned: Option<Instant>,
 }
 
@@ -79,7 +79,7 @@ struct State {
     number: u64,
     remote: Remote,
     /// Set with the first request that needs one. That of a client is counted.
-    seat: OnceLock<Option<OwnedSemaphorePermit>>,
+    slot: OnceLock<Option<OwnedSemaphorePermit>>,
     unsent: Arc<Unsent>,
     /// Whether the connection must end.
     closed: AtomicBool,
@@ -108,22 +108,22 @@ impl Connections {
     pub(crate) fn new(open_max: usize, unsent_max: usize) -> Self {
         Self {
             open_max,
-            client_seats: Arc::new(Semaphore::new(open_max - open_max / PEERS_SHARE)),
-            room: Arc::new(Room::new(unsent_max)),
+            client_slots: Arc::new(Semaphore::new(open_max - open_max / PEERS_SHARE)),
+            budget: Arc::new(ReplyBudget::new(unsent_max)),
             open: Mutex::default(),
         }
     }
 
     /// Bytes that wait to be sent on all of them.
     pub(crate) fn unsent_bytes(&self) -> usize {
-        self.room.held()
+        self.budget.held()
     }
 
     /// The connections as they come in. That one cannot be accepted is not the end.
     pub(crate) fn accept(
         self: &Arc<Self>,
         incoming: Incoming,
-    ) -> BoxStream<'static, io::Result<Guarded>> {
+    ) -> BoxStream<'static, io::Result<GuardedIo>> {
         let state = (Arc::clone(self), incoming);
         futures::stream::unfold(state, |(connections, mut incoming)| async move {
             loop {
@@ -133,9 +133,9 @@ impl Connections {
                             return Some((Ok(guarded), (connections, incoming)));
                         }
                     }
-                    Err(error) if is_of_one_connection(&error) => {}
+                    Err(error) if is_connection_error(&error) => {}
                     Err(error) => {
-                        connections.make_room(&format!("cannot accept a connection: {error}"));
+                        connections.evict_oldest(&format!("cannot accept a connection: {error}"));
                         sleep(ACCEPT_PAUSE).await;
                     }
                 }
@@ -145,9 +145,9 @@ impl Connections {
     }
 
     /// Takes a connection in, unless there are too many and none gives way.
-    fn admit(self: &Arc<Self>, io: net::Connection) -> Option<Guarded> {
+    fn admit(self: &Arc<Self>, io: net::Connection) -> Option<GuardedIo> {
         let is_full = self.open.lock().by_number.len() >= self.open_max;
-        if is_full && !self.make_room("the node has reached its connection limit") {
+        if is_full && !self.evict_oldest("the node has reached its connection limit") {
             return None;
         }
         let mut open = self.open.lock();
@@ -156,53 +156,53 @@ impl Connections {
         let connection = Connection(Arc::new(State {
             number,
             remote: Remote::new(io.opener().clone(), Arc::clone(io.from())),
-            seat: OnceLock::new(),
-            unsent: Arc::new(Unsent::new(Arc::clone(&self.room))),
+            slot: OnceLock::new(),
+            unsent: Arc::new(Unsent::new(Arc::clone(&self.budget))),
             closed: AtomicBool::new(false),
             reader: AtomicWaker::new(),
         }));
         open.by_number.insert(number, connection.clone());
-        open.without_seat.insert(number);
-        let silence = Box::pin(sleep(SILENCE_MAX));
-        Some(Guarded { io, connection, connections: Arc::clone(self), was_heard: false, silence })
+        open.without_slot.insert(number);
+        let idle_timer = Box::pin(sleep(IDLE_TIMEOUT));
+        Some(GuardedIo { io, connection, connections: Arc::clone(self), received_data: false, idle_timer })
     }
 
     /// Has the oldest connection without a seat give way; false if there is none.
-    fn make_room(&self, why: &str) -> bool {
+    fn evict_oldest(&self, why: &str) -> bool {
         let mut open = self.open.lock();
         if open.warned.is_none_or(|warned| warned.elapsed() > WARN_INTERVAL) {
             open.warned = Some(Instant::now());
-            tracing::warn!(open = open.by_number.len(), most = self.open_max, "{why}");
+            tracing::warn!(open = open.by_number.len(), limit = self.open_max, "{why}");
         }
         let oldest =
-            open.without_seat.pop_first().and_then(|number| open.by_number.remove(&number));
+            open.without_slot.pop_first().and_then(|number| open.by_number.remove(&number));
         oldest.inspect(Connection::close).is_some()
     }
 
     /// Gives a connection a seat with the first request that needs one.
-    pub(crate) fn seat(&self, connection: &Connection, caller: Caller) -> Result<(), Error> {
-        if caller == Caller::Other || connection.0.seat.get().is_some() {
+    pub(crate) fn assign_slot(&self, connection: &Connection, caller: Caller) -> Result<(), Error> {
+        if caller == Caller::Other || connection.0.slot.get().is_some() {
             return Ok(());
         }
-        let seat = match caller {
+        let slot = match caller {
             Caller::Client => {
-                let seat = Arc::clone(&self.client_seats).try_acquire_owned().map_err(|_| {
+                let slot = Arc::clone(&self.client_slots).try_acquire_owned().map_err(|_| {
                     let message = "too many client connections: try another node";
                     Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_secs(1))
                 })?;
-                Some(seat)
+                Some(slot)
             }
             _ => None,
         };
-        if connection.0.seat.set(seat).is_ok() {
-            self.open.lock().without_seat.remove(&connection.0.number);
+        if connection.0.slot.set(slot).is_ok() {
+            self.open.lock().without_slot.remove(&connection.0.number);
         }
         Ok(())
     }
 
     /// Closes the connections that do not read their replies, if too many bytes wait to be sent.
     pub(crate) fn close_stuck(&self) {
-        if self.room.is_overfull() {
+        if self.budget.is_exceeded() {
             let open = self.open.lock();
             let stuck = open.by_number.values().filter(|connection| connection.0.unsent.is_stuck());
             let closed = stuck.inspect(|connection| connection.close()).count();
@@ -214,7 +214,7 @@ impl Connections {
 }
 
 /// Whether an error of the listener is about a connection that has ended before it was accepted.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{
         ConnectionAborted, ConnectionReset, Interrupted, InvalidInput, NotConnected,
     };
@@ -223,16 +223,16 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 }
 
 /// A connection's bytes, until it is silent for too long or gives way.
-pub(crate) struct Guarded {
+pub(crate) struct GuardedIo {
     io: net::Connection,
     connection: Connection,
     connections: Arc<Connections>,
     /// Whether anything came since `silence` began.
-    was_heard: bool,
-    silence: Pin<Box<Sleep>>,
+    received_data: bool,
+    idle_timer: Pin<Box<Sleep>>,
 }
 
-impl Guarded {
+impl GuardedIo {
     /// Why the connection must end, when it must. For a task that waits for it.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         self.connection.0.reader.register(cx.waker());
@@ -240,11 +240,11 @@ impl Guarded {
             return Poll::Ready(io::ErrorKind::ConnectionAborted.into());
         }
         loop {
-            ready!(self.silence.as_mut().poll(cx));
-            if !std::mem::take(&mut self.was_heard) {
+            ready!(self.idle_timer.as_mut().poll(cx));
+            if !std::mem::take(&mut self.received_data) {
                 return Poll::Ready(io::ErrorKind::TimedOut.into());
             }
-            self.silence.as_mut().reset(Instant::now() + SILENCE_MAX);
+            self.idle_timer.as_mut().reset(Instant::now() + IDLE_TIMEOUT);
         }
     }
 
@@ -258,27 +258,27 @@ impl Guarded {
     }
 }
 
-impl Drop for Guarded {
+impl Drop for GuardedIo {
     fn drop(&mut self) {
         let mut open = self.connections.open.lock();
         open.by_number.remove(&self.connection.0.number);
-        open.without_seat.remove(&self.connection.0.number);
+        open.without_slot.remove(&self.connection.0.number);
     }
 }
 
-impl AsyncRead for Guarded {
+impl AsyncRead for GuardedIo {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.io).poll_read(cx, buf);
-        self.was_heard |= polled.is_ready();
+        self.received_data |= polled.is_ready();
         self.or_end(polled, cx)
     }
 }
 
-impl AsyncWrite for Guarded {
+impl AsyncWrite for GuardedIo {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -312,7 +312,7 @@ impl AsyncWrite for Guarded {
     }
 }
 
-impl Connected for Guarded {
+impl Connected for GuardedIo {
     type ConnectInfo = Connection;
 
     fn connect_info(&self) -> Connection {

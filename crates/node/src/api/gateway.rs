@@ -23,7 +23,7 @@ use crate::auth::{Auth, access_log};
 use crate::cluster::startup::AfterJoin;
 use crate::host::Host;
 use crate::host::frames::error_reply;
-use crate::host::metrics::Asked;
+use crate::host::metrics::CommandLabels;
 use crate::kv::Kv;
 use crate::kv::request::{Operation, Request};
 
@@ -54,8 +54,8 @@ impl Gateway {
     ) -> v1::Reply {
         self.kv.wait_briefly().await;
         let (started, tag) = (Instant::now(), command.tag);
-        let mut asked = Asked::of(command);
-        let result = self.within_quota(principal, command, started, &mut asked).await;
+        let mut labels = CommandLabels::of(command);
+        let result = self.within_quota(principal, command, started, &mut labels).await;
         let mut reply = result.unwrap_or_else(|error| {
             access_log::call(&self.auth, principal, "command", Some(&error));
             error_reply(&error)
@@ -66,7 +66,7 @@ impl Gateway {
             // Read last, so that it is above every timestamp in the reply (INV-2).
             reply.clock = self.host.clock.hybrid().peek().0;
         }
-        self.host.metrics.observe_reply(asked, &reply, started.elapsed());
+        self.host.metrics.observe_reply(labels, &reply, started.elapsed());
         reply
     }
 
@@ -92,7 +92,7 @@ impl Gateway {
         principal: &Principal,
         command: &mut v1::Command,
         started: Instant,
-        asked: &mut Asked,
+        labels: &mut CommandLabels,
     ) -> Result<v1::Reply, Error> {
         principal.confirm(&self.auth)?;
         let quota = Quota::of(&self.auth.cluster, principal);
@@ -100,7 +100,7 @@ impl Gateway {
             let bytes = command.operation.as_ref().map_or(0, v1::command::Operation::encoded_len);
             quota.admit(&self.auth, bytes).await?;
         }
-        let reply = self.serve(principal, command, started, asked).await?;
+        let reply = self.serve(principal, command, started, labels).await?;
         if let Some(quota) = &quota {
             quota.charge(&self.auth, &reply);
         }
@@ -112,12 +112,12 @@ impl Gateway {
         principal: &Principal,
         command: &mut v1::Command,
         started: Instant,
-        asked: &mut Asked,
+        labels: &mut CommandLabels,
     ) -> Result<v1::Reply, Error> {
         let kv = self.kv.get()?;
         let _permit = self.admit()?;
         let (keyspace, mut request) = kv.parse(command, started).await?;
-        asked.at(request.level_asked);
+        labels.set_level(request.level_asked);
         self.authorize(principal, &request, &keyspace.name)?;
         kv.execute(command, &mut request, &keyspace, started).await
     }

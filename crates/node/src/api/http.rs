@@ -19,17 +19,17 @@ use crate::api::service::Services;
 
 const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// The gRPC library ends a call at its deadline without a reason: ours is there so long before.
-const AHEAD: Duration = Duration::from_millis(2);
+const DEADLINE_MARGIN: Duration = Duration::from_millis(2);
 
 /// Adds the paths to those of gRPC.
 pub(crate) fn routes(grpc: axum::Router, services: &Arc<Services>) -> axum::Router {
     let (alive, ready, counted) =
         (Arc::clone(services), Arc::clone(services), Arc::clone(services));
-    grpc.layer(from_fn(in_time))
+    grpc.layer(from_fn(enforce_deadline))
         .route("/healthz", get(move || std::future::ready(probes::healthz(&alive.host))))
         .route("/readyz", get(move |uri: Uri| probes::readyz(Arc::clone(&ready), uri)))
         .route("/metrics", get(move |head: Parts| probes::metrics(Arc::clone(&counted), head)))
-        .layer(from_fn(known))
+        .layer(from_fn(reject_unknown))
 }
 
 /// The answer to a request that may not be made: a status for gRPC, else a line of text.
@@ -58,7 +58,7 @@ fn is_grpc(request: &Request) -> bool {
 }
 
 /// Refuses what is neither gRPC nor one of the paths: the gRPC library would answer it with 200.
-async fn known(request: Request, next: Next) -> Response {
+async fn reject_unknown(request: Request, next: Next) -> Response {
     let path = request.uri().path();
     if PATHS.contains(&path) || is_grpc(&request) && request.version() == Version::HTTP_2 {
         return next.run(request).await;
@@ -72,11 +72,11 @@ async fn known(request: Request, next: Next) -> Response {
 }
 
 /// Ends a call at its deadline, with an error that says so.
-async fn in_time(request: Request, next: Next) -> Response {
+async fn enforce_deadline(request: Request, next: Next) -> Response {
     let within = request.headers().get("grpc-timeout").and_then(|text| text.to_str().ok());
     let Some(within) = within.and_then(parse_timeout) else { return next.run(request).await };
-    let answered = timeout(within.saturating_sub(AHEAD), next.run(request)).await;
-    answered.unwrap_or_else(|_| {
+    let response = timeout(within.saturating_sub(DEADLINE_MARGIN), next.run(request)).await;
+    response.unwrap_or_else(|_| {
         let message = format!("the call timed out after {within:?}");
         status_from_error(&Error::unknown(Reason::DeadlineExceeded, message)).into_http()
     })

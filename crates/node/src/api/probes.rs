@@ -33,7 +33,7 @@ pub(crate) async fn readyz(services: Arc<Services>, uri: Uri) -> Response {
         let levels = Level::ALL.map(Level::name).join(", ");
         return (StatusCode::BAD_REQUEST, format!("unknown level: the levels are {levels}\n")).into_response();
     };
-    let mut problems = readiness::obstacles(&services.replicas, level);
+    let mut problems = readiness::node_problems(&services.replicas, level);
     match parameter("scope") {
         None | Some("node") => {}
         Some("cluster") => problems.extend(readiness::cluster_problems(&services).await),

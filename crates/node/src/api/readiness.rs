@@ -20,13 +20,13 @@ use crate::control::health;
 use crate::replica::Replicas;
 
 /// How often it is looked for who watches.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The service that stands for the whole cluster in gRPC health checks.
 const CLUSTER: &str = "cluster";
 
 /// What keeps the node from serving requests of a level; nothing: it is ready.
-pub(crate) fn obstacles(replicas: &Replicas, level: Level) -> Vec<String> {
+pub(crate) fn node_problems(replicas: &Replicas, level: Level) -> Vec<String> {
     let mut found: Vec<String> = replicas.host.tasks.failure().into_iter().collect();
     if replicas.host.stopping.is_cancelled() {
         found.push("the node is stopping".into());
@@ -46,7 +46,7 @@ pub(crate) fn obstacles(replicas: &Replicas, level: Level) -> Vec<String> {
         found.push("the node's clock differs from those of most nodes".into());
     }
     if found.is_empty() {
-        found.extend(unled(replicas, level));
+        found.extend(range_problem(replicas, level));
     }
     found
 }
@@ -63,7 +63,7 @@ pub(crate) async fn cluster_problems(services: &Services) -> Vec<String> {
 
 /// Why no range can be served here, if none can. One that has no leader for a moment is no reason: the node is as
 /// good as any other.
-fn unled(replicas: &Replicas, level: Level) -> Option<String> {
+fn range_problem(replicas: &Replicas, level: Level) -> Option<String> {
     let own = replicas.cluster.node().ok()?;
     let directory = replicas.cluster.catalog.current();
     let ranges = replicas.all();
@@ -104,7 +104,7 @@ struct Checks {
 /// The status of a service. The node as a whole (no name) and its data service have the same one.
 async fn serving(services: &Services, service: &str) -> ServingStatus {
     let problems = match service {
-        "" | SERVICE_NAME => obstacles(&services.replicas, Level::Strict),
+        "" | SERVICE_NAME => node_problems(&services.replicas, Level::Strict),
         CLUSTER => cluster_problems(services).await,
         _ => return ServingStatus::ServiceUnknown,
     };
@@ -138,18 +138,18 @@ impl Health for Checks {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let start = (Arc::clone(&self.services), request.into_inner().service, None);
-        let changes = stream::unfold(start, |(services, service, told)| async move {
+        let changes = stream::unfold(start, |(services, service, last_sent)| async move {
             loop {
                 let was_stopping = services.host.stopping.is_cancelled();
                 let now = serving(&services, &service).await;
-                if told != Some(now) {
+                if last_sent != Some(now) {
                     return Some((Ok(response(now)), (services, service, Some(now))));
                 }
                 tokio::select! {
                     biased;
                     () = services.host.stopping.cancelled(), if !was_stopping => {}
                     () = services.host.tasks.stopped() => return None,
-                    () = sleep(LOOK_EVERY) => {}
+                    () = sleep(POLL_INTERVAL) => {}
                 }
             }
         });

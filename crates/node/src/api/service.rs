@@ -112,7 +112,7 @@ impl Services {
             // Many tools still use the older version of reflection.
             .add_service(reflection().build_v1alpha()?)
             .add_service(readiness::service(self));
-        let grpc = grpc.into_axum_router().layer(map_response(middleware::tell_malformed));
+        let grpc = grpc.into_axum_router().layer(map_response(middleware::map_decode_error));
         let routes = http::routes(grpc, self)
             .layer(map_response_with_state(self.host.clock.clone(), middleware::add_date))
             .layer(from_fn_with_state(Arc::clone(self), middleware::guard));

@@ -19,7 +19,7 @@ use latitude_directory::{Directory, Intent, Right};
 use latitude_rpc::Credentials;
 use latitude_types::{Error, Key, KeySpan, Level, Reason};
 
-use self::principal::unproved;
+use self::principal::unauthenticated;
 pub(crate) use self::principal::{Principal, Remote};
 use super::Auth;
 use crate::auth::access_log;
@@ -108,7 +108,7 @@ pub(crate) async fn check(
     let allowed = async {
         if let (Some(header), Some(_)) = (credentials, principal.user()) {
             let credentials = Credentials::from_header(header).ok_or_else(|| {
-                unproved("the header `authorization` is neither `Bearer TOKEN` nor `Basic BASE64`")
+                unauthenticated("the header `authorization` is neither `Bearer TOKEN` nor `Basic BASE64`")
             })?;
             principal = Principal::log_in(auth, remote, credentials).await?;
         }
@@ -234,11 +234,11 @@ pub(crate) fn check_locate(
 }
 
 /// Whether the users are known here. They are not until the first directory has come after a start.
-fn is_known(directory: &Directory) -> bool {
+fn has_users(directory: &Directory) -> bool {
     directory.version() > 0
 }
 
-fn not_known() -> Error {
+fn users_not_loaded() -> Error {
     let message =
         "the node has just started and has not loaded the users yet: retry, or try another node";
     Error::new(Reason::NoLeader, message).retry_after(Duration::from_millis(100))
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn every_call_has_a_door_and_every_door_a_call() {
+    fn the_access_table_lists_exactly_the_calls_that_exist() {
         let calls = calls();
         assert!(calls.len() > 30, "{calls:?}");
         for call in &calls {
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_has_every_call_in_the_row_of_its_door() {
+    fn the_manual_lists_every_call_under_its_access_class() {
         let manual = include_str!("../../../../docs/operating/security.md");
         let rows = [
             (Access::Probe, "| nothing |"),
@@ -361,7 +361,7 @@ mod tests {
 
     /// Every call with every kind of caller.
     #[test]
-    fn each_caller_may_make_the_calls_of_its_doors_and_no_others() {
+    fn each_caller_may_make_only_the_calls_of_its_access_classes() {
         let directory = directory();
         let without_user = |proof| Principal::new(ANONYMOUS, proof, "".into());
         let paths =
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_know_the_users_yet_denies_nothing_for_good() {
+    fn denials_are_retryable_until_the_users_are_loaded() {
         let unknown = Directory::default();
         assert!(client("ada").confirm_in(&unknown).unwrap_err().is_retryable());
         assert_eq!(client(ROOT).confirm_in(&unknown), Ok(()));

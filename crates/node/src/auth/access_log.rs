@@ -26,7 +26,7 @@ pub(crate) fn call(auth: &Auth, principal: &Principal, call: &str, error: Option
         && !principal.is_anonymous()
         && reason != Some(Reason::RateLimited);
     let why = error.map(|error| error.message.as_str());
-    if is_always || !allowed && auth.refusals.is_news((user.to_owned(), outcome)) {
+    if is_always || !allowed && auth.refusals.should_log((user.to_owned(), outcome)) {
         tracing::info!(target: TARGET, user, from, call, allowed, outcome, why);
     } else if !allowed {
         tracing::debug!(target: TARGET, user, from, call, allowed, outcome, why);

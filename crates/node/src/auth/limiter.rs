@@ -18,15 +18,15 @@ use crate::host::tasks::spawn_detached;
 
 /// The most limits of applications in one keyspace. Those of users are as many as operators make.
 const LIMITS_MAX: usize = 100_000;
-const SWEEP_EVERY: Duration = Duration::from_secs(5);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a home may take beyond two round trips.
-const ANSWER_WITHIN: Duration = Duration::from_millis(400);
+const FETCH_TIMEOUT: Duration = Duration::from_millis(400);
 /// A home that has not answered is not asked for this long.
 const AVOID_FOR: Duration = Duration::from_secs(1);
 
 /// What a limit counts. The number is the first byte of its name, on all nodes.
 #[derive(Clone, Copy)]
-pub(crate) enum Of {
+pub(crate) enum LimitKind {
     Operations = 0,
     Bytes = 1,
     Calls = 2,
@@ -41,13 +41,13 @@ pub(crate) struct Limit {
 }
 
 impl Limit {
-    pub(crate) fn new(of: Of, name: &[u8], rate: Rate) -> Self {
+    pub(crate) fn new(of: LimitKind, name: &[u8], rate: Rate) -> Self {
         Self { name: [of as u8].iter().chain(name).copied().collect(), rate }
     }
 
     /// The keyspace, with which the name of an application's limit begins.
     fn keyspace(&self) -> Option<[u8; 4]> {
-        self.name.strip_prefix(&[Of::Application as u8])?.first_chunk().copied()
+        self.name.strip_prefix(&[LimitKind::Application as u8])?.first_chunk().copied()
     }
 }
 
@@ -56,7 +56,7 @@ impl Limit {
 pub(crate) struct Limiter {
     table: Mutex<Table>,
     /// Homes that did not answer, and when.
-    silent: Mutex<BTreeMap<NodeId, Instant>>,
+    unreachable: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 #[derive(Default)]
@@ -69,7 +69,7 @@ struct Table {
 
 impl Table {
     fn escrow(&mut self, limit: &Limit, now: Duration) -> Result<&mut Escrow, Error> {
-        if now >= self.swept + SWEEP_EVERY {
+        if now >= self.swept + SWEEP_INTERVAL {
             self.escrows.retain(|_, escrow| !escrow.is_idle(now));
             self.counts.clear();
             for keyspace in self.escrows.keys().filter_map(Limit::keyspace) {
@@ -85,7 +85,7 @@ impl Table {
                 let message = format!(
                     "the keyspace has {LIMITS_MAX} rate limits in use, the maximum per node: retry later"
                 );
-                return Err(Error::new(Reason::TooManyRequests, message).retry_after(SWEEP_EVERY));
+                return Err(Error::new(Reason::TooManyRequests, message).retry_after(SWEEP_INTERVAL));
             }
             *count += 1;
         }
@@ -108,7 +108,7 @@ pub(crate) async fn take(auth: &Arc<Auth>, limit: &Limit, tokens: u64) -> Result
     let allowance = match with(auth, limit, |escrow, now| escrow.take(now, tokens))? {
         Step::Done(allowance) => allowance,
         Step::Ask(fetch) => {
-            let grant = ask(auth, limit, fetch).await?;
+            let grant = fetch_grant(auth, limit, fetch).await?;
             with(auth, limit, |escrow, now| escrow.answered(now, fetch, grant))?
         }
     };
@@ -137,7 +137,7 @@ fn refill(auth: &Arc<Auth>, limit: &Limit) -> Result<(), Error> {
     let (auth, limit) = (Arc::clone(auth), limit.clone());
     // It cannot fail: an escrow stays in the table while it is refilled.
     spawn_detached("rate limit refill", async move {
-        refilled(&auth, &limit, ask(&auth, &limit, fetch).await?)
+        refilled(&auth, &limit, fetch_grant(&auth, &limit, fetch).await?)
     });
     Ok(())
 }
@@ -162,12 +162,12 @@ fn grant_here(auth: &Auth, limit: &Limit, fetch: Fetch) -> Result<Grant, Error> 
     with(auth, limit, |escrow, now| escrow.grant(now, Fetch { want: 0, ..fetch }))
 }
 
-async fn ask(auth: &Auth, limit: &Limit, fetch: Fetch) -> Result<Grant, Error> {
+async fn fetch_grant(auth: &Auth, limit: &Limit, fetch: Fetch) -> Result<Grant, Error> {
     if let Some(home) = home(&auth.cluster, limit) {
         if home == auth.cluster.node()? {
             return grant_here(auth, limit, fetch);
         }
-        if let Some(grant) = Box::pin(ask_node(auth, home, limit, fetch)).await {
+        if let Some(grant) = Box::pin(fetch_from(auth, home, limit, fetch)).await {
             return Ok(grant);
         }
     }
@@ -175,19 +175,19 @@ async fn ask(auth: &Auth, limit: &Limit, fetch: Fetch) -> Result<Grant, Error> {
     with(auth, limit, |escrow, now| escrow.grant_alone(now, fetch, nodes))
 }
 
-async fn ask_node(auth: &Auth, home: NodeId, limit: &Limit, fetch: Fetch) -> Option<Grant> {
-    let silent = || auth.limiter.silent.lock();
-    if silent().get(&home).is_some_and(|since| since.elapsed() < AVOID_FOR) {
+async fn fetch_from(auth: &Auth, home: NodeId, limit: &Limit, fetch: Fetch) -> Option<Grant> {
+    let unreachable = || auth.limiter.unreachable.lock();
+    if unreachable().get(&home).is_some_and(|since| since.elapsed() < AVOID_FOR) {
         return None;
     }
     let Fetch { owed, need, want } = fetch;
     let rate = v1::Rate::from(limit.rate).encode_to_vec().into();
     let fetch =
         pb::TokenFetch { name: Bytes::copy_from_slice(&limit.name), rate, owed, need, want };
-    let patience =
-        ANSWER_WITHIN + auth.cluster.peers.state(home).round_trip.unwrap_or_default() * 2;
-    let Ok(answer) = timeout(patience, auth.cluster.peers.tokens(home, fetch)).await else {
-        silent().insert(home, Instant::now());
+    let wait_max =
+        FETCH_TIMEOUT + auth.cluster.peers.state(home).round_trip.unwrap_or_default() * 2;
+    let Ok(answer) = timeout(wait_max, auth.cluster.peers.tokens(home, fetch)).await else {
+        unreachable().insert(home, Instant::now());
         return None;
     };
     let pb::TokenGrant { allowance, share } = answer.ok()?;
@@ -195,7 +195,7 @@ async fn ask_node(auth: &Auth, home: NodeId, limit: &Limit, fetch: Fetch) -> Opt
 }
 
 /// Answers another node that asks for tokens.
-pub(crate) fn answer(auth: &Auth, body: Bytes) -> Result<pb::TokenGrant, Error> {
+pub(crate) fn on_fetch(auth: &Auth, body: Bytes) -> Result<pb::TokenGrant, Error> {
     let malformed = |error: prost::DecodeError| Error::new(Reason::Malformed, error.to_string());
     let pb::TokenFetch { name, rate, owed, need, want } =
         Message::decode(body).map_err(malformed)?;
@@ -209,7 +209,7 @@ pub(crate) fn answer(auth: &Auth, body: Bytes) -> Result<pb::TokenGrant, Error> 
     let grant = with(auth, &limit, |escrow, now| escrow.grant(now, Fetch { owed, need, want }));
     // A home without room refuses: after a failure the other node would answer in its place.
     let allowance =
-        Allowance { retry_after: Some(SWEEP_EVERY), remaining: 0, reset_after: SWEEP_EVERY };
+        Allowance { retry_after: Some(SWEEP_INTERVAL), remaining: 0, reset_after: SWEEP_INTERVAL };
     let grant = grant.unwrap_or(Grant { allowance, share: 0 });
     let allowance = v1::TakeReply::from(grant.allowance).encode_to_vec().into();
     Ok(pb::TokenGrant { allowance, share: grant.share })
@@ -224,18 +224,18 @@ mod tests {
         let (mut table, now) = (Table::default(), Duration::ZERO);
         let limit = |of, n: usize| Limit::new(of, &n.to_be_bytes(), Rate::per_second(1, 8));
         for n in 0..LIMITS_MAX {
-            let escrow = table.escrow(&limit(Of::Application, n), now).unwrap();
+            let escrow = table.escrow(&limit(LimitKind::Application, n), now).unwrap();
             escrow.grant(now, Fetch { need: 8, ..Fetch::default() });
         }
-        let new = limit(Of::Application, LIMITS_MAX);
-        assert!(table.escrow(&new, SWEEP_EVERY).is_err());
-        assert!(table.escrow(&limit(Of::Application, 0), SWEEP_EVERY).is_ok());
-        assert!(table.escrow(&limit(Of::Operations, 0), SWEEP_EVERY).is_ok());
+        let new = limit(LimitKind::Application, LIMITS_MAX);
+        assert!(table.escrow(&new, SWEEP_INTERVAL).is_err());
+        assert!(table.escrow(&limit(LimitKind::Application, 0), SWEEP_INTERVAL).is_ok());
+        assert!(table.escrow(&limit(LimitKind::Operations, 0), SWEEP_INTERVAL).is_ok());
         assert!(
-            table.escrow(&limit(Of::Application, 1 << 32), SWEEP_EVERY).is_ok(),
+            table.escrow(&limit(LimitKind::Application, 1 << 32), SWEEP_INTERVAL).is_ok(),
             "another keyspace"
         );
-        assert!(table.escrow(&new, 2 * SWEEP_EVERY).is_ok());
+        assert!(table.escrow(&new, 2 * SWEEP_INTERVAL).is_ok());
         assert_eq!(table.escrows.len(), 1);
     }
 }

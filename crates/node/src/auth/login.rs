@@ -32,7 +32,7 @@ const FAILURES_OF_HOST: Rate = Rate::per_second(3, 30);
 /// How many wrong passwords are remembered. A forgotten one counts once more.
 const REJECTED_MAX: usize = 1024;
 /// How long a check waits for its turn. The SDK gives up on a node after a second.
-const TURN_WITHIN: Duration = Duration::from_millis(700);
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A fast hash of a password and of its slow hash. Only in memory.
 type Fingerprint = [u8; 32];
@@ -106,9 +106,9 @@ impl Logins {
         }
         let busy = || {
             let message = "the node is busy checking other passwords: retry, or use a token";
-            Error::new(Reason::TooManyRequests, message).retry_after(TURN_WITHIN)
+            Error::new(Reason::TooManyRequests, message).retry_after(QUEUE_TIMEOUT)
         };
-        let turn = timeout(TURN_WITHIN, Arc::clone(&self.checker).lock_owned()).await;
+        let turn = timeout(QUEUE_TIMEOUT, Arc::clone(&self.checker).lock_owned()).await;
         let mut checker = turn.map_err(|_| busy())?;
         // In a task of its own: a client that cancels its call neither frees the turn nor escapes the count.
         let checked =

@@ -13,7 +13,7 @@ use latitude_types::{Error, Rate, Reason};
 
 use super::Auth;
 use crate::auth::access::Principal;
-use crate::auth::limiter::{self, Limit, Of};
+use crate::auth::limiter::{self, Limit, LimitKind};
 use crate::cluster::Cluster;
 
 /// Calls that are no commands have a bucket of their own with at least this rate, so that a client with a small limit
@@ -36,8 +36,8 @@ impl Quota {
         let limit = |of, rate: Option<Rate>| rate.map(|rate| Limit::new(of, name.as_bytes(), rate));
         (operations.is_some() || bytes.is_some()).then(|| Self {
             user: name.to_owned(),
-            operations: limit(Of::Operations, *operations),
-            bytes: limit(Of::Bytes, *bytes),
+            operations: limit(LimitKind::Operations, *operations),
+            bytes: limit(LimitKind::Bytes, *bytes),
         })
     }
 
@@ -54,7 +54,7 @@ impl Quota {
     pub(crate) async fn admit_call(&self, auth: &Arc<Auth>) -> Result<(), Error> {
         let is_higher = |rate: &Rate| rate.tokens_in(Duration::from_secs(1)) > CALLS_MIN.count();
         let rate = self.operations.as_ref().map(|limit| limit.rate).filter(is_higher);
-        let limit = Limit::new(Of::Calls, self.user.as_bytes(), rate.unwrap_or(CALLS_MIN));
+        let limit = Limit::new(LimitKind::Calls, self.user.as_bytes(), rate.unwrap_or(CALLS_MIN));
         self.take(auth, Some(&limit), 1, "calls").await
     }
 
@@ -67,7 +67,7 @@ impl Quota {
     }
 
     /// Tells the client what is left of its operations or, if those have no limit, of its bytes.
-    pub(crate) fn tell(&self, auth: &Auth, headers: &mut HeaderMap) {
+    pub(crate) fn add_headers(&self, auth: &Auth, headers: &mut HeaderMap) {
         let Some(limit) = self.operations.as_ref().or(self.bytes.as_ref()) else { return };
         let Ok(left) = limiter::estimate(auth, limit) else { return };
         let reset = left.reset_after.as_millis().div_ceil(1000) as u64;

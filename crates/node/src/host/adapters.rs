@@ -50,7 +50,7 @@ impl PhysicalClock for SystemClock {
 /// Syncs an engine on a thread of its own, so that no task waits for the disk on a runtime thread.
 pub struct FlushThread {
     /// Dropped to end the thread.
-    orders: Option<mpsc::UnboundedSender<oneshot::Sender<Result<()>>>>,
+    requests: Option<mpsc::UnboundedSender<oneshot::Sender<Result<()>>>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
@@ -59,20 +59,20 @@ impl FlushThread {
     /// outlived the process's `main` would use the engine's library while it is torn down.
     #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
     pub fn start(engine: Arc<dyn Engine>) -> Self {
-        let (orders, mut waiting) = mpsc::unbounded_channel::<oneshot::Sender<Result<()>>>();
+        let (requests, mut waiting) = mpsc::unbounded_channel::<oneshot::Sender<Result<()>>>();
         let thread = std::thread::spawn(move || {
-            while let Some(answer) = waiting.blocking_recv() {
+            while let Some(reply) = waiting.blocking_recv() {
                 // Who asked and went away does not need the answer.
-                let _ = answer.send(engine.sync());
+                let _ = reply.send(engine.sync());
             }
         });
-        Self { orders: Some(orders), thread: Some(thread) }
+        Self { requests: Some(requests), thread: Some(thread) }
     }
 }
 
 impl Drop for FlushThread {
     fn drop(&mut self) {
-        drop(self.orders.take());
+        drop(self.requests.take());
         if let Some(thread) = self.thread.take() {
             // If it panicked, the request that waited for its answer has an error.
             let _ = thread.join();
@@ -82,9 +82,9 @@ impl Drop for FlushThread {
 
 impl Flush for FlushThread {
     fn flush(&mut self) -> BoxFuture<'_, Result<()>> {
-        let (answer, result) = oneshot::channel();
-        if let Some(orders) = &self.orders {
-            let _ = orders.send(answer);
+        let (reply, result) = oneshot::channel();
+        if let Some(requests) = &self.requests {
+            let _ = requests.send(reply);
         }
         async move {
             result

@@ -24,21 +24,21 @@ use rand::RngExt;
 use super::Host;
 
 /// How long changes are withheld.
-const WITHHELD: Duration = Duration::from_secs(1);
+const DELAY: Duration = Duration::from_secs(1);
 /// One write in so many gets no answer.
-const UNANSWERED: u32 = 50;
+const DROP_ONE_IN: u32 = 50;
 
 /// Delays what followers apply, on top of other failpoints.
-pub(crate) struct Late(pub(crate) Arc<dyn Failpoints>);
+pub(crate) struct DelayedApply(pub(crate) Arc<dyn Failpoints>);
 
-impl Failpoints for Late {
+impl Failpoints for DelayedApply {
     fn reached(&self, range: RangeId, step: Step) -> io::Result<()> {
         self.0.reached(range, step)
     }
 
     fn apply_delay(&self, range: RangeId) -> Duration {
         // An application does not see the cluster's own records.
-        if range == RangeId::META { Duration::ZERO } else { WITHHELD }
+        if range == RangeId::META { Duration::ZERO } else { DELAY }
     }
 }
 
@@ -46,14 +46,14 @@ impl Host {
     /// Withholds local writes of another node that have arrived.
     pub(crate) async fn withhold(&self) {
         if self.config.adversary {
-            tokio::time::sleep(WITHHELD).await;
+            tokio::time::sleep(DELAY).await;
         }
     }
 
     /// Now and then, that a write to this range gets no answer.
-    pub(crate) fn maybe_unanswered(&self, range: RangeId) -> Result<(), Error> {
+    pub(crate) fn maybe_drop_reply(&self, range: RangeId) -> Result<(), Error> {
         // Asked before and after a write.
-        let one_in = 2 * UNANSWERED;
+        let one_in = 2 * DROP_ONE_IN;
         let random = || self.random.lock().random_ratio(1, one_in);
         if !self.config.adversary || range == RangeId::META || !random() {
             return Ok(());

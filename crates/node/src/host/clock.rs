@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Duration, Instant, sleep, timeout_at};
 
 /// How often the bound is looked at. Well below half the reserve.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The node's clock with its durable bound. Cheap to clone.
 #[derive(Clone)]
@@ -51,11 +51,11 @@ pub(crate) fn durable_bound(engine: &dyn Engine) -> latitude_storage::Result<Tim
 
 /// What a request wants of the clock before it has any effect, if there is an answer in time. The clock stands still
 /// while a slow disk takes its bound.
-pub(crate) async fn in_time<T>(
-    give_up_at: Instant,
+pub(crate) async fn with_deadline<T>(
+    deadline: Instant,
     wanted: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    timeout_at(give_up_at, wanted).await.unwrap_or_else(|_| {
+    timeout_at(deadline, wanted).await.unwrap_or_else(|_| {
         let message =
             "the deadline passed while this node's clock waited for its disk: try another node";
         Err(Error::new(Reason::DeadlineExceeded, message))
@@ -211,13 +211,13 @@ impl Clock {
     }
 
     /// Keeps the bound ahead, so that no request waits for it.
-    pub(crate) async fn keep(self) {
+    pub(crate) async fn run(self) {
         loop {
             if let Some(bound) = self.inner.hybrid.bound_to_persist() {
                 // A full disk may have room at the next attempt. Any other failure of the store stops the node.
                 self.raise_to(bound, bound).await;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use super::Host;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks the free space now, and periodically until the node stops.
 pub(super) fn watch(host: &Arc<Host>) {
     check(host);
     let watched = Arc::clone(host);
-    host.tasks.every("disk watch", LOOK_EVERY, move || check(&watched));
+    host.tasks.every("disk watch", CHECK_INTERVAL, move || check(&watched));
 }
 
 fn check(host: &Host) {

@@ -12,15 +12,15 @@ use prost::Message;
 /// A frame is closed at this size; a single larger message makes a frame of its own.
 pub(crate) const FRAME_BYTES_MAX: usize = 1 << 20;
 /// What a message takes in a frame beside itself: its tag and its length.
-const HEAD: usize = 6;
+const MESSAGE_OVERHEAD: usize = 6;
 /// The longest reply: it may leave in a frame, or be handed to another node that passed the command on.
-const REPLY_LEN_MAX: usize = MESSAGE_LEN_MAX - 2 * HEAD;
+const REPLY_LEN_MAX: usize = MESSAGE_LEN_MAX - 2 * MESSAGE_OVERHEAD;
 
 /// As many of these messages, from the first on, as make a frame; one at least.
-pub(crate) fn first_of<M: Message>(ready: &mut Vec<M>) -> Vec<M> {
+pub(crate) fn take_frame_messages<M: Message>(ready: &mut Vec<M>) -> Vec<M> {
     let (mut count, mut bytes) = (0, 0);
     for message in ready.iter() {
-        bytes += HEAD + message.encoded_len();
+        bytes += MESSAGE_OVERHEAD + message.encoded_len();
         if count > 0 && bytes > FRAME_BYTES_MAX {
             break;
         }
@@ -31,7 +31,7 @@ pub(crate) fn first_of<M: Message>(ready: &mut Vec<M>) -> Vec<M> {
 }
 
 /// The reply or, if no message can carry it, an error. Only what was read can be so long.
-pub(crate) fn fitting(reply: v1::Reply) -> v1::Reply {
+pub(crate) fn fit_reply(reply: v1::Reply) -> v1::Reply {
     if !is_read(&reply) {
         return reply;
     }
@@ -48,8 +48,8 @@ pub(crate) fn fitting(reply: v1::Reply) -> v1::Reply {
 
 /// A batch's replies as far as one message carries them. Writes have happened, so their replies are always sent;
 /// reads, in their order, have what room there is, and those that have none are errors.
-pub(crate) fn fitting_batch(replies: Vec<v1::Reply>) -> Vec<v1::Reply> {
-    let len = |reply: &v1::Reply| HEAD + reply.encoded_len();
+pub(crate) fn fit_batch(replies: Vec<v1::Reply>) -> Vec<v1::Reply> {
+    let len = |reply: &v1::Reply| MESSAGE_OVERHEAD + reply.encoded_len();
     if replies.iter().map(len).sum::<usize>() <= MESSAGE_LEN_MAX {
         return replies;
     }
@@ -122,14 +122,14 @@ mod tests {
     fn frames<M: Message>(mut ready: Vec<M>) -> Vec<Vec<M>> {
         let mut frames = Vec::new();
         while !ready.is_empty() {
-            frames.push(first_of(&mut ready));
+            frames.push(take_frame_messages(&mut ready));
         }
         frames
     }
 
     /// Eight stretches of 8 MiB values in one frame would be more than a peer takes, each time again.
     #[test]
-    fn answers_that_are_ready_together_make_frames_that_a_peer_takes() {
+    fn peer_frames_stay_below_the_message_limit() {
         let message = |call, len| peer::Message {
             call,
             body: Bytes::from(vec![0; len]),
@@ -149,7 +149,7 @@ mod tests {
 
     /// Of many small messages most is what is around their bodies.
     #[test]
-    fn a_frame_is_as_long_as_its_messages_and_not_as_their_bodies() {
+    fn the_frame_limit_counts_the_overhead_of_each_message() {
         let frames = frames((0..100_000).map(written).collect::<Vec<_>>());
         for replies in frames {
             let frame = v1::ReplyFrame { replies };
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_that_are_ready_together_make_frames_that_a_client_takes() {
+    fn client_frames_stay_below_the_message_limit() {
         let mut ready: Vec<_> = (0..24).map(|tag| got(tag, MIB)).collect();
         ready.push(written(24));
         let frames = frames(ready);
@@ -170,12 +170,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_no_message_carries_is_an_error_and_one_that_just_fits_is_sent() {
+    fn a_reply_at_the_limit_is_sent_and_a_longer_one_becomes_an_error() {
         let around = got(3, MESSAGE_LEN_MAX).encoded_len() - MESSAGE_LEN_MAX;
-        let longest = fitting(got(3, REPLY_LEN_MAX - around));
+        let longest = fit_reply(got(3, REPLY_LEN_MAX - around));
         assert_eq!((reason(&longest), longest.encoded_len()), (None, REPLY_LEN_MAX));
         assert!(v1::ReplyFrame { replies: vec![longest] }.encoded_len() <= MESSAGE_LEN_MAX);
-        let refused = fitting(got(3, REPLY_LEN_MAX - around + 1));
+        let refused = fit_reply(got(3, REPLY_LEN_MAX - around + 1));
         assert_eq!((refused.tag, refused.clock), (3, 7));
         assert_eq!(reason(&refused), Some(Reason::ValueTooLarge));
     }
@@ -183,12 +183,12 @@ mod tests {
     #[test]
     fn a_batch_loses_no_write_to_reads_that_have_no_room() {
         let small: Vec<_> = (0..1000).map(|tag| got(tag, 1000)).collect();
-        assert_eq!(fitting_batch(small.clone()), small);
+        assert_eq!(fit_batch(small.clone()), small);
         // Far more than fits, with what was written at either end and between.
         let mut replies = vec![written(0)];
         replies.extend((1..400).map(|tag| if tag % 3 == 0 { written(tag) } else { got(tag, MIB) }));
         replies.push(written(400));
-        let fitted = fitting_batch(replies.clone());
+        let fitted = fit_batch(replies.clone());
         assert_eq!(fitted.len(), replies.len());
         let mut reads = Vec::new();
         for (fitted, reply) in fitted.iter().zip(&replies) {

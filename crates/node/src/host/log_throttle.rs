@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-const EVERY: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_secs(60);
 
 /// When each thing was last logged.
 #[derive(Debug)]
@@ -20,13 +20,13 @@ impl<T> Default for LogThrottle<T> {
 
 impl<T: Ord> LogThrottle<T> {
     /// Whether to log this now: it was not logged in the last minute.
-    pub(crate) fn is_news(&self, what: T) -> bool {
+    pub(crate) fn should_log(&self, event: T) -> bool {
         let mut logged = self.0.lock();
-        logged.retain(|_, at| at.elapsed() < EVERY);
-        if logged.contains_key(&what) {
+        logged.retain(|_, at| at.elapsed() < INTERVAL);
+        if logged.contains_key(&event) {
             return false;
         }
-        logged.insert(what, Instant::now());
+        logged.insert(event, Instant::now());
         true
     }
 }
@@ -36,10 +36,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_same_is_logged_once_a_minute() {
-        let repeated = LogThrottle::default();
-        assert!(repeated.is_news("a") && !repeated.is_news("a") && repeated.is_news("b"));
-        tokio::time::advance(EVERY).await;
-        assert!(repeated.is_news("a"));
+    async fn a_repeated_event_is_logged_once_a_minute() {
+        let throttle = LogThrottle::default();
+        assert!(throttle.should_log("a") && !throttle.should_log("a") && throttle.should_log("b"));
+        tokio::time::advance(INTERVAL).await;
+        assert!(throttle.should_log("a"));
     }
 }

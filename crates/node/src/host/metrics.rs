@@ -51,20 +51,20 @@ struct AuditLabels {
 
 /// What a command asks for, as metrics tell it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct CommandLabels {
     operation: &'static str,
     /// `None`: its keyspace's default, which is not known yet.
     level: Option<Level>,
 }
 
-impl Asked {
+impl CommandLabels {
     pub(crate) fn of(command: &v1::Command) -> Self {
         let operation = command.operation.as_ref().map_or("none", |op| op.traits().name);
         Self { operation, level: Option::<Level>::from_wire(command.level).unwrap_or_default() }
     }
 
     /// Notes the level that a command without one is served at.
-    pub(crate) fn at(&mut self, level: Level) {
+    pub(crate) fn set_level(&mut self, level: Level) {
         self.level = Some(level);
     }
 
@@ -85,7 +85,7 @@ pub(crate) struct Metrics {
     pub(crate) load_splits: Counter,
     operations: Family<ResultLabels, Counter>,
     operation_seconds: Family<OperationLabels, Histogram>,
-    passed_on: Counter,
+    forwarded: Counter,
     named_fold_bytes: Counter,
     named_folds_refused: Counter,
     elections: Elections,
@@ -109,7 +109,7 @@ impl Metrics {
             load_splits: Counter::default(),
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latencies),
-            passed_on: Counter::default(),
+            forwarded: Counter::default(),
             named_fold_bytes: Counter::default(),
             named_folds_refused: Counter::default(),
             elections: Elections::default(),
@@ -151,7 +151,7 @@ impl Metrics {
         registry.register(
             "passed_on",
             "Operations that this node forwarded to another node; both nodes count them",
-            self.passed_on.clone(),
+            self.forwarded.clone(),
         );
         registry.register(
             "named_fold_bytes",
@@ -225,8 +225,8 @@ impl Metrics {
         self.named_folds_refused.inc();
     }
 
-    pub(crate) fn observe_passed_on(&self) {
-        self.passed_on.inc();
+    pub(crate) fn observe_forwarded(&self) {
+        self.forwarded.inc();
     }
 
     /// Counts the leaderships that a replica wins and loses, for as long as it runs.
@@ -239,7 +239,7 @@ impl Metrics {
         self.elections.times_deposed(range)
     }
 
-    pub(crate) fn observe_reply(&self, asked: Asked, reply: &v1::Reply, took: Duration) {
+    pub(crate) fn observe_reply(&self, command: CommandLabels, reply: &v1::Reply, took: Duration) {
         use v1::reply::Result as Answer;
         let (kind, result) = match &reply.result {
             Some(Answer::Get(_)) => ("get", "ok".to_string()),
@@ -250,7 +250,7 @@ impl Metrics {
             Some(Answer::Error(error)) => ("any", error.reason.clone()),
             None => ("any", "INTERNAL".to_string()),
         };
-        let (operation, level, seconds) = (asked.operation, asked.level(), took.as_secs_f64());
+        let (operation, level, seconds) = (command.operation, command.level(), took.as_secs_f64());
         let labels = ResultLabels { operation, level, result: result.clone() };
         self.operations.get_or_create(&labels).inc();
         self.operation_seconds

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Kv;
 use crate::host::frames::error_reply;
-use crate::host::metrics::Asked;
+use crate::host::metrics::CommandLabels;
 
 /// Waits until every range of a keyspace answers a strict read.
 pub(crate) async fn wait_until_served(kv: &Kv, name: &str, deadline: Instant) -> Result<(), Error> {
@@ -42,7 +42,7 @@ async fn probe(kv: &Kv, keyspace: String, key: Bytes, deadline: Instant) -> Resu
             operation: Some(v1::command::Operation::Get(v1::Get { key: key.clone() })),
             ..v1::Command::default()
         };
-        let (started, asked) = (Instant::now(), Asked::of(&command));
+        let (started, asked) = (Instant::now(), CommandLabels::of(&command));
         let read = async {
             let (keyspace, mut request) = kv.parse(&command, started).await?;
             kv.execute(&mut command, &mut request, &keyspace, started).await

@@ -25,7 +25,7 @@ use self::local_replica::serve;
 use self::search::{Next, Search};
 use super::Kv;
 use crate::cluster::Cluster;
-use crate::host::clock::in_time;
+use crate::host::clock::with_deadline;
 use crate::kv::lookup::{self, DEFAULT};
 use crate::kv::own_writes::session_of_own_writes;
 use crate::kv::request::{Request, WriteId, timeout_of};
@@ -68,7 +68,7 @@ impl Kv {
             let until = give_up_at(&self.cluster, request.deadline, started);
             check_nodes(&self.replicas, session, until).await?;
             // Before the request has any effect, so that its timestamps are above all that the session has seen (INV-2).
-            in_time(until, self.host.clock.admit_session(session.clock())).await?;
+            with_deadline(until, self.host.clock.admit_session(session.clock())).await?;
         }
         let span = tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
         let result = at_an_accepted_level(self, command, request, keyspace, started)
@@ -216,7 +216,7 @@ async fn route_anywhere(
     let own_id = match request.operation.is_write() && request.id.is_none() {
         true => {
             let until = give_up_at(&kv.cluster, request.deadline, started);
-            Some(in_time(until, own_id(kv, &request)).await?)
+            Some(with_deadline(until, own_id(kv, &request)).await?)
         }
         false => None,
     };

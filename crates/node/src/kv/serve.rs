@@ -50,7 +50,7 @@ pub(crate) async fn serve(
 ) -> Result<Answer, Error> {
     let is_write = request.operation.is_write();
     if is_write {
-        kv.host.maybe_unanswered(handle.id())?;
+        kv.host.maybe_drop_reply(handle.id())?;
     }
     let serving = Serving { kv, handle, request, started };
     let served = match request.plan.route {
@@ -68,7 +68,7 @@ pub(crate) async fn serve(
     }
     let mut answer = served.map_err(|error| explained(&kv.cluster, handle, error))?;
     if is_write {
-        kv.host.maybe_unanswered(handle.id())?;
+        kv.host.maybe_drop_reply(handle.id())?;
     }
     meters::count(kv, handle, request);
     if let Some(session) = &mut answer.session {

@@ -12,7 +12,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, OperationId, OperationKind, RangeId, Reason, Timestamp};
 
 use crate::cluster::Cluster;
-use crate::host::clock::in_time;
+use crate::host::clock::with_deadline;
 use crate::kv::request::WriteId;
 use crate::kv::serve::Serving;
 use crate::kv::write_ids::OwnId;
@@ -47,7 +47,7 @@ impl<'a> Serving<'a> {
         let (id, own_id) = match request.id {
             Some(id) => (id, None),
             None => {
-                let own_id = in_time(self.give_up_at(), OwnId::make(kv, kind)).await?;
+                let own_id = with_deadline(self.give_up_at(), OwnId::make(kv, kind)).await?;
                 (own_id.id, Some(own_id))
             }
         };

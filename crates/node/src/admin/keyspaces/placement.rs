@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::control::records::node_info;
 
 /// Between two looks at which nodes are live.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Places replicas on live nodes. If the policy needs other nodes too, they get a minority of each range's voters.
 pub(super) async fn place_on_live(
@@ -21,7 +21,7 @@ pub(super) async fn place_on_live(
     learners: &PerRegion,
     ranges: usize,
 ) -> Result<Vec<ReplicaSet>, Error> {
-    let heard_by = Instant::now() + cluster.liveness_timeout();
+    let deadline = Instant::now() + cluster.liveness_timeout();
     loop {
         let nodes = nodes_with_load(cluster);
         let refusal = match place(&nodes, policy, learners, ranges) {
@@ -35,12 +35,12 @@ pub(super) async fn place_on_live(
         let Ok(placed) = place(&all, policy, learners, ranges) else { return Err(refusal.into()) };
         // A node that has just joined may be live, and not heard yet.
         let may_be_live = |node: &NodeInfo| {
-            !node.live && cluster.peers.state(node.id).heard.is_none() && Instant::now() < heard_by
+            !node.live && cluster.peers.state(node.id).heard.is_none() && Instant::now() < deadline
         };
         if !nodes.iter().any(may_be_live) {
             return if placed.iter().all(has_quorum) { Ok(placed) } else { Err(refusal.into()) };
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -22,7 +22,7 @@ use crate::streams::unfolded::Unfolded;
 type Seconds = Gauge<f64, AtomicU64>;
 
 /// The node at one moment.
-struct Sight<'a> {
+struct NodeView<'a> {
     services: &'a Services,
     directory: Arc<Directory>,
     ranges: Vec<Replica>,
@@ -31,24 +31,24 @@ struct Sight<'a> {
     health: Option<&'a ClusterHealth>,
 }
 
-impl Sight<'_> {
-    fn ranges_that(&self, is_so: impl Fn(&Replica) -> bool) -> u64 {
-        self.ranges.iter().filter(|handle| is_so(handle)).count() as u64
+impl NodeView<'_> {
+    fn count_replicas(&self, predicate: impl Fn(&Replica) -> bool) -> u64 {
+        self.ranges.iter().filter(|handle| predicate(handle)).count() as u64
     }
 }
 
-type Reading = (&'static str, &'static str, fn(&Sight<'_>) -> u64);
+type Reading = (&'static str, &'static str, fn(&NodeView<'_>) -> u64);
 
 /// What rises and falls.
-const LEVELS: &[Reading] = &[
+const GAUGES: &[Reading] = &[
     ("replicas", "Replicas on this node", |at| at.ranges.len() as u64),
     ("leaders", "Replicas on this node that lead their range", |at| {
-        at.ranges_that(|handle| handle.group.leadership().token.is_some())
+        at.count_replicas(|handle| handle.group.leadership().token.is_some())
     }),
     (
         "leaderless_replicas",
         "Replicas on this node without a live leader that has a quorum",
-        |at| at.ranges_that(|handle| !handle.is_led(&at.services.cluster)),
+        |at| at.count_replicas(|handle| !handle.is_led(&at.services.cluster)),
     ),
     ("healthy", "1 if `admin status` on this node reports a healthy cluster", |at| {
         u64::from(at.health.is_some_and(ClusterHealth::healthy))
@@ -90,7 +90,7 @@ const LEVELS: &[Reading] = &[
         at.directory.nodes().filter(|node| at.services.cluster.is_live(node.id)).count() as u64
     }),
     ("ready", "1 if /readyz reports that the node is ready", |at| {
-        u64::from(readiness::obstacles(&at.services.replicas, Level::Strict).is_empty())
+        u64::from(readiness::node_problems(&at.services.replicas, Level::Strict).is_empty())
     }),
     ("clock_unsynced", "1 if the node's clock differs from those of most nodes", |at| {
         u64::from(
@@ -107,7 +107,7 @@ const LEVELS: &[Reading] = &[
 ];
 
 /// What only rises, since the start.
-const TOTALS: &[Reading] = &[
+const COUNTERS: &[Reading] = &[
     ("syncs", "Syncs of the store", |at| at.services.host.committer.stats().syncs()),
     ("synced_writes", "Writes that syncs of the store made durable", |at| {
         at.services.host.committer.stats().completions()
@@ -136,7 +136,7 @@ const TOTALS: &[Reading] = &[
 ];
 
 /// Totals under the names, and with the type, that they had at first: an old name and the total it equals.
-const FORMER: &[(&str, &str)] = &[
+const ALIASES: &[(&str, &str)] = &[
     ("store_syncs", "syncs"),
     ("store_sync_completions", "synced_writes"),
     ("log_purges", "shortened_logs"),
@@ -155,9 +155,9 @@ struct PeerLabels {
 
 /// The metrics that hold what was read last.
 pub(crate) struct Readings {
-    levels: Vec<Gauge>,
-    totals: Vec<Counter>,
-    former: Vec<Gauge>,
+    gauges: Vec<Gauge>,
+    counters: Vec<Counter>,
+    aliases: Vec<Gauge>,
     unfolded_age: Seconds,
     clock_offset: Family<PeerLabels, Seconds>,
     round_trip: Family<PeerLabels, Seconds>,
@@ -165,25 +165,25 @@ pub(crate) struct Readings {
 
 impl Readings {
     pub(crate) fn register(registry: &mut Registry) -> Self {
-        let levels = LEVELS.iter().map(|(name, help, _)| {
+        let gauges = GAUGES.iter().map(|(name, help, _)| {
             let gauge = Gauge::default();
             registry.register(*name, *help, gauge.clone());
             gauge
         });
-        let levels = levels.collect();
-        let totals = TOTALS.iter().map(|(name, help, _)| {
+        let gauges = gauges.collect();
+        let counters = COUNTERS.iter().map(|(name, help, _)| {
             let counter = Counter::default();
             registry.register(*name, *help, counter.clone());
             counter
         });
-        let totals = totals.collect();
-        let former = FORMER.iter().map(|(name, total)| {
+        let counters = counters.collect();
+        let aliases = ALIASES.iter().map(|(name, total)| {
             let gauge = Gauge::default();
             let help = format!("The former name of latitude_{total}_total");
             registry.register(*name, help, gauge.clone());
             gauge
         });
-        let former = former.collect();
+        let aliases = aliases.collect();
         let (unfolded_age, clock_offset, round_trip) =
             (Seconds::default(), Family::default(), Family::default());
         registry.register(
@@ -201,7 +201,7 @@ impl Readings {
             "The smallest recent round trip to a peer",
             round_trip.clone(),
         );
-        Self { levels, totals, former, unfolded_age, clock_offset, round_trip }
+        Self { gauges, counters, aliases, unfolded_age, clock_offset, round_trip }
     }
 
     /// Reads everything again.
@@ -211,7 +211,7 @@ impl Readings {
         kv: Option<&Kv>,
         health: Option<&ClusterHealth>,
     ) {
-        let at = Sight {
+        let at = NodeView {
             services,
             directory: services.cluster.catalog.current(),
             ranges: services.replicas.all(),
@@ -219,13 +219,13 @@ impl Readings {
             usage: services.host.engine.usage(),
             health,
         };
-        for (gauge, (_, _, read)) in self.levels.iter().zip(LEVELS) {
+        for (gauge, (_, _, read)) in self.gauges.iter().zip(GAUGES) {
             gauge.set(read(&at) as i64);
         }
-        for (counter, (name, _, read)) in self.totals.iter().zip(TOTALS) {
+        for (counter, (name, _, read)) in self.counters.iter().zip(COUNTERS) {
             let total = read(&at);
             counter.inner().store(total, Ordering::Relaxed);
-            for (gauge, _) in self.former.iter().zip(FORMER).filter(|(_, (_, of))| of == name) {
+            for (gauge, _) in self.aliases.iter().zip(ALIASES).filter(|(_, (_, of))| of == name) {
                 gauge.set(total as i64);
             }
         }

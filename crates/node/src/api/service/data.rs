@@ -21,7 +21,7 @@ use crate::api::gateway::Gateway;
 use crate::api::http::parse_timeout;
 use crate::auth::access::Principal;
 use crate::host::Host;
-use crate::host::frames::{fitting, fitting_batch, refused};
+use crate::host::frames::{fit_reply, fit_batch, refused};
 
 /// The most bytes of a batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -34,7 +34,7 @@ impl Latitude for Services {
         let mut command = request.into_inner();
         command.tag = 0;
         limit_timeout(&mut command, deadline).map_err(status)?;
-        let held = room(&self.host, &unsent, &mut command).await.map_err(status)?;
+        let held = reserve_reply(&self.host, &unsent, &mut command).await.map_err(status)?;
         unary(execute(&self.gateway, &principal, command, held).await)
     }
 
@@ -59,13 +59,13 @@ impl Latitude for Services {
             return Err(status(Error::new(Reason::BatchTooLarge, message)));
         }
         // None waits for room: it would wait for the others, and they for it.
-        let answers = batch
+        let replies = batch
             .commands
             .into_iter()
             .map(|command| execute(&self.gateway, &principal, command, unsent.hold(0)));
         let (replies, held): (Vec<_>, Vec<_>) =
-            futures::future::join_all(answers).await.into_iter().unzip();
-        let reply = v1::BatchReply { replies: fitting_batch(replies) };
+            futures::future::join_all(replies).await.into_iter().unzip();
+        let reply = v1::BatchReply { replies: fit_batch(replies) };
         drop(held);
         let held = unsent.hold(reply.encoded_len());
         Ok(holding(reply, held))
@@ -122,7 +122,7 @@ impl Latitude for Services {
 }
 
 /// A reply, and the room for it.
-pub(super) type Answered = (v1::Reply, Held);
+pub(super) type HeldReply = (v1::Reply, Held);
 
 /// Does what a command says; its reply is one that a message can carry, and the node can hold.
 pub(super) async fn execute(
@@ -130,11 +130,11 @@ pub(super) async fn execute(
     principal: &Principal,
     mut command: v1::Command,
     held: Held,
-) -> Answered {
-    let reply = fitting(gateway.execute(principal, &mut command).await);
-    match held.settled(&reply) {
+) -> HeldReply {
+    let reply = fit_reply(gateway.execute(principal, &mut command).await);
+    match held.resize_for(&reply) {
         Ok(held) => (reply, held),
-        Err(held) => (refused(&reply, &no_room()), held),
+        Err(held) => (refused(&reply, &too_many_unread()), held),
     }
 }
 
@@ -161,7 +161,7 @@ fn limit_timeout(command: &mut v1::Command, call: Option<Duration>) -> Result<()
 }
 
 /// A reply as the answer of a unary call.
-fn unary((reply, held): Answered) -> Result<Response<v1::Reply>, Status> {
+fn unary((reply, held): HeldReply) -> Result<Response<v1::Reply>, Status> {
     match &reply.result {
         Some(v1::reply::Result::Error(error)) => {
             Err(status(Error::from_wire(error.clone()).map_err(status)?))
@@ -171,11 +171,11 @@ fn unary((reply, held): Answered) -> Result<Response<v1::Reply>, Status> {
 }
 
 /// Waits for room for the answer to a command, for half of its time at most: with the rest it is served.
-async fn room(host: &Host, unsent: &Arc<Unsent>, command: &mut v1::Command) -> Result<Held, Error> {
+async fn reserve_reply(host: &Host, unsent: &Arc<Unsent>, command: &mut v1::Command) -> Result<Held, Error> {
     if let Some(held) = unsent.reserve(command) {
         return Ok(held);
     }
-    let patience = match command.timeout_ms {
+    let wait_max = match command.timeout_ms {
         0 => host.config.limits.default_timeout,
         ms => Duration::from_millis(u64::from(ms)),
     } / 2;
@@ -187,12 +187,12 @@ async fn room(host: &Host, unsent: &Arc<Unsent>, command: &mut v1::Command) -> R
             }
         }
     };
-    let held = timeout(patience, reserved).await.map_err(|_| no_room())?;
-    command.timeout_ms = (patience.as_millis() as u32).max(1);
+    let held = timeout(wait_max, reserved).await.map_err(|_| too_many_unread())?;
+    command.timeout_ms = (wait_max.as_millis() as u32).max(1);
     Ok(held)
 }
 
-fn no_room() -> Error {
+fn too_many_unread() -> Error {
     let message = "too many unread replies: read them, then retry";
     Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(100))
 }

@@ -24,7 +24,7 @@ use crate::auth::{Auth, limiter};
 use crate::cluster::incarnations;
 use crate::cluster::peers::CLOCK_REFUSED;
 use crate::control::{Control, health, loads, members};
-use crate::host::frames::first_of;
+use crate::host::frames::take_frame_messages;
 use crate::replica::closed_timestamps;
 use crate::streams;
 
@@ -60,46 +60,46 @@ impl Peer {
         frames: mpsc::Sender<Result<Frame, Status>>,
     ) {
         let (from, cluster) = (self.id, &self.control.cluster);
-        let mut in_hand: FuturesUnordered<BoxFuture<'static, Message>> = FuturesUnordered::new();
+        let mut in_flight: FuturesUnordered<BoxFuture<'static, Message>> = FuturesUnordered::new();
         let mut ready: Vec<Message> = Vec::new();
         let mut open = true;
-        let mut spoke = Instant::now();
-        let speaks_within = cluster.peers.silence_max() / 2;
+        let mut last_sent = Instant::now();
+        let keepalive_interval = cluster.peers.silence_max() / 2;
         loop {
-            while let Some(Some(message)) = in_hand.next().now_or_never() {
+            while let Some(Some(message)) = in_flight.next().now_or_never() {
                 ready.push(message);
             }
             tokio::select! {
                 biased;
                 permit = frames.reserve(), if !ready.is_empty() => match permit {
                     Ok(permit) => {
-                        permit.send(Ok(cluster.peers.frame(first_of(&mut ready))));
-                        spoke = Instant::now();
+                        permit.send(Ok(cluster.peers.frame(take_frame_messages(&mut ready))));
+                        last_sent = Instant::now();
                     }
                     Err(_) => return,
                 },
-                Some(message) = in_hand.next(), if !in_hand.is_empty() => ready.push(message),
+                Some(message) = in_flight.next(), if !in_flight.is_empty() => ready.push(message),
                 frame = incoming.next(), if open => match frame {
                     Some(Ok(frame)) => {
-                        let heard = match cluster.catalog.current().is_gone(from) {
+                        let checked = match cluster.catalog.current().is_gone(from) {
                             true => Err(incarnations::has_left(from)),
                             false => cluster.incarnations.hear(from, &frame),
                         };
-                        if let Err(why) = heard {
+                        if let Err(why) = checked {
                             drop(frames.send(Err(Status::permission_denied(why))).await);
                             return;
                         }
-                        self.take_frame(frame, &mut in_hand, &mut ready).await;
+                        self.on_frame(frame, &mut in_flight, &mut ready).await;
                     }
                     Some(Err(_)) | None => open = false,
                 },
                 // What takes long (a snapshot is installed) is under way: a peer that hears nothing would give it up, and
                 // ask for it again.
-                () = sleep_until(spoke + speaks_within), if !in_hand.is_empty() => {
+                () = sleep_until(last_sent + keepalive_interval), if !in_flight.is_empty() => {
                     match frames.try_send(Ok(cluster.peers.frame(Vec::new()))) {
                         Err(TrySendError::Closed(_)) => return,
                         // With so many to be sent nothing need be said.
-                        Ok(()) | Err(TrySendError::Full(_)) => spoke = Instant::now(),
+                        Ok(()) | Err(TrySendError::Full(_)) => last_sent = Instant::now(),
                     }
                 }
                 else => return,
@@ -108,10 +108,10 @@ impl Peer {
     }
 
     /// Dispatches a frame's messages in order. A frame that is refused for its clock has no effect (INV-2).
-    async fn take_frame(
+    async fn on_frame(
         &self,
         frame: Frame,
-        in_hand: &mut FuturesUnordered<BoxFuture<'static, Message>>,
+        in_flight: &mut FuturesUnordered<BoxFuture<'static, Message>>,
         ready: &mut Vec<Message>,
     ) {
         let Control { host, cluster, .. } = &*self.control;
@@ -130,9 +130,9 @@ impl Peer {
                 Reply::Ready(message) => ready.push(message),
                 Reply::InOrder(mut work) => match futures::poll!(&mut work) {
                     Poll::Ready(message) => ready.push(message),
-                    Poll::Pending => in_hand.push(work),
+                    Poll::Pending => in_flight.push(work),
                 },
-                Reply::Later(work) => in_hand.push(work),
+                Reply::Later(work) => in_flight.push(work),
             }
         }
     }
@@ -210,7 +210,7 @@ impl Peer {
     fn audit(&self, call: Call, body: Bytes) -> Reply {
         let replicas = Arc::clone(&self.control.replicas);
         Reply::Later(Box::pin(async move {
-            call.outcome(audit::answer(&replicas, call.range, body).await)
+            call.outcome(audit::on_request(&replicas, call.range, body).await)
         }))
     }
 
@@ -226,7 +226,7 @@ impl Peer {
     }
 
     fn tokens(&self, call: Call, body: Bytes) -> Reply {
-        Reply::Ready(call.outcome(limiter::answer(&self.auth, body)))
+        Reply::Ready(call.outcome(limiter::on_fetch(&self.auth, body)))
     }
 
     fn health(&self, call: Call, body: Bytes) -> Reply {

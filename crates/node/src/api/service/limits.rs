@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::{Services, principal, status};
 use crate::auth::Auth;
 use crate::auth::access::{self, Principal};
-use crate::auth::limiter::{self, Limit, Of};
+use crate::auth::limiter::{self, Limit, LimitKind};
 use crate::auth::quota::Quota;
 use crate::kv::lookup::{self, DEFAULT};
 use crate::replica::Replicas;
@@ -60,5 +60,5 @@ async fn take(
     )?;
     let keyspace = lookup::keyspace(replicas, keyspace).await?;
     let name = [&keyspace.id.0.to_be_bytes(), key.as_bytes()].concat();
-    limiter::take(auth, &Limit::new(Of::Application, &name, rate), tokens).await
+    limiter::take(auth, &Limit::new(LimitKind::Application, &name, rate), tokens).await
 }

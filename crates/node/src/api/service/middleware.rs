@@ -33,7 +33,7 @@ pub(super) async fn guard(
 ) -> Response {
     match has_left(&services.cluster, request.uri().path()) {
         Some(error) => status(error).into_http(),
-        None => on_its_connection(&services, request, next).await,
+        None => check_and_run(&services, request, next).await,
     }
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn add_date(State(clock): State<Clock>, mut response: Response)
 }
 
 /// Answers a request if it is allowed and its connection has a seat, and counts what waits to be sent on it.
-pub(super) async fn on_its_connection(
+pub(super) async fn check_and_run(
     services: &Services,
     mut request: Request,
     next: Next,
@@ -71,7 +71,7 @@ pub(super) async fn on_its_connection(
         };
     // Without a seat an anonymous client gives way when the node is full.
     let caller = if principal.is_anonymous() { Caller::Other } else { caller(path) };
-    if let Err(error) = services.connections.seat(&connection, caller) {
+    if let Err(error) = services.connections.assign_slot(&connection, caller) {
         return status(error).into_http();
     }
     let quota = Quota::of(&services.cluster, &principal);
@@ -87,7 +87,7 @@ pub(super) async fn on_its_connection(
         failed.as_ref().map(error_from_status).as_ref(),
     );
     if let Some(quota) = quota {
-        quota.tell(&services.auth, response.headers_mut());
+        quota.add_headers(&services.auth, response.headers_mut());
     }
     let held = response.extensions_mut().remove::<Arc<Held>>();
     let unsent = Arc::clone(connection.unsent());
@@ -130,7 +130,7 @@ pub(super) fn malformed(status: &Status) -> Option<Status> {
 }
 
 /// The library answers such bytes before any of ours sees them, as a fault of the server's.
-pub(super) async fn tell_malformed(response: Response) -> Response {
+pub(super) async fn map_decode_error(response: Response) -> Response {
     match Status::from_header_map(response.headers()).as_ref().and_then(malformed) {
         Some(status) => status.into_http(),
         None => response,

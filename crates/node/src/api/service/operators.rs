@@ -29,11 +29,11 @@ impl Admin for Services {
         &self,
         request: Request<v1::InitRequest>,
     ) -> Result<Response<v1::InitReply>, Status> {
-        let patience = match request.into_inner().timeout_ms {
+        let timeout = match request.into_inner().timeout_ms {
             0 => Duration::from_secs(30),
             ms => Duration::from_millis(u64::from(ms)),
         };
-        bootstrap::init(&self.bootstrap, patience).await.map(Response::new).map_err(status)
+        bootstrap::init(&self.bootstrap, timeout).await.map(Response::new).map_err(status)
     }
 
     async fn status(
@@ -74,8 +74,8 @@ impl Admin for Services {
         request: Request<v1::SetOriginRequest>,
     ) -> Result<Response<v1::SetOriginReply>, Status> {
         let control = self.joined().await?;
-        let passed_on = forward::is_passed_on(&request);
-        let reply = origins::set(&control.kv, logged(request)?, passed_on).await;
+        let forwarded = forward::is_forwarded(&request);
+        let reply = origins::set(&control.kv, logged(request)?, forwarded).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -84,8 +84,8 @@ impl Admin for Services {
         request: Request<v1::ListRangesRequest>,
     ) -> Result<Response<v1::ListRangesReply>, Status> {
         let control = self.joined().await?;
-        let passed_on = forward::is_passed_on(&request);
-        let reply = ranges::list(&control.replicas, request.into_inner(), passed_on).await;
+        let forwarded = forward::is_forwarded(&request);
+        let reply = ranges::list(&control.replicas, request.into_inner(), forwarded).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -143,8 +143,8 @@ impl Admin for Services {
         request: Request<v1::ListMovesRequest>,
     ) -> Result<Response<v1::ListMovesReply>, Status> {
         let control = self.joined().await?;
-        let passed_on = forward::is_passed_on(&request);
-        moves::list(control, passed_on).await.map(Response::new).map_err(status)
+        let forwarded = forward::is_forwarded(&request);
+        moves::list(control, forwarded).await.map(Response::new).map_err(status)
     }
 
     async fn split_range(
@@ -152,8 +152,8 @@ impl Admin for Services {
         request: Request<v1::SplitRangeRequest>,
     ) -> Result<Response<v1::SplitRangeReply>, Status> {
         let control = self.joined().await?;
-        let passed_on = forward::is_passed_on(&request);
-        let reply = ranges::split_range(&control.kv, &logged(request)?, passed_on).await;
+        let forwarded = forward::is_forwarded(&request);
+        let reply = ranges::split_range(&control.kv, &logged(request)?, forwarded).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -171,7 +171,7 @@ impl Admin for Services {
         request: Request<v1::PlanRequest>,
     ) -> Result<Response<v1::PlanReply>, Status> {
         let control = self.joined().await?;
-        let reply = rebalancer::answer(control, &request.into_inner()).await;
+        let reply = rebalancer::plan_moves(control, &request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -181,7 +181,7 @@ impl Admin for Services {
     ) -> Result<Response<v1::LoadReply>, Status> {
         let control = self.joined().await?;
         let reply =
-            admin::load::answer(&control.kv, &principal(&request)?, request.get_ref()).await;
+            admin::load::report(&control.kv, &principal(&request)?, request.get_ref()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -229,12 +229,12 @@ impl Admin for Services {
     ) -> Result<Response<v1::SetUserReply>, Status> {
         let control = self.joined().await?;
         meta::check_quorum(&control.cluster).map_err(status)?;
-        let mut shown = request.get_ref().clone();
-        shown.password =
-            shown.password.map(|new| if new.is_empty() { new } else { "(hidden)".into() });
+        let mut redacted = request.get_ref().clone();
+        redacted.password =
+            redacted.password.map(|new| if new.is_empty() { new } else { "(hidden)".into() });
         // A token may stand in the place of its id, by mistake.
-        shown.revoke_tokens.iter_mut().for_each(|id| id.truncate(id.floor_char_boundary(8)));
-        access_log::change(&principal(&request)?, &shown);
+        redacted.revoke_tokens.iter_mut().for_each(|id| id.truncate(id.floor_char_boundary(8)));
+        access_log::change(&principal(&request)?, &redacted);
         let reply = admin::users::set_user(&self.auth, &control.kv, request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
@@ -262,8 +262,8 @@ impl Admin for Services {
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderReply>, Status> {
         let control = self.joined().await?;
-        let passed_on = forward::is_passed_on(&request);
-        let reply = ranges::transfer_leader(&control.replicas, logged(request)?, passed_on).await;
+        let forwarded = forward::is_forwarded(&request);
+        let reply = ranges::transfer_leader(&control.replicas, logged(request)?, forwarded).await;
         reply.map(Response::new).map_err(status)
     }
 }

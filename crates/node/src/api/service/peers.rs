@@ -39,13 +39,13 @@ impl Peer for Services {
         let met = self.cluster.incarnations.meet(from, &greeting).await;
         met.map_err(Status::permission_denied)?;
         self.cluster.peers.met(from, &greeting);
-        let (frames, answers) = mpsc::channel(16);
+        let (frames, replies) = mpsc::channel(16);
         let hello = self.cluster.peers.hello(from, greeting.class);
         frames.send(Ok(hello)).await.map_err(|_| Status::internal("the connection is closed"))?;
         let peer =
             exchange::Peer { id: from, auth: Arc::clone(&self.auth), control: Arc::clone(control) };
         self.host.tasks.spawn("peer connection", peer.serve(incoming, frames));
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
     async fn identify(

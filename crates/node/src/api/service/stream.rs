@@ -14,12 +14,12 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::data::{Answered, execute, too_many_commands};
+use super::data::{HeldReply, execute, too_many_commands};
 use super::middleware::malformed;
 use crate::api::backpressure::{Held, Unsent};
 use crate::api::gateway::Gateway;
 use crate::auth::access::Principal;
-use crate::host::frames::first_of;
+use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
 
 /// Commands of one stream in hand, or answered and not sent, at once; more wait in the connection.
@@ -36,57 +36,57 @@ type HeldFrame = (v1::ReplyFrame, Vec<Held>);
 ///
 /// The stream's own task serves the first ones, which costs least. When a client sends many at once, further
 /// tasks serve the rest, so that one connection can use every core.
-struct InHand {
+struct InFlight {
     gateway: Arc<Gateway>,
     principal: Principal,
-    here: FuturesUnordered<BoxFuture<'static, Answered>>,
+    inline: FuturesUnordered<BoxFuture<'static, HeldReply>>,
     /// How many other tasks serve.
-    elsewhere: usize,
-    answers: mpsc::UnboundedReceiver<Answered>,
-    answer: mpsc::UnboundedSender<Answered>,
+    spawned: usize,
+    replies_rx: mpsc::UnboundedReceiver<HeldReply>,
+    replies_tx: mpsc::UnboundedSender<HeldReply>,
     /// They end with the stream.
     tasks: JoinSet<()>,
 }
 
-impl InHand {
+impl InFlight {
     fn new(gateway: Arc<Gateway>, principal: Principal) -> Self {
-        let (answer, answers) = mpsc::unbounded_channel();
-        let (here, tasks) = (FuturesUnordered::new(), JoinSet::new());
-        Self { gateway, principal, here, elsewhere: 0, answers, answer, tasks }
+        let (replies_tx, replies_rx) = mpsc::unbounded_channel();
+        let (inline, tasks) = (FuturesUnordered::new(), JoinSet::new());
+        Self { gateway, principal, inline, spawned: 0, replies_rx, replies_tx, tasks }
     }
 
     fn len(&self) -> usize {
-        self.here.len() + self.elsewhere
+        self.inline.len() + self.spawned
     }
 
     fn begin(&mut self, commands: Vec<(v1::Command, Held)>) {
         let mut commands = commands.into_iter();
-        let room = TASK_COMMANDS.saturating_sub(self.here.len());
+        let room = TASK_COMMANDS.saturating_sub(self.inline.len());
         for (command, held) in commands.by_ref().take(room) {
             let (gateway, principal) = (Arc::clone(&self.gateway), self.principal.clone());
-            self.here
+            self.inline
                 .push(async move { execute(&gateway, &principal, command, held).await }.boxed());
         }
         while self.tasks.try_join_next().is_some() {}
         loop {
-            let some: Vec<_> = commands.by_ref().take(TASK_COMMANDS).collect();
-            if some.is_empty() {
+            let chunk: Vec<_> = commands.by_ref().take(TASK_COMMANDS).collect();
+            if chunk.is_empty() {
                 return;
             }
-            self.elsewhere += some.len();
+            self.spawned += chunk.len();
             let (gateway, principal) = (Arc::clone(&self.gateway), self.principal.clone());
-            self.tasks.spawn(serve_some(gateway, principal, some, self.answer.clone()));
+            self.tasks.spawn(serve_chunk(gateway, principal, chunk, self.replies_tx.clone()));
         }
     }
 
     /// The next answer; `None` if nothing is in hand.
-    async fn next(&mut self) -> Option<Answered> {
+    async fn next(&mut self) -> Option<HeldReply> {
         tokio::select! {
             biased;
-            Some(answered) = self.here.next(), if !self.here.is_empty() => Some(answered),
-            Some(answered) = self.answers.recv(), if self.elsewhere > 0 => {
-                self.elsewhere -= 1;
-                Some(answered)
+            Some(reply) = self.inline.next(), if !self.inline.is_empty() => Some(reply),
+            Some(reply) = self.replies_rx.recv(), if self.spawned > 0 => {
+                self.spawned -= 1;
+                Some(reply)
             }
             else => None,
         }
@@ -94,18 +94,18 @@ impl InHand {
 }
 
 /// Serves commands side by side, and passes on each answer when it is there.
-async fn serve_some(
+async fn serve_chunk(
     gateway: Arc<Gateway>,
     principal: Principal,
     commands: Vec<(v1::Command, Held)>,
-    answer: mpsc::UnboundedSender<Answered>,
+    replies_tx: mpsc::UnboundedSender<HeldReply>,
 ) {
-    let answers =
+    let replies =
         commands.into_iter().map(|(command, held)| execute(&gateway, &principal, command, held));
-    let mut answers: FuturesUnordered<_> = answers.collect();
-    while let Some(answered) = answers.next().await {
+    let mut replies: FuturesUnordered<_> = replies.collect();
+    while let Some(reply) = replies.next().await {
         // The receiver lives as long as the stream, and this task no longer.
-        let _ = answer.send(answered);
+        let _ = replies_tx.send(reply);
     }
 }
 
@@ -132,35 +132,35 @@ async fn serve(
 ) {
     // Of the last frame, those that have not begun.
     let mut waiting: VecDeque<v1::Command> = VecDeque::new();
-    let mut in_hand = InHand::new(gateway, principal);
+    let mut in_flight = InFlight::new(gateway, principal);
     let mut ready: Vec<v1::Reply> = Vec::new();
     let mut ready_held: Vec<Held> = Vec::new();
     let mut open = true;
     loop {
-        while let Some(Some((reply, held))) = in_hand.next().now_or_never() {
+        while let Some(Some((reply, held))) = in_flight.next().now_or_never() {
             ready.push(reply);
             ready_held.push(held);
         }
         let mut begin = Vec::new();
-        while in_hand.len() + begin.len() + ready.len() < STREAM_COMMANDS_MAX
+        while in_flight.len() + begin.len() + ready.len() < STREAM_COMMANDS_MAX
             && let Some(held) = waiting.front().and_then(|command| unsent.reserve(command))
             && let Some(command) = waiting.pop_front()
         {
             begin.push((command, held));
         }
-        in_hand.begin(begin);
+        in_flight.begin(begin);
         tokio::select! {
             biased;
             permit = frames.reserve(), if !ready.is_empty() => match permit {
                 Ok(permit) => {
-                    let replies = first_of(&mut ready);
+                    let replies = take_frame_messages(&mut ready);
                     let held = ready_held.drain(..replies.len()).collect();
                     permit.send(Ok((v1::ReplyFrame { replies }, held)));
                 }
                 // The client is gone. What it began goes on to its end, unheard.
                 Err(_) => return,
             },
-            Some((reply, held)) = in_hand.next() => {
+            Some((reply, held)) = in_flight.next() => {
                 ready.push(reply);
                 ready_held.push(held);
             }

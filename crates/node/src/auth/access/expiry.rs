@@ -11,22 +11,22 @@ use tokio::time::{Instant, sleep};
 
 use crate::auth::Auth;
 
-const CONFIRM_EVERY: Duration = Duration::from_secs(5);
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// Confirms the directory with a quorum of the meta range, for as long as the node runs.
-pub(crate) async fn keep_confirmed<F: Future<Output = bool>>(
+pub(crate) async fn run<F: Future<Output = bool>>(
     auth: Arc<Auth>,
     refresh: impl Fn() -> F,
 ) {
-    let every = CONFIRM_EVERY.min(auth.host.config.limits.permissions_age_max / 8);
+    let interval = CONFIRM_INTERVAL.min(auth.host.config.limits.permissions_age_max / 8);
 
     let mut was_expired = false;
     loop {
-        let asked = Instant::now();
+        let started = Instant::now();
         let is_confirmed = refresh().await;
         if is_confirmed {
-            *auth.permissions_confirmed.lock() = Some(asked);
+            *auth.permissions_confirmed.lock() = Some(started);
         }
         let warning = warning(&auth);
         match (&warning, was_expired) {
@@ -35,18 +35,18 @@ pub(crate) async fn keep_confirmed<F: Future<Output = bool>>(
             _ => {}
         }
         was_expired = warning.is_some();
-        sleep(if is_confirmed { every } else { RETRY_AFTER }).await;
+        sleep(if is_confirmed { interval } else { RETRY_AFTER }).await;
     }
 }
 
 /// What to tell an operator, if the users and roles were not confirmed for too long.
 pub(crate) fn warning(auth: &Auth) -> Option<String> {
-    let most = auth.host.config.limits.permissions_age_max;
+    let age_max = auth.host.config.limits.permissions_age_max;
     let confirmed = auth.permissions_confirmed.lock().unwrap_or(auth.host.started);
-    (auth.host.net.is_encrypted() && confirmed.elapsed() > most).then(|| {
+    (auth.host.net.is_encrypted() && confirmed.elapsed() > age_max).then(|| {
         format!(
             "the node serves only root: it cannot reach a quorum of the meta range, and could not confirm its users and \
-             roles for {most:?} (--permissions-max-age)"
+             roles for {age_max:?} (--permissions-max-age)"
         )
     })
 }
@@ -58,5 +58,5 @@ pub(super) fn check(auth: &Auth) -> Result<(), Error> {
     }
     // The directory of another node may be older than the one that this node enforced before its restart.
     let is_confirmed = auth.permissions_confirmed.lock().is_some();
-    if is_confirmed || auth.cluster.catalog.is_local() { Ok(()) } else { Err(super::not_known()) }
+    if is_confirmed || auth.cluster.catalog.is_local() { Ok(()) } else { Err(super::users_not_loaded()) }
 }

@@ -7,7 +7,7 @@ use latitude_rpc::Credentials;
 use latitude_rpc::net::Identity;
 use latitude_types::{Error, Reason};
 
-use super::{expiry, is_known, not_known};
+use super::{expiry, has_users, users_not_loaded};
 use crate::auth::login::{Attempt, Remembered, token_hash, wrong_password};
 use crate::auth::{Auth, access_log};
 
@@ -84,14 +84,14 @@ impl Principal {
         credentials: Credentials,
     ) -> Result<Self, Error> {
         let (directory, from) = (auth.cluster.catalog.current(), Arc::clone(&remote.address));
-        if !is_known(&directory) {
-            return Err(not_known());
+        if !has_users(&directory) {
+            return Err(users_not_loaded());
         }
         match credentials {
             Credentials::Token(token) => {
                 let hash = token_hash(&token);
                 let user = directory.users().of_token(&hash);
-                let user = user.ok_or_else(|| unproved("the token is wrong, or was revoked"))?;
+                let user = user.ok_or_else(|| unauthenticated("the token is wrong, or was revoked"))?;
                 Ok(Self::new(&user.name, Proof::Token(hash), from))
             }
             Credentials::Password { user, password } => {
@@ -124,7 +124,7 @@ impl Principal {
         let Some(name) = self.user().filter(|name| *name != ROOT) else { return Ok(()) };
         let users = directory.users();
         let why = match (&self.0.proof, users.user(name)) {
-            _ if !is_known(directory) => return Err(not_known()),
+            _ if !has_users(directory) => return Err(users_not_loaded()),
             (Proof::Nothing, None) => {
                 "the node requires authentication: use --cert, --user or LATITUDE_TOKEN"
                     .to_owned()
@@ -147,7 +147,7 @@ impl Principal {
             }
             _ => return Ok(()),
         };
-        Err(unproved(&why))
+        Err(unauthenticated(&why))
     }
 
     /// The address of its connection.
@@ -174,6 +174,6 @@ impl Principal {
     }
 }
 
-pub(super) fn unproved(why: &str) -> Error {
+pub(super) fn unauthenticated(why: &str) -> Error {
     Error::new(Reason::Unauthenticated, why)
 }

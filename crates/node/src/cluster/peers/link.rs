@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::addresses::client;
 use super::{CLOCK_REFUSED, Peers};
-use crate::host::frames::{FRAME_BYTES_MAX, first_of};
+use crate::host::frames::{FRAME_BYTES_MAX, take_frame_messages};
 
 /// Pause before a broken connection is made again: doubles up to the last.
 const RECONNECT_PAUSE: (Duration, Duration) =
@@ -134,14 +134,14 @@ impl Peers {
             Ok(Err(status)) => {
                 // It lives and wants nothing to do with this node: no retry mends that, a person must.
                 if status.code() == tonic::Code::PermissionDenied {
-                    if self.inner.refusals.is_news((node, status.message().to_string())) {
+                    if self.inner.refusals.should_log((node, status.message().to_string())) {
                         tracing::warn!(peer = %node, address, reason = status.message(), "refused");
                     }
                     self.inner.incarnations.turned_away(node, status.message());
                 }
                 let reason = latitude_rpc::error_from_status(&status).message;
                 if (reason.contains("certificate") || reason.contains("TLS"))
-                    && self.inner.refusals.is_news((node, reason.clone()))
+                    && self.inner.refusals.should_log((node, reason.clone()))
                 {
                     tracing::warn!(peer = %node, address, reason, "cannot connect");
                 }
@@ -182,7 +182,7 @@ impl Peers {
                     }
                 },
                 permit = frames.reserve(), if ready => match permit {
-                    Ok(permit) => permit.send(self.frame(first_of(&mut calls.unsent))),
+                    Ok(permit) => permit.send(self.frame(take_frame_messages(&mut calls.unsent))),
                     Err(_) => return TransportError(format!("{node}: the connection is gone")),
                 },
                 call = queue.recv(), if !ready => match call {
@@ -349,7 +349,7 @@ mod tests {
         let mut frames = Vec::new();
         loop {
             calls.gather(&mut waiting);
-            let messages = first_of(&mut calls.unsent);
+            let messages = take_frame_messages(&mut calls.unsent);
             if messages.is_empty() {
                 break;
             }

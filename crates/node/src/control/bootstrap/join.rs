@@ -35,7 +35,7 @@ pub(super) async fn look_for_cluster(bootstrap: Arc<Bootstrap>) {
             };
             if let Err(error) = tried
                 && started.elapsed() >= QUIET_FOR
-                && failures.is_news((address, error.clone()))
+                && failures.should_log((address, error.clone()))
             {
                 tracing::warn!(
                     address,

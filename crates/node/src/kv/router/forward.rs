@@ -35,7 +35,7 @@ pub(super) async fn forward(
         }
         _ => {
             Mark::PassedOn.hit();
-            cluster.host.metrics.observe_passed_on();
+            cluster.host.metrics.observe_forwarded();
             Ok(reply)
         }
     }

@@ -13,7 +13,7 @@ use latitude_types::{
 use tokio::time::Instant;
 
 use super::{Accepted, result_of};
-use crate::host::clock::in_time;
+use crate::host::clock::with_deadline;
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::streams::Draft;
@@ -64,7 +64,7 @@ impl Serving<'_> {
             kv.host.clock.admit(write.latest_birth()).await?;
             kv.host.clock.merge(origin.admitted.time).await
         };
-        in_time(self.give_up_at(), admitted).await?;
+        with_deadline(self.give_up_at(), admitted).await?;
         let is_causal = request.plan.level == Level::Causal;
         if is_causal {
             // What it is to follow must be here, or reads of it here would wait (pitfall B12).

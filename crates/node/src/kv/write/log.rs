@@ -10,7 +10,7 @@ use latitude_types::{Dependencies, Error, Key, OperationKind, OriginTimestamps, 
 use tokio::time::timeout_at;
 
 use super::{Accepted, result_of, version_of};
-use crate::host::clock::in_time;
+use crate::host::clock::with_deadline;
 use crate::kv::read::capped_to_wire;
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
@@ -35,7 +35,7 @@ impl Serving<'_> {
         )
         .retry_after(Duration::from_millis(100)));
         }
-        in_time(self.give_up_at(), kv.host.clock.admit(write.latest_birth())).await?;
+        with_deadline(self.give_up_at(), kv.host.clock.admit(write.latest_birth())).await?;
         let mut need =
             request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
         // A log write does not name the values that it removes, so all that its session saw must be folded first
