@@ -28,7 +28,7 @@ fn invalid(message: String) -> Error {
     Error::new(Reason::ArgumentInvalid, message)
 }
 
-/// The name of a range's keyspace, for a person.
+/// The display name of a range's keyspace.
 pub(crate) fn name_of_keyspace(directory: &Directory, range: RangeId) -> String {
     let keyspace = directory.range(range).map(|record| record.keyspace);
     let found = directory.keyspaces().find(|of| Some(of.id) == keyspace);

@@ -45,11 +45,11 @@ use crate::kv::Kv;
 use crate::replica::Replicas;
 use crate::streams::{LocalMarks, Streams};
 
-/// How long a stopping node waits for others to take over its ranges.
+/// How long a stopping node waits for its leadership transfers.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it then waits for what it has in hand.
+/// How long it then waits for requests in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long all of that may take, and what the store must still write.
+/// The limit for the whole shutdown, including the store's last writes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running node.
@@ -58,27 +58,27 @@ pub struct Node {
     server: JoinHandle<()>,
 }
 
-/// A node did not start.
+/// The reason why a node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The store cannot be used.
     #[error(transparent)]
     Storage(#[from] latitude_storage::Error),
-    /// The store's rows about the node cannot be used.
+    /// The node's identity in the store is invalid.
     #[error("{0}")]
     Identity(String),
-    /// The address cannot be listened on.
+    /// The listen address cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: String,
-        /// What the system says.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// What is left of snapshots in the store cannot be used.
+    /// The snapshots left in the store cannot be recovered.
     #[error("cannot recover the store's snapshots: {0}")]
     Snapshots(String),
-    /// A fault of ours.
+    /// An internal error.
     #[error("{0}")]
     Internal(String),
 }
@@ -96,7 +96,7 @@ impl Node {
         let mut identity = Identity::load(&*engine, config.store)?;
         let promise = Promise::of_start(&*engine, &config)?;
         let silent_until = promise.silent_until();
-        // Decided before anything is synced: a sync may hide what was found.
+        // Check for damage before the first sync, which may hide it.
         if let Some(damage) = engine.damage() {
             let reason = format!("{damage}: its replicas neither vote nor serve. {REPLACE_STORE}");
             tracing::error!(%reason, "the store is damaged");
@@ -171,17 +171,17 @@ impl Node {
         Ok(Self { services, server })
     }
 
-    /// Where the node listens: its port is known here if it was chosen by the system.
+    /// The bound address, including the port if the system chose it.
     pub fn listens_on(&self) -> &str {
         &self.services.host.listens_on
     }
 
-    /// What an operator should know about the safety of the node.
+    /// Safety warnings for the operator.
     pub fn warnings(&self) -> Vec<String> {
         admin::status::warnings(&self.services.auth)
     }
 
-    /// What the node holds true of local writes at this moment; `None` while it is in no cluster.
+    /// The node's current watermarks of local writes. `None` until it has joined a cluster.
     pub fn local_marks(&self) -> Option<LocalMarks> {
         self.services.control.get().ok().map(|control| control.streams.marks())
     }
@@ -191,15 +191,17 @@ impl Node {
         self.services.replicas.all().iter().filter(|handle| handle.group.is_quiet()).count()
     }
 
-    /// Resolves when the node must stop by itself, with the reason.
+    /// Resolves with the reason when a fatal error stops the node.
     pub async fn failed(&self) -> String {
         self.services.host.tasks.failed().await
     }
 
-    /// Hands over every range it leads, finishes what it has in hand, and stops. `false`: it has not in 30 seconds,
-    /// because its store is stalled; what it acknowledged is durable, and the process can only be killed.
+    /// Transfers all leaderships, finishes the requests in flight, and stops.
+    ///
+    /// Returns `false` if that takes more than 30 seconds because the store is stalled. Acknowledged writes
+    /// are still durable, and the caller must kill the process.
     pub async fn shut_down(self) -> bool {
-        // By itself: the task that waits for a stalled store does not notice how late it is.
+        // Use a separate task: one that is blocked on a stalled store cannot time out.
         let stopping = spawn_detached("shutdown", self.stop_gracefully());
         matches!(timeout(STOP_TIMEOUT, stopping).await, Ok(Ok(())))
     }
@@ -229,8 +231,8 @@ impl Node {
     }
 }
 
-/// What a start writes first, synced: the start is counted, what was found is noted; and what this incarnation promises
-/// to leaders, or a former one did, is kept.
+/// Persists the first batch of a start: the start count, any quarantine, and the lease promise of this or an
+/// earlier incarnation.
 async fn persist_start(
     engine: &dyn Engine,
     committer: &Committer,
@@ -246,7 +248,7 @@ async fn persist_start(
     committer.durable().await.map_err(|error| StartError::Internal(error.to_string()))
 }
 
-/// Takes a listening node into a cluster, once its clock may issue timestamps.
+/// Waits until the clock may issue timestamps, then joins a cluster.
 async fn start_up(services: Arc<Services>, kv: Arc<AfterJoin<Kv>>) {
     let Services { host, cluster, bootstrap, .. } = &*services;
     wall_clock::settle(cluster).await;
@@ -311,7 +313,7 @@ impl NodeConfig {
     }
 }
 
-/// The port's flush, as the committer takes it.
+/// Adapts a boxed [`latitude_consensus::Flush`] for the committer.
 struct FlushBox(Box<dyn latitude_consensus::Flush>);
 
 impl latitude_consensus::Flush for FlushBox {

@@ -1,14 +1,13 @@
-//! Audits: whether the replicas of a range hold the same.
+//! Audits: checks that the replicas of a range hold the same data.
 //!
 //! ```text
-//!   operator ─▶ any node ── "begin one" ──▶ leader ─▶ an entry of the log, at index i ─▶ every replica: a checksum
-//!                  │                                                                     of its base right after i
-//!                  └─ "what came of i?" ──▶ every replica, again and again, until it says or time is up
+//!   operator ─▶ any node ── start ──▶ leader ─▶ a log entry at index i ─▶ each replica computes a checksum
+//!                  │                                                      of its base right after i
+//!                  └─ polls each replica for the result of i, until it has one or the deadline passes
 //! ```
 //!
-//! Nothing here decides what is compared ([`latitude_range::Auditor`]) nor who is wrong
-//! ([`latitude_range::differing`]). A replica that is found to differ is reported and nothing else: it goes on
-//! serving until a person has it rebuilt.
+//! [`latitude_range::Auditor`] defines the checksum, and [`latitude_range::differing`] decides which replicas
+//! differ. A replica that differs is only reported. It keeps serving until an operator rebuilds it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,14 +28,14 @@ use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::replica::Replicas;
 
-/// How long an audit may take unless the operator says.
+/// The timeout of an audit whose request sets none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A replica that says nothing for so long is waited for no more.
+/// A replica that does not reply for this long is skipped.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause before a replica is asked again: doubles up to the last.
+/// The first and the longest pause between polls of a replica. The pause doubles each time.
 const POLL_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// What one replica came to, or why it was not compared.
+/// One replica's checksum, or the reason why it has none.
 struct ReplicaResult {
     replica: ReplicaId,
     role: i32,
@@ -52,8 +51,8 @@ enum Missing {
 /// Compares the replicas of a range.
 ///
 /// # Errors
-/// There is no such range, or no leader of it has begun the audit in time. Replicas that were not compared are no
-/// error: the reply names them.
+/// Fails if the range does not exist, or if no leader starts the audit in time. Replicas that could not be
+/// compared are listed in the reply.
 pub(crate) async fn run(
     replicas: &Replicas,
     request: v1::AuditRequest,
@@ -68,13 +67,14 @@ pub(crate) async fn run(
     };
     let deadline = Instant::now() + timeout;
     let index = begin(replicas, &record, deadline).await?;
-    let found = record.replicas().map(|replica| poll_replica(replicas, range, replica, index, deadline));
+    let found =
+        record.replicas().map(|replica| poll_replica(replicas, range, replica, index, deadline));
     let reply = reply(&replicas.cluster, &record, index, join_all(found).await);
     record_verdict(&replicas.host, &reply);
     Ok(reply)
 }
 
-/// Answers another node: begins an audit, or says what came of one here.
+/// Handles a peer's request to start an audit or to report its local result.
 pub(crate) async fn on_request(
     replicas: &Replicas,
     range: RangeId,
@@ -103,7 +103,7 @@ async fn serve_locally(
             handle.proposer.propose_entry(Body::Audit(Audit { format: AUDIT_FORMAT })).await?.index
         }
     };
-    // Looked at first: an entry that is told to be applied has its outcome by then, or will have none.
+    // Read the index first: once the entry is applied, its audit is registered or never will be.
     let applied_index = handle.group.applied_position().0.index;
     let outcome = match handle.group.audit(index) {
         Some(AuditOutcome::Done(Audited { checksum, rows, keys })) => {
@@ -136,7 +136,7 @@ async fn query(
     }
 }
 
-/// Asks the range's leader to begin an audit. Returns its place in the log.
+/// Starts an audit on the range's leader. Returns the index of its log entry.
 async fn begin(replicas: &Replicas, record: &RangeRecord, deadline: Instant) -> Result<u64, Error> {
     let mut refusals = BTreeMap::new();
     loop {
@@ -162,7 +162,7 @@ async fn begin(replicas: &Replicas, record: &RangeRecord, deadline: Instant) -> 
     }
 }
 
-/// What came of the audit at one replica, as soon as that is known there.
+/// Polls one replica until it has a result or times out.
 async fn poll_replica(
     replicas: &Replicas,
     range: RangeId,
@@ -187,7 +187,10 @@ async fn poll_replica(
                     Some(Outcome::Unreadable(why)) => break Err(Missing::Unreadable(why)),
                     Some(Outcome::NotMade(why)) => break Err(Missing::NotCompared(why)),
                     None if answer.applied_index < index => {
-                        why = format!("it had applied its log only up to index {} at the deadline", answer.applied_index);
+                        why = format!(
+                            "it had applied its log only up to index {} at the deadline",
+                            answer.applied_index
+                        );
                     }
                     None => why = "it did not finish reading its rows in time".into(),
                 }
@@ -199,7 +202,12 @@ async fn poll_replica(
     ReplicaResult { replica, role, outcome }
 }
 
-fn reply(cluster: &Cluster, record: &RangeRecord, index: u64, found: Vec<ReplicaResult>) -> v1::AuditReply {
+fn reply(
+    cluster: &Cluster,
+    record: &RangeRecord,
+    index: u64,
+    found: Vec<ReplicaResult>,
+) -> v1::AuditReply {
     let directory = cluster.catalog.current();
     let region = |node| directory.node(node).map_or_else(String::new, |node| node.region.clone());
     let keyspace = directory.keyspaces().find(|keyspace| keyspace.id == record.keyspace);
@@ -247,7 +255,7 @@ fn reply(cluster: &Cluster, record: &RangeRecord, index: u64, found: Vec<Replica
     reply
 }
 
-/// Counts what was found; and says it if a person must look.
+/// Counts the verdict, and logs an alarm for each replica that differs.
 fn record_verdict(host: &Host, reply: &v1::AuditReply) {
     host.metrics.observe_audit(match reply.verdict() {
         v1::AuditVerdict::Equal => "equal",

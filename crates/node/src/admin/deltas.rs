@@ -46,7 +46,7 @@ pub(crate) async fn list(
     Ok(v1::ListDeltasReply { node: node.0, deltas })
 }
 
-/// Why what an origin took is not folded yet, and which nodes have to do with it.
+/// Why an origin's writes are not folded yet, and the nodes involved.
 fn held_back(
     kv: &Kv,
     handle: &Replica,

@@ -1,4 +1,4 @@
-//! Where a range is, why there, and what would improve it.
+//! Explains the placement of a range and suggests improvements.
 
 use latitude_placement::plan;
 use latitude_placement::plan::Explanation;
@@ -23,7 +23,8 @@ pub(crate) async fn explain(
     let Explanation { mut reasons, mut improvements } =
         plan::explain(&cluster, id, &range.keyspace).ok_or_else(unknown)?;
     if let Some(preferred) = record.voters.first().filter(|first| first.node.0 != range.leader) {
-        reasons.push(format!("{} will lead once it is reachable and has caught up.", preferred.node));
+        reasons
+            .push(format!("{} will lead once it is reachable and has caught up.", preferred.node));
     }
     if !control.host.config.rebalance || directory.is_paused() {
         reasons.push("The rebalancer is off or paused, so nothing moves automatically.".into());
@@ -62,7 +63,8 @@ pub(crate) async fn explain(
     }
     if range.regions.iter().any(|sender| sender.region.is_empty()) {
         improvements.push(
-            "Some clients set no region, so placement ignores their load: run them with --region.".into(),
+            "Some clients set no region, so placement ignores their load: run them with --region."
+                .into(),
         );
     }
     let replicas = record.voters.iter().chain(&record.learners).filter_map(|replica| {

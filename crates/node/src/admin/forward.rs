@@ -1,5 +1,4 @@
-//! What a node asks other nodes when an operator asks it: a command is passed on to the node that can carry it out, and
-//! a question goes to all nodes if no node knows the whole answer.
+//! Forwards an operator's call to a range's leader, or broadcasts it if no single node has the full result.
 
 use std::time::Duration;
 
@@ -16,25 +15,25 @@ use crate::cluster::Cluster;
 use crate::replica::Replicas;
 use crate::replica::proposer::not_leader;
 
-/// Marks a request that a node has passed on. The node that gets it answers from what it knows, so that two nodes that
-/// each take the other for the leader do not pass it to and fro.
+/// Marks a forwarded request. Its receiver does not forward it again, so two nodes that each consider the
+/// other the leader cannot loop.
 const FORWARDED: &str = "latitude-passed-on";
-/// How long another node may take to answer a question that goes to all.
+/// How long a broadcast waits for each node.
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The request, marked as passed on.
+/// Marks a request as forwarded.
 pub(crate) fn forwarded<T>(request: T) -> Request<T> {
     let mut request = Request::new(request);
     request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
     request
 }
 
-/// Whether another node has passed a request on.
+/// Whether another node forwarded this request.
 pub(crate) fn is_forwarded<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(FORWARDED)
 }
 
-/// The administration of another node.
+/// A client for another node's admin service.
 pub(crate) fn admin_client(cluster: &Cluster, node: NodeId) -> Result<AdminClient<Channel>, Error> {
     let address = cluster.peers.address_of(node).unwrap_or_default();
     let channel = cluster.peers.channel(&address);
@@ -54,7 +53,7 @@ fn known_leader(replicas: &Replicas, record: &RangeRecord) -> Option<ReplicaId> 
     replicas.get(record.id)?.group.leadership().leader
 }
 
-/// Passes a call on to the leader of a range that is not led here, unless it was `passed_on` already.
+/// Forwards a call to the leader of a range that this node does not lead, unless it was already `forwarded`.
 pub(crate) async fn at_leader<T, F>(
     replicas: &Replicas,
     record: &RangeRecord,
@@ -81,7 +80,7 @@ where
     Err(refusal)
 }
 
-/// Asks all other live nodes. Those that do not answer soon are left out.
+/// Calls all other live nodes. Omits those that fail or time out.
 pub(crate) async fn broadcast<R, F>(
     cluster: &Cluster,
     call: impl Fn(AdminClient<Channel>) -> F,

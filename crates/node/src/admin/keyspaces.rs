@@ -31,7 +31,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NAME_LEN_MAX: usize = 64;
 
-/// The longest value of a keyspace that names no limit, and the longest it may name.
+/// The default and the maximum of a keyspace's value size limit.
 const VALUE_LEN: (u32, u32) = (1 << 20, 8 << 20);
 
 pub(crate) async fn create_keyspace(
@@ -52,12 +52,12 @@ pub(crate) async fn create_keyspace(
     };
     let learners = per_region_of_wire(&request.learners)?;
     prefer::check(&request.prefer, &policy, &kv.cluster.catalog.current())?;
-    // The freshest directory there is: another node may have just created one of the same name.
+    // Fail early if the name is taken. `publish` detects a concurrent creation.
     if kv.cluster.catalog.current().keyspace(&request.name, None).is_ok() {
         return Err(exists(&request.name));
     }
     let placed = place_on_live(&kv.cluster, &policy, &learners, points.len() + 1).await?;
-    // Numbers and ranges that no keyspace names are not in use: until it is published, nothing has happened.
+    // Ids and ranges are unused until the keyspace is published, so an earlier failure has no effect.
     let not_applied = |error: Error| Error { outcome: Outcome::NotApplied, ..error };
     let keyspace = allocate(kv, Counter::Keyspace, 1, deadline).await.map_err(not_applied)?;
     let keyspace = KeyspaceId(keyspace as u32);
@@ -71,7 +71,8 @@ pub(crate) async fn create_keyspace(
             id: RangeId(first + index as u64),
             epoch: Epoch(1),
             keyspace,
-            span: span.ok_or_else(|| invalid("the split points are not in ascending order".into()))?,
+            span: span
+                .ok_or_else(|| invalid("the split points are not in ascending order".into()))?,
             voters: first_generation(replicas.voters),
             learners: first_generation(replicas.learners),
             value_type,
@@ -99,11 +100,13 @@ pub(crate) async fn create_keyspace(
     let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(not_applied)? };
     publish(kv, &record, deadline).await?;
     let served = wait_until_served(kv, &record.name, deadline).await;
-    served.map_err(|error| partly_done("the keyspace was created, but is not available yet", error))?;
+    served.map_err(|error| {
+        partly_done("the keyspace was created, but is not available yet", error)
+    })?;
     Ok(v1::CreateKeyspaceReply { keyspace: Some(status) })
 }
 
-/// Changes what a keyspace asks for. The planner moves replicas after it.
+/// Changes a keyspace's settings. The planner then moves replicas to match them.
 pub(crate) async fn alter_keyspace(
     kv: &Kv,
     request: v1::AlterKeyspaceRequest,
@@ -133,14 +136,15 @@ pub(crate) async fn alter_keyspace(
     };
     prefer::check(preferred, &policy, &directory)?;
     if (&changed.place, &changed.learners) != (&known.place, &known.learners) {
-        // What the nodes there are cannot give is refused, as when a keyspace is made.
+        // Reject a placement that the current nodes cannot satisfy, as `create_keyspace` does.
         place(&nodes_with_load(&kv.cluster), &policy, &per_region(&changed.learners)?, 1)?;
     }
     if changed != **known {
         meta::replace(kv, Some(&**known), &changed).await?;
     }
     let status = prefer::set(kv, &changed, request.prefer, request.follow_readers).await;
-    let status = status.map_err(|error| partly_done("the keyspace may be partly changed", error))?;
+    let status =
+        status.map_err(|error| partly_done("the keyspace may be partly changed", error))?;
     Ok(v1::AlterKeyspaceReply { keyspace: Some(status) })
 }
 
@@ -150,7 +154,10 @@ pub(crate) async fn drop_keyspace(
 ) -> Result<v1::DropKeyspaceReply, Error> {
     let deadline = Instant::now() + COMMAND_TIMEOUT;
     if request.name == "default" {
-        return Err(Error::new(Reason::ArgumentInvalid, "the keyspace \"default\" cannot be dropped"));
+        return Err(Error::new(
+            Reason::ArgumentInvalid,
+            "the keyspace \"default\" cannot be dropped",
+        ));
     }
     lookup::keyspace(&kv.replicas, &request.name).await?;
     let directory = kv.cluster.catalog.current();
@@ -227,19 +234,22 @@ async fn publish(kv: &Kv, record: &KeyspaceRecord, deadline: Instant) -> Result<
     }
 }
 
-/// The error of a command whose effect is there, and not all that follows from it.
+/// The error of a command that took effect but failed in a later step.
 fn partly_done(what: &str, error: Error) -> Error {
     Error { outcome: Outcome::Unknown, message: format!("{what}: {}", error.message), ..error }
 }
 
-/// The longest value of a keyspace that is to have this limit; 0: the default one.
+/// Validates a requested value size limit. 0 selects the default.
 fn value_len_max(requested: u32) -> Result<u32, Error> {
     match requested {
         0 => Ok(VALUE_LEN.0),
         requested if requested <= VALUE_LEN.1 => Ok(requested),
         requested => Err(Error::new(
             Reason::ArgumentInvalid,
-            format!("a value limit of {requested} bytes is too large: the maximum is {}", VALUE_LEN.1),
+            format!(
+                "a value limit of {requested} bytes is too large: the maximum is {}",
+                VALUE_LEN.1
+            ),
         )),
     }
 }
@@ -276,7 +286,7 @@ fn check_name(name: &str) -> Result<(), Error> {
     ))
 }
 
-/// Where the keys are cut: as asked, or evenly.
+/// The requested split points, or evenly spaced ones.
 fn split_at(request: &v1::CreateKeyspaceRequest) -> Result<Vec<Vec<u8>>, Error> {
     let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
     if request.split_at.is_empty() {

@@ -14,7 +14,7 @@ use crate::auth::access::{Principal, may_see};
 use crate::control::loads::{Loads, add_traffic};
 use crate::kv::{Kv, lookup};
 
-/// The most ranges and keys in an answer, and how many if the request names no limit.
+/// The maximum and the default number of ranges and keys in a reply.
 const LISTED: (usize, usize) = (1000, 10);
 
 pub(crate) async fn report(
@@ -68,7 +68,7 @@ pub(crate) fn range_load(
     }
 }
 
-/// The rates of keys at all their replicas together, the highest first.
+/// The rate of each hot key, summed over its replicas, in descending order.
 fn hot_keys(loads: &Loads) -> Vec<((RangeId, Bytes), f64)> {
     let mut rates: BTreeMap<_, f64> = BTreeMap::new();
     for hot in loads.nodes.values().flat_map(|node| &node.keys) {
@@ -100,7 +100,7 @@ fn node_load(record: &NodeRecord, loads: &Loads) -> v1::NodeLoad {
     }
 }
 
-/// The regions that send something now.
+/// The load from each region that has recently sent requests.
 fn by_region(traffic: &Traffic) -> Vec<v1::RegionLoad> {
     let sending =
         traffic.regions().filter(|region| traffic.sent_by(region, Kind::ALL).recent >= 0.5);

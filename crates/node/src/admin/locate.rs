@@ -10,7 +10,7 @@ use crate::cluster::status::place_of;
 use crate::kv::lookup;
 use crate::replica::Replicas;
 
-/// Which ranges hold a span of keys, and where their nodes are reached.
+/// The ranges that cover a key span, and the addresses of the nodes.
 pub(crate) async fn locate(
     replicas: &Replicas,
     principal: &Principal,

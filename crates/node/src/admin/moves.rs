@@ -17,7 +17,7 @@ use crate::control::move_history::{self, Why};
 use crate::kv::Kv;
 use crate::kv::meta::{self, newest};
 
-/// Begins to move a replica, and waits for the end if that is wanted.
+/// Starts moving a replica, and waits for completion up to the request's timeout.
 pub(crate) async fn move_replica(
     control: &Control,
     request: v1::MoveReplicaRequest,
@@ -40,13 +40,13 @@ pub(crate) async fn move_replica(
     };
     let was_moved =
         |entry: &Move| (entry.range, entry.from, entry.to) == (range, Some(from), Some(to));
-    // A command that is repeated has the answer of the first.
+    // A repeated command starts no second move, and gets the same reply.
     if !is_moved(&record) || !directory.moves().any(|entry| was_moved(&entry)) {
         if !control.cluster.is_live(to) {
             return Err(invalid(format!("{to} is unreachable: choose another node")));
         }
         if let Some(lost) = record.joining().filter(|new| !control.cluster.is_live(new.node)) {
-            // It would wait for that node for ever.
+            // The earlier move would wait for that node forever.
             let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
             meta::replace_range(&control.kv, &record, &cancelled).await?;
             tracing::info!(%range, node = %lost.node, "cancelled a move to an unreachable node");
@@ -85,7 +85,7 @@ pub(crate) async fn move_replica(
     Ok(v1::MoveReplicaReply { done, waits_for })
 }
 
-/// Takes back the change that is under way.
+/// Cancels the move that is in progress.
 pub(crate) async fn cancel(
     kv: &Kv,
     request: &v1::CancelMoveRequest,
@@ -96,8 +96,10 @@ pub(crate) async fn cancel(
     let record = directory.range(range);
     let record = record.ok_or_else(|| invalid(format!("there is no range {range}")))?;
     if let (None, [old, ..]) = (record.next(), record.leaving()) {
-        let message =
-            format!("too late to cancel: the new replica is serving, and the old one is being removed from {}", old.node);
+        let message = format!(
+            "too late to cancel: the new replica is serving, and the old one is being removed from {}",
+            old.node
+        );
         return Err(invalid(message));
     }
     if let Some(new) = record.joining().filter(|new| record.replica_on(new.node).is_some()) {
@@ -112,8 +114,8 @@ pub(crate) async fn cancel(
     Ok(v1::CancelMoveReply {})
 }
 
-/// The changes that are under way, and the last that have ended. `passed_on`: another node wants to know how far those
-/// are whose ranges this one leads.
+/// Lists the moves in progress and the most recent finished ones. A `forwarded` request gets only the
+/// progress of the ranges that this node leads.
 pub(crate) async fn list(control: &Control, forwarded: bool) -> Result<v1::ListMovesReply, Error> {
     if forwarded {
         let reported = control.progress.lock().clone();
@@ -144,19 +146,20 @@ fn stage(directory: &Directory, entry: &Move) -> Stage {
     entry.stage(directory.range(entry.range).map(|record| &**record))
 }
 
-/// What the leaders of ranges whose replicas change say that these wait for.
+/// The progress of each move, as reported by the leader of its range.
 async fn progress(control: &Control) -> BTreeMap<RangeId, String> {
     let request = || forwarded(v1::ListMovesRequest {});
     let reported =
         broadcast(&control.cluster, |mut admin| async move { admin.list_moves(request()).await })
             .await;
     let reported = reported.into_iter().flat_map(|reply| reply.moves);
-    let mut progress: BTreeMap<_, _> = reported.map(|of| (RangeId(of.range_id), of.progress)).collect();
+    let mut progress: BTreeMap<_, _> =
+        reported.map(|of| (RangeId(of.range_id), of.progress)).collect();
     progress.extend(control.progress.lock().clone());
     progress
 }
 
-/// A move as an operator sees it; `None`: it has not begun yet.
+/// The status of a move, or `None` if it has not started.
 fn status(
     directory: &Directory,
     entry: &Move,
@@ -187,7 +190,7 @@ fn status(
     })
 }
 
-/// The replicas of a range with that on `to` in the place of that on `from`.
+/// The range's placement with the replica on `from` replaced by a new one on `to`.
 fn replaced(record: &RangeRecord, from: NodeId, to: NodeId) -> Result<Placement, String> {
     let range = record.id;
     if record.replicas().all(|replica| replica.node != from) {
@@ -204,7 +207,7 @@ fn replaced(record: &RangeRecord, from: NodeId, to: NodeId) -> Result<Placement,
     Ok(Placement { voters: replace(&record.voters), learners: replace(&record.learners) })
 }
 
-/// What a change of a range's replicas waits for, if one is under way.
+/// The step that a range's membership change is waiting for, if one is in progress.
 fn waits_for(record: &RangeRecord) -> Option<String> {
     let list = |replicas: &[ReplicaId]| {
         replicas.iter().map(|replica| replica.node.to_string()).collect::<Vec<_>>().join(", ")
@@ -213,6 +216,8 @@ fn waits_for(record: &RangeRecord) -> Option<String> {
         (Some(_), Some(new), _) => Some(format!("{} is receiving its replica", new.node)),
         (Some(_), None, _) => Some("the voters are changing".into()),
         (None, _, []) => None,
-        (None, _, leaving) => Some(format!("the old replica is being removed from {}", list(leaving))),
+        (None, _, leaving) => {
+            Some(format!("the old replica is being removed from {}", list(leaving)))
+        }
     }
 }

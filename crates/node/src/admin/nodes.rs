@@ -13,7 +13,7 @@ use crate::control::Control;
 use crate::control::health::{self, has_damaged_store};
 use crate::kv::meta;
 
-/// Has a node leave, stay after all, or be given up. Safe to repeat.
+/// Decommissions, recommissions or forgets a node. Idempotent.
 pub(crate) async fn set_node(
     control: &Control,
     request: &v1::SetNodeRequest,
@@ -24,7 +24,9 @@ pub(crate) async fn set_node(
     let record = directory.node(id).ok_or_else(|| invalid(format!("there is no node {id}")))?;
     let (level, oldest) = control.cluster.peers.lowest_level(own);
     let changed = match request.wanted() {
-        v1::NodeState::Unspecified => return Err(invalid("the request specifies no node state".into())),
+        v1::NodeState::Unspecified => {
+            return Err(invalid("the request specifies no node state".into()));
+        }
         v1::NodeState::Leaving if has_damaged_store(control, id) => {
             return Err(invalid(format!(
                 "{id} cannot be decommissioned, because its store is quarantined: run \
@@ -35,7 +37,8 @@ pub(crate) async fn set_node(
         v1::NodeState::Up => record.stay(),
         v1::NodeState::Gone if record.state.is_gone() => Ok(record.clone()),
         v1::NodeState::Gone
-            if !has_damaged_store(control, id) && is_still_reachable(&control.cluster, id).await =>
+            if !has_damaged_store(control, id)
+                && is_still_reachable(&control.cluster, id).await =>
         {
             return Err(invalid(format!(
                 "{id} is running, and only a lost node can be forgotten: run `latitude admin node decommission {id}` \
@@ -77,7 +80,8 @@ fn with_remedy(error: Error) -> Error {
     Error::new(Reason::NoQuorum, message)
 }
 
-/// Whether a node answers a ping from now on: it may have stopped a moment ago. Waits while the node counts as live.
+/// Whether a node replies to a new ping: it may have stopped a moment ago. Waits while the node counts as
+/// live.
 async fn is_still_reachable(cluster: &Cluster, id: NodeId) -> bool {
     let started = Instant::now();
     while cluster.silence(id) > started.elapsed() {

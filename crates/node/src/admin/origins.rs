@@ -1,7 +1,8 @@
-//! What an operator asks about origins: who takes local writes of which range, and that a node stops or goes on.
+//! Lists, seals and readmits origins: the nodes that accept local writes for a range.
 //!
-//! A seal is two entries of the log, and between them the node's own word (`local/seal.rs`). What is here proposes the
-//! first and waits; the rest goes on by itself, under every leader, also when no command waits any more.
+//! A seal takes two log entries, with the origin's confirmation between them (`streams/seal.rs`). This module
+//! proposes the first entry and waits. The remaining steps run automatically under any leader, even after the
+//! command has timed out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +18,11 @@ use crate::kv::{Kv, lookup};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
-/// How long a command waits unless it says.
+/// The timeout of a request that sets none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long before the deadline the answer of another node is wanted.
+/// A forwarded request times out this much earlier, so that its reply arrives before the deadline.
 const FORWARD_MARGIN: Duration = Duration::from_millis(500);
-/// How often it is looked whether this node still leads.
+/// The pause between retries, and between checks that this node still leads.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The origins of the ranges that have replicas here.
@@ -44,7 +45,7 @@ pub(crate) async fn list(
 fn status(kv: &Kv, handle: &Replica, origin: &Origin) -> v1::OriginStatus {
     let directory = kv.cluster.catalog.current();
     let keyspace = directory.keyspaces().find(|of| of.id == handle.record.keyspace);
-    // The hybrid clock of a node at rest stands still.
+    // Use physical time: the hybrid clock of an idle node does not advance.
     let now_ms = Timestamp::from_unix_ms(kv.host.clock.hybrid().physical_us() / 1000).ms();
     let reported = || kv.streams.stopped_at(handle.id(), origin.admission());
     let state = match origin.state {
@@ -66,7 +67,7 @@ fn status(kv: &Kv, handle: &Replica, origin: &Origin) -> v1::OriginStatus {
     }
 }
 
-/// Has an origin sealed or admitted again, at the range's leader; passed on to it, once, if that is elsewhere.
+/// Seals or readmits an origin on the range's leader. Forwards the request at most once.
 pub(crate) async fn set(
     kv: &Kv,
     request: v1::SetOriginRequest,
@@ -106,9 +107,8 @@ pub(crate) async fn set(
         };
         let is_late = Instant::now() + FORWARD_MARGIN >= deadline;
         if is_late && error.reason == Reason::Unreachable {
-            // Asking another node would take as long again.
-            let message =
-                format!("the leader of range {range} is unreachable: {}", error.message);
+            // A retry on another node would take just as long.
+            let message = format!("the leader of range {range} is unreachable: {}", error.message);
             return Err(Error::unknown(Reason::SealPending, message));
         }
         unknown |= error.may_have_applied();
@@ -119,7 +119,7 @@ pub(crate) async fn set(
     }
 }
 
-/// At the leader: proposes what there is to propose, and waits for the rest.
+/// Proposes the state change on the leader, and waits until the origin reaches the wanted state.
 async fn set_as_leader(
     kv: &Kv,
     handle: &Replica,
@@ -140,7 +140,7 @@ async fn set_as_leader(
             (state, wanted) if state == wanted => return Ok(status(kv, handle, &origin)),
             (OriginState::Active, _) => Some(Body::Seal(origin.admission())),
             (OriginState::Sealed, _) => Some(Body::AdmitAgain(origin.admission())),
-            // First all that it took is folded.
+            // All of the origin's writes must be folded first.
             (OriginState::Sealing, _) => None,
             (OriginState::Lost, _) => {
                 let message = format!("{node} is lost as an origin of range {range}");
@@ -163,17 +163,19 @@ async fn set_as_leader(
     }
 }
 
-/// The error of a command of which something may have happened before.
+/// Marks the outcome as unknown if an earlier step may have taken effect.
 fn unknown_if(happened: bool, error: Error) -> Error {
     if happened { Error { outcome: Outcome::Unknown, ..error } } else { error }
 }
 
-/// The error of a command whose time is up, with the nodes that it waited for.
+/// The error for a seal that timed out, with the step that it is waiting for.
 fn pending(kv: &Kv, handle: &Replica, origin: &Origin) -> Error {
     let (node, range) = (origin.node, handle.id());
     let why = match kv.streams.stopped_at(range, origin.admission()) {
         Some(at) => format!("its local writes up to {at} are not in the log yet"),
-        None if kv.cluster.is_live(node) => "it has not confirmed that it stopped accepting local writes".into(),
+        None if kv.cluster.is_live(node) => {
+            "it has not confirmed that it stopped accepting local writes".into()
+        }
         None => "it is unreachable".into(),
     };
     let message = format!(
@@ -194,7 +196,7 @@ async fn forward_to(
     let mut admin = admin_client(cluster, target)?;
     let timeout_ms = left.as_millis().clamp(1, u128::from(u32::MAX)) as u32;
     let request = forwarded(v1::SetOriginRequest { timeout_ms, ..request });
-    // It may fall silent while it waits.
+    // The target may become unreachable during the call.
     let reply = timeout(left + FORWARD_MARGIN, admin.set_origin(request)).await;
     let reply = reply.map_err(|_| unreachable(format!("{target} did not reply in time")))?;
     let reply = reply.map_err(|status| latitude_rpc::error_from_status(&status))?;

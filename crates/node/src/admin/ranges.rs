@@ -17,7 +17,7 @@ use crate::kv::{Kv, meta};
 use crate::replica::Replicas;
 use crate::replica::handle::no_quorum;
 
-/// The ranges that keys are cut into. `passed_on`: another node asks, which has no replica of some.
+/// Lists ranges. Queries other nodes for leaders that are unknown here, unless the request was `forwarded`.
 pub(crate) async fn list(
     replicas: &Replicas,
     request: v1::ListRangesRequest,
@@ -28,7 +28,7 @@ pub(crate) async fn list(
     if !forwarded && reply.ranges.iter().any(is_unknown) {
         let reported = leaders_from_peers(&replicas.cluster, &request).await;
         for range in reply.ranges.iter_mut().filter(|range| is_unknown(range)) {
-            // The latest term that a node has seen.
+            // Use the leader of the highest reported term.
             if let Some((term, leader)) = reported.get(&range.range_id) {
                 (range.term, range.leader) = (*term, *leader);
             }
@@ -37,7 +37,7 @@ pub(crate) async fn list(
     Ok(reply)
 }
 
-/// By range: its term and leader, as other nodes know them.
+/// The term and leader of each range, as reported by other nodes.
 async fn leaders_from_peers(
     cluster: &Cluster,
     request: &v1::ListRangesRequest,
@@ -46,7 +46,9 @@ async fn leaders_from_peers(
     let reported =
         broadcast(cluster, |mut admin| async move { admin.list_ranges(request()).await }).await;
     let mut leaders = BTreeMap::new();
-    for range in reported.into_iter().flat_map(|reply| reply.ranges).filter(|range| range.leader != 0) {
+    for range in
+        reported.into_iter().flat_map(|reply| reply.ranges).filter(|range| range.leader != 0)
+    {
         let known: &mut (u64, u32) = leaders.entry(range.range_id).or_default();
         *known = (*known).max((range.term, range.leader));
     }
@@ -57,7 +59,8 @@ async fn list_locally(
     replicas: &Replicas,
     request: &v1::ListRangesRequest,
 ) -> Result<v1::ListRangesReply, Error> {
-    // Every whole directory has this keyspace. A node that has just started would list only the meta range.
+    // Wait for a complete directory, which always has this keyspace. A node that has just started would list
+    // only the meta range.
     lookup::keyspace(replicas, DEFAULT).await?;
     let wanted = lookup::listed(replicas, &request.keyspace).await?;
     let directory = replicas.cluster.catalog.current();
@@ -90,7 +93,7 @@ async fn list_locally(
     Ok(v1::ListRangesReply { ranges: statuses.collect() })
 }
 
-/// Answers an operator, here or at the range's leader.
+/// Splits a range at a key, here or on the range's leader.
 pub(crate) async fn split_range(
     kv: &Kv,
     request: &v1::SplitRangeRequest,
@@ -121,12 +124,12 @@ pub(crate) async fn split_range(
         reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
     };
     let reply = forward::at_leader(&kv.replicas, &left, forwarded, forward_to).await?;
-    // The operator's next question to this node must find the new range.
+    // The operator's next request to this node must find the new range.
     kv.replicas.refresh_catalog().await;
     Ok(reply)
 }
 
-/// Names the silent voters of a range that has no quorum without them.
+/// Fails if the range has no quorum, and lists its unreachable voters.
 fn check_quorum(cluster: &Cluster, record: &RangeRecord) -> Result<(), Error> {
     let silent = cluster.silent_nodes(&record.voters);
     match silent.len() * 2 < record.voters.len() {
@@ -135,7 +138,7 @@ fn check_quorum(cluster: &Cluster, record: &RangeRecord) -> Result<(), Error> {
     }
 }
 
-/// Hands a range to another of its nodes; passed on, once, to the leader if that is elsewhere.
+/// Transfers a range's leadership to another replica. Forwards the request to the leader at most once.
 pub(crate) async fn transfer_leader(
     replicas: &Replicas,
     request: v1::TransferLeaderRequest,

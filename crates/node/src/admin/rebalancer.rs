@@ -17,12 +17,12 @@ use crate::control::planner::view::cluster;
 use crate::kv::{Kv, meta};
 use crate::replica::Replicas;
 
-/// What a move takes besides its bytes: elections, admissions, and the leave of the old replica.
+/// The fixed cost of a move: elections, admissions and the removal of the old replica.
 const MOVE_OVERHEAD: Duration = Duration::from_secs(5);
-/// New nodes that can be asked about at once.
+/// The maximum number of hypothetical nodes in one preview.
 const JOIN_MAX: u32 = 1_000;
 
-/// Answers what would move, now or if nodes came and left.
+/// Previews the moves for the current cluster, or after the requested joins and decommissions.
 pub(crate) async fn plan_moves(
     control: &Control,
     request: &v1::PlanRequest,
@@ -35,7 +35,7 @@ pub(crate) async fn plan_moves(
         let unknown = || invalid(format!("there is no node {node}"));
         leaving.ok_or_else(unknown)?.is_leaving = true;
     }
-    // What has just changed rests for a moment, and moves all the same.
+    // Ignore cooldowns: they only delay a move.
     cluster.ranges.values_mut().for_each(|range| range.rests = false);
     let mut stuck = stuck_removals(&cluster, &directory);
     if let Some(old) = outdated_planner(&control.replicas, &directory) {
@@ -128,7 +128,7 @@ fn join(
     Ok(new)
 }
 
-/// About how long the moves take: those of a round together, at the rate at which each node sends.
+/// Estimates the duration of the moves. Those of one round share one node's snapshot rate.
 fn estimate_duration(moves: &[Proposal], bytes_per_second: u64) -> Duration {
     let mut rounds: BTreeMap<usize, u64> = BTreeMap::new();
     for one in moves.iter().filter(|one| matches!(one.action, Action::Begin(_))) {
@@ -155,7 +155,7 @@ fn to_wire(proposal: &Proposal, keyspace: String) -> Option<v1::PlannedMove> {
     })
 }
 
-/// Has the rebalancer pause, or go on.
+/// Pauses or resumes the rebalancer.
 pub(crate) async fn set_rebalancer(
     kv: &Kv,
     request: &v1::SetRebalancerRequest,

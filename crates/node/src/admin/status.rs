@@ -56,7 +56,7 @@ pub(crate) fn warnings(auth: &Auth) -> Vec<String> {
     warnings
 }
 
-/// Why replicas here neither vote nor serve: the whole store's reason first.
+/// The reasons why local replicas are quarantined, starting with that of the whole store.
 pub(super) fn quarantine(replicas: &Replicas, store: Option<String>) -> String {
     let replicas = replicas.quarantined.lock();
     let reasons: Vec<_> = store.into_iter().chain(replicas.values().cloned()).collect();

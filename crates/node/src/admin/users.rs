@@ -1,4 +1,4 @@
-//! Users and roles, as an operator changes them.
+//! Creates, changes, removes and lists users and roles.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -21,7 +21,7 @@ const NAME_LEN_MAX: usize = 64;
 const PASSWORD_LEN: RangeInclusive<usize> = 8..=256;
 const SUBJECT_LEN_MAX: usize = 256;
 const TOKENS_MAX: usize = 16;
-/// The limits that the user `anonymous` begins with.
+/// The initial limits of the user `anonymous`.
 const ANONYMOUS_OPERATIONS: Rate = Rate::per_second(100, 100);
 const ANONYMOUS_BYTES: Rate = Rate::per_second(1 << 20, 1 << 20);
 
@@ -29,7 +29,7 @@ fn reserved_name(name: &str) -> Error {
     invalid(format!("{name:?} is reserved for node certificates: choose another name"))
 }
 
-/// Makes, changes or removes a user.
+/// Creates, changes or removes a user.
 pub(crate) async fn set_user(
     auth: &Auth,
     kv: &Kv,
@@ -98,7 +98,7 @@ pub(crate) async fn set_user(
     Ok(v1::SetUserReply { user: Some(user_to_wire(&user)), token: token.unwrap_or_default() })
 }
 
-/// Changes how a user logs in. Returns its new token, if it gets one.
+/// Changes a user's credentials. Returns the new token, if one was requested.
 async fn set_credentials(
     auth: &Auth,
     directory: &Directory,
@@ -142,7 +142,7 @@ async fn set_credentials(
     }
     for id in revoke_tokens {
         let at = user.tokens.iter().position(|hash| token_id(hash) == *id);
-        // Without the id: it may be the token itself, by mistake.
+        // Omit the id from the error: it may be the token itself, by mistake.
         let message =
             format!("user {name:?} has no token with this id: see `latitude admin user list`");
         user.tokens.remove(at.ok_or_else(|| invalid(message))?);
@@ -157,7 +157,7 @@ async fn set_credentials(
     Ok(token)
 }
 
-/// Waits until the nodes that answer know a change, so that it holds when the operator's command ends.
+/// Waits until all reachable nodes have loaded a change, so that it is enforced when the command returns.
 async fn propagate(replicas: &Replicas) {
     let others = broadcast(&replicas.cluster, |mut admin| async move {
         admin.list_users(v1::ListUsersRequest {}).await
@@ -165,15 +165,15 @@ async fn propagate(replicas: &Replicas) {
     futures::join!(refresh_durably(replicas), others);
 }
 
-/// Learns the newest users, durably: entries are applied without a sync, and a node that restarts while it is cut off
-/// would not know that they were committed.
+/// Loads the latest users and syncs the store. Entries are applied without a sync, so a node that restarted
+/// during a partition would otherwise not know that they were committed.
 async fn refresh_durably(replicas: &Replicas) {
     replicas.refresh_catalog().await;
     // A failed sync stops the node.
     let _ = replicas.host.committer.durable().await;
 }
 
-/// Makes or removes a role.
+/// Creates, replaces or removes a role.
 pub(crate) async fn set_role(
     kv: &Kv,
     request: v1::SetRoleRequest,
@@ -186,7 +186,7 @@ pub(crate) async fn set_role(
         if known.is_none() {
             return Err(invalid(format!("there is no role {:?}", wire.name)));
         }
-        // First, so that it allows nothing from now on.
+        // Delete the role first, so that its rights end immediately.
         meta::delete(kv, &key::role(&wire.name)).await?;
         revoke_from_all(kv, &directory, &wire.name).await?;
         propagate(&kv.replicas).await;
@@ -200,7 +200,7 @@ pub(crate) async fn set_role(
     }
     let role = role_from_wire(wire)?;
     if known.is_none() {
-        // A removal that did not finish has left its name with users.
+        // An interrupted removal may have left a role of this name on some users.
         revoke_from_all(kv, &directory, &role.name).await?;
     }
     meta::replace(kv, known, &role).await?;
@@ -208,7 +208,7 @@ pub(crate) async fn set_role(
     Ok(v1::SetRoleReply {})
 }
 
-/// Takes a role from every user that has it.
+/// Revokes a role from every user that has it.
 async fn revoke_from_all(kv: &Kv, directory: &Directory, role: &str) -> Result<(), Error> {
     for user in directory.users().users().filter(|user| user.roles.contains(role)) {
         let mut changed = user.clone();
@@ -225,7 +225,7 @@ async fn write_user(kv: &Kv, known: Option<&User>, user: &User) -> Result<(), Er
     meta::replace(kv, known, user).await
 }
 
-/// Every user and every role: the newest, if the meta range answers.
+/// Lists all users and roles. The list is current if the meta range is reachable.
 pub(crate) async fn list(replicas: &Replicas) -> Result<v1::ListUsersReply, Error> {
     refresh_durably(replicas).await;
     let directory = replicas.cluster.catalog.current();

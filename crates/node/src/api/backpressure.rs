@@ -1,14 +1,15 @@
-//! Room for answers that wait to be sent, bounded in bytes for each connection and for the node.
+//! Limits the memory of replies that wait to be sent, for each connection and for the node.
 //!
 //! ```text
-//!   reserve what such answers take ─▶ read ─▶ hold what it takes ─▶ the connection has taken its bytes
-//!      └─ no room: the command waits, and with it what comes after it on its stream
+//!   reserve the estimated size ─▶ read ─▶ hold the actual size ─▶ release when the connection has sent it
+//!      └─ over budget: the command waits, and so do the later commands of its stream
 //! ```
 //!
-//! Without it a client that asks and does not read would have the node keep every answer. A connection may
-//! hold half of what all together leave free: few may hold much, many little, and there is always room for
-//! one more. One that holds nothing may always ask for one answer. (The rule is that of switches with shared
-//! memory: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998.)
+//! Without this limit, a client that never reads would make the node buffer every reply. A connection may
+//! hold half of the unused budget. So a few connections may hold a lot, many may hold a little each, and a
+//! new one always finds room. A connection that holds nothing may reserve one reply, unless the node holds
+//! twice its budget. (Shared-memory switches use the same rule: Choudhury and Hahne, "Dynamic queue length
+//! thresholds for shared-memory packet switches", 1998.)
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,13 +26,13 @@ use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// How often what waits for room that other connections take looks again.
+/// How often a waiting command checks whether other connections have released memory.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What waits to be sent from a node.
+/// The node's memory budget for unsent replies.
 #[derive(Debug)]
 pub(crate) struct ReplyBudget {
-    /// Bytes that all connections together are to hold at most. With twice as many no further one is kept.
+    /// The soft limit for all connections together, in bytes. The hard limit is twice as high.
     max: usize,
     held: AtomicUsize,
 }
@@ -41,36 +42,35 @@ impl ReplyBudget {
         Self { max, held: AtomicUsize::new(0) }
     }
 
-    /// Bytes that wait now.
+    /// The bytes that are reserved or waiting to be sent.
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Whether more waits than should.
+    /// Whether the soft limit is exceeded.
     pub(crate) fn is_exceeded(&self) -> bool {
         self.held() > self.max
     }
 
-    /// Whether no answer of any length can be taken.
+    /// Whether the hard limit is exceeded.
     fn is_exhausted(&self) -> bool {
         self.held() > 2 * self.max
     }
 }
 
-/// What waits to be sent on one connection.
+/// The unsent replies of one connection.
 #[derive(Debug)]
 pub(crate) struct Unsent {
     budget: Arc<ReplyBudget>,
     held: AtomicUsize,
     scans: SizeEstimate,
     gets: SizeEstimate,
-    /// Whether anything was sent since this was last asked.
+    /// Whether anything was sent since the last call of `is_stuck`.
     made_progress: AtomicBool,
     freed: Notify,
 }
 
-/// What an answer of some kind is taken to need before it is there: the most of the last ones, slowly
-/// forgotten.
+/// The estimated size of the next reply of one kind: a decaying maximum of recent sizes.
 #[derive(Debug)]
 struct SizeEstimate(AtomicUsize);
 
@@ -86,7 +86,7 @@ impl Unsent {
         Self {
             budget,
             held: AtomicUsize::new(0),
-            // As much as a scan may bring; most values are far shorter than the longest.
+            // A scan starts at its maximum size. Most values are far below theirs.
             scans: SizeEstimate(AtomicUsize::new(8 << 20)),
             gets: SizeEstimate(AtomicUsize::new(64 << 10)),
             made_progress: AtomicBool::new(true),
@@ -94,13 +94,13 @@ impl Unsent {
         }
     }
 
-    /// Whether something waits, and nothing was sent since this was last asked.
+    /// Whether replies are waiting and nothing was sent since the last call.
     pub(crate) fn is_stuck(&self) -> bool {
         let made_progress = self.made_progress.swap(false, Ordering::Relaxed);
         !made_progress && self.held.load(Ordering::Relaxed) > 0
     }
 
-    /// Holds bytes that are there already.
+    /// Accounts for bytes that are already in memory, regardless of the budget.
     pub(crate) fn hold(self: &Arc<Self>, bytes: usize) -> Held {
         self.held.fetch_add(bytes, Ordering::Relaxed);
         self.budget.held.fetch_add(bytes, Ordering::Relaxed);
@@ -116,7 +116,7 @@ impl Unsent {
         }
     }
 
-    /// Room for the answer to a command, if there is any.
+    /// Reserves memory for the reply to a command. `None` if the budget does not allow it.
     pub(crate) fn reserve(self: &Arc<Self>, command: &v1::Command) -> Option<Held> {
         let Some(expected) = self.expected(command) else { return Some(self.hold(0)) };
         let expected = expected.0.load(Ordering::Relaxed);
@@ -127,14 +127,14 @@ impl Unsent {
         has_room.then(|| self.hold(expected))
     }
 
-    /// Waits until there may be room again.
+    /// Waits until a reservation may succeed.
     pub(crate) async fn freed(&self) {
-        // Time that is up is no failure: other connections tell nothing here.
+        // A timeout is normal: other connections do not notify this one when they release memory.
         let _ = timeout(POLL_INTERVAL, self.freed.notified()).await;
     }
 }
 
-/// Bytes that wait to be sent, until this is dropped.
+/// Bytes that count against the budget until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Held {
     unsent: Arc<Unsent>,
@@ -142,14 +142,13 @@ pub(crate) struct Held {
 }
 
 impl Held {
-    /// Holds what an answer takes, in place of what it was expected to. An error if the node cannot: then the
-    /// answer must not be kept.
+    /// Replaces the estimate with the reply's actual size. On an error the caller must discard the reply.
     pub(crate) fn resize_for(self, reply: &v1::Reply) -> Result<Self, Self> {
         let bytes = reply.encoded_len();
         match reply.result {
             Some(reply::Result::Scan(_)) => self.unsent.scans.observe(bytes),
             Some(reply::Result::Get(_)) => self.unsent.gets.observe(bytes),
-            // Neither what was written nor an error is ever refused for its length.
+            // Write replies and errors are never rejected for their size.
             _ => return Ok(self.unsent.hold(bytes)),
         }
         if bytes > self.bytes && self.unsent.budget.is_exhausted() {
@@ -167,7 +166,7 @@ impl Drop for Held {
     }
 }
 
-/// The bytes of an answer on their way into a connection: held until they have left.
+/// Reply bytes that count against the budget until the connection has sent them.
 struct Outgoing {
     bytes: Bytes,
     held: Held,
@@ -185,11 +184,11 @@ impl Drop for Outgoing {
     }
 }
 
-/// The body of an answer, whose bytes are held from when it gives them until the connection has taken them.
+/// A response body whose frames count against the budget until the connection has sent them.
 pub(crate) struct HeldBody {
     body: Body,
     unsent: Arc<Unsent>,
-    /// What is held for the message that the body will give first.
+    /// The reservation for the body's first message.
     message: Option<Arc<Held>>,
 }
 
@@ -248,7 +247,7 @@ mod tests {
         v1::Reply { result: Some(reply::Result::Get(got)), ..v1::Reply::default() }
     }
 
-    /// Answers gets of so many bytes until there is no room; nothing is sent.
+    /// Holds replies of `len` bytes until the budget is used up. Sends nothing.
     fn fill(unsent: &Arc<Unsent>, len: usize) -> Vec<Held> {
         let mut held = Vec::new();
         while let Some(reserved) = unsent.reserve(&get()) {
@@ -279,7 +278,7 @@ mod tests {
     fn replies_larger_than_estimated_stop_at_twice_the_budget() {
         let budget = Arc::new(ReplyBudget::new(16 * MIB));
         let unsent = Arc::new(Unsent::new(Arc::clone(&budget)));
-        // All began while answers were short.
+        // All reservations use the small initial estimate.
         let begun: Vec<_> = (0..50).map(|_| unsent.reserve(&get()).unwrap()).collect();
         let (kept, refused): (Vec<_>, Vec<_>) =
             begun.into_iter().map(|held| held.resize_for(&got(MIB))).partition(Result::is_ok);

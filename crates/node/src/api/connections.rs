@@ -1,15 +1,14 @@
-//! The connections that others have opened to this node: how many there may be, which give way, and when one
-//! is given up.
+//! Inbound connections: their limit, eviction and idle timeout.
 //!
 //! ```text
-//!   listener ─▶ accepted ─▶ Guarded bytes ─▶ gRPC ─▶ first request: a seat
-//!                  │             └─ silent for long, or told to give way: closed
-//!                  └─ no files left for one more: the oldest without a seat gives way
+//!   listener ─▶ accepted ─▶ GuardedIo ─▶ gRPC ─▶ first request: a slot
+//!                  │           └─ idle for too long, or evicted: closed
+//!                  └─ at the limit: the oldest connection without a slot is evicted
 //! ```
 //!
-//! Every connection takes one of the process's files, and a store without files fails. So their number is
-//! bounded. Some seats are for other nodes only: however many clients there are, the node stays in its
-//! cluster. Operators and probes need no seat.
+//! Each connection uses a file descriptor, and the store fails without descriptors, so connections are
+//! limited. Some slots are reserved for peers, so that clients cannot cut the node off from its cluster.
+//! Operators and probes need no slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,19 +32,19 @@ use tonic::transport::server::Connected;
 use crate::api::backpressure::{ReplyBudget, Unsent};
 use crate::auth::access::Remote;
 
-/// One seat in so many is for other nodes only.
+/// One in this many slots is reserved for peers.
 const PEERS_SHARE: usize = 4;
-/// A connection from which so long nothing comes is closed, at the latest after twice as long. One whose
-/// other end lives is not so silent: that is asked to answer.
+/// A connection that receives nothing is closed after one to two times this duration. A live remote end is
+/// never idle for that long, because it replies to keepalive pings.
 const IDLE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_add(KEEPALIVE_TIMEOUT);
-/// After a connection could not be accepted, the next one is waited for.
+/// The pause after a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// While too much waits to be sent, connections that take nothing of it are looked for so often.
+/// How often to check for connections that do not read their replies.
 pub(crate) const STUCK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a person is told that there are too many.
+/// The minimum time between two warnings about the connection limit.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Who a request is from, as its path tells.
+/// The kind of sender, derived from the request's path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Caller {
     Peer,
@@ -71,14 +70,14 @@ struct Open {
     warned: Option<Instant>,
 }
 
-/// A connection, as what is served on it knows it.
+/// The handle through which request handlers access their connection.
 #[derive(Clone)]
 pub(crate) struct Connection(Arc<State>);
 
 struct State {
     number: u64,
     remote: Remote,
-    /// Set with the first request that needs one. That of a client is counted.
+    /// Set by the first request that needs a slot. Only a client's slot holds a permit.
     slot: OnceLock<Option<OwnedSemaphorePermit>>,
     unsent: Arc<Unsent>,
     /// Whether the connection must end.
@@ -87,12 +86,12 @@ struct State {
 }
 
 impl Connection {
-    /// What waits to be sent on it.
+    /// The connection's unsent replies.
     pub(crate) fn unsent(&self) -> &Arc<Unsent> {
         &self.0.unsent
     }
 
-    /// Its other end.
+    /// The remote end.
     pub(crate) fn remote(&self) -> &Remote {
         &self.0.remote
     }
@@ -104,7 +103,7 @@ impl Connection {
 }
 
 impl Connections {
-    /// At most `open_max` connections, on which at most `unsent_max` bytes are to wait.
+    /// Allows `open_max` connections, with a budget of `unsent_max` bytes for their unsent replies.
     pub(crate) fn new(open_max: usize, unsent_max: usize) -> Self {
         Self {
             open_max,
@@ -114,12 +113,12 @@ impl Connections {
         }
     }
 
-    /// Bytes that wait to be sent on all of them.
+    /// The unsent bytes of all connections.
     pub(crate) fn unsent_bytes(&self) -> usize {
         self.budget.held()
     }
 
-    /// The connections as they come in. That one cannot be accepted is not the end.
+    /// The stream of accepted connections. It continues after a failed `accept`.
     pub(crate) fn accept(
         self: &Arc<Self>,
         incoming: Incoming,
@@ -144,7 +143,7 @@ impl Connections {
         .boxed()
     }
 
-    /// Takes a connection in, unless there are too many and none gives way.
+    /// Admits a connection, unless the node is at its limit and none can be evicted.
     fn admit(self: &Arc<Self>, io: net::Connection) -> Option<GuardedIo> {
         let is_full = self.open.lock().by_number.len() >= self.open_max;
         if is_full && !self.evict_oldest("the node has reached its connection limit") {
@@ -164,10 +163,16 @@ impl Connections {
         open.by_number.insert(number, connection.clone());
         open.without_slot.insert(number);
         let idle_timer = Box::pin(sleep(IDLE_TIMEOUT));
-        Some(GuardedIo { io, connection, connections: Arc::clone(self), received_data: false, idle_timer })
+        Some(GuardedIo {
+            io,
+            connection,
+            connections: Arc::clone(self),
+            received_data: false,
+            idle_timer,
+        })
     }
 
-    /// Has the oldest connection without a seat give way; false if there is none.
+    /// Closes the oldest connection without a slot. Returns `false` if there is none.
     fn evict_oldest(&self, why: &str) -> bool {
         let mut open = self.open.lock();
         if open.warned.is_none_or(|warned| warned.elapsed() > WARN_INTERVAL) {
@@ -179,7 +184,7 @@ impl Connections {
         oldest.inspect(Connection::close).is_some()
     }
 
-    /// Gives a connection a seat with the first request that needs one.
+    /// Assigns a slot to the connection on the first request that needs one.
     pub(crate) fn assign_slot(&self, connection: &Connection, caller: Caller) -> Result<(), Error> {
         if caller == Caller::Other || connection.0.slot.get().is_some() {
             return Ok(());
@@ -213,7 +218,7 @@ impl Connections {
     }
 }
 
-/// Whether an error of the listener is about a connection that has ended before it was accepted.
+/// Whether a listener error concerns only one connection, which closed before it was accepted.
 fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{
         ConnectionAborted, ConnectionReset, Interrupted, InvalidInput, NotConnected,
@@ -222,18 +227,18 @@ fn is_connection_error(error: &io::Error) -> bool {
     kinds.contains(&error.kind())
 }
 
-/// A connection's bytes, until it is silent for too long or gives way.
+/// A connection's byte stream. It fails when the connection is evicted or idle for too long.
 pub(crate) struct GuardedIo {
     io: net::Connection,
     connection: Connection,
     connections: Arc<Connections>,
-    /// Whether anything came since `silence` began.
+    /// Whether data arrived since `idle_timer` was last set.
     received_data: bool,
     idle_timer: Pin<Box<Sleep>>,
 }
 
 impl GuardedIo {
-    /// Why the connection must end, when it must. For a task that waits for it.
+    /// Resolves with an error when the connection must close.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         self.connection.0.reader.register(cx.waker());
         if self.connection.0.closed.load(Ordering::Acquire) {
@@ -248,7 +253,7 @@ impl GuardedIo {
         }
     }
 
-    /// What a poll has brought or, if nothing, the end.
+    /// Returns `polled` if it is ready. Otherwise checks whether the connection must close.
     fn or_end<T>(
         &mut self,
         polled: Poll<io::Result<T>>,

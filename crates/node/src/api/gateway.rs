@@ -70,7 +70,7 @@ impl Gateway {
         reply
     }
 
-    /// The number of requests that are admitted and not answered yet.
+    /// The number of admitted requests that have no reply yet.
     pub(crate) fn in_flight(&self) -> usize {
         self.host
             .config

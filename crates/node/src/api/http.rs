@@ -1,4 +1,4 @@
-//! What a node answers to plain HTTP, on the port of gRPC: `/healthz`, `/readyz` and `/metrics`.
+//! The plain HTTP endpoints on the gRPC port: `/healthz`, `/readyz` and `/metrics`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +18,11 @@ use crate::api::probes;
 use crate::api::service::Services;
 
 const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
-/// The gRPC library ends a call at its deadline without a reason: ours is there so long before.
+/// The gRPC library ends a call at its deadline without a reason. The node's own error comes this much
+/// earlier.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(2);
 
-/// Adds the paths to those of gRPC.
+/// Adds the HTTP endpoints to the gRPC routes.
 pub(crate) fn routes(grpc: axum::Router, services: &Arc<Services>) -> axum::Router {
     let (alive, ready, counted) =
         (Arc::clone(services), Arc::clone(services), Arc::clone(services));
@@ -32,7 +33,7 @@ pub(crate) fn routes(grpc: axum::Router, services: &Arc<Services>) -> axum::Rout
         .layer(from_fn(reject_unknown))
 }
 
-/// The answer to a request that may not be made: a status for gRPC, else a line of text.
+/// The response to a denied request: a status for gRPC, otherwise a line of text.
 pub(crate) fn refusal(request: &Request, error: Error) -> Response {
     if is_grpc(request) {
         return status_from_error(&error).into_http();
@@ -57,7 +58,7 @@ fn is_grpc(request: &Request) -> bool {
     format.is_some_and(|format| format.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Refuses what is neither gRPC nor one of the paths: the gRPC library would answer it with 200.
+/// Rejects a request that is neither gRPC nor for a known path. The gRPC library would return 200 for it.
 async fn reject_unknown(request: Request, next: Next) -> Response {
     let path = request.uri().path();
     if PATHS.contains(&path) || is_grpc(&request) && request.version() == Version::HTTP_2 {
@@ -71,7 +72,7 @@ async fn reject_unknown(request: Request, next: Next) -> Response {
     (StatusCode::NOT_FOUND, message).into_response()
 }
 
-/// Ends a call at its deadline, with an error that says so.
+/// Ends a call at its deadline with `DeadlineExceeded`.
 async fn enforce_deadline(request: Request, next: Next) -> Response {
     let within = request.headers().get("grpc-timeout").and_then(|text| text.to_str().ok());
     let Some(within) = within.and_then(parse_timeout) else { return next.run(request).await };
@@ -82,12 +83,12 @@ async fn enforce_deadline(request: Request, next: Next) -> Response {
     })
 }
 
-/// A deadline as gRPC carries it: at most eight digits and a unit. Anything else is no deadline, as for the gRPC
-/// library.
+/// Parses a `grpc-timeout` header: at most eight digits and a unit. Like the gRPC library, treats anything
+/// else as no deadline.
 pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
     const DIGITS_MAX: usize = 8;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    // A sign would parse.
+    // `parse` alone would accept a sign.
     if digits.len() > DIGITS_MAX || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;
     }

@@ -31,14 +31,16 @@ pub(crate) async fn readyz(services: Arc<Services>, uri: Uri) -> Response {
     let name = parameter("level").unwrap_or(Level::Strict.name());
     let Some(level) = Level::ALL.into_iter().find(|level| level.name() == name) else {
         let levels = Level::ALL.map(Level::name).join(", ");
-        return (StatusCode::BAD_REQUEST, format!("unknown level: the levels are {levels}\n")).into_response();
+        return (StatusCode::BAD_REQUEST, format!("unknown level: the levels are {levels}\n"))
+            .into_response();
     };
     let mut problems = readiness::node_problems(&services.replicas, level);
     match parameter("scope") {
         None | Some("node") => {}
         Some("cluster") => problems.extend(readiness::cluster_problems(&services).await),
         Some(_) => {
-            return (StatusCode::BAD_REQUEST, "unknown scope: the scopes are node, cluster\n").into_response();
+            return (StatusCode::BAD_REQUEST, "unknown scope: the scopes are node, cluster\n")
+                .into_response();
         }
     }
     problems.dedup();

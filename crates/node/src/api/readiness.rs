@@ -1,5 +1,4 @@
-//! Whether the node lives, and whether it is ready to serve: for probes, by HTTP and by gRPC's standard health service,
-//! which ask the same question here.
+//! Readiness checks, shared by the HTTP probes and the standard gRPC health service.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +18,13 @@ use crate::cluster::HAS_LEFT;
 use crate::control::health;
 use crate::replica::Replicas;
 
-/// How often it is looked for who watches.
+/// How often a `Watch` call checks the status.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The service that stands for the whole cluster in gRPC health checks.
 const CLUSTER: &str = "cluster";
 
-/// What keeps the node from serving requests of a level; nothing: it is ready.
+/// The problems that prevent the node from serving requests at `level`. Empty if it is ready.
 pub(crate) fn node_problems(replicas: &Replicas, level: Level) -> Vec<String> {
     let mut found: Vec<String> = replicas.host.tasks.failure().into_iter().collect();
     if replicas.host.stopping.is_cancelled() {
@@ -61,8 +60,8 @@ pub(crate) async fn cluster_problems(services: &Services) -> Vec<String> {
     }
 }
 
-/// Why no range can be served here, if none can. One that has no leader for a moment is no reason: the node is as
-/// good as any other.
+/// The reason why this node can serve no range, if that is so. A single range without a leader does not
+/// count, because no other node could serve it either.
 fn range_problem(replicas: &Replicas, level: Level) -> Option<String> {
     let own = replicas.cluster.node().ok()?;
     let directory = replicas.cluster.catalog.current();
@@ -71,7 +70,7 @@ fn range_problem(replicas: &Replicas, level: Level) -> Option<String> {
         if directory.replicas_on(own).next().is_some() {
             return Some("the node has not opened its replicas yet".into());
         }
-        // It passes everything on.
+        // A node without replicas forwards every request.
         let others = |node: &NodeId| *node != own && replicas.cluster.is_live(*node);
         return match directory.nodes().map(|node| node.id).any(|node| others(&node)) {
             true => None,
@@ -132,7 +131,7 @@ impl Health for Checks {
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
-    /// Says it at once, and whenever it changes.
+    /// Sends the status immediately, and again after each change.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,

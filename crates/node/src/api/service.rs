@@ -86,7 +86,7 @@ impl Services {
         health::of_cluster(self.control.get().ok()?, age_max).await
     }
 
-    /// The layers of a node that has joined. Gives a starting node a moment to do so.
+    /// The layers of a node that has joined. Waits briefly if the node is still starting.
     async fn joined(&self) -> Result<&Arc<Control>, Status> {
         self.control.wait_briefly().await;
         self.control.get().map_err(status)
@@ -124,14 +124,14 @@ fn status(error: Error) -> Status {
     status_from_error(&error)
 }
 
-/// An answer for which room is held until its bytes are.
+/// A response that keeps its reservation until its encoded bytes are accounted for.
 fn holding<T>(message: T, held: Held) -> Response<T> {
     let mut response = Response::new(message);
     response.extensions_mut().insert(Arc::new(held));
     response
 }
 
-/// What waits to be sent on a request's connection.
+/// The unsent replies of a request's connection.
 fn unsent<T>(request: &Request<T>) -> Result<Arc<Unsent>, Status> {
     let connection = request.extensions().get::<Connection>();
     connection
@@ -139,7 +139,7 @@ fn unsent<T>(request: &Request<T>) -> Result<Arc<Unsent>, Status> {
         .ok_or_else(|| Status::internal("no connection"))
 }
 
-/// Who a request is from.
+/// The sender of a request.
 fn principal<T>(request: &Request<T>) -> Result<Principal, Status> {
     request
         .extensions()

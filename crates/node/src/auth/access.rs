@@ -1,4 +1,4 @@
-//! What a caller may do: by its connection for each call, and by its user's roles for each command.
+//! Authorization. Each call is checked against its access class, and each command against the user's roles.
 //!
 //! ```text
 //!                       probes   known   data, monitor, admin     peers
@@ -7,7 +7,7 @@
 //!   no user             yes      no      no                       no
 //! ```
 //!
-//! A command is checked once, at the node that gets it from its client. Nodes that it is passed on to trust that one.
+//! A command is checked once, on the node that receives it from the client. Nodes trust forwarded commands.
 
 pub(crate) mod expiry;
 mod principal;
@@ -25,7 +25,7 @@ use super::Auth;
 use crate::auth::access_log;
 use crate::auth::quota::Quota;
 
-/// What a call needs.
+/// The access class of a call: the permission that it requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Access {
     /// Nothing.
@@ -42,7 +42,7 @@ enum Access {
     Peer,
 }
 
-/// Each call with its door. A call that is missing here is for nodes only.
+/// The access class of each call. A call that is not listed is for nodes only.
 const CALLS: &[(&str, Access)] = &[
     ("/healthz", Access::Probe),
     ("/readyz", Access::Probe),
@@ -93,7 +93,7 @@ impl Access {
     }
 }
 
-/// Finds the sender of a call, and checks whether it may make the call. Credentials go before a client's certificate.
+/// Authenticates the sender of a call and authorizes the call. Credentials override a client certificate.
 pub(crate) async fn check(
     auth: &Arc<Auth>,
     remote: &Remote,
@@ -108,7 +108,9 @@ pub(crate) async fn check(
     let allowed = async {
         if let (Some(header), Some(_)) = (credentials, principal.user()) {
             let credentials = Credentials::from_header(header).ok_or_else(|| {
-                unauthenticated("the header `authorization` is neither `Bearer TOKEN` nor `Basic BASE64`")
+                unauthenticated(
+                    "the header `authorization` is neither `Bearer TOKEN` nor `Basic BASE64`",
+                )
             })?;
             principal = Principal::log_in(auth, remote, credentials).await?;
         }
@@ -150,7 +152,7 @@ fn check_access(principal: &Principal, access: Access, directory: &Directory) ->
     }
 }
 
-/// Checks whether tokens of an application's limit may be taken.
+/// Checks whether the principal may take tokens from an application's rate limit.
 pub(crate) fn check_limit(
     principal: &Principal,
     keyspace: &str,
@@ -207,7 +209,7 @@ pub(crate) fn check_command(
     }
 }
 
-/// Whether a key may be named to the asker. Keys are data, so the right to monitor is not enough.
+/// Whether a key may be shown to the principal. Keys are data, so the right to monitor is not enough.
 pub(crate) fn may_see(
     principal: &Principal,
     keyspace: &str,
@@ -220,7 +222,7 @@ pub(crate) fn may_see(
     directory.users().allows(name, intent)
 }
 
-/// Checks whether the ranges of a keyspace may be told.
+/// Checks whether the principal may list the ranges of a keyspace.
 pub(crate) fn check_locate(
     principal: &Principal,
     keyspace: &str,
@@ -233,7 +235,7 @@ pub(crate) fn check_locate(
     }
 }
 
-/// Whether the users are known here. They are not until the first directory has come after a start.
+/// Whether the users are loaded. They arrive with the first directory after a start.
 fn has_users(directory: &Directory) -> bool {
     directory.version() > 0
 }
@@ -262,7 +264,7 @@ mod tests {
     use super::principal::Proof;
     use super::*;
 
-    /// The path of every call that the descriptors have.
+    /// The path of every call in the protobuf descriptors.
     fn calls() -> Vec<String> {
         let files = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
         let mut calls = Vec::new();

@@ -1,5 +1,5 @@
-//! Who did what: the arguments and the outcome of each call that changes the cluster, and refusals. With
-//! `latitude_access=debug` in the log level, every command on data too. Lines have no values.
+//! The access log: denials, and the arguments and outcome of each call that changes the cluster. The log
+//! level `latitude_access=debug` adds every command on data. Stored values are never logged.
 
 use std::fmt::Debug;
 
@@ -8,10 +8,10 @@ use latitude_types::{Error, Reason};
 use super::Auth;
 use crate::auth::access::{self, DataAccess, Principal};
 
-/// The part of the log. It begins like the others, so that levels count for it.
+/// The log target. It shares the prefix of the other targets, so their level filters apply to it.
 const TARGET: &str = "latitude_access";
 
-/// Notes the end of a call. Other nodes only pass on what was noted where it came in.
+/// Logs the outcome of a call. A forwarded call is logged by the node that first received it.
 pub(crate) fn call(auth: &Auth, principal: &Principal, call: &str, error: Option<&Error>) {
     let (user, from) = (principal.name(), principal.from());
     let reason = error.map(|error| error.reason);
@@ -20,7 +20,8 @@ pub(crate) fn call(auth: &Auth, principal: &Principal, call: &str, error: Option
         Some(Reason::PermissionDenied | Reason::Unauthenticated | Reason::RateLimited)
     );
     let outcome = reason.map_or("OK", Reason::name);
-    // Any client could fill the log with other refusals, so those are noted once a minute for each user and reason.
+    // Any client could flood the log with other denials, so those are logged once a minute for each user and
+    // reason.
     let is_always = access::is_administration(call)
         && !principal.is_node()
         && !principal.is_anonymous()
@@ -33,21 +34,21 @@ pub(crate) fn call(auth: &Auth, principal: &Principal, call: &str, error: Option
     }
 }
 
-/// Notes the arguments of a call that changes the cluster.
+/// Logs the arguments of a call that changes the cluster.
 pub(crate) fn change(principal: &Principal, request: &impl Debug) {
     if !principal.is_node() {
         tracing::info!(target: TARGET, user = principal.name(), from = principal.from(), ?request);
     }
 }
 
-/// Notes a wrong password. Their rate is limited.
+/// Logs a wrong password. Failed logins are rate-limited, so this needs no throttle.
 pub(crate) fn wrong_password(principal: &Principal) {
-    // The name is the client's choice.
+    // The client chooses the name, so truncate it.
     let user = &principal.name()[..principal.name().floor_char_boundary(64)];
     tracing::info!(target: TARGET, user, from = principal.from(), allowed = false, outcome = Reason::Unauthenticated.name());
 }
 
-/// Notes a command on data.
+/// Logs a command on data.
 pub(crate) fn command(
     principal: &Principal,
     command: &DataAccess<'_>,

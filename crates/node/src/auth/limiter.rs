@@ -1,4 +1,5 @@
-//! This node's parts of all rate limits, and the messages to their homes. The rules are in `latitude_ratelimit`.
+//! This node's share of each rate limit, and the messages to the limit's home node. The rules are in
+//! `latitude_ratelimit`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +17,16 @@ use super::Auth;
 use crate::cluster::Cluster;
 use crate::host::tasks::spawn_detached;
 
-/// The most limits of applications in one keyspace. Those of users are as many as operators make.
+/// The maximum number of application limits per keyspace. User limits need no cap, because only operators
+/// create them.
 const LIMITS_MAX: usize = 100_000;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a home may take beyond two round trips.
+/// How long to wait for a home node, in addition to two round trips.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(400);
-/// A home that has not answered is not asked for this long.
+/// How long to skip a home node after a timeout.
 const AVOID_FOR: Duration = Duration::from_secs(1);
 
-/// What a limit counts. The number is the first byte of its name, on all nodes.
+/// The kind of a limit. The number is the first byte of the limit's name, and must be the same on all nodes.
 #[derive(Clone, Copy)]
 pub(crate) enum LimitKind {
     Operations = 0,
@@ -33,7 +35,7 @@ pub(crate) enum LimitKind {
     Application = 3,
 }
 
-/// A limit. With another rate it is another limit.
+/// A rate limit, identified by its name and its rate together.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Limit {
     name: Arc<[u8]>,
@@ -45,24 +47,24 @@ impl Limit {
         Self { name: [of as u8].iter().chain(name).copied().collect(), rate }
     }
 
-    /// The keyspace, with which the name of an application's limit begins.
+    /// The keyspace id at the start of an application limit's name.
     fn keyspace(&self) -> Option<[u8; 4]> {
         self.name.strip_prefix(&[LimitKind::Application as u8])?.first_chunk().copied()
     }
 }
 
-/// This node's parts of all limits.
+/// This node's shares of all limits.
 #[derive(Default)]
 pub(crate) struct Limiter {
     table: Mutex<Table>,
-    /// Homes that did not answer, and when.
+    /// The time of the last timeout of each home node.
     unreachable: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 #[derive(Default)]
 struct Table {
     escrows: BTreeMap<Limit, Escrow>,
-    /// How many of them each keyspace has.
+    /// The number of application limits in each keyspace.
     counts: BTreeMap<[u8; 4], usize>,
     swept: Duration,
 }
@@ -85,7 +87,9 @@ impl Table {
                 let message = format!(
                     "the keyspace has {LIMITS_MAX} rate limits in use, the maximum per node: retry later"
                 );
-                return Err(Error::new(Reason::TooManyRequests, message).retry_after(SWEEP_INTERVAL));
+                return Err(
+                    Error::new(Reason::TooManyRequests, message).retry_after(SWEEP_INTERVAL)
+                );
             }
             *count += 1;
         }
@@ -103,7 +107,7 @@ fn with<T>(
     Ok(act(table.escrow(limit, now)?, now))
 }
 
-/// Takes tokens. Only for a node that is in a cluster.
+/// Takes tokens. The node must have joined a cluster.
 pub(crate) async fn take(auth: &Arc<Auth>, limit: &Limit, tokens: u64) -> Result<Allowance, Error> {
     let allowance = match with(auth, limit, |escrow, now| escrow.take(now, tokens))? {
         Step::Done(allowance) => allowance,
@@ -116,18 +120,18 @@ pub(crate) async fn take(auth: &Arc<Auth>, limit: &Limit, tokens: u64) -> Result
     Ok(allowance)
 }
 
-/// Counts tokens that are spent already.
+/// Charges tokens that were already spent.
 pub(crate) fn charge(auth: &Arc<Auth>, limit: &Limit, tokens: u64) -> Result<(), Error> {
     with(auth, limit, |escrow, now| escrow.charge(now, tokens))?;
     refill(auth, limit)
 }
 
-/// What is left, as far as this node knows.
+/// This node's estimate of the remaining allowance.
 pub(crate) fn estimate(auth: &Auth, limit: &Limit) -> Result<Allowance, Error> {
     with(auth, limit, |escrow, now| escrow.estimate(now))
 }
 
-/// Refills the share and pays what is owed, in the background if that takes a message.
+/// Refills the share and pays its debt. Runs in the background if the home is another node.
 fn refill(auth: &Arc<Auth>, limit: &Limit) -> Result<(), Error> {
     let Some(fetch) = with(auth, limit, Escrow::refill)? else { return Ok(()) };
 
@@ -194,7 +198,7 @@ async fn fetch_from(auth: &Auth, home: NodeId, limit: &Limit, fetch: Fetch) -> O
     Some(Grant { allowance: v1::TakeReply::decode(allowance).ok()?.into(), share })
 }
 
-/// Answers another node that asks for tokens.
+/// Handles another node's request for tokens.
 pub(crate) fn on_fetch(auth: &Auth, body: Bytes) -> Result<pb::TokenGrant, Error> {
     let malformed = |error: prost::DecodeError| Error::new(Reason::Malformed, error.to_string());
     let pb::TokenFetch { name, rate, owed, need, want } =
@@ -207,7 +211,7 @@ pub(crate) fn on_fetch(auth: &Auth, body: Bytes) -> Result<pb::TokenGrant, Error
         return Err(Error::new(Reason::Unreachable, "this node is not the home of the limit"));
     }
     let grant = with(auth, &limit, |escrow, now| escrow.grant(now, Fetch { owed, need, want }));
-    // A home without room refuses: after a failure the other node would answer in its place.
+    // A home with a full table denies the tokens. After an error, the other node would grant them itself.
     let allowance =
         Allowance { retry_after: Some(SWEEP_INTERVAL), remaining: 0, reset_after: SWEEP_INTERVAL };
     let grant = grant.unwrap_or(Grant { allowance, share: 0 });

@@ -1,12 +1,12 @@
-//! Passwords and tokens: making them, and checking them at a bounded cost.
+//! Creates passwords and tokens, and verifies them at a bounded cost.
 //!
 //! ```text
 //!   password ─▶ accepted on this connection? ─▶ one at a time:
 //!                   too many failures? ─▶ rejected before? ─▶ accepted here? ─▶ Argon2id
 //! ```
 //!
-//! Failures are looked at before the node's cache: else a guess would be answered without being counted. A token has
-//! 256 random bits, so it needs neither a slow hash nor a limit on guesses.
+//! The failure limits are checked before the node's cache. Otherwise a guess would get a result without being
+//! counted. A token has 256 random bits, so it needs neither a slow hash nor a limit on guesses.
 //!
 //! A repeated wrong password is no new guess and is not counted. Otherwise one client with an old password would lock
 //! out every other client of its host.
@@ -31,7 +31,7 @@ const FAILURES_FOR_USER: Rate = Rate::per_second(1, 10);
 const FAILURES_OF_HOST: Rate = Rate::per_second(3, 30);
 /// How many wrong passwords are remembered. A forgotten one counts once more.
 const REJECTED_MAX: usize = 1024;
-/// How long a check waits for its turn. The SDK gives up on a node after a second.
+/// How long a check waits in the queue. The SDK times out on a node after one second.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A fast hash of a password and of its slow hash. Only in memory.
@@ -41,7 +41,7 @@ type Fingerprint = [u8; 32];
 #[derive(Default)]
 pub(crate) struct Remembered(Mutex<Option<Fingerprint>>);
 
-/// A client's claim to be a user.
+/// A login attempt with a password.
 pub(crate) struct Attempt {
     /// The client's address.
     pub(crate) from: Arc<str>,
@@ -51,7 +51,7 @@ pub(crate) struct Attempt {
     pub(crate) hash: Option<String>,
 }
 
-/// Makes and checks credentials.
+/// Creates and verifies credentials.
 pub(crate) struct Logins {
     secrets: Arc<dyn Secrets>,
     checker: Arc<tokio::sync::Mutex<Checker>>,
@@ -64,7 +64,8 @@ struct Checker {
     accepted: BTreeMap<String, Fingerprint>,
     /// Digests of the host, user and fingerprint of recent wrong passwords, the oldest first.
     rejected: VecDeque<[u8; 32]>,
-    /// By host, and by host and user. Each costs a slow hash and is gone after seconds, so they are few.
+    /// By host, and by host and user. The map stays small: each entry costs a slow hash and expires within
+    /// seconds.
     failures: BTreeMap<(String, Option<String>), Bucket>,
 }
 
@@ -110,7 +111,8 @@ impl Logins {
         };
         let turn = timeout(QUEUE_TIMEOUT, Arc::clone(&self.checker).lock_owned()).await;
         let mut checker = turn.map_err(|_| busy())?;
-        // In a task of its own: a client that cancels its call neither frees the turn nor escapes the count.
+        // Use a separate task, so that cancelling the call neither releases the lock nor avoids the failure
+        // count.
         let checked =
             spawn_detached(
                 "password check",
@@ -139,7 +141,7 @@ impl Checker {
                 format!("too many wrong passwords came from {host}: check the password, and wait");
             return Err(Error::new(Reason::RateLimited, message).retry_after(wait));
         }
-        // After the limits: else they would not slow a search for the old password of another client.
+        // Check this after the limits, so that they also slow a search for another client's old password.
         let guess = Sha256::new().chain_update(fingerprint).chain_update(format!("{host} {user}"));
         let guess: [u8; 32] = guess.finalize().into();
         if self.rejected.contains(&guess) {
@@ -149,7 +151,7 @@ impl Checker {
             Some(_) if self.accepted.get(&user) == Some(&fingerprint) => true,
             Some(hash) => self.secrets.verify(password, hash).await,
             None => {
-                // The time of the answer must not tell which users exist.
+                // The response time must not reveal which users exist.
                 self.secrets.hash(password).await;
                 false
             }
@@ -175,7 +177,7 @@ pub(crate) fn wrong_password() -> Error {
     Error::new(Reason::Unauthenticated, "the user or the password is wrong")
 }
 
-/// What the cluster keeps of a token.
+/// The hash of a token. The cluster stores only this.
 pub(crate) fn token_hash(token: &str) -> TokenHash {
     Sha256::digest(token).into()
 }
@@ -281,7 +283,7 @@ mod tests {
         }
         assert_eq!(counted.0.load(Ordering::Relaxed), 1);
         assert_eq!(check(&logins, attempt("a:1", "ada", "right")).await, Ok(true));
-        // The operator makes it the password again.
+        // The operator restores the old password.
         let restored = Attempt { hash: Some("old".into()), ..attempt("a:1", "ada", "old") };
         assert_eq!(check(&logins, restored).await, Ok(true));
     }

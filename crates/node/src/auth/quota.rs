@@ -1,6 +1,6 @@
-//! The limits of users: what a request costs, and what its client is told.
+//! Per-user rate limits, and the response headers that report them.
 //!
-//! A command is counted at the node that gets it from its client, before anything else is done for it. The bytes of its
+//! A command is counted on the node that receives it from the client, before any other work. The bytes of its
 //! result are counted afterwards, and delay later commands.
 
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use crate::auth::access::Principal;
 use crate::auth::limiter::{self, Limit, LimitKind};
 use crate::cluster::Cluster;
 
-/// Calls that are no commands have a bucket of their own with at least this rate, so that a client with a small limit
-/// does not spend it on finding ranges.
+/// Calls other than commands have a separate bucket with at least this rate, so that a client with a small
+/// limit does not spend it on range lookups.
 const CALLS_MIN: Rate = Rate::per_second(100, 100);
 
 /// The limits of one user.
@@ -41,16 +41,16 @@ impl Quota {
         })
     }
 
-    /// Counts an operation of so many bytes.
+    /// Counts one operation of `bytes` bytes.
     pub(crate) async fn admit(&self, auth: &Arc<Auth>, bytes: usize) -> Result<(), Error> {
         let operation = self.take(auth, self.operations.as_ref(), 1, "operations");
         let bytes = self.take(auth, self.bytes.as_ref(), bytes as u64, "bytes");
-        // One after the other: a flood that the first limit refuses does not empty the second.
+        // In sequence, so that requests rejected by the first limit do not drain the second.
         operation.await?;
         bytes.await
     }
 
-    /// Counts a call that is no command.
+    /// Counts a call that is not a command.
     pub(crate) async fn admit_call(&self, auth: &Arc<Auth>) -> Result<(), Error> {
         let is_higher = |rate: &Rate| rate.tokens_in(Duration::from_secs(1)) > CALLS_MIN.count();
         let rate = self.operations.as_ref().map(|limit| limit.rate).filter(is_higher);
@@ -61,12 +61,12 @@ impl Quota {
     /// Counts the bytes of a result.
     pub(crate) fn charge(&self, auth: &Arc<Auth>, reply: &v1::Reply) {
         if let (Some(limit), Some(result)) = (&self.bytes, &reply.result) {
-            // The limit of a user always has room.
+            // Cannot fail: the table has no cap on user limits.
             let _ = limiter::charge(auth, limit, result.encoded_len() as u64);
         }
     }
 
-    /// Tells the client what is left of its operations or, if those have no limit, of its bytes.
+    /// Reports the remaining operations to the client, or the remaining bytes if operations are unlimited.
     pub(crate) fn add_headers(&self, auth: &Auth, headers: &mut HeaderMap) {
         let Some(limit) = self.operations.as_ref().or(self.bytes.as_ref()) else { return };
         let Ok(left) = limiter::estimate(auth, limit) else { return };

@@ -1,5 +1,5 @@
-//! The real world behind the ports: the system's clocks and randomness, and threads that sync the disk and hash
-//! passwords.
+//! The production implementations of the ports: system clocks, randomness, and threads that sync the disk and
+//! hash passwords.
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -22,7 +22,7 @@ pub struct SystemClock {
 }
 
 impl SystemClock {
-    /// The clocks, with now as the origin of the monotonic one.
+    /// Creates the clocks. The monotonic clock starts at zero.
     #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
     pub fn new() -> Self {
         Self { origin: Instant::now() }
@@ -55,14 +55,14 @@ pub struct FlushThread {
 }
 
 impl FlushThread {
-    /// Starts the thread; it has ended, and let go of the engine, once this is dropped. A thread that
-    /// outlived the process's `main` would use the engine's library while it is torn down.
+    /// Starts the thread. Dropping the result joins the thread, which releases the engine. A thread that
+    /// outlived `main` would use the engine's library during its teardown.
     #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
     pub fn start(engine: Arc<dyn Engine>) -> Self {
         let (requests, mut waiting) = mpsc::unbounded_channel::<oneshot::Sender<Result<()>>>();
         let thread = std::thread::spawn(move || {
             while let Some(reply) = waiting.blocking_recv() {
-                // Who asked and went away does not need the answer.
+                // The caller may have stopped waiting.
                 let _ = reply.send(engine.sync());
             }
         });
@@ -74,7 +74,7 @@ impl Drop for FlushThread {
     fn drop(&mut self) {
         drop(self.requests.take());
         if let Some(thread) = self.thread.take() {
-            // If it panicked, the request that waited for its answer has an error.
+            // If the thread panicked, the pending flush has already returned an error.
             let _ = thread.join();
         }
     }

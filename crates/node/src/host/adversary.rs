@@ -1,17 +1,17 @@
-//! The worst answers that levels allow, for people who test an application (`latitude start --adversary`).
+//! The worst behaviour that each level allows, for testing applications (`latitude start --adversary`).
 //!
-//! An idle cluster answers nearly every request with the newest value. An application that relies on more than its
-//! level promises then works, until a link is slow or a node dies. An adversary is as slow as it may be, all the
-//! time:
+//! An idle cluster returns the latest value for nearly every read. An application that relies on more than
+//! its level guarantees then works, until a link is slow or a node fails. This mode injects such faults all
+//! the time:
 //!
 //! ```text
-//!   a follower applies log entries late     reads of it are old, unless the session demands more
-//!   others' local writes are taken late     causal and eventual reads miss them, unless the session follows them
-//!   some writes get no answer               their outcome is unknown; half of them have taken effect
+//!   followers apply log entries late      their reads are stale, unless the session requires newer data
+//!   peers' local writes arrive late       causal and eventual reads miss them, unless the session depends on them
+//!   some writes lose their reply          their outcome is unknown; half of them have taken effect
 //! ```
 //!
-//! It only waits and keeps silent, and a network or a disk could do the same at any time. So nothing that a level
-//! promises depends on this file.
+//! It only adds delays and drops replies, as a network or a disk could at any time. So no guarantee depends
+//! on this file.
 
 use std::io;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use rand::RngExt;
 
 use super::Host;
 
-/// How long changes are withheld.
+/// How long changes are delayed.
 const DELAY: Duration = Duration::from_secs(1);
-/// One write in so many gets no answer.
+/// One in this many writes loses its reply.
 const DROP_ONE_IN: u32 = 50;
 
-/// Delays what followers apply, on top of other failpoints.
+/// Wraps other failpoints, and delays the apply step on followers.
 pub(crate) struct DelayedApply(pub(crate) Arc<dyn Failpoints>);
 
 impl Failpoints for DelayedApply {
@@ -37,22 +37,22 @@ impl Failpoints for DelayedApply {
     }
 
     fn apply_delay(&self, range: RangeId) -> Duration {
-        // An application does not see the cluster's own records.
+        // Applications do not read the meta range.
         if range == RangeId::META { Duration::ZERO } else { DELAY }
     }
 }
 
 impl Host {
-    /// Withholds local writes of another node that have arrived.
+    /// Delays local writes that arrived from another node.
     pub(crate) async fn withhold(&self) {
         if self.config.adversary {
             tokio::time::sleep(DELAY).await;
         }
     }
 
-    /// Now and then, that a write to this range gets no answer.
+    /// Randomly fails a write to this range with an unknown outcome.
     pub(crate) fn maybe_drop_reply(&self, range: RangeId) -> Result<(), Error> {
-        // Asked before and after a write.
+        // This is called twice for each write: before and after it.
         let one_in = 2 * DROP_ONE_IN;
         let random = || self.random.lock().random_ratio(1, one_in);
         if !self.config.adversary || range == RangeId::META || !random() {

@@ -16,7 +16,7 @@ use latitude_types::{Error, Reason, Timestamp};
 use tokio::sync::Mutex;
 use tokio::time::{Duration, Instant, sleep, timeout_at};
 
-/// How often the bound is looked at. Well below half the reserve.
+/// How often the bound is checked. Well below half the reserve.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The node's clock with its durable bound. Cheap to clone.
@@ -29,13 +29,13 @@ struct Inner {
     hybrid: HybridClock,
     engine: Arc<dyn Engine>,
     committer: Committer,
-    /// One raise at a time.
+    /// Serializes updates of the bound.
     raising: Mutex<()>,
-    /// Whether this incarnation may give times: until then the bound stays where the last one left it.
+    /// Whether this incarnation may issue timestamps. Until then, the bound stays at its stored value.
     settled: AtomicBool,
 }
 
-/// The bound in the store; zero for a new one.
+/// The stored bound, or zero for a new store.
 pub(crate) fn durable_bound(engine: &dyn Engine) -> latitude_storage::Result<Timestamp> {
     let row = engine.get(Column::Node, &key::node::clock_bound())?;
     let bound = row.map(|row| <[u8; 8]>::try_from(&row[..]).map(u64::from_be_bytes));
@@ -49,8 +49,8 @@ pub(crate) fn durable_bound(engine: &dyn Engine) -> latitude_storage::Result<Tim
     }
 }
 
-/// What a request wants of the clock before it has any effect, if there is an answer in time. The clock stands still
-/// while a slow disk takes its bound.
+/// Applies a deadline to a clock operation, which blocks while a slow disk persists the bound. Use it only
+/// before the request has any effect.
 pub(crate) async fn with_deadline<T>(
     deadline: Instant,
     wanted: impl Future<Output = Result<T, Error>>,
@@ -68,7 +68,7 @@ impl Clock {
         Self { inner: Arc::new(Inner { hybrid, engine, committer, raising, settled }) }
     }
 
-    /// Lets the clock give times from now on. `false`: the store failed.
+    /// Allows the clock to issue timestamps. Returns `false` if the store failed.
     pub(crate) async fn begin(&self) -> bool {
         self.inner.settled.store(true, Ordering::Release);
         match self.inner.hybrid.bound_to_persist() {
@@ -77,28 +77,28 @@ impl Clock {
         }
     }
 
-    /// Whether the clock gives times.
+    /// Whether the clock may issue timestamps.
     pub(crate) fn is_settled(&self) -> bool {
         self.inner.settled.load(Ordering::Acquire)
     }
 
-    /// The clock itself, for what never waits.
+    /// The underlying clock, for callers that must not wait.
     pub(crate) fn hybrid(&self) -> &HybridClock {
         &self.inner.hybrid
     }
 
-    /// A new timestamp, above every one given or merged on this node.
+    /// A new timestamp, above all that this node has issued or merged.
     pub(crate) async fn now(&self) -> Result<Timestamp, Error> {
         self.retrying(HybridClock::now).await
     }
 
-    /// Takes in a time from elsewhere.
+    /// Merges a timestamp from another source.
     pub(crate) async fn merge(&self, time: Timestamp) -> Result<(), Error> {
         self.retrying(|clock| clock.merge(time)).await
     }
 
-    /// Takes in a peer's reading; refused, nothing has changed and its message must have no effect
-    /// (INV-2).
+    /// Merges a peer's clock reading. On a refusal the clock is unchanged, and the peer's message must have
+    /// no effect (INV-2).
     pub(crate) async fn receive(&self, reading: Reading) -> Result<(), Refusal> {
         loop {
             match self.inner.hybrid.receive(reading) {
@@ -114,7 +114,7 @@ impl Clock {
         }
     }
 
-    /// Takes in the birth of a client's operation, waiting for it if it is a little ahead.
+    /// Merges the birth of a client's operation. Waits if it is slightly ahead.
     pub(crate) async fn admit(&self, birth: Timestamp) -> Result<(), Error> {
         self.admit_or(birth, || {
             Error::new(
@@ -126,7 +126,7 @@ impl Clock {
         .await
     }
 
-    /// Takes in the clock of a session, waiting for it if it is a little ahead (pitfall 22).
+    /// Merges the clock of a session. Waits if it is slightly ahead (pitfall 22).
     pub(crate) async fn admit_session(&self, clock: Timestamp) -> Result<(), Error> {
         self.admit_or(clock, || {
             Error::new(
@@ -166,8 +166,8 @@ impl Clock {
         }
     }
 
-    /// Makes a bound of at least `needed`, with a reserve, durable, and raises the clock's. `false`: the
-    /// store failed, or the clock has not settled yet.
+    /// Persists a bound of `needed` plus a reserve, then raises the clock's bound. Returns `false` if the
+    /// store failed or the clock has not settled.
     async fn raise(&self, needed: Timestamp) -> bool {
         if !self.is_settled() {
             return false;
@@ -177,7 +177,7 @@ impl Clock {
         self.raise_to(needed, bound).await
     }
 
-    /// Makes `bound` durable and raises the clock's to it, unless that is at `enough` already.
+    /// Persists `bound` and raises the clock's bound to it, unless that has already reached `enough`.
     async fn raise_to(&self, enough: Timestamp, bound: Timestamp) -> bool {
         let Inner { hybrid, engine, committer, raising, .. } = &*self.inner;
         let _one_at_a_time = raising.lock().await;
@@ -197,14 +197,15 @@ impl Clock {
         true
     }
 
-    /// The last thing of a node's life: lowers the durable bound to what the clock has reached, so that the
-    /// next incarnation need not wait for real time to come near it. Nothing may be given or merged afterwards.
+    /// Lowers the durable bound to the clock's current value, so that the next incarnation need not wait for
+    /// real time to catch up. This is the last step of a shutdown: no timestamp may be issued or merged
+    /// afterwards.
     pub(crate) async fn seal(&self) {
         let Inner { hybrid, engine, committer, raising, .. } = &*self.inner;
         let _nobody_raises = raising.lock().await;
         let mut batch = Batch::new();
         batch.put(Column::Node, key::node::clock_bound(), hybrid.peek().0.to_be_bytes().to_vec());
-        // If it fails the old bound stands, which is as safe.
+        // On failure the old bound remains, which is also safe.
         if engine.write(batch).is_ok() {
             let _ = committer.durable().await;
         }

@@ -1,4 +1,4 @@
-//! What a node is told.
+//! The configuration of a node.
 
 use std::time::Duration;
 
@@ -7,57 +7,57 @@ use latitude_directory::Address;
 use latitude_placement::load::Thresholds;
 use latitude_types::StoreId;
 
-/// What a node is told.
+/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The store it runs on.
+    /// The id of the node's store.
     pub store: StoreId,
-    /// Its region.
+    /// The node's region.
     pub region: String,
-    /// Its zone.
+    /// The node's zone.
     pub zone: String,
-    /// Where it listens: `host:port`. Port 0: any free one.
+    /// The listen address, as `host:port`. Port 0 selects a free port.
     pub listen: String,
-    /// Where others reach it; `None`: where it listens.
+    /// The address for peers and clients. Defaults to the listen address.
     pub advertise: Option<Address>,
-    /// Where it finds others. Empty: it is a cluster of its own.
+    /// The addresses of nodes to join. If empty, the node forms its own cluster.
     pub join: Vec<String>,
-    /// Raft's timing: the same on every node.
+    /// Raft timing. Must be the same on every node.
     pub settings: Settings,
-    /// How strict reads are proved.
+    /// How leaders confirm strict reads.
     pub read_mode: ReadMode,
-    /// ε: how far clocks may differ.
+    /// ε: the maximum offset between clocks.
     pub max_clock_offset: Duration,
-    /// What it takes.
+    /// Resource limits.
     pub limits: Limits,
-    /// When logs are shortened, and how fast snapshots are sent.
+    /// When logs are truncated, and how fast snapshots are sent.
     pub snapshots: SnapshotSettings,
-    /// Whether replicas move by themselves, to nodes that join say, while this node leads the meta range.
+    /// Whether replicas move automatically, for example to new nodes, while this node leads the meta range.
     pub rebalance: bool,
-    /// Whether the ranges that this node leads split by themselves.
+    /// Whether the ranges that this node leads split automatically.
     pub auto_split: bool,
     /// When a range is large or hot.
     pub thresholds: Thresholds,
-    /// A node that has not answered for so long is lost: its replicas are replaced.
+    /// A node that is unreachable for this long counts as lost, and its replicas are replaced.
     pub replace_after: Duration,
-    /// Whether it gives the worst answers that levels allow, for tests of applications.
+    /// Whether to show the worst behaviour that each level allows, for testing applications.
     pub adversary: bool,
 }
 
-/// How a leader proves a strict read.
+/// How a leader confirms its leadership for a strict read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ReadMode {
-    /// By a round of messages to a quorum, for all reads that wait.
+    /// With one round of messages to a quorum, shared by all waiting reads.
     #[default]
     ReadIndex,
-    /// By its lease, once every voter of the range has this mode too; until then by read index. A node in
-    /// this mode is silent for about one lease after its start: it neither votes, nor campaigns, nor takes
-    /// over.
+    /// With its lease, once every voter of the range uses this mode. Until then, with a read index. For about
+    /// one lease duration after its start, a node in this mode does not vote, campaign or take over a
+    /// leadership.
     Lease,
 }
 
 impl ReadMode {
-    /// Its name, in configuration and status.
+    /// The name in configuration and status.
     pub fn name(self) -> &'static str {
         match self {
             Self::ReadIndex => "read-index",
@@ -66,35 +66,35 @@ impl ReadMode {
     }
 }
 
-/// What a node takes before it refuses.
+/// The resource limits of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The memory budget that the other limits were derived from, in bytes. The node only reports it.
     pub memory_bytes: u64,
-    /// Requests in hand at once.
+    /// The maximum number of requests in flight.
     pub requests_in_flight_max: usize,
-    /// Writes are refused while the disk has less free than this, in bytes, or less than the store may need for itself;
-    /// 0: never.
+    /// Writes are refused while the free disk space is below this many bytes, or below the store's own needs.
+    /// 0 disables the check.
     pub free_space_floor: u64,
-    /// The deadline of a request that names none.
+    /// The timeout of a request that sets none.
     pub default_timeout: Duration,
-    /// Local writes of one range that are not in its log yet take about this much memory, in bytes, before
-    /// further ones are refused.
+    /// The approximate memory limit for one range's unfolded local writes, in bytes. Further writes are
+    /// refused.
     pub unfolded_bytes_max: usize,
     /// The same for all ranges of the node together.
     pub node_unfolded_bytes_max: usize,
-    /// This node's own local writes that are folded are kept for nodes that lag behind while all of its own take less
-    /// than this in its store, in bytes. A node that lags behind further gets them by the log.
+    /// The node retains its folded local writes for lagging nodes while all its own writes take less than
+    /// this many bytes in the store. A node that lags further receives them through the log.
     pub laggards_bytes_max: usize,
-    /// Connections that others may have open to the node at once.
+    /// The maximum number of inbound connections.
     pub connections_max: usize,
-    /// Answers that clients have not taken yet are to take this much memory at most, in bytes: further ones
-    /// are begun only once some have left.
+    /// The memory budget for replies that clients have not read, in bytes. Further reads wait until some are
+    /// sent.
     pub unsent_bytes_max: usize,
     /// A node that cannot confirm its users and roles with the meta range for this long serves only `root`.
     pub permissions_age_max: Duration,
-    /// This many of the ranges that the node leads, those used last, do not become quiet. They cost heartbeats, and
-    /// their next write takes one round trip instead of two.
+    /// This many of the most recently used ranges that the node leads never become quiet. They cost
+    /// heartbeats, but their next write takes one round trip instead of two.
     pub leaders_kept_awake: usize,
 }
 

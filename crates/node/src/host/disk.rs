@@ -1,5 +1,5 @@
-//! Refuses writes while the disk is nearly full, so that what must be written still can be: what is in memory, and
-//! compactions, which write before they give back. Deletes go on, for they are what makes room.
+//! Refuses writes while the disk is nearly full. This leaves space for flushes, and for compactions, which
+//! write before they free space. Deletes are still allowed, because they free space.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,6 +26,11 @@ fn check(host: &Host) {
     // Writes resume only at an eighth above the floor, so that the state does not flap.
     let is_full = free < if host.is_disk_full() { floor + floor / 8 } else { floor };
     if host.disk_full.swap(is_full, Ordering::Relaxed) != is_full {
-        tracing::warn!(free, floor, refused = is_full, "free disk space crossed the floor for writes");
+        tracing::warn!(
+            free,
+            floor,
+            refused = is_full,
+            "free disk space crossed the floor for writes"
+        );
     }
 }

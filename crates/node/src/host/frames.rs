@@ -1,8 +1,8 @@
-//! What fits into one message of a stream.
+//! Keeps frames and replies within the gRPC message limit.
 //!
-//! HAZARD: the gRPC library refuses to send a message that is too long, and ends the stream for it: everything that is
-//! under way on it is lost, to be sent again in the same message. So messages that together are too long are split
-//! here, and one that is too long by itself gives way to an error.
+//! HAZARD: the gRPC library ends a stream when a message is too long. Everything in flight is lost, and a
+//! retry would build the same message. So this module splits messages across frames, and replaces a single
+//! oversized reply with an error.
 
 use latitude_rpc::pb::v1::{self, reply};
 use latitude_rpc::{MESSAGE_LEN_MAX, error_to_pb};
@@ -11,12 +11,13 @@ use prost::Message;
 
 /// A frame is closed at this size; a single larger message makes a frame of its own.
 pub(crate) const FRAME_BYTES_MAX: usize = 1 << 20;
-/// What a message takes in a frame beside itself: its tag and its length.
+/// The overhead of a message in a frame: its tag and its length.
 const MESSAGE_OVERHEAD: usize = 6;
-/// The longest reply: it may leave in a frame, or be handed to another node that passed the command on.
+/// The maximum size of a reply. It leaves room for a frame, or for the envelope of a forwarded command's
+/// reply.
 const REPLY_LEN_MAX: usize = MESSAGE_LEN_MAX - 2 * MESSAGE_OVERHEAD;
 
-/// As many of these messages, from the first on, as make a frame; one at least.
+/// Removes and returns the leading messages that fit into one frame, at least one.
 pub(crate) fn take_frame_messages<M: Message>(ready: &mut Vec<M>) -> Vec<M> {
     let (mut count, mut bytes) = (0, 0);
     for message in ready.iter() {
@@ -30,7 +31,7 @@ pub(crate) fn take_frame_messages<M: Message>(ready: &mut Vec<M>) -> Vec<M> {
     std::mem::replace(ready, rest)
 }
 
-/// The reply or, if no message can carry it, an error. Only what was read can be so long.
+/// Replaces a reply that exceeds the message limit with an error. Only reads can be that long.
 pub(crate) fn fit_reply(reply: v1::Reply) -> v1::Reply {
     if !is_read(&reply) {
         return reply;
@@ -46,8 +47,8 @@ pub(crate) fn fit_reply(reply: v1::Reply) -> v1::Reply {
     refused(&reply, &Error::new(Reason::ValueTooLarge, message))
 }
 
-/// A batch's replies as far as one message carries them. Writes have happened, so their replies are always sent;
-/// reads, in their order, have what room there is, and those that have none are errors.
+/// Fits a batch's replies into one message. Write replies are always kept, because the writes have taken
+/// effect. Reads use the remaining space in order, and those that do not fit become errors.
 pub(crate) fn fit_batch(replies: Vec<v1::Reply>) -> Vec<v1::Reply> {
     let len = |reply: &v1::Reply| MESSAGE_OVERHEAD + reply.encoded_len();
     if replies.iter().map(len).sum::<usize>() <= MESSAGE_LEN_MAX {
@@ -77,7 +78,7 @@ fn is_read(reply: &v1::Reply) -> bool {
     matches!(reply.result, Some(reply::Result::Get(_) | reply::Result::Scan(_)))
 }
 
-/// An error in the place of a reply. The session has seen nothing of it.
+/// Replaces a reply with an error. The client's session does not advance.
 pub(crate) fn refused(reply: &v1::Reply, error: &Error) -> v1::Reply {
     v1::Reply { tag: reply.tag, clock: reply.clock, ..error_reply(error) }
 }
@@ -127,7 +128,7 @@ mod tests {
         frames
     }
 
-    /// Eight stretches of 8 MiB values in one frame would be more than a peer takes, each time again.
+    /// Eight stretches of 8 MiB values in one frame would exceed the peer's limit on every retry.
     #[test]
     fn peer_frames_stay_below_the_message_limit() {
         let message = |call, len| peer::Message {
@@ -147,7 +148,7 @@ mod tests {
         }
     }
 
-    /// Of many small messages most is what is around their bodies.
+    /// The overhead dominates the size of small messages.
     #[test]
     fn the_frame_limit_counts_the_overhead_of_each_message() {
         let frames = frames((0..100_000).map(written).collect::<Vec<_>>());
@@ -184,7 +185,7 @@ mod tests {
     fn a_batch_loses_no_write_to_reads_that_have_no_room() {
         let small: Vec<_> = (0..1000).map(|tag| got(tag, 1000)).collect();
         assert_eq!(fit_batch(small.clone()), small);
-        // Far more than fits, with what was written at either end and between.
+        // Far more than fits, with writes at both ends and in between.
         let mut replies = vec![written(0)];
         replies.extend((1..400).map(|tag| if tag % 3 == 0 { written(tag) } else { got(tag, MIB) }));
         replies.push(written(400));

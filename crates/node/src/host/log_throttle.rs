@@ -1,4 +1,4 @@
-//! What happens again and again, and is logged once a minute.
+//! Limits repeated events to one log line a minute.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// When each thing was last logged.
+/// When each event was last logged.
 #[derive(Debug)]
 pub(crate) struct LogThrottle<T>(Mutex<BTreeMap<T, Instant>>);
 
@@ -19,7 +19,7 @@ impl<T> Default for LogThrottle<T> {
 }
 
 impl<T: Ord> LogThrottle<T> {
-    /// Whether to log this now: it was not logged in the last minute.
+    /// Whether to log an event: true at most once a minute for each.
     pub(crate) fn should_log(&self, event: T) -> bool {
         let mut logged = self.0.lock();
         logged.retain(|_, at| at.elapsed() < INTERVAL);

@@ -49,7 +49,7 @@ struct AuditLabels {
     verdict: &'static str,
 }
 
-/// What a command asks for, as metrics tell it.
+/// The operation and level under which a command is counted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommandLabels {
     operation: &'static str,
@@ -63,7 +63,7 @@ impl CommandLabels {
         Self { operation, level: Option::<Level>::from_wire(command.level).unwrap_or_default() }
     }
 
-    /// Notes the level that a command without one is served at.
+    /// Sets the level once the keyspace's default is known.
     pub(crate) fn set_level(&mut self, level: Level) {
         self.level = Some(level);
     }
@@ -79,7 +79,7 @@ impl CommandLabels {
     }
 }
 
-/// What a node counts.
+/// The counters and histograms of one node.
 pub(crate) struct Metrics {
     pub(crate) size_splits: Counter,
     pub(crate) load_splits: Counter,
@@ -137,7 +137,11 @@ impl Metrics {
         );
         let build = [("version", env!("CARGO_PKG_VERSION").to_string())];
         let build = build.into_iter().chain([("feature_level", CHANGES_LEVEL.to_string())]);
-        registry.register("build", "The version and feature level of this node", Info::new(build.collect::<Vec<_>>()));
+        registry.register(
+            "build",
+            "The version and feature level of this node",
+            Info::new(build.collect::<Vec<_>>()),
+        );
         registry.register(
             "operations",
             "Completed operations, by level and failure reason",
@@ -208,7 +212,7 @@ impl Metrics {
         self.sequential_waits.inc();
     }
 
-    /// Where the time is counted from a local write taken here to its fold being applied here, in seconds.
+    /// The histogram of seconds from accepting a local write to applying its fold on this node.
     pub(crate) fn local_write_folded(&self) -> Histogram {
         self.local_write_folded.clone()
     }

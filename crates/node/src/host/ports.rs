@@ -1,4 +1,4 @@
-//! What a node needs of the world.
+//! The interfaces through which a node accesses time, network, disk and randomness.
 
 use std::sync::Arc;
 
@@ -8,25 +8,26 @@ use latitude_consensus::{Failpoints, Flush};
 use latitude_rpc::net::Net;
 use latitude_storage::Engine;
 
-/// The world, as a node sees it.
+/// The node's external dependencies. A simulation replaces them.
 pub struct Ports {
-    /// The physical clock. Timers are tokio's, which a simulation pauses and moves.
+    /// The physical clock. Timers use tokio's clock, which a simulation pauses and advances.
     pub clock: Arc<dyn PhysicalClock>,
     /// The network.
     pub net: Arc<dyn Net>,
     /// The store.
     pub engine: Arc<dyn Engine>,
-    /// How the store's blocking sync is run.
+    /// Runs the store's blocking sync.
     pub flush: Box<dyn Flush>,
-    /// Told of each step of a snapshot: tests stop the node there.
+    /// Called at each step of a snapshot, so that tests can stop the node there.
     pub failpoints: Arc<dyn Failpoints>,
-    /// Makes tokens and hashes passwords.
+    /// Generates tokens and hashes passwords.
     pub secrets: Arc<dyn Secrets>,
-    /// Everything else that is random follows from it.
+    /// The seed for all other randomness.
     pub seed: u64,
 }
 
-/// What credentials need: randomness that follows from no seed, and slow hashes that block no task.
+/// Cryptography for credentials: randomness that is independent of the seed, and slow hashes that do not
+/// block tasks.
 pub trait Secrets: Send + Sync {
     /// Bytes that cannot be guessed.
     fn random(&self) -> [u8; 32];

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::Cluster;
 use crate::control::records::node_info;
 
-/// Between two looks at which nodes are live.
+/// The pause between two checks of node liveness.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Places replicas on live nodes. If the policy needs other nodes too, they get a minority of each range's voters.
@@ -33,7 +33,7 @@ pub(super) async fn place_on_live(
             |set: &ReplicaSet| set.voters.iter().filter(is_up).count() * 2 > set.voters.len();
         let all: Vec<_> = nodes.iter().cloned().map(as_last_resort).collect();
         let Ok(placed) = place(&all, policy, learners, ranges) else { return Err(refusal.into()) };
-        // A node that has just joined may be live, and not heard yet.
+        // A node that has just joined may be live without having replied yet.
         let may_be_live = |node: &NodeInfo| {
             !node.live && cluster.peers.state(node.id).heard.is_none() && Instant::now() < deadline
         };
@@ -50,7 +50,7 @@ fn as_last_resort(node: NodeInfo) -> NodeInfo {
     if node.live { node } else { NodeInfo { live: true, replicas: LOAD, leaders: LOAD, ..node } }
 }
 
-/// The nodes that may get replicas, with what the directory puts on them.
+/// The nodes that may receive replicas, with their replica and leader counts from the directory.
 pub(super) fn nodes_with_load(cluster: &Cluster) -> Vec<NodeInfo> {
     let directory = cluster.catalog.current();
     let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();

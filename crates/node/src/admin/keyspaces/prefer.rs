@@ -1,4 +1,5 @@
-//! How a keyspace's leaders and learners follow load. These are rows beside its record, which older nodes read past.
+//! The settings that make a keyspace's leaders and learners follow load. They are separate rows, which older
+//! nodes ignore.
 
 use latitude_directory::{Directory, KeyspaceRecord, key};
 use latitude_placement::Policy;
@@ -11,7 +12,7 @@ use crate::kv::{Kv, meta};
 
 const NONE: &str = "none";
 
-/// Refuses a region in which no voter can be.
+/// Rejects a preferred region that can have no voter.
 pub(crate) fn check(prefer: &str, voters: &Policy, directory: &Directory) -> Result<(), Error> {
     let mut regions: Vec<&str> = match voters {
         Policy::Spread => directory.nodes().map(|node| node.region.as_str()).collect(),
@@ -29,7 +30,7 @@ pub(crate) fn check(prefer: &str, voters: &Policy, directory: &Directory) -> Res
     Err(Error::new(Reason::ArgumentInvalid, message))
 }
 
-/// Writes what a request names, and returns the keyspace's status with that.
+/// Writes the settings that a request specifies, and returns the updated status.
 pub(crate) async fn set(
     kv: &Kv,
     record: &KeyspaceRecord,

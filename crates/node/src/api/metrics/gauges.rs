@@ -1,4 +1,4 @@
-//! Numbers that are read when the metrics are asked for, not counted as things happen.
+//! Metrics that are read from the node's state at each scrape.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ use crate::streams::unfolded::Unfolded;
 
 type Seconds = Gauge<f64, AtomicU64>;
 
-/// The node at one moment.
+/// The node's state at the time of a scrape.
 struct NodeView<'a> {
     services: &'a Services,
     directory: Arc<Directory>,
@@ -39,7 +39,7 @@ impl NodeView<'_> {
 
 type Reading = (&'static str, &'static str, fn(&NodeView<'_>) -> u64);
 
-/// What rises and falls.
+/// The name, help text and reader of each gauge.
 const GAUGES: &[Reading] = &[
     ("replicas", "Replicas on this node", |at| at.ranges.len() as u64),
     ("leaders", "Replicas on this node that lead their range", |at| {
@@ -54,9 +54,11 @@ const GAUGES: &[Reading] = &[
         u64::from(at.health.is_some_and(ClusterHealth::healthy))
     }),
     ("ranges", "Ranges of the cluster", |at| at.directory.ranges().count() as u64),
-    ("ranges_without_quorum", "Ranges for which this node cannot reach a majority of voters", |at| {
-        at.health.map_or(0, |health| health.without_quorum.len() as u64)
-    }),
+    (
+        "ranges_without_quorum",
+        "Ranges for which this node cannot reach a majority of voters",
+        |at| at.health.map_or(0, |health| health.without_quorum.len() as u64),
+    ),
     ("under_replicated_ranges", "Ranges that lack live, caught-up and undamaged replicas", |at| {
         at.health.map_or(0, |health| health.under_replicated.len() as u64)
     }),
@@ -106,7 +108,7 @@ const GAUGES: &[Reading] = &[
     ("unfolded_bytes", "Memory used by unfolded local writes", |at| at.unfolded.bytes as u64),
 ];
 
-/// What only rises, since the start.
+/// The same for counters, which count from the start of the process.
 const COUNTERS: &[Reading] = &[
     ("syncs", "Syncs of the store", |at| at.services.host.committer.stats().syncs()),
     ("synced_writes", "Writes that syncs of the store made durable", |at| {
@@ -135,7 +137,7 @@ const COUNTERS: &[Reading] = &[
     }),
 ];
 
-/// Totals under the names, and with the type, that they had at first: an old name and the total it equals.
+/// Released gauges that duplicate a counter: the gauge's name and the counter's name.
 const ALIASES: &[(&str, &str)] = &[
     ("store_syncs", "syncs"),
     ("store_sync_completions", "synced_writes"),
@@ -153,7 +155,7 @@ struct PeerLabels {
     peer: u32,
 }
 
-/// The metrics that hold what was read last.
+/// The values of the last scrape.
 pub(crate) struct Readings {
     gauges: Vec<Gauge>,
     counters: Vec<Counter>,
@@ -204,7 +206,7 @@ impl Readings {
         Self { gauges, counters, aliases, unfolded_age, clock_offset, round_trip }
     }
 
-    /// Reads everything again.
+    /// Reads all values again.
     pub(crate) fn refresh(
         &self,
         services: &Services,

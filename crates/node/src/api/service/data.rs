@@ -21,9 +21,9 @@ use crate::api::gateway::Gateway;
 use crate::api::http::parse_timeout;
 use crate::auth::access::Principal;
 use crate::host::Host;
-use crate::host::frames::{fit_reply, fit_batch, refused};
+use crate::host::frames::{fit_batch, fit_reply, refused};
 
-/// The most bytes of a batch.
+/// The maximum encoded size of a batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
 
 #[tonic::async_trait]
@@ -58,7 +58,7 @@ impl Latitude for Services {
             );
             return Err(status(Error::new(Reason::BatchTooLarge, message)));
         }
-        // None waits for room: it would wait for the others, and they for it.
+        // Commands of a batch do not wait for the reply budget: they would wait for each other.
         let replies = batch
             .commands
             .into_iter()
@@ -89,7 +89,7 @@ impl Latitude for Services {
     ) -> Result<Response<v1::HelloReply>, Status> {
         let membership = self.cluster.membership();
         let not_serving = self.cluster.not_serving();
-        // A client names its writes by this clock: none is better than one that may be wrong.
+        // Clients derive write ids from this clock, so send zero if it may be wrong.
         let clock = match not_serving {
             None => self.host.clock.now().await.map_err(status)?,
             Some(_) => Timestamp::ZERO,
@@ -121,10 +121,10 @@ impl Latitude for Services {
     }
 }
 
-/// A reply, and the room for it.
+/// A reply and its share of the reply budget.
 pub(super) type HeldReply = (v1::Reply, Held);
 
-/// Does what a command says; its reply is one that a message can carry, and the node can hold.
+/// Executes a command. A reply that exceeds the message limit or the reply budget becomes an error.
 pub(super) async fn execute(
     gateway: &Gateway,
     principal: &Principal,
@@ -143,8 +143,8 @@ fn grpc_timeout<T>(request: &Request<T>) -> Option<Duration> {
     parse_timeout(request.metadata().get("grpc-timeout")?.to_str().ok()?)
 }
 
-/// A command waits no longer than the call that carries it, so that the error that says why is there
-/// before gRPC gives up.
+/// Caps a command's timeout at that of its call, so that the client gets a specific error before gRPC times
+/// out.
 fn limit_timeout(command: &mut v1::Command, call: Option<Duration>) -> Result<(), Error> {
     let Some(call) = call else { return Ok(()) };
     let ms = call.as_millis().min(u128::from(u32::MAX)) as u32;
@@ -160,7 +160,7 @@ fn limit_timeout(command: &mut v1::Command, call: Option<Duration>) -> Result<()
     Ok(())
 }
 
-/// A reply as the answer of a unary call.
+/// Converts a reply to the result of a unary call.
 fn unary((reply, held): HeldReply) -> Result<Response<v1::Reply>, Status> {
     match &reply.result {
         Some(v1::reply::Result::Error(error)) => {
@@ -170,8 +170,13 @@ fn unary((reply, held): HeldReply) -> Result<Response<v1::Reply>, Status> {
     }
 }
 
-/// Waits for room for the answer to a command, for half of its time at most: with the rest it is served.
-async fn reserve_reply(host: &Host, unsent: &Arc<Unsent>, command: &mut v1::Command) -> Result<Held, Error> {
+/// Reserves memory for a command's reply. Waits for at most half of the timeout, and leaves the other half
+/// for execution.
+async fn reserve_reply(
+    host: &Host,
+    unsent: &Arc<Unsent>,
+    command: &mut v1::Command,
+) -> Result<Held, Error> {
     if let Some(held) = unsent.reserve(command) {
         return Ok(held);
     }
@@ -197,11 +202,9 @@ fn too_many_unread() -> Error {
     Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(100))
 }
 
-/// Their number is not known: they are not all decoded.
+/// The error has no count, because decoding stops at the limit.
 pub(super) fn too_many_commands(of: &str) -> Status {
-    let message = format!(
-        "the {of} has more than {COMMANDS_MAX} commands: split it"
-    );
+    let message = format!("the {of} has more than {COMMANDS_MAX} commands: split it");
     status(Error::new(Reason::BatchTooLarge, message))
 }
 

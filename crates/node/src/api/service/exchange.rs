@@ -93,12 +93,12 @@ impl Peer {
                     }
                     Some(Err(_)) | None => open = false,
                 },
-                // What takes long (a snapshot is installed) is under way: a peer that hears nothing would give it up, and
-                // ask for it again.
+                // Send a keepalive during slow work, such as installing a snapshot. Otherwise the peer would
+                // time out and repeat the request.
                 () = sleep_until(last_sent + keepalive_interval), if !in_flight.is_empty() => {
                     match frames.try_send(Ok(cluster.peers.frame(Vec::new()))) {
                         Err(TrySendError::Closed(_)) => return,
-                        // With so many to be sent nothing need be said.
+                        // A full queue needs no keepalive.
                         Ok(()) | Err(TrySendError::Full(_)) => last_sent = Instant::now(),
                     }
                 }

@@ -15,7 +15,7 @@ use crate::auth::quota::Quota;
 use crate::kv::lookup::{self, DEFAULT};
 use crate::replica::Replicas;
 
-/// Keys of limits are kept in memory.
+/// Keys are short because they are kept in memory.
 const KEY_LEN_MAX: usize = 256;
 
 #[tonic::async_trait]

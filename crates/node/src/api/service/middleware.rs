@@ -47,7 +47,8 @@ pub(super) async fn add_date(State(clock): State<Clock>, mut response: Response)
     response
 }
 
-/// Answers a request if it is allowed and its connection has a seat, and counts what waits to be sent on it.
+/// Checks access, assigns a connection slot, runs the handler, and counts the response against the reply
+/// budget.
 pub(super) async fn check_and_run(
     services: &Services,
     mut request: Request,
@@ -69,7 +70,7 @@ pub(super) async fn check_and_run(
             }
             Err(error) => return http::refusal(&request, error),
         };
-    // Without a seat an anonymous client gives way when the node is full.
+    // An anonymous client gets no slot, so it is evicted when the node is full.
     let caller = if principal.is_anonymous() { Caller::Other } else { caller(path) };
     if let Err(error) = services.connections.assign_slot(&connection, caller) {
         return status(error).into_http();
@@ -94,7 +95,7 @@ pub(super) async fn check_and_run(
     response.map(|body| axum::body::Body::new(HeldBody::new(body, unsent, held)))
 }
 
-/// The error of a request to a node that has left the cluster: what it knows is old. It still says how it is itself.
+/// The error for a request to a node that has left the cluster and so has stale state. `Status` still works.
 pub(super) fn has_left(cluster: &Cluster, path: &str) -> Option<Error> {
     let is_for_cluster = path.starts_with("/latitude.v1.") && !path.ends_with("/Status");
     let own = cluster.node().ok().filter(|_| is_for_cluster)?;
@@ -103,7 +104,7 @@ pub(super) fn has_left(cluster: &Cluster, path: &str) -> Option<Error> {
     has_left.then(|| Error::new(Reason::ShuttingDown, message))
 }
 
-/// Who asks for a path.
+/// The kind of caller that uses a path.
 fn caller(path: &str) -> Caller {
     let service = path.trim_start_matches('/').split('/').next();
     if service == Some(PeerServer::<Services>::NAME) {
@@ -117,19 +118,18 @@ fn caller(path: &str) -> Caller {
     }
 }
 
-/// How the gRPC library says that bytes are not the message they should be.
+/// The prefix of the gRPC library's decoding errors.
 const UNDECODABLE: &str = "failed to decode Protobuf message";
 
-/// The error of bytes that are not the message they should be, if that is what the status is about.
+/// Converts a decoding error of the gRPC library to `Malformed`. `None` for any other status.
 pub(super) fn malformed(status: &Status) -> Option<Status> {
     let why = status.message().strip_prefix(UNDECODABLE)?;
-    let message = format!(
-        "cannot decode the request{why}: generate the client from the files in /proto"
-    );
+    let message =
+        format!("cannot decode the request{why}: generate the client from the files in /proto");
     Some(status_from_error(&Error::new(Reason::Malformed, message)))
 }
 
-/// The library answers such bytes before any of ours sees them, as a fault of the server's.
+/// Rewrites decoding errors. The library reports them as internal errors before any handler runs.
 pub(super) async fn map_decode_error(response: Response) -> Response {
     match Status::from_header_map(response.headers()).as_ref().and_then(malformed) {
         Some(status) => status.into_http(),

@@ -1,4 +1,4 @@
-//! The calls of operators.
+//! The gRPC service for operators.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::cluster::status::node_statuses;
 use crate::control::bootstrap;
 use crate::kv::meta;
 
-/// The arguments of a call that changes the cluster, once they are in the access log.
+/// Writes the arguments of a call that changes the cluster to the access log, and returns them.
 fn logged<T: Debug>(request: Request<T>) -> Result<T, Status> {
     access_log::change(&principal(&request)?, request.get_ref());
     Ok(request.into_inner())
@@ -232,7 +232,7 @@ impl Admin for Services {
         let mut redacted = request.get_ref().clone();
         redacted.password =
             redacted.password.map(|new| if new.is_empty() { new } else { "(hidden)".into() });
-        // A token may stand in the place of its id, by mistake.
+        // An operator may pass a token instead of its id by mistake.
         redacted.revoke_tokens.iter_mut().for_each(|id| id.truncate(id.floor_char_boundary(8)));
         access_log::change(&principal(&request)?, &redacted);
         let reply = admin::users::set_user(&self.auth, &control.kv, request.into_inner()).await;

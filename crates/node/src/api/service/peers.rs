@@ -96,14 +96,14 @@ impl Peer for Services {
             };
             (result.unwrap_or_else(|error| error_reply(&error)), held)
         } else {
-            // Its client was checked where the command came in.
+            // The forwarding node has already authorized the client.
             execute(&self.gateway, &Principal::node(), command, held).await
         };
         Ok(holding(pb::ForwardReply { reply: reply.encode_to_vec().into() }, held))
     }
 }
 
-/// Who is at the other end, if it may be there.
+/// Validates a peer's greeting and returns its node id.
 fn check_greeting(cluster: &Cluster, greeting: &Greeting) -> Result<NodeId, Status> {
     let membership = cluster.membership().ok_or_else(|| status(cluster.not_joined()))?;
     let refuse = |message: String| Err(Status::permission_denied(message));
@@ -117,7 +117,7 @@ fn check_greeting(cluster: &Cluster, greeting: &Greeting) -> Result<NodeId, Stat
     }
     let from = NodeId(greeting.node);
     let store = <[u8; 16]>::try_from(&greeting.store_id[..]).map(StoreId).unwrap_or_default();
-    // A node whose disk was emptied, or copied, is not the node it was.
+    // A node id is bound to one store. A node with an erased or replaced disk must not reuse it.
     let directory = cluster.catalog.current();
     if directory.is_gone(from) {
         return refuse(incarnations::has_left(from));

@@ -1,5 +1,5 @@
-//! Streams of commands, as the SDK sends them: many commands to a frame, served side by side, and replies that
-//! leave as they are ready.
+//! The command streams of the SDK. A frame carries many commands. They run concurrently, and each reply is
+//! sent when it is ready.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,14 +22,15 @@ use crate::auth::access::Principal;
 use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
 
-/// Commands of one stream in hand, or answered and not sent, at once; more wait in the connection.
+/// The limit on a stream's commands that are running or have an unsent reply. Further commands stay in the
+/// connection.
 const STREAM_COMMANDS_MAX: usize = 1024;
-/// Commands of one stream that one task serves at once.
+/// The number of commands that one task runs concurrently.
 const TASK_COMMANDS: usize = 32;
-/// Frames of replies that are ready before the connection takes them.
+/// The number of reply frames that are buffered for the connection.
 const FRAMES_AHEAD: usize = 2;
 
-/// A frame of replies, and the room for each.
+/// A frame of replies, with the reservation of each.
 type HeldFrame = (v1::ReplyFrame, Vec<Held>);
 
 /// Commands of one stream that are being served.
@@ -40,11 +41,11 @@ struct InFlight {
     gateway: Arc<Gateway>,
     principal: Principal,
     inline: FuturesUnordered<BoxFuture<'static, HeldReply>>,
-    /// How many other tasks serve.
+    /// The number of commands that run in spawned tasks.
     spawned: usize,
     replies_rx: mpsc::UnboundedReceiver<HeldReply>,
     replies_tx: mpsc::UnboundedSender<HeldReply>,
-    /// They end with the stream.
+    /// Aborted when the stream ends.
     tasks: JoinSet<()>,
 }
 
@@ -79,7 +80,7 @@ impl InFlight {
         }
     }
 
-    /// The next answer; `None` if nothing is in hand.
+    /// The next reply, or `None` if no command is in flight.
     async fn next(&mut self) -> Option<HeldReply> {
         tokio::select! {
             biased;
@@ -93,7 +94,7 @@ impl InFlight {
     }
 }
 
-/// Serves commands side by side, and passes on each answer when it is there.
+/// Runs commands concurrently, and sends each reply when it is ready.
 async fn serve_chunk(
     gateway: Arc<Gateway>,
     principal: Principal,
@@ -104,7 +105,7 @@ async fn serve_chunk(
         commands.into_iter().map(|(command, held)| execute(&gateway, &principal, command, held));
     let mut replies: FuturesUnordered<_> = replies.collect();
     while let Some(reply) = replies.next().await {
-        // The receiver lives as long as the stream, and this task no longer.
+        // A send fails only if the stream has ended, which also aborts this task.
         let _ = replies_tx.send(reply);
     }
 }
@@ -118,11 +119,11 @@ pub(super) fn open(
 ) -> impl Stream<Item = Result<v1::ReplyFrame, Status>> + Send + 'static {
     let (frames, replies) = mpsc::channel(FRAMES_AHEAD);
     spawn_detached("command stream", serve(gateway, principal, unsent, incoming, frames));
-    // From here on the bytes themselves are held.
+    // `HeldBody` accounts for the encoded bytes from here on.
     ReceiverStream::new(replies).map(|frame| frame.map(|(frame, _held)| frame))
 }
 
-/// Serves a stream of commands: replies leave as they are ready, many to a frame.
+/// Serves a stream of commands. Replies that are ready together share a frame.
 async fn serve(
     gateway: Arc<Gateway>,
     principal: Principal,
@@ -130,7 +131,7 @@ async fn serve(
     mut incoming: Streaming<v1::CommandFrame>,
     frames: mpsc::Sender<Result<HeldFrame, Status>>,
 ) {
-    // Of the last frame, those that have not begun.
+    // The commands of the last frame that have not started.
     let mut waiting: VecDeque<v1::Command> = VecDeque::new();
     let mut in_flight = InFlight::new(gateway, principal);
     let mut ready: Vec<v1::Reply> = Vec::new();
@@ -157,7 +158,7 @@ async fn serve(
                     let held = ready_held.drain(..replies.len()).collect();
                     permit.send(Ok((v1::ReplyFrame { replies }, held)));
                 }
-                // The client is gone. What it began goes on to its end, unheard.
+                // The client has disconnected. Writes that were already submitted may still take effect.
                 Err(_) => return,
             },
             Some((reply, held)) = in_flight.next() => {
@@ -172,7 +173,7 @@ async fn serve(
                 Some(Ok(frame)) => waiting = frame.commands.into(),
                 Some(Err(broken)) => {
                     if let Some(status) = malformed(&broken) {
-                        // Where the next command begins is unknown: the stream ends with the reason.
+                        // The start of the next command is unknown, so end the stream with the error.
                         drop(frames.send(Err(status)).await);
                         return;
                     }

@@ -1,7 +1,7 @@
-//! How long a node trusts the users and roles that it knows.
+//! Limits how long a node trusts its copy of the users and roles.
 //!
-//! A node that is cut off from the meta range serves on, since causal and eventual requests are made for partitions.
-//! But it hears of no revocation, so that time has a limit.
+//! A node that is cut off from the meta range keeps serving, because causal and eventual requests must
+//! survive partitions. But it receives no revocations, so its copy expires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,8 @@ use crate::auth::Auth;
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// Confirms the directory with a quorum of the meta range, for as long as the node runs.
-pub(crate) async fn run<F: Future<Output = bool>>(
-    auth: Arc<Auth>,
-    refresh: impl Fn() -> F,
-) {
+/// Periodically confirms the directory with a quorum of the meta range, until the node stops.
+pub(crate) async fn run<F: Future<Output = bool>>(auth: Arc<Auth>, refresh: impl Fn() -> F) {
     let interval = CONFIRM_INTERVAL.min(auth.host.config.limits.permissions_age_max / 8);
 
     let mut was_expired = false;
@@ -39,7 +36,7 @@ pub(crate) async fn run<F: Future<Output = bool>>(
     }
 }
 
-/// What to tell an operator, if the users and roles were not confirmed for too long.
+/// A warning for the operator, if the users and roles have expired.
 pub(crate) fn warning(auth: &Auth) -> Option<String> {
     let age_max = auth.host.config.limits.permissions_age_max;
     let confirmed = auth.permissions_confirmed.lock().unwrap_or(auth.host.started);
@@ -58,5 +55,9 @@ pub(super) fn check(auth: &Auth) -> Result<(), Error> {
     }
     // The directory of another node may be older than the one that this node enforced before its restart.
     let is_confirmed = auth.permissions_confirmed.lock().is_some();
-    if is_confirmed || auth.cluster.catalog.is_local() { Ok(()) } else { Err(super::users_not_loaded()) }
+    if is_confirmed || auth.cluster.catalog.is_local() {
+        Ok(())
+    } else {
+        Err(super::users_not_loaded())
+    }
 }

@@ -1,4 +1,4 @@
-//! Which user a call is from, and whether its proof still holds.
+//! The user behind a call, and whether its credentials are still valid.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ struct Inner {
     from: Arc<str>,
 }
 
-/// Why a caller counts as its user.
+/// How a caller was authenticated.
 #[derive(PartialEq, Eq)]
 pub(super) enum Proof {
     /// The connection has no TLS: everything is allowed.
@@ -45,7 +45,7 @@ pub(super) enum Proof {
     Nothing,
     /// The common name.
     Certificate(Arc<str>),
-    /// The hash that the password had.
+    /// The password's hash at the time of the login.
     Password(String),
     Token(TokenHash),
 }
@@ -77,7 +77,7 @@ impl Principal {
         Self::new(name, proof, Arc::clone(&remote.address))
     }
 
-    /// The user that a token or a password proves.
+    /// Authenticates a user by token or password.
     pub(crate) async fn log_in(
         auth: &Auth,
         remote: &Remote,
@@ -91,7 +91,8 @@ impl Principal {
             Credentials::Token(token) => {
                 let hash = token_hash(&token);
                 let user = directory.users().of_token(&hash);
-                let user = user.ok_or_else(|| unauthenticated("the token is wrong, or was revoked"))?;
+                let user =
+                    user.ok_or_else(|| unauthenticated("the token is wrong, or was revoked"))?;
                 Ok(Self::new(&user.name, Proof::Token(hash), from))
             }
             Credentials::Password { user, password } => {
@@ -111,7 +112,8 @@ impl Principal {
         }
     }
 
-    /// Checks that its proof still holds. A stream outlives changes of its user, so this is done for each command.
+    /// Checks that the credentials are still valid. Runs for each command, because a user can change while a
+    /// stream is open.
     pub(crate) fn confirm(&self, auth: &Auth) -> Result<(), Error> {
         if self.user().is_none_or(|name| name == ROOT) {
             return Ok(());
@@ -126,8 +128,7 @@ impl Principal {
         let why = match (&self.0.proof, users.user(name)) {
             _ if !has_users(directory) => return Err(users_not_loaded()),
             (Proof::Nothing, None) => {
-                "the node requires authentication: use --cert, --user or LATITUDE_TOKEN"
-                    .to_owned()
+                "the node requires authentication: use --cert, --user or LATITUDE_TOKEN".to_owned()
             }
             (Proof::Certificate(subject), _)
                 if users.of_subject(subject).is_none_or(|of| of.name != name) =>
@@ -150,17 +151,17 @@ impl Principal {
         Err(unauthenticated(&why))
     }
 
-    /// The address of its connection.
+    /// The remote address.
     pub(crate) fn from(&self) -> &str {
         &self.0.from
     }
 
-    /// Its user; `None` for nodes, and without TLS.
+    /// The user name. `None` for nodes, and without TLS.
     pub(crate) fn user(&self) -> Option<&str> {
         (!matches!(self.0.proof, Proof::Open | Proof::Node)).then_some(&self.0.name)
     }
 
-    /// Its name in the log.
+    /// The name for the access log.
     pub(crate) fn name(&self) -> &str {
         &self.0.name
     }
