@@ -52,8 +52,8 @@ pub(crate) async fn keyspace_until(
         if let Some(why) = replicas.cluster.identity.lock().quarantine.clone() {
             return Err(Error::new(Reason::ReplicaQuarantined, why));
         }
-        let message =
-            "this node has not heard yet which keyspaces there are: too few others answer it";
+        let message = "this node has not loaded the list of keyspaces yet, because too many nodes are \
+             unreachable: retry, or try another node";
         return Err(Error::new(Reason::Unreachable, message));
     }
     let found = directory.keyspace(name, known).cloned();
@@ -63,7 +63,8 @@ pub(crate) async fn keyspace_until(
     }
     if found.is_err() && !is_current {
         let message = format!(
-            "this node does not know the keyspace {name:?}, and cannot learn whether it exists: ask another one"
+            "this node does not know the keyspace {name:?}, and cannot reach a quorum to check \
+             whether it exists: try another node"
         );
         return Err(Error::new(Reason::NoQuorum, message));
     }

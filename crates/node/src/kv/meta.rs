@@ -126,7 +126,7 @@ async fn replace_row(
         true => Ok(()),
         false => Err(Error::new(
             Reason::RangeMoved,
-            format!("{key:?} has changed in the meta range: try again"),
+            format!("{key:?} was changed concurrently in the meta range: try again"),
         )),
     }
 }
@@ -261,7 +261,7 @@ async fn refresh(
     while !replicas.refresh_catalog().await {
         may_retry(&replicas.cluster)?;
         if Instant::now() >= give_up {
-            let message = "the newest directory is not known here: too few nodes answer";
+            let message = "cannot read the latest directory: too many nodes are unreachable";
             return Err(Error::new(Reason::Unreachable, message));
         }
         sleep(LOOK_AGAIN).await;
@@ -274,7 +274,7 @@ fn wire_key(key: &Key) -> Bytes {
 }
 
 fn unexpected_reply() -> Error {
-    Error::new(Reason::Internal, "the meta range answered something else")
+    Error::new(Reason::Internal, "unexpected reply type from the meta range")
 }
 
 async fn execute(

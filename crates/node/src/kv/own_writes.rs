@@ -100,8 +100,8 @@ impl Serving<'_> {
 /// The error of an operation that must not be done without local writes that are not here.
 pub(crate) fn not_folded(origin: NodeId) -> Error {
     let message = format!(
-        "local writes of the session that {origin} took have not reached the range's leader, and the operation must \
-         not be done without them: try again when {origin} can be reached, or begin a new session"
+        "the operation depends on this session's local writes at {origin}, which have not \
+         reached the range's leader: retry when {origin} is reachable, or begin a new session"
     );
     Error::new(Reason::NotFolded, message)
 }

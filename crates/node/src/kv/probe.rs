@@ -18,7 +18,10 @@ pub(crate) async fn wait_until_served(kv: &Kv, name: &str, deadline: Instant) ->
     let known =
         kv.cluster.catalog.wait_for(|directory| directory.keyspace(name, None).ok().cloned());
     let keyspace = tokio::time::timeout_at(deadline, known).await.map_err(|_| {
-        Error::new(Reason::DeadlineExceeded, format!("this node has not heard of {name:?} in time"))
+        Error::new(
+            Reason::DeadlineExceeded,
+            format!("timed out waiting for keyspace {name:?} to appear on this node"),
+        )
     })?;
     let directory = kv.cluster.catalog.current();
     let everything = KeySpan::all();

@@ -144,7 +144,10 @@ impl Serving<'_> {
         }
         if self.is_full() {
             let at = self.handle.group.applied_in(reader.view()).map_err(|error| {
-                Error::new(Reason::Internal, format!("what is applied cannot be read: {error}"))
+                Error::new(
+                    Reason::Internal,
+                    format!("cannot read the applied log position: {error}"),
+                )
             })?;
             receipt.log = Some(v1::LogPosition { term: at.term, index: at.index });
             let as_of =

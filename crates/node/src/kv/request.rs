@@ -256,7 +256,7 @@ fn accepted(
 ) -> Result<VecDeque<Plan>, Error> {
     let most = Level::ALL.len();
     if wire.len() > most {
-        let message = format!("`accept` lists {} levels: there are {most}", wire.len());
+        let message = format!("`accept` lists {} levels, but only {most} exist", wire.len());
         return Err(Error::new(Reason::ArgumentInvalid, message));
     }
     let mut plans = VecDeque::new();
@@ -265,7 +265,7 @@ fn accepted(
             .filter(|accept| *accept > level)
             .ok_or_else(|| {
                 let message =
-                    format!("`accept` lists weaker levels than the one asked for, {level}");
+                    format!("`accept` may list only levels that are weaker than the request's level, {level}");
                 Error::new(Reason::ArgumentInvalid, message)
             })?;
         if is_named {
@@ -291,7 +291,7 @@ fn parse_operation(command: &v1::Command, keyspace: &KeyspaceRecord) -> Result<O
     match &command.operation {
         None => Err(Error::new(
             Reason::Malformed,
-            "the command names no operation: set get, put, delete, ...",
+            "the command has no operation: set one, such as get, put or delete",
         )),
         Some(Wire::Get(get)) => Ok(Operation::Get { key: Key::from_wire(&get.key)? }),
         Some(Wire::Scan(scan)) => {

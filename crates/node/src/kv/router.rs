@@ -108,14 +108,14 @@ async fn check_nodes(replicas: &Replicas, session: &Token, until: Instant) -> Re
         Some(node) if !is_current => Err(Error::new(
             Reason::ReplicaBehind,
             format!(
-                "the session token names {node}, which this node does not know, and it cannot learn which nodes there are: \
-                 ask another one"
+                "the session token names {node}, which this node does not know, and this node \
+                 cannot refresh its directory: try another node"
             ),
         )),
         Some(node) => Err(Error::new(
             Reason::TokenInvalid,
             format!(
-                "the session token names {node}, which is no node of this cluster: begin a new session"
+                "the session token names {node}, which is not a node of this cluster: begin a new session"
             ),
         )),
     }
@@ -277,8 +277,8 @@ async fn next_leader(here: &Replica, deadline: Instant) -> Option<ReplicaId> {
 /// An id for a write that came without one, so that every node it is passed to recognises it.
 async fn own_id<'a>(kv: &'a Kv, request: &Request) -> Result<OwnId<'a>, Error> {
     if kv.cluster.peers.is_unsynced() {
-        let message = "the node's clock differs from those of most nodes, and the write has no id of its client's: \
-                       give it one, or ask another node";
+        let message = "this node's clock differs from those of most nodes, so it cannot create an operation \
+         id: set an id on the write, or try another node";
         return Err(Error::new(Reason::ClockUnsynced, message));
     }
     OwnId::make(kv, request.id_kind()).await
@@ -308,7 +308,10 @@ pub(crate) fn find_range(
         // A keyspace without ranges has been dropped.
         let dropped = directory.keyspace(&keyspace.name, Some(keyspace.id)).err();
         dropped.filter(|_| keyspace.id != KeyspaceId::META).unwrap_or_else(|| {
-            Error::new(Reason::RangeMoved, "no range of this keyspace is known here")
+            Error::new(
+                Reason::RangeMoved,
+                "this node knows no range for the key in this keyspace: retry, or try another node",
+            )
         })
     })
 }

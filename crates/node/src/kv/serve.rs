@@ -152,7 +152,7 @@ impl Serving<'_> {
         } else if status.voters.len() - silent.len() < needed {
             handle.no_quorum(silent)
         } else {
-            let message = "the deadline passed before the range had answered";
+            let message = "the deadline passed before the range replied";
             Error::new(Reason::DeadlineExceeded, message)
         };
         // A write handed to the proposer may be in the log.

@@ -25,7 +25,8 @@ pub(crate) fn value_type_from_wire(wire: i32) -> Result<ValueType, Error> {
         Ok(v1::ValueType::Flag) => ValueType::Flag,
         Err(_) => {
             let message = format!(
-                "{wire} is no type of values: 1 register, 2 siblings, 3 counter, 4 set, 5 map, 6 flag"
+                "unknown value type {wire}: use 1 (register), 2 (siblings), 3 (counter), 4 \
+                 (set), 5 (map) or 6 (flag)"
             );
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
@@ -101,13 +102,14 @@ fn context_to_wire(siblings: &[Sibling]) -> Bytes {
     if ids.is_empty() {
         return Bytes::new();
     }
-    postcard::to_extend(&ids, vec![CONTEXT_VERSION]).expect("our structures serialize").into()
+    postcard::to_extend(&ids, vec![CONTEXT_VERSION]).expect("operation ids always serialize").into()
 }
 
 /// The ids that a context names; none if it is empty.
 pub(crate) fn context_from_wire(wire: &Bytes) -> Result<Vec<OperationId>, Error> {
     let damaged = || {
-        let message = "the context is none that a read gave: send the one of the siblings as it is";
+        let message =
+            "invalid context: send the context that a read of the siblings returned, unchanged";
         Error::new(Reason::ArgumentInvalid, message)
     };
     let ids: Vec<OperationId> = match &wire[..] {

@@ -62,7 +62,8 @@ fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
         Mark::DiskFull.hit();
         return Err(Error::new(
             Reason::DiskFull,
-            "the node's disk has less free space than its floor: until there is room only deletes are taken, reads go on",
+            "free disk space on this node is below the minimum: it accepts only reads and \
+             deletes until space is freed",
         )
         .retry_after(std::time::Duration::from_secs(1)));
     }
@@ -70,7 +71,8 @@ fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
         Mark::FencedWriteRefused.hit();
         return Err(Error::new(
             Reason::ClockUnsynced,
-            "the node's clock differs from those of most nodes",
+            "this node's clock differs from those of most nodes, so it rejects writes: try \
+             another node, and check the clock",
         ));
     }
     Ok(())

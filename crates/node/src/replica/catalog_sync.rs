@@ -116,13 +116,12 @@ pub(crate) async fn answer(
     if applied <= request.version {
         return Ok(pb::DirectoryReply { version: applied, directory: None });
     }
-    let membership = replicas
-        .cluster
-        .membership()
-        .ok_or_else(|| Error::new(Reason::NotInitialized, "in no cluster yet"))?;
+    let membership = replicas.cluster.membership().ok_or_else(|| {
+        Error::new(Reason::NotInitialized, "this node has not joined a cluster yet")
+    })?;
     let (version, rows) = read(&replicas.host, &group)?;
     let rows = WireRows { meta: membership.meta.encode(), rows };
-    let bytes = postcard::to_stdvec(&rows).expect("our records serialize");
+    let bytes = postcard::to_stdvec(&rows).expect("directory rows always serialize");
     Ok(pb::DirectoryReply { version, directory: Some(bytes.into()) })
 }
 
@@ -195,7 +194,7 @@ async fn follow(cluster: &Cluster, group: &Group) {
         });
         match read {
             Some(Ok(directory)) => cluster.catalog.offer(directory),
-            Some(Err(error)) => tracing::error!(%error, "the meta range cannot be read"),
+            Some(Err(error)) => tracing::error!(%error, "cannot read the meta range"),
             None => {}
         }
         if applied.next().await.is_none() {
@@ -289,7 +288,7 @@ async fn ask(cluster: &Cluster, node: NodeId) -> Option<Option<Directory>> {
     let Some(directory) = directory else { return Some(None) };
     let read = from_wire(version, &directory, &membership.founders);
     read.inspect_err(
-        |error| tracing::warn!(peer = %node, %error, "a directory that cannot be read"),
+        |error| tracing::warn!(peer = %node, %error, "cannot decode the directory from a peer"),
     )
     .ok()
     .map(Some)

@@ -182,17 +182,17 @@ pub(crate) async fn close_here(
     range: RangeId,
 ) -> Result<(LogPosition, Timestamp), Error> {
     let handle = replicas.get(range).ok_or_else(|| {
-        Error::new(Reason::RangeNotHere, format!("no replica of range {range} here"))
+        Error::new(Reason::RangeNotHere, format!("this node has no replica of range {range}"))
     })?;
     // Entries of a leader that has lost its quorum settle when another one takes over, not before.
     let patience = 2 * replicas.host.config.settings.election_timeout_max;
     timeout(patience, handle.closes.ask()).await.unwrap_or_else(|_| {
-        let message = format!("range {range} could not be closed within {patience:?}");
+        let message = format!("range {range} could not close a timestamp within {patience:?}");
         Err(Error::new(Reason::NoQuorum, message))
     })
 }
 
 /// The error of requests that wait for a replica that goes away.
 pub(crate) fn gone() -> Error {
-    Error::new(Reason::RangeNotHere, "the replica has just left this node")
+    Error::new(Reason::RangeNotHere, "the replica was just removed from this node")
 }

@@ -204,7 +204,7 @@ impl Replica {
                 self.no_quorum(silent.collect())
             }
             ReadError::Stopped => {
-                Error::new(Reason::RangeNotHere, "the replica has just left this node")
+                Error::new(Reason::RangeNotHere, "the replica was just removed from this node")
             }
         }
     }

@@ -125,7 +125,8 @@ impl Proposer {
     /// replica does not lead.
     pub(crate) async fn section(&self) -> Result<Section, Error> {
         let (answer, received) = oneshot::channel();
-        let gone = || Error::new(Reason::RangeNotHere, "the replica has just left this node");
+        let gone =
+            || Error::new(Reason::RangeNotHere, "the replica was just removed from this node");
         self.sections.send(answer).map_err(|_| gone())?;
         received.await.unwrap_or_else(|_| Err(gone()))
     }
@@ -147,9 +148,11 @@ impl Proposer {
             Ok(lost) if lost < Some(section.token) => Ok(()),
             Ok(_) => Err(Error::new(
                 Reason::LeaderChanged,
-                "another leader took over while entries of this one were under way",
+                "the leader changed while log entries were in flight",
             )),
-            Err(_) => Err(Error::new(Reason::RangeNotHere, "the replica has just left this node")),
+            Err(_) => {
+                Err(Error::new(Reason::RangeNotHere, "the replica was just removed from this node"))
+            }
         }
     }
 
@@ -194,7 +197,8 @@ impl Proposer {
     }
 
     fn queue(&self, proposal: Proposal) -> Result<(), Error> {
-        let gone = |_| Error::new(Reason::RangeNotHere, "the replica has just left this node");
+        let gone =
+            |_| Error::new(Reason::RangeNotHere, "the replica was just removed from this node");
         self.queue.send(proposal).map_err(gone)
     }
 }
@@ -503,15 +507,15 @@ fn into_error(range: RangeId, error: ProposeError) -> Error {
         ProposeError::NotLeader(leader) => not_leader(range, leader),
         ProposeError::NoQuorum => Error::new(
             Reason::NoQuorum,
-            format!("the leader of range {range} does not hear from a quorum"),
+            format!("the leader of range {range} cannot reach a quorum"),
         ),
         ProposeError::Unknown => Error::unknown(
             Reason::LeaderChanged,
-            format!("another leader took over range {range} while the write was under way"),
+            format!("the leader of range {range} changed while the write was in flight"),
         ),
         ProposeError::Stopped => Error::unknown(
             Reason::ShuttingDown,
-            "the replica stopped while the write was under way",
+            "the replica stopped while the write was in flight",
         ),
     }
 }
@@ -552,12 +556,12 @@ mod tests {
         let (proposer, settle) = proposer();
         let mut settled = Box::pin(proposer.settled(section()));
         settle.send_replace(Settled { count: 1, lost_under: None });
-        assert!((&mut settled).now_or_never().is_none(), "entry 1 is under way");
+        assert!((&mut settled).now_or_never().is_none(), "entry 1 is in flight");
         settle.send_replace(Settled { count: 2, lost_under: Some(leadership(2)) });
         assert_eq!(
             settled.await,
             Ok(()),
-            "what an earlier leadership lost is no business of this one"
+            "an entry lost in an earlier term does not affect this barrier"
         );
     }
 

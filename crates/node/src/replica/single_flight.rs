@@ -172,7 +172,7 @@ mod tests {
             assert!(took <= TAKES + TAKES / 4 + Duration::from_millis(2), "{took:?}");
         }
         let asked = asked.load(Ordering::Relaxed);
-        assert!((40..=46).contains(&asked), "{asked} questions in ten times what one takes");
+        assert!((40..=46).contains(&asked), "{asked} calls in ten times the duration of one");
     }
 
     #[tokio::test(start_paused = true)]

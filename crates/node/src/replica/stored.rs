@@ -228,7 +228,7 @@ mod tests {
             assert_eq!(
                 StoredReplicas::load(&self.0, NODE).unwrap(),
                 replicas,
-                "what is noted is read"
+                "the stored state is loaded unchanged"
             );
             replicas
         }
@@ -267,7 +267,11 @@ mod tests {
         store.bear(NEW, &directory(100, &[OLD, NEW]));
         assert_eq!(store.dropped_in(&directory(0, &[])), []);
         assert_eq!(store.dropped_in(&directory(90, &[OLD])), []);
-        assert_eq!(store.dropped_in(&directory(90, &[])), [], "nor is an older one gone by it");
+        assert_eq!(
+            store.dropped_in(&directory(90, &[])),
+            [],
+            "an old directory deletes no older replica either"
+        );
         assert_eq!(store.dropped_in(&directory(100, &[OLD, NEW])), []);
         assert_eq!(store.dropped_in(&directory(101, &[OLD])), [NEW]);
         assert!(store.replicas(&directory(0, &[])).hold(NEW, REPLICA));

@@ -104,7 +104,7 @@ fn a_node_that_is_cut_off_denies_no_keyspace_and_answers_in_time() {
         let error = host.send(ELSEWHERE, command).await.err().context("it was served")?;
         let took = host.now() - sent;
         ensure!(error.reason == Reason::NoQuorum, "{error:?}");
-        ensure!(error.message.contains("cannot learn whether it exists"), "{error:?}");
+        ensure!(error.message.contains("check whether it exists"), "{error:?}");
         // The deadline, and two round trips for the connection and the request.
         ensure!(took <= Duration::from_millis(300 + 2 * 80), "it took {took:?}");
         anyhow::Ok(())

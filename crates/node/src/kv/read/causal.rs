@@ -174,7 +174,7 @@ impl Serving<'_> {
                             let gone = |_| {
                                 Error::new(
                                     Reason::RangeNotHere,
-                                    "the replica has just left this node",
+                                    "the replica was just removed from this node",
                                 )
                             };
                             handle.group.applied(closed.at.index).await.map_err(gone)
@@ -197,15 +197,17 @@ impl Serving<'_> {
     fn causes_missing(&self, lack: &Unmet) -> Error {
         let what = match lack {
             Unmet::Stream(origin) => {
-                format!("local writes that {origin} took have not arrived here")
+                format!("local writes from {origin} that have not reached this node")
             }
             Unmet::Logs(ranges) => {
                 let ranges: Vec<_> = ranges.iter().map(|handle| handle.id().to_string()).collect();
-                format!("this node does not know range {} far enough", ranges.join(", "))
+                format!(
+                    "log entries of range {} that this node may not have applied yet",
+                    ranges.join(", ")
+                )
             }
         };
-        let message =
-            format!("{what}, and the session follows them. Another replica may have them");
+        let message = format!("the session depends on {what}: try another replica");
         Error::new(Reason::ReplicaBehind, message)
     }
 

@@ -106,7 +106,8 @@ impl Serving<'_> {
     /// Has a time closed, and applies everything up to it.
     async fn catch_up(&self) -> Result<(), Error> {
         let closed = self.handle.closing.demand().await?;
-        let gone = |_| Error::new(Reason::RangeNotHere, "the replica has just left this node");
+        let gone =
+            |_| Error::new(Reason::RangeNotHere, "the replica was just removed from this node");
         self.handle.group.applied(closed.at.index).await.map_err(gone)
     }
 
@@ -146,14 +147,14 @@ impl Serving<'_> {
             SequentialRead::Answer { .. } => {}
             SequentialRead::Behind { up_to } => {
                 let message = format!(
-                    "the replica knows everything up to {up_to}, and the session stands at {stood}"
+                    "the replica is only current up to {up_to}, but the session is at {stood}"
                 );
                 return Ok(Err(Lack { reason: Reason::ReplicaBehind, message }));
             }
             SequentialRead::Stale => {
-                let provable = age.map_or("nothing".into(), |bound| format!("{bound:?}"));
+                let provable = age.map_or("unknown".into(), |bound| format!("up to {bound:?}"));
                 let message = format!(
-                    "the answer must be no staler than {:?}, and {provable} can be proved",
+                    "the read allows a staleness of {:?}, but this replica's staleness is {provable}",
                     most.unwrap_or_default()
                 );
                 return Ok(Err(Lack { reason: Reason::StalenessUnproved, message }));
@@ -161,7 +162,7 @@ impl Serving<'_> {
         }
         if let Some(origin) = self.own_unfolded(&reader).filter(|_| !without_own) {
             let message = format!(
-                "local writes of the session that {origin} took are not in the log here yet"
+                "this session's local writes at {origin} are not in this replica's log yet"
             );
             return Ok(Err(Lack { reason: Reason::NotFolded, message }));
         }
@@ -175,7 +176,7 @@ impl Serving<'_> {
     /// nearer, so the request is to go there.
     fn too_far(&self, lack: Lack, took: Duration) -> Error {
         let message = format!(
-            "{}; to ask the leader takes {took:?} from here. The leader itself may be fresh enough",
+            "{}; a round trip to the leader takes {took:?}. Read from the leader, or allow more staleness",
             lack.message
         );
         let leader = self.handle.group.leadership().leader;
@@ -189,10 +190,10 @@ impl Serving<'_> {
     fn behind(&self, lack: Lack, cause: Option<Error>) -> Error {
         Mark::ReadMovedOn.hit();
         let why = match cause {
-            Some(cause) => format!("{}; the leader could not be asked: {cause}", lack.message),
-            None => format!("{}; the leader's word has not arrived yet", lack.message),
+            Some(cause) => format!("{}; the request to the leader failed: {cause}", lack.message),
+            None => format!("{}; catching up with the leader timed out", lack.message),
         };
-        let error = Error::new(lack.reason, format!("{why}. Another replica may know enough"));
+        let error = Error::new(lack.reason, format!("{why}. Try another replica"));
         if lack.reason != Reason::NotFolded {
             return error;
         }

@@ -121,16 +121,17 @@ impl Serving<'_> {
 
     fn too_old(&self, age: &Age, most: Duration) -> Error {
         let what = match (age.base, age.streams) {
-            (Some(base), _) if base > most => format!("of the range's log only {base:?}"),
-            (None, _) => "of the range's log nothing".into(),
+            (Some(base), _) if base > most => format!("the range's log is up to {base:?}"),
+            (None, _) => "the range's log is unknown".into(),
             (_, Some((origin, Some(age)))) => {
-                format!("of local writes that {origin} took only {age:?}")
+                format!("local writes from {origin} is up to {age:?}")
             }
-            (_, Some((origin, None))) => format!("of local writes that {origin} took nothing"),
-            (Some(base), None) => format!("only {base:?}"),
+            (_, Some((origin, None))) => format!("local writes from {origin} is unknown"),
+            (Some(base), None) => format!("the replica is up to {base:?}"),
         };
         let message = format!(
-            "the answer must be no staler than {most:?}, and {what} can be proved here. Another replica may be fresher"
+            "the read allows a staleness of {most:?}, but on this node the staleness of {what}. \
+             Try another replica, or allow more staleness"
         );
         Error::new(Reason::StalenessUnproved, message)
     }

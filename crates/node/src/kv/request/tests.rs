@@ -41,7 +41,7 @@ fn parse(value_type: ValueType, level: Option<Level>, operation: Wire) -> Result
 fn op_of(request: Request) -> Op {
     match request.operation {
         Operation::Write { op, .. } => op,
-        other => panic!("{other:?} is no write"),
+        other => panic!("{other:?} is not a write"),
     }
 }
 
@@ -213,13 +213,13 @@ fn only_siblings_take_a_context_and_only_one_that_a_read_gave() {
     let id = read.id;
     let got = values::get_result(Value::Siblings(vec![read]), None);
     let Some(v1::typed_value::Value::Siblings(siblings)) = got.typed.unwrap().value else {
-        panic!("they are siblings")
+        panic!("expected siblings")
     };
     let with = |context: &Bytes| {
         Wire::Put(v1::Put { key: bytes("k"), value: bytes("w"), context: context.clone() })
     };
     let parsed = parse(ValueType::Siblings, strict, with(&siblings.context)).unwrap();
-    let Operation::Write { context, .. } = parsed.operation else { panic!("it is a write") };
+    let Operation::Write { context, .. } = parsed.operation else { panic!("expected a write") };
     assert_eq!(context, [id]);
     let mismatch = parse(ValueType::Register, strict, with(&siblings.context));
     assert_eq!(mismatch.err(), Some(Reason::TypeMismatch));

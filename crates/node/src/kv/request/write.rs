@@ -57,8 +57,7 @@ fn compare_and_set(cas: &v1::CompareAndSet) -> Result<Op, Error> {
     let expected = match &cas.expected {
         Some(WireExpected::Absent(true)) => Expected::Absent,
         Some(WireExpected::Absent(false)) | None => {
-            let message =
-                "the compare-and-set says nothing of what it expects: set absent, value or version";
+            let message = "the compare-and-set has no condition: set absent, value or version";
             return Err(Error::new(Reason::Malformed, message));
         }
         Some(WireExpected::Value(value)) => Expected::Value(value.clone()),
@@ -70,7 +69,7 @@ fn compare_and_set(cas: &v1::CompareAndSet) -> Result<Op, Error> {
 fn counter_add(add: &v1::CounterAdd) -> Result<Op, Error> {
     let v1::CounterAdd { amount, least, most, .. } = *add;
     if least.zip(most).is_some_and(|(least, most)| least > most) {
-        let message = "no sum lies within the bounds: `least` is above `most`";
+        let message = "invalid bounds: `least` is greater than `most`";
         return Err(Error::new(Reason::ArgumentInvalid, message));
     }
     Ok(match (least, most) {
@@ -86,7 +85,7 @@ fn check_sizes(op: &Op, keyspace: &KeyspaceRecord) -> Result<(), Error> {
             return Ok(());
         }
         let message = format!(
-            "the {what} has {} bytes; the keyspace {:?} takes up to {most}",
+            "the {what} has {} bytes, but the keyspace {:?} allows at most {most}",
             bytes.len(),
             keyspace.name
         );
@@ -96,7 +95,8 @@ fn check_sizes(op: &Op, keyspace: &KeyspaceRecord) -> Result<(), Error> {
         if (1..=NAME_LEN_MAX).contains(&name.len()) {
             return fits(what, name);
         }
-        let message = format!("the {what} has {} bytes; give it 1 to {NAME_LEN_MAX}", name.len());
+        let message =
+            format!("the {what} has {} bytes, but must have 1 to {NAME_LEN_MAX}", name.len());
         Err(Error::new(Reason::ArgumentInvalid, message))
     };
     match op {

@@ -23,7 +23,7 @@ pub(super) async fn forward(
     let passed = passed_to(cluster, target, command, deadline, patience).await;
     let reply = passed.inspect_err(|error| {
         Mark::PassedOnInVain.hit();
-        tracing::debug!(%target, %error, "a command could not be passed on");
+        tracing::debug!(%target, %error, "cannot forward a command");
     })?;
     match reply.result {
         Some(v1::reply::Result::Error(wire)) => {
@@ -70,7 +70,7 @@ pub(super) async fn passed_to(
             return Err(Error { reason: Reason::Unreachable, message, ..error });
         }
         Err(_) => {
-            let message = format!("{target} has not answered in time");
+            let message = format!("{target} is unreachable: the forwarded command timed out");
             return Err(Error::unknown(Reason::Unreachable, message));
         }
     };

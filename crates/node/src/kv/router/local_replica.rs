@@ -42,7 +42,10 @@ fn has_keys(handle: &Replica, request: &Request) -> bool {
 pub(super) fn check_route(record: &RangeRecord, request: &Request) -> Result<(), Error> {
     match request.routed_by {
         Some((range, epoch)) if range != record.id && epoch <= record.epoch => {
-            let message = format!("the key is in range {} now: learn the ranges again", record.id);
+            let message = format!(
+                "the key has moved to range {}: refresh the list of ranges, then retry",
+                record.id
+            );
             Err(Error::new(Reason::RangeMoved, message))
         }
         _ => Ok(()),
@@ -65,7 +68,7 @@ pub(super) async fn serve(
             let until = request.deadline.min(Instant::now() + OPENED_WITHIN);
             handle = timeout_at(until, child).await.map_err(|_| {
                 let message = format!(
-                    "range {} has split, and the key's new range is not here yet",
+                    "range {} has split, and the key's new range is not open on this node yet: retry",
                     handle.id()
                 );
                 Error::new(Reason::ReplicaBehind, message)

@@ -239,7 +239,8 @@ impl<'a> Search<'a> {
     /// The error of a command that no node has served in time.
     fn late(&self, record: &RangeRecord) -> Error {
         let unanswered = || {
-            let message = format!("no node with a replica of range {} is heard here", record.id);
+            let message =
+                format!("all replicas of range {} are unreachable from this node", record.id);
             Error::new(Reason::Unreachable, message)
         };
         let last = self.told.clone().unwrap_or_else(unanswered);
@@ -247,7 +248,7 @@ impl<'a> Search<'a> {
         let error = match last.kind() {
             Kind::Redirect => {
                 let message = format!(
-                    "the deadline passed before a node that serves this answered; the last word was: {last}"
+                    "the deadline passed before any node could serve the request; last error: {last}"
                 );
                 Error { reason: Reason::DeadlineExceeded, message, ..last }
             }

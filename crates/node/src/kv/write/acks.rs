@@ -18,7 +18,7 @@ impl Serving<'_> {
             return Ok(());
         }
         let message = format!(
-            "{} replicas are to have the write on disk, and range {} has {replicas}",
+            "the write requires acknowledgements from {} replicas, but range {} has only {replicas}",
             self.request.ack_replicas,
             self.handle.id()
         );
@@ -45,8 +45,8 @@ impl Serving<'_> {
             if Instant::now() >= patience {
                 let on: Vec<_> = holding.iter().map(ToString::to_string).collect();
                 let message = format!(
-                    "the write has happened, and is on disk at {}, not at the {wanted} replicas asked for: try again \
-                     with the same id to wait for them",
+                    "the write took effect and is on disk at {}, but not yet at the {wanted} \
+                     replicas required: retry with the same id to wait for them",
                     on.join(", ")
                 );
                 let error = Error::new(Reason::DeadlineExceeded, message);

@@ -195,8 +195,8 @@ impl Serving<'_> {
         let is_known = in_base || in_overlay;
         if !is_known && named.len() > NAMED_MAX {
             let message = format!(
-                "it would end {} copies of what is in the key, one by one, and a local write can name {NAMED_MAX}: \
-                 ask for it at level strict, where it need not name them",
+                "the write would remove {} earlier writes to the key, but a causal or eventual \
+                 write can remove at most {NAMED_MAX}: use level strict, which has no such limit",
                 named.len()
             );
             return Err(Error::new(Reason::ValueTooLarge, message));
@@ -234,20 +234,21 @@ impl Serving<'_> {
                     Mark::SealedOriginRefuses.hit();
                     let state = format!("{:?}", origin.state).to_lowercase();
                     return Err(no_origin(&format!(
-                        "{node} is {state} in range {} (`latitude admin origins`); ask another replica, or at level strict",
+                        "{node} is {state} in range {} (see `latitude admin origins`); try \
+                         another replica, or use level strict",
                         self.handle.id()
                     )));
                 }
                 None if self.another_is_active(&origins.borrow()) => {
                     return Err(no_origin(
-                        "the range's leader has not admitted it yet: ask another replica",
+                        "the range's leader has not admitted it yet; try another replica",
                     ));
                 }
                 None => {}
             }
             match tokio::time::timeout_at(patience, origins.changed()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(no_origin("it has just left this node")),
+                Ok(Err(_)) => return Err(no_origin("it was just removed from this node")),
                 Err(_) => return Err(no_origin("the range's leader has not admitted it yet")),
             }
         }
@@ -261,7 +262,8 @@ impl Serving<'_> {
 }
 
 fn no_origin(why: &str) -> Error {
-    let message = format!("this replica takes no local writes and serves no causal reads: {why}");
+    let message =
+        format!("this replica cannot serve causal or eventual writes, or causal reads: {why}");
     Error::new(Reason::NotOrigin, message)
 }
 

@@ -27,13 +27,13 @@ impl Serving<'_> {
         let Accepted { key, op, context, id: WriteId { id, answered_below }, .. } = write;
         if id.sequence - answered_below > UNANSWERED_MAX {
             return Err(Error::new(
-            Reason::TooManyRequests,
-            format!(
-                "the client has more than {UNANSWERED_MAX} writes whose answers are kept: raise answered_below as \
-                 answers arrive"
-            ),
-        )
-        .retry_after(Duration::from_millis(100)));
+                Reason::TooManyRequests,
+                format!(
+                    "the range stores more than {UNANSWERED_MAX} write results for this client: \
+                 advance answered_below as replies arrive"
+                ),
+            )
+            .retry_after(Duration::from_millis(100)));
         }
         with_deadline(self.give_up_at(), kv.host.clock.admit(write.latest_birth())).await?;
         let mut need =
