@@ -61,6 +61,6 @@ impl Kv {
 
     /// Starts the layer's task.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.host.tasks.spawn("meters", meters::keep(Arc::clone(self)));
+        self.host.tasks.spawn("meters", meters::run(Arc::clone(self)));
     }
 }

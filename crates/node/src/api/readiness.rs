@@ -78,7 +78,7 @@ fn range_problem(replicas: &Replicas, level: Level) -> Option<String> {
         };
     }
     let is_local = matches!(level, Level::Causal | Level::Eventual);
-    if is_local || ranges.iter().any(|handle| handle.is_led(&replicas.cluster)) {
+    if is_local || ranges.iter().any(|handle| handle.has_live_leader(&replicas.cluster)) {
         return None;
     }
     let nodes =

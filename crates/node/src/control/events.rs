@@ -36,7 +36,7 @@ pub(super) fn logger(replicas: Arc<Replicas>) -> impl FnMut() {
             {
                 elected.push(range);
             }
-            if !handle.is_led(&replicas.cluster) {
+            if !handle.has_live_leader(&replicas.cluster) {
                 unled.insert(range);
             }
         }

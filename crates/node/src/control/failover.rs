@@ -43,7 +43,7 @@ pub(crate) async fn keep(replicas: Arc<Replicas>) {
             awake_since = Instant::now();
         }
         replicas.cluster.report_silent(awake_since);
-        quiescence::follow_nodes(&replicas);
+        quiescence::update_liveness(&replicas);
         if replicas.host.is_draining() {
             continue;
         }

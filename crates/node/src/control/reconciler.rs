@@ -63,7 +63,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
     give_up_expected(&kv.replicas, node, &directory).await;
     let mut stored =
         StoredReplicas::load(&*kv.host.engine, node).map_err(|error| error.to_string())?;
-    if let Some(batch) = stored.begin_to_note(&directory) {
+    if let Some(batch) = stored.init_version(&directory) {
         kv.host.engine.write(batch).map_err(|error| error.to_string())?;
     }
     let children = unrecorded(&kv.host, &stored, &directory);
@@ -96,9 +96,9 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
             all_may_open = false;
             continue;
         }
-        if !stored.hold(record.id, replica) {
+        if !stored.contains(record.id, replica) {
             // An older one is to go first.
-            if !stored.may_grow_by(&directory) || stored.has(record.id) {
+            if !stored.may_create_from(&directory) || stored.has(record.id) {
                 continue;
             }
             if !is_new(record) {
@@ -123,7 +123,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
             .map_err(|error| error.to_string())?;
     }
     // An old directory may not know yet what is to be here.
-    if directory.version() > 0 && stored.may_grow_by(&directory) {
+    if directory.version() > 0 && stored.may_create_from(&directory) {
         rebuild::prepare(kv, &stored, &directory).await?;
         let may_open = |keyspace, span: &KeySpan| {
             directory
@@ -203,7 +203,7 @@ pub(crate) fn expect(
     }
     // The directory is noted now, by this task as ever, and the replica when it begins to exist.
     let mut batch = Batch::new();
-    stored.stage_note(directory, &mut batch);
+    stored.stage_version(directory, &mut batch);
     kv.host.engine.write(batch).map_err(|error| error.to_string())?;
     let (range, of_made) = (record.id, Arc::downgrade(&kv.replicas));
     let of_note = Arc::downgrade(&kv.replicas);
@@ -261,7 +261,7 @@ async fn be_born(
     let birth = Birth { meta, voters, learners };
     let mut batch = Batch::new();
     birth.stage(replica, &*host.engine, &mut batch);
-    stored.stage_birth(record.id, replica, directory, &mut batch);
+    stored.stage_create(record.id, replica, directory, &mut batch);
     host.engine.write(batch).map_err(|error| error.to_string())?;
     host.committer.durable().await.map_err(|error| error.to_string())
 }
@@ -340,7 +340,7 @@ async fn bury(
     for (column, rows) in &large {
         batch.delete_range(*column, rows.start.clone(), rows.end.clone());
     }
-    stored.stage_end(range, directory, &mut batch);
+    stored.stage_delete(range, directory, &mut batch);
     batch.delete(Column::Node, key::node::installing(range));
     kv.host.engine.write(batch).map_err(|error| error.to_string())?;
     kv.host.committer.durable().await.map_err(|error| error.to_string())?;

@@ -14,7 +14,7 @@ use crate::replica::Replicas;
 ///
 /// The SDK waits about a second. So over the wide area it gives up first on a node that is cut off, and reports that node
 /// as unreachable. A shorter wait would refuse calls in a healthy cluster.
-const PATIENCE: (Duration, u32) = (Duration::from_millis(750), 8);
+const REFRESH_TIMEOUT: (Duration, u32) = (Duration::from_millis(750), 8);
 
 /// The keyspace of that name, for a call without a deadline.
 pub(crate) async fn keyspace(
@@ -22,8 +22,10 @@ pub(crate) async fn keyspace(
     name: &str,
 ) -> Result<Arc<KeyspaceRecord>, Error> {
     let round_trip = replicas.cluster.peers.round_trip_max();
-    keyspace_until(replicas, name, None, || Instant::now() + PATIENCE.0 + PATIENCE.1 * round_trip)
-        .await
+    keyspace_until(replicas, name, None, || {
+        Instant::now() + REFRESH_TIMEOUT.0 + REFRESH_TIMEOUT.1 * round_trip
+    })
+    .await
 }
 
 /// The keyspace to which a listing is limited. `None`: the name is empty, and all are listed.

@@ -29,7 +29,7 @@ use crate::replica::Replicas;
 /// The timeout of a write whose caller gives no deadline.
 pub(crate) const WRITE_WITHIN: Duration = Duration::from_secs(10);
 /// The pause between two attempts to refresh the directory.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A record that is stored as its own encoding. A range's row also depends on the directory: see [`replace_range`].
 pub(crate) trait Record {
@@ -264,7 +264,7 @@ async fn refresh(
             let message = "cannot read the latest directory: too many nodes are unreachable";
             return Err(Error::new(Reason::Unreachable, message));
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(RETRY_PAUSE).await;
     }
     Ok(replicas.cluster.catalog.current())
 }
@@ -314,13 +314,13 @@ pub(crate) async fn execute_on_meta(kv: &Kv, command: v1::Command) -> Result<v1:
         // may have happened.
         unknown |= error.may_have_applied();
         if !error.is_retryable() || Instant::now() >= request.deadline || request.no_forward {
-            return Err(after_passes(error, unknown));
+            return Err(with_unknown_outcome(error, unknown));
         }
         sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// The error of a command that was passed on: an earlier node may have done what the last one refused.
-fn after_passes(error: Error, unknown: bool) -> Error {
+fn with_unknown_outcome(error: Error, unknown: bool) -> Error {
     if unknown { Error { outcome: Outcome::Unknown, ..error } } else { error }
 }

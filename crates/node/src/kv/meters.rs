@@ -63,7 +63,7 @@ pub(crate) fn region_of<'a>(host: &'a Host, named: &'a str, routes_itself: bool)
 }
 
 /// Turns counts into rates, for ever.
-pub(crate) async fn keep(kv: Arc<Kv>) {
+pub(crate) async fn run(kv: Arc<Kv>) {
     let (meters, thresholds) = (&kv.meters, &kv.host.config.thresholds);
     let (mut ticked, mut began) = (Instant::now(), Instant::now());
     loop {

@@ -16,7 +16,7 @@ use crate::kv::request::Request;
 use crate::kv::serve::Serving;
 
 /// How long a fold that was proposed is waited for before it is proposed again.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const REPROPOSE_AFTER: Duration = Duration::from_millis(500);
 /// How old a request may become while a fold is waited for. A client that is near the leader waits a second for an
 /// answer, and NOT_FOLDED must be there before: of a write whose answer it missed it would have to say that it may have
 /// happened.
@@ -46,13 +46,13 @@ pub(crate) fn session_of_own_writes(
 impl Serving<'_> {
     /// The instant up to which a fold is waited for.
     fn fold_by(&self) -> Instant {
-        self.soon().min(self.started + WAIT_MAX)
+        self.short_deadline().min(self.started + WAIT_MAX)
     }
 
     /// At the leader: has local writes up to these origin timestamps folded, as far as any of this range is missing
     /// from its base. Every later snapshot shows them.
-    pub(crate) async fn have_folded(&self, needed: &OriginTimestamps) -> Result<(), Error> {
-        let patience = self.fold_by();
+    pub(crate) async fn wait_until_folded(&self, needed: &OriginTimestamps) -> Result<(), Error> {
+        let deadline = self.fold_by();
         let mut origins = self.handle.group.origins();
         loop {
             let missing = {
@@ -64,10 +64,10 @@ impl Serving<'_> {
             let folded = async {
                 self.kv.streams.propose_fold(self.handle.id(), needed.clone()).await?;
                 // Applied soon, or not at all: then it is proposed again.
-                drop(timeout(LOOK_AGAIN, origins.changed()).await);
+                drop(timeout(REPROPOSE_AFTER, origins.changed()).await);
                 Ok::<(), Error>(())
             };
-            match timeout_at(patience, folded).await {
+            match timeout_at(deadline, folded).await {
                 Ok(folded) => folded?,
                 Err(_) => return Err(not_folded(missing)),
             }
@@ -75,7 +75,7 @@ impl Serving<'_> {
     }
 
     /// At the leader: has local writes up to these origin timestamps proposed ahead of what is proposed next.
-    pub(crate) async fn have_fold_proposed(&self, needed: &OriginTimestamps) -> Result<(), Error> {
+    pub(crate) async fn propose_fold_first(&self, needed: &OriginTimestamps) -> Result<(), Error> {
         let is_folded = has_folded(&self.handle.group.origins().borrow(), needed);
         if *needed == OriginTimestamps::default() || is_folded {
             return Ok(());

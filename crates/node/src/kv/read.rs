@@ -20,35 +20,35 @@ use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::values;
 
 /// What proves an answer, and how fresh it is known to be.
-pub(crate) struct Proven {
+pub(crate) struct ReadEvidence {
     pub(crate) proof: v1::Proof,
     pub(crate) staleness_ms: Option<u64>,
     /// Up to when the replica knows everything, where that is what proves it.
     pub(crate) closed: Option<Timestamp>,
-    pub(crate) standing: Standing,
+    pub(crate) session_effect: SessionEffect,
     /// Whether all the session follows was here before the read looked.
     pub(crate) covers_session: bool,
     /// For a causal scan: how far the streams of the range's origins were shown before it looked.
-    pub(crate) shown_to: OriginTimestamps,
+    pub(crate) visible_to: OriginTimestamps,
 }
 
-impl Proven {
+impl ReadEvidence {
     /// By the log alone, which has all that the session follows of it.
     pub(crate) fn in_log(proof: v1::Proof) -> Self {
         Self {
             proof,
             staleness_ms: None,
             closed: None,
-            standing: Standing::InLog,
+            session_effect: SessionEffect::InLog,
             covers_session: true,
-            shown_to: OriginTimestamps::default(),
+            visible_to: OriginTimestamps::default(),
         }
     }
 }
 
 /// What a read does to its session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum SessionEffect {
     /// The session has met what was read, and stands where the snapshot does.
     InLog,
     /// The session has met what was read.
@@ -60,23 +60,26 @@ pub(crate) enum Standing {
 impl Serving<'_> {
     /// A linearizable read: after it arrived a quorum confirms, or the lease shows, that no other node leads.
     pub(crate) async fn strict_read(&self) -> Result<Answer, Error> {
-        let stands = self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::stood);
-        let barrier = self.handle.strict_read_barrier(stands);
+        let session_ts = self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::stood);
+        let barrier = self.handle.strict_read_barrier(session_ts);
         let proof = tokio::select! {
             biased;
             proof = barrier => proof?,
             missing = quorum::lost(&self.kv.cluster, self.handle, self.give_up_at()) => {
-                return Err(missing.unwrap_or_else(|| self.late()));
+                return Err(missing.unwrap_or_else(|| self.timeout_error()));
             }
         };
         // What is applied while own local writes are folded does no harm: the quorum's word stays true.
         if let Some(own) = self.request.session.as_ref().map(Token::own) {
-            self.have_folded(own).await?;
+            self.wait_until_folded(own).await?;
         }
         let base = self.base();
         let reader = base.reader().map_err(internal)?;
 
-        self.read_from(&reader, Proven { staleness_ms: Some(0), ..Proven::in_log(proof) })
+        self.read_from(
+            &reader,
+            ReadEvidence { staleness_ms: Some(0), ..ReadEvidence::in_log(proof) },
+        )
     }
 
     /// A snapshot of what the request reads of the base.
@@ -88,7 +91,11 @@ impl Serving<'_> {
     }
 
     /// The answer of a snapshot. The session then stands where the snapshot does, if it did not stand above.
-    pub(crate) fn read_from(&self, reader: &Reader<'_>, proven: Proven) -> Result<Answer, Error> {
+    pub(crate) fn read_from(
+        &self,
+        reader: &Reader<'_>,
+        evidence: ReadEvidence,
+    ) -> Result<Answer, Error> {
         let mut session = self.session();
         let mut receipt = self.receipt();
         let (range, meta) = (self.handle.id(), reader.meta());
@@ -96,7 +103,7 @@ impl Serving<'_> {
         if !self.request.routing_key().is_in(&meta.span) {
             return Err(latitude_range::Refusal::Moved.into_error());
         }
-        let mut met = Met {
+        let mut observed = Observed {
             range,
             epoch: meta.epoch,
             stamps: CommitTimestamp::ZERO,
@@ -104,26 +111,26 @@ impl Serving<'_> {
         };
         // What is not there follows the deletions that have been forgotten (pitfalls 16a, B14); and so does what is
         // there, if it was written after one of them.
-        met.dropped(meta.gc_stamp, &meta.gc_past);
+        observed.dropped(meta.gc_stamp, &meta.gc_past);
         let (result, unfolded) = match &self.request.operation {
             Operation::Get { key } => {
                 let row = reader.get(key).map_err(internal)?;
-                row.iter().for_each(|row| met.row(row));
+                row.iter().for_each(|row| observed.row(row));
                 let state = row.as_ref().map(ValueRow::state).unwrap_or_default();
                 let result = values::get_result(state.value(meta.value_type), state.version);
                 receipt.version.clone_from(&result.version);
                 (v1::reply::Result::Get(result), reader.unfolded())
             }
             Operation::Scan(scan) => {
-                let (page, unfolded) = read_scan(reader, scan, &mut met).map_err(internal)?;
+                let (page, unfolded) = read_scan(reader, scan, &mut observed).map_err(internal)?;
                 // Of what other ranges hold of what these rows follow nothing is known here.
                 // And of what this one holds what was shown when it was read counts, not what is by now.
-                let was_shown = |origin: &Origin| {
-                    let shown = proven.shown_to.of(origin.node).max(origin.folded);
-                    origin.capped(met.past.seen.of(origin.node)) <= shown
+                let was_visible = |origin: &Origin| {
+                    let shown = evidence.visible_to.of(origin.node).max(origin.folded);
+                    origin.capped(observed.past.seen.of(origin.node)) <= shown
                 };
-                receipt.not_closed = proven.standing == Standing::Causal
-                    && (page.resume.is_some() || !meta.origins.iter().all(was_shown));
+                receipt.not_closed = evidence.session_effect == SessionEffect::Causal
+                    && (page.resume.is_some() || !meta.origins.iter().all(was_visible));
                 (v1::reply::Result::Scan(page), unfolded)
             }
             Operation::Write { .. } => {
@@ -133,16 +140,16 @@ impl Serving<'_> {
         let stood = self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::stood);
         let stands_at = stood.max(meta.last_stamp);
         if let Some(session) = &mut session {
-            match proven.standing {
-                Standing::InLog => {
-                    met.tell(session);
+            match evidence.session_effect {
+                SessionEffect::InLog => {
+                    observed.add_to(session);
                     session.stand_at(stands_at);
                 }
-                Standing::Causal => met.tell(session),
-                Standing::Eventual => session.meet_clock(met.clock()),
+                SessionEffect::Causal => observed.add_to(session),
+                SessionEffect::Eventual => session.meet_clock(observed.clock()),
             }
         }
-        if self.is_full() {
+        if self.wants_full_receipt() {
             let at = self.handle.group.applied_in(reader.view()).map_err(|error| {
                 Error::new(
                     Reason::Internal,
@@ -150,19 +157,23 @@ impl Serving<'_> {
                 )
             })?;
             receipt.log = Some(v1::LogPosition { term: at.term, index: at.index });
-            let as_of =
-                if proven.standing == Standing::InLog { stands_at } else { meta.last_stamp };
+            let as_of = if evidence.session_effect == SessionEffect::InLog {
+                stands_at
+            } else {
+                meta.last_stamp
+            };
             receipt.as_of = as_of.time.0;
-            receipt.closed = proven.closed.map_or(0, |closed| closed.0);
-            receipt.set_proof(proven.proof);
-            receipt.staleness_ms = proven.staleness_ms;
-            receipt.covers_session = proven.covers_session;
+            receipt.closed = evidence.closed.map_or(0, |closed| closed.0);
+            receipt.set_proof(evidence.proof);
+            receipt.staleness_ms = evidence.staleness_ms;
+            receipt.covers_session = evidence.covers_session;
             receipt.unfolded = unfolded_to_wire(unfolded);
-            let waited_for = self.request.session.as_ref().and_then(|s| match proven.standing {
-                Standing::InLog => Some(s.own()),
-                Standing::Causal => Some(&s.past().seen),
-                Standing::Eventual => None,
-            });
+            let waited_for =
+                self.request.session.as_ref().and_then(|s| match evidence.session_effect {
+                    SessionEffect::InLog => Some(s.own()),
+                    SessionEffect::Causal => Some(&s.past().seen),
+                    SessionEffect::Eventual => None,
+                });
             receipt.capped = waited_for.map_or_else(Vec::new, |p| capped_to_wire(&meta.origins, p));
             receipt.server_us = self.started.elapsed().as_micros() as u64;
         }
@@ -171,14 +182,14 @@ impl Serving<'_> {
 }
 
 /// What a read has met: it goes into the session's dependency set.
-pub(crate) struct Met {
+pub(crate) struct Observed {
     range: RangeId,
     epoch: Epoch,
     stamps: CommitTimestamp,
     past: Dependencies,
 }
 
-impl Met {
+impl Observed {
     fn row(&mut self, row: &ValueRow) {
         self.stamps = self.stamps.max(row.stamp);
         self.past.join(&row.past);
@@ -194,7 +205,7 @@ impl Met {
         self.stamps.time.max(self.past.seen.highest()).max(self.past.log_highest().time)
     }
 
-    fn tell(mut self, session: &mut Token) {
+    fn add_to(mut self, session: &mut Token) {
         self.past.add_log(self.range, self.epoch, self.stamps);
         session.meet_past(&self.past);
     }
@@ -223,7 +234,7 @@ pub(crate) fn capped_to_wire(origins: &[Origin], positions: &OriginTimestamps) -
 fn read_scan(
     reader: &Reader<'_>,
     scan: &Scan,
-    met: &mut Met,
+    observed: &mut Observed,
 ) -> Result<(v1::ScanResult, Unfolded), ApplyError> {
     let page = reader.scan(&ScanRequest {
         span: scan.span.clone(),
@@ -232,8 +243,8 @@ fn read_scan(
         bytes_max: scan.bytes_max,
         keys_only: scan.keys_only,
     })?;
-    met.past.join(&page.past);
-    met.stamps = met.stamps.max(page.stamp);
+    observed.past.join(&page.past);
+    observed.stamps = observed.stamps.max(page.stamp);
     let range = &reader.meta().span;
     let resume = if page.more {
         page.reached.map(|key| {
@@ -248,8 +259,9 @@ fn read_scan(
         // The range ends here; does the span go on below it?
         (range.start() > scan.span.start()).then(|| Bytes::copy_from_slice(range.start()))
     } else {
-        let goes_on = range.end().filter(|end| scan.span.end().is_none_or(|wanted| *end < wanted));
-        goes_on.map(Bytes::copy_from_slice)
+        let next_start =
+            range.end().filter(|end| scan.span.end().is_none_or(|wanted| *end < wanted));
+        next_start.map(Bytes::copy_from_slice)
     };
     let rows = page.rows.into_iter().map(|row| values::row(row.key, row.value, row.version));
     Ok((v1::ScanResult { rows: rows.collect(), resume }, page.unfolded))

@@ -81,7 +81,7 @@ pub(crate) struct Request {
     /// The session it continues; `None`: a new one.
     pub(crate) session: Option<Token>,
     /// The session is no more than what this node adds for a client that has none.
-    pub(crate) session_is_ours: bool,
+    pub(crate) session_is_implicit: bool,
     /// A read must prove that it is no staler.
     pub(crate) staleness_max: Option<Duration>,
     /// A write is acknowledged once so many replicas have it on disk; 0: as many as its level demands.
@@ -188,7 +188,7 @@ impl Request {
             no_forward: command.no_forward,
             region: command.region,
             session,
-            session_is_ours: false,
+            session_is_implicit: false,
             staleness_max: command.max_staleness_ms.map(|ms| Duration::from_millis(ms.into())),
             ack_replicas: command.ack_replicas as usize,
             accept,
@@ -250,7 +250,7 @@ fn kind_at(plan: &Plan) -> OperationKind {
 /// The ways to serve a request at the weaker levels its client takes, as far as they are served.
 fn accepted(
     wire: &[i32],
-    is_named: bool,
+    has_client_id: bool,
     level: Level,
     plan: impl Fn(Level) -> Result<Plan, Error>,
 ) -> Result<VecDeque<Plan>, Error> {
@@ -268,7 +268,7 @@ fn accepted(
                     format!("`accept` may list only levels that are weaker than the request's level, {level}");
                 Error::new(Reason::ArgumentInvalid, message)
             })?;
-        if is_named {
+        if has_client_id {
             // Through the log it would be the same write, at the same leader. At a local level it would be another
             // one, which needs another id: were this reply lost, the client's retry could not be told from it.
             continue;

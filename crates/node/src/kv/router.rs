@@ -36,7 +36,7 @@ use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
 /// How long a request waits for the end of an election at a node that does not lead.
-const ELECTED_WITHIN: Duration = Duration::from_millis(500);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Kv {
     /// Finds a command's keyspace, and parses the command for it. `started` is the time of its arrival.
@@ -71,7 +71,7 @@ impl Kv {
             with_deadline(until, self.host.clock.admit_session(session.clock())).await?;
         }
         let span = tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
-        let result = at_an_accepted_level(self, command, request, keyspace, started)
+        let result = route_with_fallback(self, command, request, keyspace, started)
             .instrument(span.clone())
             .await;
         if let Err(error) = &result {
@@ -122,7 +122,7 @@ async fn check_nodes(replicas: &Replicas, session: &Token, until: Instant) -> Re
 }
 
 /// Serves a request at its level or, if that cannot be had and its client said so, at a weaker one.
-async fn at_an_accepted_level(
+async fn route_with_fallback(
     kv: &Kv,
     command: &mut v1::Command,
     request: &mut Request,
@@ -147,9 +147,9 @@ async fn at_an_accepted_level(
             }
             Err(error) => error,
         };
-        let elsewhere = !matches!(error.kind(), Kind::Unavailable | Kind::Deadline);
+        let is_final = !matches!(error.kind(), Kind::Unavailable | Kind::Deadline);
         // A write that may have happened must not happen again under another id.
-        if elsewhere || error.may_have_applied() {
+        if is_final || error.may_have_applied() {
             return Err(error);
         }
         *request = request.clone().fall_back(error.reason).ok_or(error)?;
@@ -170,7 +170,7 @@ pub(super) async fn route(
 ) -> Result<v1::Reply, Error> {
     let with_session = session_of_own_writes(kv, keyspace, request).map(|session| {
         let mut request = Box::new(request.clone());
-        (request.session, request.session_is_ours) = (Some(session), true);
+        (request.session, request.session_is_implicit) = (Some(session), true);
         request
     });
     let request = with_session.as_deref().unwrap_or(request);
@@ -181,7 +181,7 @@ pub(super) async fn route(
     }
     let record = find_range(&kv.cluster.catalog.current(), keyspace, request.routing_key())?;
     local_replica::check_route(&record, request)?;
-    let here = local_replica::replica(kv, &record, request).ok_or_else(|| elsewhere(&record))?;
+    let here = local_replica::replica(kv, &record, request).ok_or_else(|| not_here(&record))?;
     let served = serve(kv, &here, request, started).await;
     let served = match served {
         Err(error) if error.reason == Reason::NoLeader => {
@@ -208,7 +208,7 @@ async fn route_anywhere(
     keyspace: &KeyspaceRecord,
     started: Instant,
 ) -> Result<v1::Reply, Error> {
-    if let Some(session) = request.session.as_ref().filter(|_| request.session_is_ours) {
+    if let Some(session) = request.session.as_ref().filter(|_| request.session_is_implicit) {
         // Also for a node that it is passed on to.
         command.token = session.encode().into();
     }
@@ -228,21 +228,27 @@ async fn route_anywhere(
     let mut began = started;
     loop {
         let record = find_range(&kv.cluster.catalog.current(), keyspace, request.routing_key())
-            .map_err(|error| search.sealed(error))?;
-        local_replica::check_route(&record, &request).map_err(|error| search.sealed(error))?;
+            .map_err(|error| search.final_error(error))?;
+        local_replica::check_route(&record, &request).map_err(|error| search.final_error(error))?;
         let here = local_replica::replica(kv, &record, &request);
         let attempt = match (search.next(&record, here.as_ref()), &here) {
             (Next::Here, Some(handle)) => {
                 serve(kv, handle, &request, began).await.map(Answer::into_reply)
             }
-            (Next::Here, None) => Err(elsewhere(&record)),
-            (Next::PassTo(node), _) => {
+            (Next::Here, None) => Err(not_here(&record)),
+            (Next::Forward(node), _) => {
                 if search.may_have_applied() {
                     // In a later keyspace of the same name it would be another write.
                     command.keyspace_id = keyspace.id.0;
                 }
-                forward::forward(&kv.cluster, node, &command, request.deadline, search.patience())
-                    .await
+                forward::forward(
+                    &kv.cluster,
+                    node,
+                    &command,
+                    request.deadline,
+                    search.attempt_timeout(),
+                )
+                .await
             }
             (Next::Pause(pause), _) => {
                 sleep(pause).await;
@@ -252,11 +258,11 @@ async fn route_anywhere(
         };
         match attempt {
             Ok(mut reply) => {
-                if request.session_is_ours && request.receipt == v1::ReceiptDetail::None {
+                if request.session_is_implicit && request.receipt == v1::ReceiptDetail::None {
                     // Another node has made it for ours.
                     reply.token.clear();
                 }
-                return Ok(named_by_client(reply, own_id.is_none()));
+                return Ok(with_retry_safety(reply, own_id.is_none()));
             }
             Err(error) => search.failed(error)?,
         }
@@ -266,7 +272,7 @@ async fn route_anywhere(
 
 /// The leader of a range in which an election is under way, as soon as there is one; `None`: it takes long.
 async fn next_leader(here: &Replica, deadline: Instant) -> Option<ReplicaId> {
-    let until = deadline.min(Instant::now() + ELECTED_WITHIN);
+    let until = deadline.min(Instant::now() + ELECTION_TIMEOUT);
     let mut known = here.group.leadership();
     while known.leader.is_none() {
         known = timeout_at(until, here.group.leadership_changed(&known)).await.ok()?.ok()?;
@@ -285,8 +291,8 @@ async fn own_id<'a>(kv: &'a Kv, request: &Request) -> Result<OwnId<'a>, Error> {
 }
 
 /// The reply to a command; where this node gave it an id, its client knows of none and must not repeat it.
-fn named_by_client(mut reply: v1::Reply, is_named: bool) -> v1::Reply {
-    if let Some(receipt) = reply.receipt.as_mut().filter(|_| !is_named) {
+fn with_retry_safety(mut reply: v1::Reply, has_client_id: bool) -> v1::Reply {
+    if let Some(receipt) = reply.receipt.as_mut().filter(|_| !has_client_id) {
         receipt.retry_safe = false;
     }
     reply
@@ -317,7 +323,7 @@ pub(crate) fn find_range(
 }
 
 /// The error of a request for a range that has no replica here: its preferred leader knows best.
-fn elsewhere(record: &RangeRecord) -> Error {
+fn not_here(record: &RangeRecord) -> Error {
     let error = not_leader(record.id, record.voters.first().copied());
     Error { reason: Reason::RangeNotHere, ..error }
 }

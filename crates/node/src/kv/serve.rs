@@ -24,7 +24,7 @@ use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
 /// How long a replica waits for what may come soon, on top of round trips.
-const BRIEFLY: Duration = Duration::from_millis(400);
+const SHORT_WAIT: Duration = Duration::from_millis(400);
 
 /// An answer, before it becomes a message.
 pub(crate) struct Answer {
@@ -66,7 +66,7 @@ pub(crate) async fn serve(
     {
         kv.replicas.report_damage(handle, &error.message);
     }
-    let mut answer = served.map_err(|error| explained(&kv.cluster, handle, error))?;
+    let mut answer = served.map_err(|error| prefer_no_quorum(&kv.cluster, handle, error))?;
     if is_write {
         kv.host.maybe_drop_reply(handle.id())?;
     }
@@ -82,14 +82,14 @@ pub(crate) async fn serve(
 impl Serving<'_> {
     /// The session that the answer continues, if the client will look at it.
     pub(super) fn session(&self) -> Option<Token> {
-        let has_one = self.request.session.is_some() && !self.request.session_is_ours;
+        let has_one = self.request.session.is_some() && !self.request.session_is_implicit;
         let wanted = has_one || self.request.receipt != v1::ReceiptDetail::None;
         let cluster = self.kv.cluster.id().filter(|_| wanted)?;
         Some(self.request.session.clone().unwrap_or_else(|| Token::new(cluster)))
     }
 
     /// What a write of the session follows, without what need not be said.
-    pub(super) fn past(&self) -> Dependencies {
+    pub(super) fn session_deps(&self) -> Dependencies {
         let Some(session) = &self.request.session else { return Dependencies::default() };
         let mut past = session.past().clone();
         let here = &self.kv.streams;
@@ -106,9 +106,9 @@ impl Serving<'_> {
 
     /// The instant up to which a replica waits for what may come soon, before it says that it is not there: the client
     /// may ask again, here or elsewhere.
-    pub(super) fn soon(&self) -> Instant {
+    pub(super) fn short_deadline(&self) -> Instant {
         let round_trips = 4 * self.kv.cluster.peers.round_trip_max();
-        self.give_up_at().min(Instant::now() + round_trips + BRIEFLY)
+        self.give_up_at().min(Instant::now() + round_trips + SHORT_WAIT)
     }
 
     /// The part of the receipt that every answer has.
@@ -137,12 +137,12 @@ impl Serving<'_> {
         quorum::missing(&self.kv.cluster, self.handle)
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(super) fn wants_full_receipt(&self) -> bool {
         self.request.receipt == v1::ReceiptDetail::Full
     }
 
     /// The error of a request whose time is up, with the nodes that are silent.
-    pub(super) fn late(&self) -> Error {
+    pub(super) fn timeout_error(&self) -> Error {
         let handle = self.handle;
         let status = handle.group.status();
         let needed = status.voters.len() / 2 + 1;
@@ -171,7 +171,7 @@ pub(crate) fn give_up_at(cluster: &Cluster, deadline: Instant, started: Instant)
 
 /// Replaces `NOT_LEADER` and `NO_LEADER` by `NO_QUORUM` if the range is known to have no quorum: no leader will serve
 /// the request.
-fn explained(cluster: &Cluster, handle: &Replica, error: Error) -> Error {
+fn prefer_no_quorum(cluster: &Cluster, handle: &Replica, error: Error) -> Error {
     if !matches!(error.reason, Reason::NotLeader | Reason::NoLeader) {
         return error;
     }

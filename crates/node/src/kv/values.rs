@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_survives_the_wire_and_others_are_refused() {
+    fn value_types_round_trip_and_unknown_ones_are_rejected() {
         for value_type in ValueType::ALL {
             assert_eq!(value_type_from_wire(value_type_to_wire(value_type)), Ok(value_type));
         }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_names_what_was_read_as_far_as_a_write_may() {
+    fn a_context_lists_the_siblings_read_up_to_the_limit() {
         for (read, named) in [(0, 0), (1, 1), (1000, 1000), (1001, 1000)] {
             let siblings = siblings(read);
             let ids: Vec<_> = siblings[..named].iter().map(|sibling| sibling.id).collect();
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_context_is_refused() {
+    fn an_invalid_context_is_rejected() {
         let ids: Vec<_> = siblings(1001).iter().map(|sibling| sibling.id).collect();
         let too_many = postcard::to_extend(&ids, vec![CONTEXT_VERSION]).unwrap();
         let whole = context_to_wire(&siblings(2));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_exist_has_no_version_and_its_types_nothing() {
+    fn an_absent_key_has_no_version_and_an_empty_value() {
         let version = siblings(1)[0].time;
         for value in [
             Value::Register(None),

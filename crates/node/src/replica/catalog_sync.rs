@@ -27,21 +27,21 @@ use crate::cluster::catalog::{MetaRows, WireRows, assemble, from_wire, read_rows
 use crate::host::Host;
 
 /// How often a node without the meta range asks, unless it is told that it is behind.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// While the nodes that have the meta range have not answered for so long, all others are asked as well.
-const UNANSWERED: Duration = Duration::from_secs(3);
+const POLL_ALL_AFTER: Duration = Duration::from_secs(3);
 
 /// A question about a keyspace that is not known here waits, in each of two steps, at most this long ...
-const REFRESH_PATIENCE: Duration = Duration::from_secs(1);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// ... and so many round trips: for a new connection, the question, and the leader's round with a quorum.
 const REFRESH_ROUND_TRIPS: u32 = 4;
 
 /// A replica that does not lead is asked again for so long, and the same round trips: enough for a leader transfer.
-const TRANSFER_WITHIN: Duration = Duration::from_millis(400);
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// After so long without an answer the next one is asked as well.
 const HEDGE_AFTER: Duration = Duration::from_millis(150);
@@ -58,8 +58,8 @@ impl Replicas {
         let mut holders: Vec<_> = own.into_iter().chain(others_with_meta(&self.cluster)).collect();
         holders.sort_by_key(|node| Some(*node) != leader);
         let far = REFRESH_ROUND_TRIPS * self.cluster.peers.round_trip_max();
-        let transferred = Instant::now() + TRANSFER_WITHIN + far;
-        let asked = holders.into_iter().zip(0..).map(|(node, place)| async move {
+        let transferred = Instant::now() + TRANSFER_TIMEOUT + far;
+        let requests = holders.into_iter().zip(0..).map(|(node, place)| async move {
             if place > 0 {
                 sleep(HEDGE_AFTER * place).await;
             }
@@ -73,15 +73,15 @@ impl Replicas {
                 }
             }
         });
-        let asked: FuturesUnordered<_> = asked.map(FutureExt::boxed).collect();
-        let newest = async { pin!(asked.filter_map(ready)).next().await };
-        let patience = REFRESH_PATIENCE + far;
-        let Ok(Some(version)) = timeout(patience, newest).await else { return false };
+        let requests: FuturesUnordered<_> = requests.map(FutureExt::boxed).collect();
+        let newest = async { pin!(requests.filter_map(ready)).next().await };
+        let step_timeout = REFRESH_TIMEOUT + far;
+        let Ok(Some(version)) = timeout(step_timeout, newest).await else { return false };
         let reached = self
             .cluster
             .catalog
             .wait_for(|directory| (directory.version() >= version).then_some(()));
-        timeout(patience, reached).await.is_ok()
+        timeout(step_timeout, reached).await.is_ok()
     }
 }
 
@@ -89,7 +89,7 @@ impl Replicas {
 async fn proved_version(replicas: &Replicas, node: NodeId) -> Result<u64, Reason> {
     let request = pb::DirectoryRequest { version: u64::MAX, strict: true };
     let reply = if replicas.cluster.node().is_ok_and(|own| own == node) {
-        answer(replicas, &request).await
+        serve_directory(replicas, &request).await
     } else {
         let mut client = replicas.cluster.peers.client(node).map_err(|_| Reason::Unreachable)?;
         let reply = client.directory(request).await;
@@ -99,7 +99,7 @@ async fn proved_version(replicas: &Replicas, node: NodeId) -> Result<u64, Reason
 }
 
 /// Answers another node that asks for the directory.
-pub(crate) async fn answer(
+pub(crate) async fn serve_directory(
     replicas: &Replicas,
     request: &pb::DirectoryRequest,
 ) -> Result<pb::DirectoryReply, Error> {
@@ -110,7 +110,7 @@ pub(crate) async fn answer(
         meta.strict_read_barrier(CommitTimestamp::ZERO).await?;
     }
     let Some(group) = replicas.registry.get(RangeId::META) else {
-        return answer_by_hearsay(&replicas.cluster, request).ok_or_else(no_replica);
+        return serve_from_catalog(&replicas.cluster, request).ok_or_else(no_replica);
     };
     let applied = group.applied_position().0.index;
     if applied <= request.version {
@@ -126,7 +126,7 @@ pub(crate) async fn answer(
 }
 
 /// What this node has heard from others, for one that has not found any of those.
-fn answer_by_hearsay(
+fn serve_from_catalog(
     cluster: &Cluster,
     request: &pb::DirectoryRequest,
 ) -> Option<pb::DirectoryReply> {
@@ -135,9 +135,9 @@ fn answer_by_hearsay(
     if request.strict || version == 0 {
         return None;
     }
-    let is_news = version > request.version;
-    let told = is_news.then(|| to_wire(&directory).into());
-    Some(pb::DirectoryReply { version, directory: told })
+    let is_newer = version > request.version;
+    let encoded = is_newer.then(|| to_wire(&directory).into());
+    Some(pb::DirectoryReply { version, directory: encoded })
 }
 
 /// The meta range's rows and the index they stand for, from one snapshot of this node's replica.
@@ -156,18 +156,18 @@ fn others_with_meta(cluster: &Cluster) -> Vec<NodeId> {
 }
 
 /// Keeps the catalog current until the node stops.
-pub(super) async fn keep(replicas: Arc<Replicas>) {
+pub(super) async fn run(replicas: Arc<Replicas>) {
     loop {
         match replicas.registry.get(RangeId::META) {
             Some(group) => tokio::select! {
                 biased;
                 () = follow(&replicas.cluster, &group) => {}
-                () = ask_if_left_out(&replicas.cluster, &group) => {}
+                () = poll_if_left_out(&replicas.cluster, &group) => {}
             },
             None => tokio::select! {
                 biased;
                 () = own_replica(&replicas) => {}
-                () = ask_around(&replicas.cluster) => {}
+                () = poll_meta_replicas(&replicas.cluster) => {}
             },
         }
     }
@@ -205,85 +205,86 @@ async fn follow(cluster: &Cluster, group: &Group) {
 
 /// Asks other nodes while this one's replica of the meta range may miss what they know: it hears no leader, or has been
 /// removed. A removed member is not told so by its log.
-async fn ask_if_left_out(cluster: &Cluster, group: &Group) {
+async fn poll_if_left_out(cluster: &Cluster, group: &Group) {
     loop {
-        sleep(ASK_EVERY).await;
+        sleep(POLL_EVERY).await;
         let (own, directory) = (group.replica(), cluster.catalog.current());
-        let rests = |meta: &Arc<RangeRecord>| {
+        let is_member = |meta: &Arc<RangeRecord>| {
             meta.voters.iter().chain(&meta.learners).any(|replica| *replica == own)
         };
-        if group.leadership().leader.is_none() || !directory.range(RangeId::META).is_some_and(rests)
+        if group.leadership().leader.is_none()
+            || !directory.range(RangeId::META).is_some_and(is_member)
         {
-            ask_everyone(cluster).await;
+            poll_all_nodes(cluster).await;
         }
     }
 }
 
 /// Asks every other node once what it knows.
-async fn ask_everyone(cluster: &Cluster) {
+async fn poll_all_nodes(cluster: &Cluster) {
     let (own, directory) = (cluster.node().ok(), cluster.catalog.current());
     let others = directory.nodes().map(|node| node.id).filter(|node| Some(*node) != own);
-    let asked = others.map(|node| async move {
-        if let Some(Some(directory)) = ask(cluster, node).await {
+    let requests = others.map(|node| async move {
+        if let Some(Some(directory)) = fetch(cluster, node).await {
             cluster.catalog.offer(directory);
         }
     });
-    join_all(asked.collect::<Vec<_>>()).await;
+    join_all(requests.collect::<Vec<_>>()).await;
 }
 
 /// Asks the nodes that have the meta range, each by itself, for ever: one that is cut off or has not caught up hides
 /// nothing that another one knows. While none answers, the others are asked: the meta range may have moved.
-async fn ask_around(cluster: &Cluster) {
+async fn poll_meta_replicas(cluster: &Cluster) {
     loop {
         let holders = others_with_meta(cluster);
         let answered = Mutex::new(Instant::now());
-        let asked = holders.iter().map(|node| keep_asking(cluster, *node, &answered));
-        let asked = async {
-            join_all(asked).await;
+        let requests = holders.iter().map(|node| poll_node(cluster, *node, &answered));
+        let requests = async {
+            join_all(requests).await;
             // There is no other one.
             pending::<()>().await;
         };
         let moved = async {
             loop {
-                sleep(ASK_EVERY).await;
+                sleep(POLL_EVERY).await;
                 if others_with_meta(cluster) != holders {
                     return;
                 }
                 let silent = answered.lock().elapsed();
-                if silent > UNANSWERED {
-                    ask_everyone(cluster).await;
+                if silent > POLL_ALL_AFTER {
+                    poll_all_nodes(cluster).await;
                 }
             }
         };
         tokio::select! {
             biased;
-            () = asked => {}
+            () = requests => {}
             () = moved => {}
         }
     }
 }
 
-async fn keep_asking(cluster: &Cluster, node: NodeId, answered: &Mutex<Instant>) {
+async fn poll_node(cluster: &Cluster, node: NodeId, answered: &Mutex<Instant>) {
     let mut behind = cluster.catalog.watch_behind();
     loop {
-        if let Some(news) = ask(cluster, node).await {
+        if let Some(newer) = fetch(cluster, node).await {
             *answered.lock() = Instant::now();
-            if let Some(directory) = news {
+            if let Some(directory) = newer {
                 cluster.catalog.offer(directory);
             }
         }
         // Either the time is up or a request found out that the catalog is old, maybe while it was asked.
-        let _ = timeout(ASK_EVERY, behind.changed()).await;
+        let _ = timeout(POLL_EVERY, behind.changed()).await;
     }
 }
 
 /// What a node knows that is newer than what is known here, if anything. `None`: it has not answered.
-async fn ask(cluster: &Cluster, node: NodeId) -> Option<Option<Directory>> {
+async fn fetch(cluster: &Cluster, node: NodeId) -> Option<Option<Directory>> {
     let membership = cluster.membership()?;
     let mut client = cluster.peers.client(node).ok()?;
     let version = cluster.catalog.current().version();
     let request = pb::DirectoryRequest { version, strict: false };
-    let reply = timeout(ASK_TIMEOUT, client.directory(request)).await.ok()?.ok()?;
+    let reply = timeout(POLL_TIMEOUT, client.directory(request)).await.ok()?.ok()?;
     let pb::DirectoryReply { version, directory } = reply.into_inner();
     let Some(directory) = directory else { return Some(None) };
     let read = from_wire(version, &directory, &membership.founders);

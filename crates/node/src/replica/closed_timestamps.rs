@@ -37,8 +37,8 @@ const UNREAD_MAX: usize = 16;
 
 /// The closed timestamps of one replica. Cheap to clone; all clones are the same.
 #[derive(Clone)]
-pub(crate) struct Closing {
-    questions: SingleFlight<Closed, Error>,
+pub(crate) struct ClosedTimestamps {
+    requests: SingleFlight<Closed, Error>,
     state: Arc<Mutex<State>>,
 }
 
@@ -60,7 +60,7 @@ enum Usage {
     None,
 }
 
-impl Closing {
+impl ClosedTimestamps {
     /// The closed timestamps of this node's replica of `range`, and the loop that the caller must run for them.
     pub(crate) fn new(
         replicas: Arc<Replicas>,
@@ -68,16 +68,16 @@ impl Closing {
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let state: Arc<Mutex<State>> = Arc::default();
         let learn = Arc::clone(&state);
-        let (questions, run) = SingleFlight::new(gone(), move || {
+        let (requests, run) = SingleFlight::new(gone(), move || {
             let (replicas, learn) = (Arc::clone(&replicas), Arc::clone(&learn));
             async move {
-                let closed = ask(&replicas, range).await?;
+                let closed = request_from_leader(&replicas, range).await?;
                 learn.lock().times.learn(closed);
                 Ok(closed)
             }
             .boxed()
         });
-        (Self { questions, state }, run)
+        (Self { requests, state }, run)
     }
 
     /// The closed timestamp that a replica which has applied up to `applied` has reached.
@@ -87,16 +87,16 @@ impl Closing {
 
     /// A closed timestamp that was asked for after this call.
     pub(crate) async fn demand(&self) -> Result<Closed, Error> {
-        self.questions.ask().await
+        self.requests.call().await
     }
 
     /// Has one asked for, by and by.
     pub(crate) fn nudge(&self) {
-        self.questions.nudge();
+        self.requests.nudge();
     }
 
     /// Notes a sequential read: the replica is refreshed for a while.
-    pub(crate) fn note_read(&self) {
+    pub(crate) fn record_read(&self) {
         self.state().read = Some(Instant::now());
     }
 
@@ -137,7 +137,7 @@ pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
         let (now, mut read, mut unread) = (Instant::now(), Vec::new(), Vec::new());
         for handle in replicas.awake() {
             let (_, last_stamp) = handle.group.applied_position();
-            let usage = handle.closing.state().usage(last_stamp, now);
+            let usage = handle.closed_timestamps.state().usage(last_stamp, now);
             match usage {
                 Usage::Read => read.push(handle),
                 Usage::Written => unread.push(handle),
@@ -150,15 +150,15 @@ pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
             read.truncate(READ_MAX);
             last = read[READ_MAX - 1].id();
         }
-        read.iter().for_each(|handle| handle.closing.nudge());
+        read.iter().for_each(|handle| handle.closed_timestamps.nudge());
         if unread.len() <= UNREAD_MAX {
-            unread.iter().for_each(|handle| handle.closing.nudge());
+            unread.iter().for_each(|handle| handle.closed_timestamps.nudge());
         }
     }
 }
 
 /// Asks the range's leader for a closed timestamp.
-async fn ask(replicas: &Replicas, range: RangeId) -> Result<Closed, Error> {
+async fn request_from_leader(replicas: &Replicas, range: RangeId) -> Result<Closed, Error> {
     let handle = replicas.get(range).ok_or_else(gone)?;
     // Before the question leaves: what is acknowledged by now is below what the answer closes.
     let asked = replicas.host.started.elapsed();
@@ -185,9 +185,9 @@ pub(crate) async fn close_here(
         Error::new(Reason::RangeNotHere, format!("this node has no replica of range {range}"))
     })?;
     // Entries of a leader that has lost its quorum settle when another one takes over, not before.
-    let patience = 2 * replicas.host.config.settings.election_timeout_max;
-    timeout(patience, handle.closes.ask()).await.unwrap_or_else(|_| {
-        let message = format!("range {range} could not close a timestamp within {patience:?}");
+    let limit = 2 * replicas.host.config.settings.election_timeout_max;
+    timeout(limit, handle.closes.call()).await.unwrap_or_else(|_| {
+        let message = format!("range {range} could not close a timestamp within {limit:?}");
         Err(Error::new(Reason::NoQuorum, message))
     })
 }

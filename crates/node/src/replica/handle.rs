@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 
 use crate::cluster::Cluster;
 use crate::cluster::leases::Leases;
-use crate::replica::closed_timestamps::Closing;
+use crate::replica::closed_timestamps::ClosedTimestamps;
 use crate::replica::proposer::{Proposer, not_leader};
 use crate::replica::single_flight::SingleFlight;
 
@@ -38,7 +38,7 @@ pub(crate) struct ReplicaParts {
     /// Closed timestamps, while this replica leads.
     pub(crate) closes: SingleFlight<(LogPosition, Timestamp), Error>,
     pub(crate) leases: Leases,
-    pub(crate) closing: Closing,
+    pub(crate) closed_timestamps: ClosedTimestamps,
     /// Its loops.
     pub(crate) tasks: Arc<[AbortHandle]>,
 }
@@ -71,7 +71,7 @@ impl Replica {
     }
 
     /// Whether a range has a leader that is heard here and, if it is this node, hears a quorum.
-    pub(crate) fn is_led(&self, cluster: &Cluster) -> bool {
+    pub(crate) fn has_live_leader(&self, cluster: &Cluster) -> bool {
         let leadership = self.group.leadership();
         if leadership.token.is_some() {
             let status = self.group.status();
@@ -99,12 +99,12 @@ impl Replica {
 
     /// Waits until a strict read that began before this call can be answered from the base here.
     ///
-    /// `stands`: where the read's session stands, which this node's clock has merged. Then every entry stamped
+    /// `session_ts`: where the read's session stands, which this node's clock has merged. Then every entry stamped
     /// up to there must be applied, also one that is under way and that no read index covers: the session would
     /// stand above it without having seen it (pitfall B6).
     pub(crate) fn strict_read_barrier(
         &self,
-        stands: CommitTimestamp,
+        session_ts: CommitTimestamp,
     ) -> BoxFuture<'_, Result<Proof, Error>> {
         async move {
             // Commit timestamps rise in a log: what is to come is above what is applied.
@@ -114,21 +114,21 @@ impl Replica {
             }
             let leased = if !self.leases.are_in_use() {
                 None
-            } else if stands > applied {
-                self.settled_under_lease(stands).await?
+            } else if session_ts > applied {
+                self.settled_under_lease(session_ts).await?
             } else {
-                let index = self.leased_reads.ask().await;
+                let index = self.leased_reads.call().await;
                 index.map_err(|error| self.read_error(error))?
             };
             if let Some(index) = leased {
                 self.applied(index).await?;
                 return Ok(Proof::Lease);
             }
-            if stands > applied {
+            if session_ts > applied {
                 Mark::SessionClosesTime.hit();
-                self.closes.ask().await?;
+                self.closes.call().await?;
             } else {
-                let index = self.reads.ask().await;
+                let index = self.reads.call().await;
                 self.applied(index.map_err(|error| self.read_error(error))?).await?;
             }
             Ok(Proof::ReadIndex)
@@ -147,12 +147,12 @@ impl Replica {
     /// holds and nothing stamped up to there can come any more: neither from this leader, which has settled all
     /// it had stamped, nor from a later one, for a quorum has heard from this one's clock when it was there.
     /// `None`: a time must be closed.
-    async fn settled_under_lease(&self, stands: CommitTimestamp) -> Result<Option<u64>, Error> {
+    async fn settled_under_lease(&self, session_ts: CommitTimestamp) -> Result<Option<u64>, Error> {
         let token = self.group.leadership().token;
-        let section = self.proposer.section().await?;
-        let index = self.leases.read_index(&self.group, Some(stands.time)).await;
+        let barrier = self.proposer.barrier().await?;
+        let index = self.leases.read_index(&self.group, Some(session_ts.time)).await;
         let Some(index) = index.map_err(|error| self.read_error(error))? else { return Ok(None) };
-        self.proposer.settled(section).await?;
+        self.proposer.settled(barrier).await?;
         // Of a leadership that is over, what was settled may still be committed by another.
         let leads = token.is_some() && self.group.leadership().token == token;
         if leads {
@@ -176,18 +176,18 @@ impl Replica {
     /// above; and by the end everything this leader had stamped is applied here. An error if this replica
     /// does not lead, or is not known to. [`ReplicaParts::closes`] does it for many at once.
     pub(crate) async fn close(&self) -> Result<(LogPosition, Timestamp), Error> {
-        let section = self.proposer.section().await?;
+        let barrier = self.proposer.barrier().await?;
         let round = async {
             if InjectedBug::ClosedWithoutQuorum.is_on() {
                 return Ok(self.group.applied_position().0.index);
             }
-            self.reads.ask().await.map_err(|error| self.read_error(error))
+            self.reads.call().await.map_err(|error| self.read_error(error))
         };
-        let (index, ()) = futures::try_join!(round, self.proposer.settled(section))?;
+        let (index, ()) = futures::try_join!(round, self.proposer.settled(barrier))?;
         self.applied(index).await?;
         // Committed, so it is in the log of every later leader; and at or above all that was to be closed.
         let (at, _) = self.group.applied_position();
-        Ok((at, section.time))
+        Ok((at, barrier.time))
     }
 
     fn read_error(&self, error: ReadError) -> Error {

@@ -74,13 +74,13 @@ enum Proposal {
 /// Receives the entry's position once this replica has applied it, or the reason for the failure.
 type Done = oneshot::Sender<Result<LogPosition, Error>>;
 
-/// A time between two entries of this leader: see [`Proposer::section`].
+/// A time between two entries of this leader: see [`Proposer::barrier`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Section {
+pub(crate) struct Barrier {
     /// Above every commit timestamp given before, below every one given after.
     pub(crate) time: Timestamp,
     /// How many entries had been stamped.
-    given: u64,
+    proposed: u64,
     /// Under which leadership it was taken.
     token: LeaderToken,
 }
@@ -94,13 +94,13 @@ struct Settled {
     lost_under: Option<LeaderToken>,
 }
 
-type Asking = oneshot::Sender<Result<Section, Error>>;
+type BarrierRequest = oneshot::Sender<Result<Barrier, Error>>;
 
 /// Queues operations for a range. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::UnboundedSender<Proposal>,
-    sections: mpsc::UnboundedSender<Asking>,
+    barriers: mpsc::UnboundedSender<BarrierRequest>,
     settled: watch::Receiver<Settled>,
 }
 
@@ -112,22 +112,22 @@ impl Proposer {
         cluster: &Cluster,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (queue, waiting) = mpsc::unbounded_channel();
-        let (sections, asking) = mpsc::unbounded_channel();
+        let (barriers, barrier_requests) = mpsc::unbounded_channel();
         let (settle, settled) = watch::channel(Settled::default());
         let (host, peers) = (Arc::clone(&cluster.host), cluster.peers.clone());
         let (clock, node) = (host.clock.clone(), group.replica().node);
-        let stamper = Stamper { group, keyspace, clock, node, stamped_under: None, given: 0 };
-        let run = run(stamper, peers, host, waiting, asking, settle);
-        (Self { queue, sections, settled }, run)
+        let stamper = Stamper { group, keyspace, clock, node, stamped_under: None, proposed: 0 };
+        let run = run(stamper, peers, host, waiting, barrier_requests, settle);
+        (Self { queue, barriers, settled }, run)
     }
 
     /// A time of this leader's that separates what it has stamped from what it will stamp. An error if this
     /// replica does not lead.
-    pub(crate) async fn section(&self) -> Result<Section, Error> {
+    pub(crate) async fn barrier(&self) -> Result<Barrier, Error> {
         let (answer, received) = oneshot::channel();
         let gone =
             || Error::new(Reason::RangeNotHere, "the replica was just removed from this node");
-        self.sections.send(answer).map_err(|_| gone())?;
+        self.barriers.send(answer).map_err(|_| gone())?;
         received.await.unwrap_or_else(|_| Err(gone()))
     }
 
@@ -136,16 +136,16 @@ impl Proposer {
     ///
     /// # Errors
     /// One was lost with the leadership: another leader may yet commit it, stamped below the section.
-    pub(crate) async fn settled(&self, section: Section) -> Result<(), Error> {
+    pub(crate) async fn settled(&self, barrier: Barrier) -> Result<(), Error> {
         let mut settled = self.settled.clone();
-        if settled.borrow().count < section.given {
+        if settled.borrow().count < barrier.proposed {
             Mark::SectionWaits.hit();
         }
-        let now = settled.wait_for(|settled| settled.count >= section.given).await;
+        let now = settled.wait_for(|settled| settled.count >= barrier.proposed).await;
         // What was lost under an earlier leadership is in the log by now, below the first entry of this one,
         // or will never be.
         match now.map(|settled| settled.lost_under) {
-            Ok(lost) if lost < Some(section.token) => Ok(()),
+            Ok(lost) if lost < Some(barrier.token) => Ok(()),
             Ok(_) => Err(Error::new(
                 Reason::LeaderChanged,
                 "the leader changed while log entries were in flight",
@@ -211,7 +211,7 @@ struct Stamper {
     node: NodeId,
     stamped_under: Option<LeaderToken>,
     /// How many entries it has stamped.
-    given: u64,
+    proposed: u64,
 }
 
 async fn run(
@@ -219,12 +219,12 @@ async fn run(
     peers: Peers,
     host: Arc<Host>,
     mut waiting: mpsc::UnboundedReceiver<Proposal>,
-    mut asking: mpsc::UnboundedReceiver<Asking>,
+    mut barrier_requests: mpsc::UnboundedReceiver<BarrierRequest>,
     settle: watch::Sender<Settled>,
 ) {
     let range = stamper.group.range();
     let mut unsettled = BTreeSet::new();
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     let mut commit_takes = Duration::ZERO;
     let mut held: Option<Proposal> = None;
     let stalls_after = stamper.group.settings().election_timeout_max;
@@ -234,14 +234,14 @@ async fn run(
     let mut moved = Instant::now();
     loop {
         let limit = in_flight_max(commit_takes, peers.round_trip_max());
-        let is_full = under_way.len() >= limit;
+        let is_full = in_flight.len() >= limit;
         let first = tokio::select! {
             biased;
-            Some((entry, took, lost)) = under_way.next(), if !under_way.is_empty() => {
+            Some((entry, took, lost)) = in_flight.next(), if !in_flight.is_empty() => {
                 (refuses, moved) = (false, Instant::now());
                 unsettled.remove(&entry);
                 settle.send_modify(|settled| {
-                    settled.count = unsettled.first().copied().unwrap_or(stamper.given);
+                    settled.count = unsettled.first().copied().unwrap_or(stamper.proposed);
                     settled.lost_under = settled.lost_under.max(lost);
                 });
                 if let Some(took) = took {
@@ -250,8 +250,8 @@ async fn run(
                 }
                 continue;
             }
-            Some(answer) = asking.recv() => {
-                drop(answer.send(stamper.section().await));
+            Some(answer) = barrier_requests.recv() => {
+                drop(answer.send(stamper.barrier().await));
                 continue;
             }
             first = next(&mut held, &mut waiting), if !is_full || refuses => match first {
@@ -285,15 +285,15 @@ async fn run(
         match stamper.append(body).await {
             Ok((stamp, done)) => {
                 let started = Instant::now();
-                let (entry, token) = (stamper.given, stamper.stamped_under);
-                stamper.given += 1;
+                let (entry, token) = (stamper.proposed, stamper.stamped_under);
+                stamper.proposed += 1;
                 unsettled.insert(entry);
                 moved = Instant::now();
-                under_way.push(
+                in_flight.push(
                     async move {
                         let (took, lost) = match done.await {
                             Ok(appended) => {
-                                answers.tell(appended, stamp);
+                                answers.succeed(appended, stamp);
                                 (Some(started.elapsed()), None)
                             }
                             Err(error) => {
@@ -332,7 +332,7 @@ struct Answers {
 }
 
 impl Answers {
-    fn tell(self, appended: Appended, stamp: CommitTimestamp) {
+    fn succeed(self, appended: Appended, stamp: CommitTimestamp) {
         for (answer, reply) in self.operations.into_iter().zip(appended.applied.replies) {
             drop(answer.send(Ok(Written { reply, at: appended.at, stamp })));
         }
@@ -433,11 +433,11 @@ impl Stamper {
     }
 
     /// A time between what it has stamped and what it will stamp.
-    async fn section(&self) -> Result<Section, Error> {
+    async fn barrier(&self) -> Result<Barrier, Error> {
         let leadership = self.group.leadership();
         let token =
             leadership.token.ok_or_else(|| not_leader(self.group.range(), leadership.leader))?;
-        Ok(Section { time: self.clock.now().await?, given: self.given, token })
+        Ok(Barrier { time: self.clock.now().await?, proposed: self.proposed, token })
     }
 
     /// Stamps an entry and hands it to Raft.
@@ -534,17 +534,17 @@ mod tests {
 
     fn proposer() -> (Proposer, watch::Sender<Settled>) {
         let (settle, settled) = watch::channel(Settled::default());
-        let (queue, sections) = (mpsc::unbounded_channel().0, mpsc::unbounded_channel().0);
-        (Proposer { queue, sections, settled }, settle)
+        let (queue, barriers) = (mpsc::unbounded_channel().0, mpsc::unbounded_channel().0);
+        (Proposer { queue, barriers, settled }, settle)
     }
 
     /// Entries 0 and 1 were stamped before it, under the leadership of term 3.
-    fn section() -> Section {
-        Section { time: Timestamp::from_ms(9), given: 2, token: leadership(3) }
+    fn barrier() -> Barrier {
+        Barrier { time: Timestamp::from_ms(9), proposed: 2, token: leadership(3) }
     }
 
     #[test]
-    fn only_distance_lets_many_entries_under_way() {
+    fn only_slow_commits_over_long_links_allow_many_entries_in_flight() {
         let limit = |commit, trip| {
             in_flight_max(Duration::from_millis(commit), Duration::from_millis(trip))
         };
@@ -552,9 +552,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_section_is_settled_once_every_earlier_entry_is() {
+    async fn a_barrier_is_settled_once_every_earlier_entry_is() {
         let (proposer, settle) = proposer();
-        let mut settled = Box::pin(proposer.settled(section()));
+        let mut settled = Box::pin(proposer.settled(barrier()));
         settle.send_replace(Settled { count: 1, lost_under: None });
         assert!((&mut settled).now_or_never().is_none(), "entry 1 is in flight");
         settle.send_replace(Settled { count: 2, lost_under: Some(leadership(2)) });
@@ -567,12 +567,12 @@ mod tests {
 
     /// The next leader may commit it, stamped below the section: a time closed then would lie (INV-4).
     #[tokio::test]
-    async fn a_section_whose_leadership_has_lost_an_entry_is_never_settled() {
+    async fn a_barrier_fails_if_its_leader_has_lost_an_entry() {
         let (proposer, settle) = proposer();
         settle.send_replace(Settled { count: 2, lost_under: Some(leadership(3)) });
-        let error = proposer.settled(section()).await.unwrap_err();
+        let error = proposer.settled(barrier()).await.unwrap_err();
         assert_eq!(error.reason, Reason::LeaderChanged);
         settle.send_replace(Settled { count: 5, lost_under: Some(leadership(4)) });
-        assert!(proposer.settled(section()).await.is_err());
+        assert!(proposer.settled(barrier()).await.is_err());
     }
 }

@@ -30,7 +30,7 @@ impl Visits {
 }
 
 /// Wakes the replicas that rely on a node which was lost, has returned or has restarted.
-pub(crate) fn follow_nodes(replicas: &Replicas) {
+pub(crate) fn update_liveness(replicas: &Replicas) {
     let live = replicas.cluster.other_nodes().into_iter();
     let live =
         live.filter(|node| replicas.cluster.is_live(*node) && !replicas.cluster.is_mute(*node));

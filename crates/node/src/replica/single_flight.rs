@@ -39,17 +39,17 @@ impl<T, E: Clone> Clone for SingleFlight<T, E> {
 }
 
 impl<T: Clone + Send + 'static, E: Clone + Send + 'static> SingleFlight<T, E> {
-    /// The questions, and the loop that the caller must run for them. `ask` asks one.
+    /// The questions, and the loop that the caller must run for them. `call` asks one.
     pub(crate) fn new(
         gone: E,
-        ask: impl Fn() -> BoxFuture<'static, Result<T, E>> + Send + 'static,
+        call: impl Fn() -> BoxFuture<'static, Result<T, E>> + Send + 'static,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (queue, arrivals) = mpsc::unbounded_channel();
-        (Self { queue, gone }, run(ask, arrivals))
+        (Self { queue, gone }, run(call, arrivals))
     }
 
     /// The answer to a question that is asked after this call.
-    pub(crate) async fn ask(&self) -> Result<T, E> {
+    pub(crate) async fn call(&self) -> Result<T, E> {
         let (waiter, answer) = oneshot::channel();
         self.queue.send(Some(waiter)).map_err(|_| self.gone.clone())?;
         answer.await.unwrap_or_else(|_| Err(self.gone.clone()))
@@ -63,12 +63,12 @@ impl<T: Clone + Send + 'static, E: Clone + Send + 'static> SingleFlight<T, E> {
 }
 
 async fn run<T: Clone, E: Clone>(
-    ask: impl Fn() -> BoxFuture<'static, Result<T, E>>,
+    call: impl Fn() -> BoxFuture<'static, Result<T, E>>,
     mut arrivals: mpsc::UnboundedReceiver<Waiter<T, E>>,
 ) {
     let began = Instant::now();
     let mut rounds = Rounds::<Waiter<T, E>>::default();
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     let mut next = NextRound::No;
     loop {
         let due = match next {
@@ -77,7 +77,7 @@ async fn run<T: Clone, E: Clone>(
         };
         tokio::select! {
             biased;
-            Some((round, outcome)) = under_way.next(), if !under_way.is_empty() => {
+            Some((round, outcome)) = in_flight.next(), if !in_flight.is_empty() => {
                 let completed = rounds.completed(round, outcome, began.elapsed());
                 for waiter in completed.waiters.into_iter().flatten() {
                     drop(waiter.send(completed.outcome.clone()));
@@ -106,8 +106,8 @@ async fn run<T: Clone, E: Clone>(
         });
         next = rounds.next_round(began.elapsed());
         while let NextRound::Starts(round) = next {
-            let question = ask();
-            under_way.push(question.map(move |outcome| (round, outcome)));
+            let future = call();
+            in_flight.push(future.map(move |outcome| (round, outcome)));
             next = rounds.next_round(began.elapsed());
         }
     }
@@ -127,9 +127,9 @@ mod tests {
 
     /// Questions whose answer is how many were asked before, and that count.
     fn counted() -> (SingleFlight<u32, ()>, Arc<AtomicU32>) {
-        let asked = Arc::new(AtomicU32::new(0));
-        let count = Arc::clone(&asked);
-        let (questions, run) = SingleFlight::new((), move || {
+        let calls = Arc::new(AtomicU32::new(0));
+        let count = Arc::clone(&calls);
+        let (flight, run) = SingleFlight::new((), move || {
             let turn = count.fetch_add(1, Ordering::Relaxed);
             async move {
                 sleep(TAKES).await;
@@ -138,31 +138,31 @@ mod tests {
             .boxed()
         });
         tokio::spawn(run);
-        (questions, asked)
+        (flight, calls)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_comes_while_a_question_is_under_way_waits_for_the_next() {
-        let (questions, _) = counted();
+    async fn a_caller_that_arrives_during_a_round_waits_for_the_next() {
+        let (flight, _) = counted();
         let first = tokio::spawn({
-            let questions = questions.clone();
-            async move { questions.ask().await }
+            let flight = flight.clone();
+            async move { flight.call().await }
         });
         sleep(TAKES / 2).await;
-        assert_eq!(questions.ask().await, Ok(1));
+        assert_eq!(flight.call().await, Ok(1));
         assert_eq!(first.await.unwrap(), Ok(0));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_share_few_questions_and_nobody_waits_long_for_a_start() {
-        let (questions, asked) = counted();
-        questions.ask().await.unwrap();
+    async fn many_callers_share_few_rounds_and_none_waits_long() {
+        let (flight, calls) = counted();
+        flight.call().await.unwrap();
         let mut waiting = Vec::new();
         for _ in 0..1_000 {
-            let questions = questions.clone();
+            let flight = flight.clone();
             waiting.push(tokio::spawn(async move {
                 let began = Instant::now();
-                questions.ask().await.unwrap();
+                flight.call().await.unwrap();
                 began.elapsed()
             }));
             sleep(Duration::from_millis(1)).await;
@@ -171,30 +171,29 @@ mod tests {
             let took = took.await.unwrap();
             assert!(took <= TAKES + TAKES / 4 + Duration::from_millis(2), "{took:?}");
         }
-        let asked = asked.load(Ordering::Relaxed);
-        assert!((40..=46).contains(&asked), "{asked} calls in ten times the duration of one");
+        let calls = calls.load(Ordering::Relaxed);
+        assert!((40..=46).contains(&calls), "{calls} calls in ten times the duration of one");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_nudge_asks_once_however_often_it_is_given() {
-        let (questions, asked) = counted();
-        (0..100).for_each(|_| questions.nudge());
+    async fn repeated_nudges_start_one_round() {
+        let (flight, calls) = counted();
+        (0..100).for_each(|_| flight.nudge());
         sleep(2 * TAKES).await;
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert_eq!(calls.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn once_nobody_asks_any_more_whoever_waits_is_told() {
-        let (questions, run) =
-            SingleFlight::<(), _>::new("gone", || std::future::pending().boxed());
+    async fn callers_get_an_error_once_the_loop_has_stopped() {
+        let (flight, run) = SingleFlight::<(), _>::new("gone", || std::future::pending().boxed());
         let run = tokio::spawn(run);
         let waits = tokio::spawn({
-            let questions = questions.clone();
-            async move { questions.ask().await }
+            let flight = flight.clone();
+            async move { flight.call().await }
         });
         sleep(TAKES).await;
         run.abort();
         assert_eq!(waits.await.unwrap(), Err("gone"));
-        assert_eq!(questions.ask().await, Err("gone"));
+        assert_eq!(flight.call().await, Err("gone"));
     }
 }

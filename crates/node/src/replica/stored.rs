@@ -58,14 +58,14 @@ impl StoredReplicas {
 
     /// Where no directory is noted yet, begins with one that lacks no replica, and so is not older than any; for a
     /// store without replicas any directory will do. `None`: there is nothing to write.
-    pub(crate) fn begin_to_note(&mut self, directory: &Directory) -> Option<Batch> {
+    pub(crate) fn init_version(&mut self, directory: &Directory) -> Option<Batch> {
         let lacks_one = || self.stored.keys().any(|range| directory.range(*range).is_none());
         if self.changed_by.is_some() || lacks_one() {
             return None;
         }
         self.changed_by = Some(directory.version());
         let mut batch = Batch::new();
-        self.stage_note(directory, &mut batch);
+        self.stage_version(directory, &mut batch);
         Some(batch)
     }
 
@@ -93,19 +93,19 @@ impl StoredReplicas {
     }
 
     /// Whether the replica is there.
-    pub(crate) fn hold(&self, range: RangeId, replica: ReplicaId) -> bool {
+    pub(crate) fn contains(&self, range: RangeId, replica: ReplicaId) -> bool {
         self.stored.get(&range) == Some(&replica)
     }
 
     /// Whether this directory may have replicas made that are not there: an older one does not know what was dropped.
-    pub(crate) fn may_grow_by(&self, directory: &Directory) -> bool {
-        self.changed_by.is_none_or(|noted| directory.version() >= noted)
+    pub(crate) fn may_create_from(&self, directory: &Directory) -> bool {
+        self.changed_by.is_none_or(|version| directory.version() >= version)
     }
 
     /// The replicas that this directory does not name: their ranges were dropped, or have other replicas. An older
     /// directory does not know what was created.
     pub(crate) fn unwanted_in(&self, directory: &Directory) -> Vec<(RangeId, ReplicaId)> {
-        if self.changed_by.is_none_or(|noted| directory.version() < noted) {
+        if self.changed_by.is_none_or(|version| directory.version() < version) {
             return Vec::new();
         }
         let is_wanted = |(range, replica): &(RangeId, ReplicaId)| {
@@ -115,7 +115,7 @@ impl StoredReplicas {
     }
 
     /// Notes that a replica is made by this directory.
-    pub(crate) fn stage_birth(
+    pub(crate) fn stage_create(
         &self,
         range: RangeId,
         replica: ReplicaId,
@@ -123,17 +123,17 @@ impl StoredReplicas {
         batch: &mut Batch,
     ) {
         stage_replica(range, replica, batch);
-        self.stage_note(directory, batch);
+        self.stage_version(directory, batch);
     }
 
     /// Notes that a replica is deleted by this directory.
-    pub(crate) fn stage_end(&self, range: RangeId, directory: &Directory, batch: &mut Batch) {
+    pub(crate) fn stage_delete(&self, range: RangeId, directory: &Directory, batch: &mut Batch) {
         batch.delete(Column::Node, key::node::replica(range));
-        self.stage_note(directory, batch);
+        self.stage_version(directory, batch);
     }
 
     /// Notes that replicas are made or deleted by this directory.
-    pub(crate) fn stage_note(&self, directory: &Directory, batch: &mut Batch) {
+    pub(crate) fn stage_version(&self, directory: &Directory, batch: &mut Batch) {
         // Where it is not known how new the other replicas are, this would say that they are no newer.
         if self.changed_by.is_some() {
             let version = directory.version().to_be_bytes().to_vec();
@@ -222,7 +222,7 @@ mod tests {
         /// The replicas as a node finds them that hears of this directory.
         fn replicas(&self, directory: &Directory) -> StoredReplicas {
             let mut replicas = StoredReplicas::load(&self.0, NODE).unwrap();
-            if let Some(batch) = replicas.begin_to_note(directory) {
+            if let Some(batch) = replicas.init_version(directory) {
                 self.0.write(batch).unwrap();
             }
             assert_eq!(
@@ -233,15 +233,15 @@ mod tests {
             replicas
         }
 
-        fn bear(&self, range: RangeId, directory: &Directory) {
+        fn create(&self, range: RangeId, directory: &Directory) {
             let mut batch = Batch::new();
-            self.replicas(directory).stage_birth(range, REPLICA, directory, &mut batch);
+            self.replicas(directory).stage_create(range, REPLICA, directory, &mut batch);
             self.0.write(batch).unwrap();
         }
 
-        fn end(&self, range: RangeId, directory: &Directory) {
+        fn delete(&self, range: RangeId, directory: &Directory) {
             let mut batch = Batch::new();
-            self.replicas(directory).stage_end(range, directory, &mut batch);
+            self.replicas(directory).stage_delete(range, directory, &mut batch);
             self.0.write(batch).unwrap();
         }
 
@@ -259,12 +259,11 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_outlives_a_directory_from_before_its_birth_and_goes_by_a_later_one_that_lacks_it()
-    {
+    fn only_a_directory_newer_than_a_replica_can_delete_it() {
         let store = Store::new();
-        store.bear(RangeId::META, &directory(0, &[]));
-        store.bear(OLD, &directory(80, &[OLD]));
-        store.bear(NEW, &directory(100, &[OLD, NEW]));
+        store.create(RangeId::META, &directory(0, &[]));
+        store.create(OLD, &directory(80, &[OLD]));
+        store.create(NEW, &directory(100, &[OLD, NEW]));
         assert_eq!(store.dropped_in(&directory(0, &[])), []);
         assert_eq!(store.dropped_in(&directory(90, &[OLD])), []);
         assert_eq!(
@@ -274,18 +273,19 @@ mod tests {
         );
         assert_eq!(store.dropped_in(&directory(100, &[OLD, NEW])), []);
         assert_eq!(store.dropped_in(&directory(101, &[OLD])), [NEW]);
-        assert!(store.replicas(&directory(0, &[])).hold(NEW, REPLICA));
+        assert!(store.replicas(&directory(0, &[])).contains(NEW, REPLICA));
     }
 
     #[test]
-    fn a_replica_that_is_gone_does_not_come_back_by_a_directory_from_before_that() {
+    fn an_old_directory_does_not_recreate_a_deleted_replica() {
         let store = Store::new();
-        store.bear(NEW, &directory(100, &[NEW]));
-        store.end(NEW, &directory(110, &[]));
-        let may_grow_by = |directory: &Directory| store.replicas(directory).may_grow_by(directory);
-        assert!(!store.replicas(&directory(0, &[])).hold(NEW, REPLICA));
-        assert!(!may_grow_by(&directory(105, &[NEW])));
-        assert!(may_grow_by(&directory(110, &[])));
+        store.create(NEW, &directory(100, &[NEW]));
+        store.delete(NEW, &directory(110, &[]));
+        let may_create_from =
+            |directory: &Directory| store.replicas(directory).may_create_from(directory);
+        assert!(!store.replicas(&directory(0, &[])).contains(NEW, REPLICA));
+        assert!(!may_create_from(&directory(105, &[NEW])));
+        assert!(may_create_from(&directory(110, &[])));
     }
 
     #[test]
@@ -297,16 +297,16 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_was_noted_nothing_goes_before_a_directory_has_every_replica() {
+    fn without_a_stored_version_nothing_is_deleted_until_a_directory_lists_every_replica() {
         let store = Store::new();
-        store.bear(OLD, &directory(80, &[OLD]));
-        store.bear(NEW, &directory(100, &[OLD, NEW]));
+        store.create(OLD, &directory(80, &[OLD]));
+        store.create(NEW, &directory(100, &[OLD, NEW]));
         store.forget();
         let stale = directory(90, &[OLD]);
         assert_eq!(store.dropped_in(&stale), []);
         // What is made by such a directory does not make it new.
-        assert!(store.replicas(&stale).may_grow_by(&stale));
-        store.bear(RangeId(9), &stale);
+        assert!(store.replicas(&stale).may_create_from(&stale));
+        store.create(RangeId(9), &stale);
         assert_eq!(store.dropped_in(&stale), []);
         assert_eq!(store.dropped_in(&directory(102, &[OLD, NEW, RangeId(9)])), []);
         assert_eq!(store.dropped_in(&stale), []);

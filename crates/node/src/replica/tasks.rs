@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::Replicas;
 use crate::host::tasks::spawn_detached;
-use crate::replica::closed_timestamps::{Closing, gone};
+use crate::replica::closed_timestamps::{ClosedTimestamps, gone};
 use crate::replica::handle::{Replica, ReplicaParts};
 use crate::replica::proposer::Proposer;
 use crate::replica::quarantine;
@@ -47,7 +47,8 @@ impl Replica {
                 async move { replicas.get(range).ok_or_else(gone)?.close().await }.boxed()
             })
         };
-        let (closing, learn_closed) = Closing::new(Arc::clone(replicas), record.id);
+        let (closed_timestamps, learn_closed) =
+            ClosedTimestamps::new(Arc::clone(replicas), record.id);
         let end_silence = {
             let group = group.clone();
             async move { group.end_silence().await }
@@ -76,7 +77,7 @@ impl Replica {
             leased_reads,
             closes,
             leases: cluster.leases.clone(),
-            closing,
+            closed_timestamps,
             tasks: tasks.iter().chain(&campaign).map(JoinHandle::abort_handle).collect(),
         })
     }

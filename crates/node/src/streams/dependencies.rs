@@ -108,7 +108,7 @@ pub(crate) fn has_logs(handle: &Replica, Demand { own, floor }: Demand) -> bool 
     if needed <= applied {
         return true;
     }
-    let closed = handle.closing.reached(at);
+    let closed = handle.closed_timestamps.reached(at);
     let met = needed <= closed_up_to(applied, closed);
     if met && let Some(closed) = closed {
         handle.group.rely_on_closed(closed.time);
@@ -181,7 +181,9 @@ pub(super) fn unblocker(streams: Streams, replicas: Arc<Replicas>) -> impl FnMut
         }
         let logs = Logs::here(&replicas);
         let unmet = blocked.iter().flat_map(|past| logs.unmet(past));
-        unmet.chain(behind_told(&streams, &replicas)).for_each(|handle| handle.closing.nudge());
+        unmet
+            .chain(behind_told(&streams, &replicas))
+            .for_each(|handle| handle.closed_timestamps.nudge());
         streams.show_what_may_be(&replicas);
     }
 }

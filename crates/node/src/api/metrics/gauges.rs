@@ -48,7 +48,7 @@ const GAUGES: &[Reading] = &[
     (
         "leaderless_replicas",
         "Replicas on this node without a live leader that has a quorum",
-        |at| at.count_replicas(|handle| !handle.is_led(&at.services.cluster)),
+        |at| at.count_replicas(|handle| !handle.has_live_leader(&at.services.cluster)),
     ),
     ("healthy", "1 if `admin status` on this node reports a healthy cluster", |at| {
         u64::from(at.health.is_some_and(ClusterHealth::healthy))

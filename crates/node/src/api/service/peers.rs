@@ -78,7 +78,7 @@ impl Peer for Services {
         &self,
         request: Request<pb::DirectoryRequest>,
     ) -> Result<Response<pb::DirectoryReply>, Status> {
-        let answer = catalog_sync::answer(&self.replicas, &request.into_inner()).await;
+        let answer = catalog_sync::serve_directory(&self.replicas, &request.into_inner()).await;
         answer.map(Response::new).map_err(status)
     }
 

@@ -19,15 +19,15 @@ use latitude_types::{Dependencies, Error, NodeId, OriginTimestamps, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use crate::kv::quorum;
-use crate::kv::read::{Proven, Standing};
+use crate::kv::read::{ReadEvidence, SessionEffect};
 use crate::kv::request::Operation;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::handle::Replica;
 use crate::streams::{behind_told, demand_of, has_logs, unmet_logs};
 
 /// A read whose session is met by what this replica holds and shows.
-fn by_watermarks() -> Proven {
-    Proven::in_log(v1::Proof::Watermarks)
+fn by_watermarks() -> ReadEvidence {
+    ReadEvidence::in_log(v1::Proof::Watermarks)
 }
 
 /// What of a session's dependency set is not here.
@@ -40,41 +40,45 @@ enum Unmet {
 
 impl Serving<'_> {
     pub(crate) async fn eventual_read(&self) -> Result<Answer, Error> {
-        let age = self.fresh_enough(false).await?;
+        let age = self.ensure_fresh(false).await?;
         let span = self.request.span();
         // Before the look: what arrives after it is not in the answer.
-        let covers_session = self.is_full() && self.is_met_here();
+        let covers_session = self.wants_full_receipt() && self.deps_are_met();
         let shown = self.kv.streams.eventual_look(self.handle.id(), &span);
-        let standing = Standing::Eventual;
-        self.answer_with(shown, age, Proven { standing, covers_session, ..by_watermarks() })
+        let session_effect = SessionEffect::Eventual;
+        self.answer_with(
+            shown,
+            age,
+            ReadEvidence { session_effect, covers_session, ..by_watermarks() },
+        )
     }
 
     pub(crate) async fn causal_read(&self) -> Result<Answer, Error> {
-        self.handle.closing.note_read();
+        self.handle.closed_timestamps.record_read();
         if self.handle.has_streams() {
             // Tokens omit what every origin has, and others need not have it (INV-12).
-            self.own_origin(self.soon()).await?;
+            self.own_origin(self.short_deadline()).await?;
         }
         let session = self.request.session.as_ref();
         self.wait_until_met(|| self.unmet_in_range(session)).await?;
-        let age = self.fresh_enough(true).await?;
+        let age = self.ensure_fresh(true).await?;
         if self.handle.has_streams() {
             // It may have been sealed while this waited; soon after nothing is held here any more.
             self.own_origin(Instant::now()).await?;
         }
         let span = self.request.span();
         let here = &self.kv.streams;
-        let shown_to = match self.request.operation {
+        let visible_to = match self.request.operation {
             Operation::Scan(_) => here.readable(self.handle.id()),
             Operation::Get { .. } | Operation::Write { .. } => OriginTimestamps::default(),
         };
         let shown = here.causal_look(self.handle.id(), &span);
-        let standing = Standing::Causal;
-        self.answer_with(shown, age, Proven { standing, shown_to, ..by_watermarks() })
+        let session_effect = SessionEffect::Causal;
+        self.answer_with(shown, age, ReadEvidence { session_effect, visible_to, ..by_watermarks() })
     }
 
     /// Waits until everything the session follows can be read at this node, in all of its ranges.
-    pub(crate) async fn causes_met(&self) -> Result<(), Error> {
+    pub(crate) async fn wait_for_deps(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
             let mut logs = unmet_logs(&self.kv.replicas, session.past());
@@ -83,7 +87,7 @@ impl Serving<'_> {
                 return Some(Unmet::Logs(logs));
             }
             for (range, ..) in &session.past().log {
-                self.kv.replicas.get(*range).iter().for_each(|handle| self.know_origins(handle));
+                self.kv.replicas.get(*range).iter().for_each(|handle| self.sync_origins(handle));
             }
             let unseen = self.kv.streams.unreadable(None, &session.past().seen);
             unseen.map(|unseen| Unmet::Stream(unseen.origin))
@@ -112,13 +116,13 @@ impl Serving<'_> {
         if !has_logs(handle, demand) {
             return Some(Unmet::Logs(vec![handle.clone()]));
         }
-        self.know_origins(handle);
+        self.sync_origins(handle);
         None
     }
 
     /// Waits until the session's own writes in this range are here; what they follow need not be. The token does not
     /// say which of the log's entries are its own: all of them must be here.
-    pub(crate) async fn own_writes_met(&self) -> Result<(), Error> {
+    pub(crate) async fn wait_for_own_writes(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
             self.unmet_logs_of_range(session.past()).or_else(|| {
@@ -130,35 +134,35 @@ impl Serving<'_> {
     }
 
     /// The origins that the applied log of a range has admitted, before anything is concluded from who they are.
-    pub(crate) fn know_origins(&self, handle: &Replica) {
+    pub(crate) fn sync_origins(&self, handle: &Replica) {
         let origins = Arc::clone(&handle.group.origins().borrow());
         self.kv.streams.folded(handle.id(), &origins);
     }
 
     /// Whether everything the session follows can be read of this range here, now.
-    pub(crate) fn is_met_here(&self) -> bool {
+    pub(crate) fn deps_are_met(&self) -> bool {
         self.unmet_in_range(self.request.session.as_ref()).is_none()
     }
 
     async fn wait_until_met(&self, unmet: impl Fn() -> Option<Unmet>) -> Result<(), Error> {
-        let give_up = self.soon();
-        let mut asked: Option<NodeId> = None;
+        let give_up = self.short_deadline();
+        let mut nudged: Option<NodeId> = None;
         loop {
             // Before the look: what changes after it is noticed.
             let mut changes = self.kv.streams.changes();
-            let Some(lack) = unmet() else { return Ok(()) };
-            match &lack {
+            let Some(missing) = unmet() else { return Ok(()) };
+            match &missing {
                 Unmet::Stream(_) => Mark::WaitsForStream.hit(),
                 Unmet::Logs(_) => Mark::WaitsForLogs.hit(),
             }
-            match &lack {
+            match &missing {
                 Unmet::Stream(origin) => {
-                    if asked != Some(*origin) {
+                    if nudged != Some(*origin) {
                         self.kv.streams.nudge(&self.kv.cluster, *origin);
-                        asked = Some(*origin);
+                        nudged = Some(*origin);
                     }
                     if timeout_at(give_up, changes.changed()).await.is_err() {
-                        return Err(self.causes_missing(&lack));
+                        return Err(self.missing_deps_error(&missing));
                     }
                     self.kv.streams.show_what_may_be(&self.kv.replicas);
                 }
@@ -166,11 +170,11 @@ impl Serving<'_> {
                     let has_no_quorum =
                         |handle: &Replica| quorum::missing(&self.kv.cluster, handle).is_some();
                     if self.request.may_fall_back() && ranges.iter().any(has_no_quorum) {
-                        return Err(self.causes_missing(&lack));
+                        return Err(self.missing_deps_error(&missing));
                     }
                     let closed =
                         futures::future::join_all(ranges.iter().map(|handle| async move {
-                            let closed = handle.closing.demand().await?;
+                            let closed = handle.closed_timestamps.demand().await?;
                             let gone = |_| {
                                 Error::new(
                                     Reason::RangeNotHere,
@@ -180,12 +184,12 @@ impl Serving<'_> {
                             handle.group.applied(closed.at.index).await.map_err(gone)
                         }));
                     let Ok(closed) = timeout_at(give_up, closed).await else {
-                        return Err(self.causes_missing(&lack));
+                        return Err(self.missing_deps_error(&missing));
                     };
                     if closed.iter().any(Result::is_err) {
                         let pause = Instant::now() + Duration::from_millis(20);
                         if pause >= give_up {
-                            return Err(self.causes_missing(&lack));
+                            return Err(self.missing_deps_error(&missing));
                         }
                         tokio::time::sleep_until(pause).await;
                     }
@@ -194,8 +198,8 @@ impl Serving<'_> {
         }
     }
 
-    fn causes_missing(&self, lack: &Unmet) -> Error {
-        let what = match lack {
+    fn missing_deps_error(&self, missing: &Unmet) -> Error {
+        let what = match missing {
             Unmet::Stream(origin) => {
                 format!("local writes from {origin} that have not reached this node")
             }
@@ -215,12 +219,12 @@ impl Serving<'_> {
         &self,
         shown: latitude_range::Shown,
         age: Option<Duration>,
-        proven: Proven,
+        evidence: ReadEvidence,
     ) -> Result<Answer, Error> {
         let base = self.base();
         let reader = base.reader().map_err(internal)?.with_deltas(shown);
         let staleness_ms = age.map(|age| age.as_micros().div_ceil(1000) as u64);
-        self.read_from(&reader, Proven { staleness_ms, ..proven })
+        self.read_from(&reader, ReadEvidence { staleness_ms, ..evidence })
     }
 
     /// Whether the session's own local writes in the range are in the base, or are known not to be missing from

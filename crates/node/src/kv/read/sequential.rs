@@ -17,7 +17,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{CommitTimestamp, Error, Reason};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Proven;
+use super::ReadEvidence;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::proposer::not_leader;
 
@@ -25,29 +25,29 @@ use crate::replica::proposer::not_leader;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// What a replica lacks to answer a sequential read.
-struct Lack {
+struct Shortfall {
     reason: Reason,
     message: String,
 }
 
 impl Serving<'_> {
     pub(crate) async fn sequential_read(&self) -> Result<Answer, Error> {
-        self.handle.closing.note_read();
+        self.handle.closed_timestamps.record_read();
         self.handle.group.wake();
-        let give_up = self.soon();
+        let give_up = self.short_deadline();
         let mut waited = false;
         // How long the last question to the leader took.
         let mut took = None;
         loop {
-            let lack = match self.answer_by_closed_time(false).await? {
+            let shortfall = match self.answer_by_closed_time(false).await? {
                 Ok(answer) => return Ok(answer),
-                Err(lack) if self.may_do_without(&lack, give_up) => {
+                Err(shortfall) if self.may_skip_own_writes(&shortfall, give_up) => {
                     match self.answer_by_closed_time(true).await? {
                         Ok(answer) => return Ok(answer),
-                        Err(lack) => lack,
+                        Err(shortfall) => shortfall,
                     }
                 }
-                Err(lack) => lack,
+                Err(shortfall) => shortfall,
             };
             if !waited {
                 waited = true;
@@ -60,31 +60,31 @@ impl Serving<'_> {
                 let read = self.strict_read().await;
                 let lost_quorum =
                     read.as_ref().is_err_and(|error| error.reason == Reason::NoQuorum);
-                if lost_quorum && self.may_do_without(&lack, give_up) {
+                if lost_quorum && self.may_skip_own_writes(&shortfall, give_up) {
                     continue;
                 }
                 return read;
             }
             if let Some(missing) = self.missing_quorum() {
-                return Err(self.behind(lack, Some(missing)));
+                return Err(self.behind(shortfall, Some(missing)));
             }
             if let Some(took) = took
-                && lack.reason == Reason::StalenessUnproved
+                && shortfall.reason == Reason::StalenessUnproved
                 && self.request.staleness_max.is_some_and(|most| took > most)
             {
                 // The answer's age counts from the question, and asking again takes as long.
-                return Err(self.too_far(lack, took));
+                return Err(self.too_far(shortfall, took));
             }
             Mark::ClosedOnDemand.hit();
             let asked = Instant::now();
             match timeout_at(give_up, self.catch_up()).await {
                 Ok(Ok(())) => took = Some(asked.elapsed()),
-                _ if self.may_do_without(&lack, give_up) => {}
+                _ if self.may_skip_own_writes(&shortfall, give_up) => {}
                 Ok(Err(error)) if Instant::now() + PAUSE >= give_up => {
-                    return Err(self.behind(lack, Some(error)));
+                    return Err(self.behind(shortfall, Some(error)));
                 }
                 Ok(Err(_)) => sleep(PAUSE).await,
-                Err(_) => return Err(self.behind(lack, None)),
+                Err(_) => return Err(self.behind(shortfall, None)),
             }
         }
     }
@@ -92,20 +92,20 @@ impl Serving<'_> {
     /// Whether nothing is lacking but local writes that the client, which has no session, has not asked for, and the
     /// leader that would fold them is silent, has no quorum or has had its time. Then the answer is old, as a
     /// sequential one may be.
-    fn may_do_without(&self, lack: &Lack, give_up: Instant) -> bool {
-        let is_led = || {
+    fn may_skip_own_writes(&self, shortfall: &Shortfall, give_up: Instant) -> bool {
+        let has_live_leader = || {
             let leader = self.handle.group.leadership().leader;
             leader.is_some_and(|leader| self.kv.cluster.is_live(leader.node))
                 && self.missing_quorum().is_none()
         };
-        self.request.session_is_ours
-            && lack.reason == Reason::NotFolded
-            && (Instant::now() + PAUSE >= give_up || !is_led())
+        self.request.session_is_implicit
+            && shortfall.reason == Reason::NotFolded
+            && (Instant::now() + PAUSE >= give_up || !has_live_leader())
     }
 
     /// Has a time closed, and applies everything up to it.
     async fn catch_up(&self) -> Result<(), Error> {
-        let closed = self.handle.closing.demand().await?;
+        let closed = self.handle.closed_timestamps.demand().await?;
         let gone =
             |_| Error::new(Reason::RangeNotHere, "the replica was just removed from this node");
         self.handle.group.applied(closed.at.index).await.map_err(gone)
@@ -117,10 +117,10 @@ impl Serving<'_> {
     async fn answer_by_closed_time(
         &self,
         without_own: bool,
-    ) -> Result<Result<Answer, Lack>, Error> {
+    ) -> Result<Result<Answer, Shortfall>, Error> {
         // In this order: all that is applied by now is in the snapshot taken after.
         let (applied, _) = self.handle.group.applied_position();
-        let closed = self.handle.closing.reached(applied);
+        let closed = self.handle.closed_timestamps.reached(applied);
         if let Some(closed) = closed {
             self.handle.group.rely_on_closed(closed.time);
         }
@@ -133,11 +133,11 @@ impl Serving<'_> {
         }
         let last_stamp = reader.meta().last_stamp;
         let clock = self.kv.host.clock.hybrid();
-        let in_step = !self.kv.cluster.peers.is_unsynced();
+        let is_synced = !self.kv.cluster.peers.is_unsynced();
         let now = self.kv.host.started.elapsed();
         // What keeps a bound is the question alone. Where there was none, clocks may tell the receipt more.
         let age = closed.map(|closed| closed.age(now));
-        let max_offset = in_step.then(|| clock.max_offset());
+        let max_offset = is_synced.then(|| clock.max_offset());
         let staleness = staleness(closed, now, last_stamp, clock.physical_us(), max_offset);
         let session =
             self.request.session.as_ref().filter(|_| !InjectedBug::SessionIgnored.is_on());
@@ -149,7 +149,7 @@ impl Serving<'_> {
                 let message = format!(
                     "the replica is only current up to {up_to}, but the session is at {stood}"
                 );
-                return Ok(Err(Lack { reason: Reason::ReplicaBehind, message }));
+                return Ok(Err(Shortfall { reason: Reason::ReplicaBehind, message }));
             }
             SequentialRead::Stale => {
                 let provable = age.map_or("unknown".into(), |bound| format!("up to {bound:?}"));
@@ -157,44 +157,46 @@ impl Serving<'_> {
                     "the read allows a staleness of {:?}, but this replica's staleness is {provable}",
                     most.unwrap_or_default()
                 );
-                return Ok(Err(Lack { reason: Reason::StalenessUnproved, message }));
+                return Ok(Err(Shortfall { reason: Reason::StalenessUnproved, message }));
             }
         }
         if let Some(origin) = self.own_unfolded(&reader).filter(|_| !without_own) {
             let message = format!(
                 "this session's local writes at {origin} are not in this replica's log yet"
             );
-            return Ok(Err(Lack { reason: Reason::NotFolded, message }));
+            return Ok(Err(Shortfall { reason: Reason::NotFolded, message }));
         }
         let staleness_ms = staleness.map(|bound| bound.as_micros().div_ceil(1000) as u64);
         let closed = Some(closed_up_to(last_stamp, closed).time);
-        let proven = Proven::in_log(v1::Proof::ClosedTime);
-        self.read_from(&reader, Proven { staleness_ms, closed, ..proven }).map(Ok)
+        let evidence = ReadEvidence::in_log(v1::Proof::ClosedTime);
+        self.read_from(&reader, ReadEvidence { staleness_ms, closed, ..evidence }).map(Ok)
     }
 
     /// The error of a replica that is too far from the leader to be as fresh as asked for. Only the leader is
     /// nearer, so the request is to go there.
-    fn too_far(&self, lack: Lack, took: Duration) -> Error {
+    fn too_far(&self, shortfall: Shortfall, took: Duration) -> Error {
         let message = format!(
             "{}; a round trip to the leader takes {took:?}. Read from the leader, or allow more staleness",
-            lack.message
+            shortfall.message
         );
         let leader = self.handle.group.leadership().leader;
         Error {
             leader: not_leader(self.handle.id(), leader).leader,
-            ..Error::new(lack.reason, message)
+            ..Error::new(shortfall.reason, message)
         }
     }
 
     /// The error of a replica that does not get to know enough.
-    fn behind(&self, lack: Lack, cause: Option<Error>) -> Error {
+    fn behind(&self, shortfall: Shortfall, cause: Option<Error>) -> Error {
         Mark::ReadMovedOn.hit();
         let why = match cause {
-            Some(cause) => format!("{}; the request to the leader failed: {cause}", lack.message),
-            None => format!("{}; catching up with the leader timed out", lack.message),
+            Some(cause) => {
+                format!("{}; the request to the leader failed: {cause}", shortfall.message)
+            }
+            None => format!("{}; catching up with the leader timed out", shortfall.message),
         };
-        let error = Error::new(lack.reason, format!("{why}. Try another replica"));
-        if lack.reason != Reason::NotFolded {
+        let error = Error::new(shortfall.reason, format!("{why}. Try another replica"));
+        if shortfall.reason != Reason::NotFolded {
             return error;
         }
         // The leader can have them folded.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::kv::serve::Serving;
 
 /// Requests for the leader's and the origins' positions are sent again after this time and three round trips.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A read gives up after this many rounds whose replies took longer than its bound.
 const SLOW_ROUNDS_MAX: u32 = 3;
 
@@ -45,9 +45,9 @@ impl Serving<'_> {
     ///
     /// # Errors
     /// [`Reason::StalenessUnproved`] if the request demands more than can be proved here.
-    pub(crate) async fn fresh_enough(&self, shown: bool) -> Result<Option<Duration>, Error> {
+    pub(crate) async fn ensure_fresh(&self, shown: bool) -> Result<Option<Duration>, Error> {
         let most = self.request.staleness_max;
-        if most.is_none() && !self.is_full() {
+        if most.is_none() && !self.wants_full_receipt() {
             // The client does not look at it, and most reads are like this.
             return Ok(None);
         }
@@ -56,7 +56,7 @@ impl Serving<'_> {
         if age.whole().is_some_and(|age| age <= most) {
             return Ok(age.whole());
         }
-        let give_up = self.soon();
+        let give_up = self.short_deadline();
         let mut slow_rounds = 0;
         loop {
             if self.missing_quorum().is_some() {
@@ -64,7 +64,7 @@ impl Serving<'_> {
             }
             let asked = Instant::now();
             let round_trip = self.kv.cluster.peers.round_trip_max();
-            let again = asked + ASK_AGAIN + 3 * round_trip;
+            let again = asked + RETRY_AFTER + 3 * round_trip;
             // An error of either shows in what is known after.
             let refreshed = join(self.refresh_base(), self.refresh_streams(shown, asked));
             let is_answered = timeout_at(again.min(give_up), refreshed).await.is_ok();
@@ -84,8 +84,8 @@ impl Serving<'_> {
     fn age(&self, shown: bool) -> Age {
         let (applied, _) = self.handle.group.applied_position();
         // One that is admitted up to there may have taken what is older than the base, and is to be asked.
-        self.know_origins(self.handle);
-        let closed = self.handle.closing.reached(applied);
+        self.sync_origins(self.handle);
+        let closed = self.handle.closed_timestamps.reached(applied);
         let base = closed.map(|closed| closed.age(self.kv.host.started.elapsed()));
         let streams = self.kv.streams.as_of(self.handle.id(), shown);
         let streams = streams.map(|(origin, as_of)| (origin, as_of.map(|at| at.elapsed())));
@@ -93,7 +93,7 @@ impl Serving<'_> {
     }
 
     async fn refresh_base(&self) {
-        if let Ok(closed) = self.handle.closing.demand().await {
+        if let Ok(closed) = self.handle.closed_timestamps.demand().await {
             // If the replica leaves this node now, so does the read.
             drop(self.handle.group.applied(closed.at.index).await);
         }

@@ -108,7 +108,7 @@ pub(super) fn writes() -> Vec<(Wire, Op, &'static [ValueType], &'static [ValueTy
 }
 
 #[test]
-fn a_write_fits_the_types_that_have_it_and_no_other() {
+fn a_write_is_accepted_only_by_the_types_that_support_it() {
     for (wire, op, types, _) in writes() {
         for value_type in ValueType::ALL {
             let parsed = parse(value_type, Some(Level::Strict), wire.clone()).map(op_of);
@@ -119,7 +119,7 @@ fn a_write_fits_the_types_that_have_it_and_no_other() {
 }
 
 #[test]
-fn what_is_judged_in_the_log_is_strict_unless_it_names_a_level_of_the_log() {
+fn a_conditional_write_defaults_to_strict_and_rejects_local_levels() {
     for (wire, _, types, conditional) in writes() {
         for value_type in types {
             let parsed =
@@ -147,7 +147,7 @@ fn the_kind_of_an_id_follows_the_level() {
 
 /// A conditional write that names no level is strict, also if the default is another level.
 #[test]
-fn what_is_accepted_instead_is_weaker_than_the_level_it_is_served_at() {
+fn fallback_levels_must_be_weaker_than_the_planned_level() {
     let accepting = |operation: Wire, accept: &[i32]| {
         let causal =
             KeyspaceRecord { default_level: Level::Causal, ..keyspace(ValueType::Register) };
@@ -176,7 +176,7 @@ fn what_is_accepted_instead_is_weaker_than_the_level_it_is_served_at() {
 }
 
 #[test]
-fn sizes_are_checked_before_anything_is_asked() {
+fn parsing_checks_sizes_and_bounds() {
     use ValueType::{Counter, Map, Register, Set};
     let long = "x".repeat(5001);
     let (longest_name, too_long) = ("x".repeat(4096), "x".repeat(4097));
@@ -201,7 +201,7 @@ fn sizes_are_checked_before_anything_is_asked() {
 }
 
 #[test]
-fn only_siblings_take_a_context_and_only_one_that_a_read_gave() {
+fn only_siblings_accept_a_context_and_only_a_valid_one() {
     let strict = Some(Level::Strict);
     let read = {
         let (birth, client) = (Timestamp(5), latitude_types::ClientId([7; 16]));

@@ -18,10 +18,10 @@ pub(super) async fn forward(
     target: NodeId,
     command: &v1::Command,
     deadline: Instant,
-    patience: Duration,
+    attempt_timeout: Duration,
 ) -> Result<v1::Reply, Error> {
-    let passed = passed_to(cluster, target, command, deadline, patience).await;
-    let reply = passed.inspect_err(|error| {
+    let sent = send_command(cluster, target, command, deadline, attempt_timeout).await;
+    let reply = sent.inspect_err(|error| {
         Mark::PassedOnInVain.hit();
         tracing::debug!(%target, %error, "cannot forward a command");
     })?;
@@ -42,12 +42,12 @@ pub(super) async fn forward(
 }
 
 /// What another node says to a command. An error says that the node was not heard.
-pub(super) async fn passed_to(
+pub(super) async fn send_command(
     cluster: &Cluster,
     target: NodeId,
     command: &v1::Command,
     deadline: Instant,
-    patience: Duration,
+    attempt_timeout: Duration,
 ) -> Result<v1::Reply, Error> {
     let now = Instant::now();
     let left = deadline.saturating_duration_since(now);
@@ -62,7 +62,7 @@ pub(super) async fn passed_to(
         .client(target)
         .map_err(|error| Error::new(Reason::Unreachable, error.to_string()))?;
     let call = client.forward(peer::ForwardRequest { command: command.encode_to_vec().into() });
-    let reply = match timeout_at(deadline.min(now + patience), call).await {
+    let reply = match timeout_at(deadline.min(now + attempt_timeout), call).await {
         Ok(Ok(reply)) => reply.into_inner().reply,
         Ok(Err(status)) => {
             let error = error_from_status(&status);

@@ -15,12 +15,12 @@ use crate::kv::serve::{self, Answer};
 use crate::replica::handle::Replica;
 
 /// How long a request waits for the child of a split to open.
-const OPENED_WITHIN: Duration = Duration::from_millis(200);
+const OPEN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The replica to ask for a request that the directory routes to `record`.
 pub(super) fn replica(kv: &Kv, record: &RangeRecord, request: &Request) -> Option<Replica> {
     match kv.replicas.get(record.id) {
-        Some(named) if has_keys(&named, request) => Some(named),
+        Some(routed) if has_keys(&routed, request) => Some(routed),
         Some(parent) => by_keys(kv, record, request).or(Some(parent)),
         // A parent that lags still serves the local levels. Its leader is of no use to the others.
         None => by_keys(kv, record, request).filter(|found| {
@@ -65,7 +65,7 @@ pub(super) async fn serve(
         if !has_keys(&handle, request) {
             Mark::RequestFollowsSplit.hit();
             let child = kv.replicas.registry.wait_for(|| by_keys(kv, &handle.record, request));
-            let until = request.deadline.min(Instant::now() + OPENED_WITHIN);
+            let until = request.deadline.min(Instant::now() + OPEN_TIMEOUT);
             handle = timeout_at(until, child).await.map_err(|_| {
                 let message = format!(
                     "range {} has split, and the key's new range is not open on this node yet: retry",
@@ -80,7 +80,8 @@ pub(super) async fn serve(
                 let mut origins = handle.group.origins();
                 let published =
                     origins.wait_for(|origins| !request.routing_key().is_in(&origins.span));
-                if !timeout_at(request.deadline, published).await.is_ok_and(|told| told.is_ok()) {
+                if !timeout_at(request.deadline, published).await.is_ok_and(|result| result.is_ok())
+                {
                     return Err(error);
                 }
             }

@@ -27,19 +27,19 @@ use crate::replica::handle::{Replica, no_quorum};
 /// Pause before all are asked again: doubles up to the last.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(200));
 /// A request that may be served at a weaker level is after so many pauses.
-const PAUSES_BEFORE_GIVING_WAY: u32 = 4;
+const PAUSES_BEFORE_FALLBACK: u32 = 4;
 /// A silent node is waited for at least so long; with each one that was, twice as long, up to so many times.
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
-const PATIENCE_DOUBLINGS_MAX: u32 = 4;
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 /// On top of round trips: the node works.
-const PATIENCE_WORK: Duration = Duration::from_millis(500);
+const PROCESSING_TIME: Duration = Duration::from_millis(500);
 
 /// What to do next.
 pub(super) enum Next {
     /// Serve it from the replica here.
     Here,
     /// Pass it on.
-    PassTo(NodeId),
+    Forward(NodeId),
     /// Wait so long, and look again.
     Pause(Duration),
     /// It cannot be had in time.
@@ -56,18 +56,18 @@ pub(super) struct Search<'a> {
     /// The node that is being asked.
     at: Option<NodeId>,
     /// Who was asked since the last pause.
-    asked: BTreeSet<NodeId>,
+    tried: BTreeSet<NodeId>,
     /// The node to ask next, as another node said.
-    named: Option<NodeId>,
+    hint_target: Option<NodeId>,
     /// Whether there is nothing to do before a pause.
-    rests: bool,
+    must_pause: bool,
     pauses: u32,
     /// How many were silent.
-    silent: u32,
+    timeouts: u32,
     /// Whether an attempt of a write may have happened.
     unknown: bool,
     /// What a node said last, or why none did.
-    told: Option<Error>,
+    last_error: Option<Error>,
     /// A node's `NO_QUORUM` error.
     no_quorum: Option<Error>,
 }
@@ -80,13 +80,13 @@ impl<'a> Search<'a> {
             began: Instant::now(),
             until: give_up_at(cluster, request.deadline, started),
             at: None,
-            asked: BTreeSet::new(),
-            named: None,
-            rests: false,
+            tried: BTreeSet::new(),
+            hint_target: None,
+            must_pause: false,
             pauses: 0,
-            silent: 0,
+            timeouts: 0,
             unknown: false,
-            told: None,
+            last_error: None,
             no_quorum: None,
         }
     }
@@ -97,28 +97,30 @@ impl<'a> Search<'a> {
     }
 
     /// How long the node that is asked may be silent.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn attempt_timeout(&self) -> Duration {
         let round_trip = self.at.and_then(|node| self.cluster.peers.state(node).round_trip);
-        let patience = (round_trip.unwrap_or_default() * 4 + PATIENCE_WORK).max(PATIENCE_MIN);
-        patience * 2u32.pow(self.silent.min(PATIENCE_DOUBLINGS_MAX))
+        let attempt_timeout =
+            (round_trip.unwrap_or_default() * 4 + PROCESSING_TIME).max(ATTEMPT_TIMEOUT_MIN);
+        attempt_timeout * 2u32.pow(self.timeouts.min(TIMEOUT_DOUBLINGS_MAX))
     }
 
     /// What to do next for a key of this range, of which `here` is the replica of this node.
     pub(super) fn next(&mut self, record: &RangeRecord, here: Option<&Replica>) -> Next {
-        if self.told.is_some() && Instant::now() >= self.until {
-            return Next::GiveUp(self.late(record));
+        if self.last_error.is_some() && Instant::now() >= self.until {
+            return Next::GiveUp(self.timeout_error(record));
         }
-        if std::mem::take(&mut self.rests) {
+        if std::mem::take(&mut self.must_pause) {
             return self.pause(record);
         }
         let own = self.cluster.node().ok();
         let may_serve = |node: &NodeId| Some(*node) != own || here.is_some();
-        let named = self.named.take().filter(|node| self.is_left(*node)).filter(may_serve);
-        let own_turn = own.filter(|node| here.is_some() && self.is_left(*node));
-        let next = named.or(own_turn).or_else(|| self.nearest(record, here));
+        let hint_target =
+            self.hint_target.take().filter(|node| self.is_candidate(*node)).filter(may_serve);
+        let own_turn = own.filter(|node| here.is_some() && self.is_candidate(*node));
+        let next = hint_target.or(own_turn).or_else(|| self.nearest(record, here));
         let Some(node) = next else { return self.pause(record) };
         self.at = Some(node);
-        if Some(node) == own { Next::Here } else { Next::PassTo(node) }
+        if Some(node) == own { Next::Here } else { Next::Forward(node) }
     }
 
     /// Notes why the node that was asked has not served it.
@@ -130,39 +132,39 @@ impl<'a> Search<'a> {
         // What a client routes by it must learn again itself.
         let moved = error.reason == Reason::RangeMoved && self.request.routed_by.is_some();
         if moved || !matches!(error.kind(), Kind::Redirect | Kind::Unavailable) {
-            return Err(self.sealed(error));
+            return Err(self.final_error(error));
         }
         if let Some(at) = self.at {
-            self.asked.insert(at);
+            self.tried.insert(at);
         }
-        self.named = error.leader.as_ref().map(|hint| hint.node);
-        if error.reason == Reason::NotFolded && self.named.is_none() {
+        self.hint_target = error.leader.as_ref().map(|hint| hint.node);
+        if error.reason == Reason::NotFolded && self.hint_target.is_none() {
             // The leader's own word: no other node can do more.
-            self.named = self.at;
-            self.rests = true;
+            self.hint_target = self.at;
+            self.must_pause = true;
         }
         if error.reason == Reason::NoQuorum {
             self.no_quorum = Some(error.clone());
         }
         if error.reason == Reason::Unreachable {
-            self.silent += u32::from(error.may_have_applied());
-            self.told.get_or_insert(error);
+            self.timeouts += u32::from(error.may_have_applied());
+            self.last_error.get_or_insert(error);
         } else {
-            self.told = Some(error);
+            self.last_error = Some(error);
         }
         Ok(())
     }
 
     /// An error of the whole: what an earlier attempt may have done no later refusal undoes.
-    pub(super) fn sealed(&self, error: Error) -> Error {
+    pub(super) fn final_error(&self, error: Error) -> Error {
         let outcome = if self.unknown { Outcome::Unknown } else { error.outcome };
         let is_write = self.request.operation.is_write();
         Error { outcome: if is_write { outcome } else { Outcome::NotApplied }, ..error }
     }
 
     /// Whether a node is still to be asked in this round, and may answer.
-    fn is_left(&self, node: NodeId) -> bool {
-        !self.asked.contains(&node) && self.cluster.is_live(node) && !self.cluster.is_mute(node)
+    fn is_candidate(&self, node: NodeId) -> bool {
+        !self.tried.contains(&node) && self.cluster.is_live(node) && !self.cluster.is_mute(node)
     }
 
     /// Whether only the range's leader can serve it.
@@ -193,7 +195,7 @@ impl<'a> Search<'a> {
         };
         let own = self.cluster.node().ok();
         let leads = record.voters.first().map(|first| first.node).filter(|_| self.wants_leader());
-        let left = nodes.into_iter().filter(|node| Some(*node) != own && self.is_left(*node));
+        let left = nodes.into_iter().filter(|node| Some(*node) != own && self.is_candidate(*node));
         left.min_by_key(|node| {
             let round_trip = self.cluster.peers.state(*node).round_trip;
             (Some(*node) != leads, round_trip.unwrap_or(Duration::MAX))
@@ -203,23 +205,27 @@ impl<'a> Search<'a> {
     /// All that are heard were asked.
     fn pause(&mut self, record: &RangeRecord) -> Next {
         if let Some(error) = self.refusal_without_quorum(record) {
-            return Next::GiveUp(self.sealed(error));
+            return Next::GiveUp(self.final_error(error));
         }
-        let gives_way = self.request.may_fall_back() && self.pauses >= PAUSES_BEFORE_GIVING_WAY;
+        let falls_back = self.request.may_fall_back() && self.pauses >= PAUSES_BEFORE_FALLBACK;
         // In a minority no other answer will come. Of whom a node that has just started has not heard yet, it will
         // soon.
-        let heard_out = self.began.elapsed() >= self.cluster.liveness_timeout();
+        let waited_enough = self.began.elapsed() >= self.cluster.liveness_timeout();
         let silent = self.cluster.silent_nodes(&record.voters);
         let is_minority = silent.len() * 2 >= record.voters.len();
-        if self.wants_leader() && heard_out && is_minority {
-            return Next::GiveUp(self.sealed(no_quorum(record.id, record.voters.len(), silent)));
+        if self.wants_leader() && waited_enough && is_minority {
+            return Next::GiveUp(self.final_error(no_quorum(
+                record.id,
+                record.voters.len(),
+                silent,
+            )));
         }
         let pause = (PAUSE.0 * 2u32.pow(self.pauses.min(8))).min(PAUSE.1);
-        if gives_way || Instant::now() + pause >= self.until {
-            return Next::GiveUp(self.late(record));
+        if falls_back || Instant::now() + pause >= self.until {
+            return Next::GiveUp(self.timeout_error(record));
         }
         self.pauses += 1;
-        self.asked.clear();
+        self.tried.clear();
         Next::Pause(pause)
     }
 
@@ -233,17 +239,17 @@ impl<'a> Search<'a> {
         }
         // At the local levels the missing writes may still arrive from another replica.
         let gives_up = falls_back || self.request.plan.route == Route::ClosedTime;
-        (missing.is_some() && gives_up).then(|| self.late(record))
+        (missing.is_some() && gives_up).then(|| self.timeout_error(record))
     }
 
     /// The error of a command that no node has served in time.
-    fn late(&self, record: &RangeRecord) -> Error {
+    fn timeout_error(&self, record: &RangeRecord) -> Error {
         let unanswered = || {
             let message =
                 format!("all replicas of range {} are unreachable from this node", record.id);
             Error::new(Reason::Unreachable, message)
         };
-        let last = self.told.clone().unwrap_or_else(unanswered);
+        let last = self.last_error.clone().unwrap_or_else(unanswered);
         // A client that goes nowhere does not need to know where to go.
         let error = match last.kind() {
             Kind::Redirect => {
@@ -254,6 +260,6 @@ impl<'a> Search<'a> {
             }
             _ => last,
         };
-        self.sealed(Error { leader: None, ..error })
+        self.final_error(Error { leader: None, ..error })
     }
 }

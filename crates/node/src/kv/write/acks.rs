@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use crate::kv::serve::Serving;
 
 /// How often it is looked who has a log entry on disk, beyond its quorum.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_EVERY: Duration = Duration::from_millis(5);
 
 impl Serving<'_> {
     /// Refuses what can never be acknowledged, before anything is done.
@@ -30,19 +30,19 @@ impl Serving<'_> {
     /// # Errors
     /// [`Reason::DeadlineExceeded`], with an outcome that is not known: the write has happened, and is on fewer disks
     /// than it was to be.
-    pub(crate) async fn on_enough_disks(
+    pub(crate) async fn wait_for_acks(
         &self,
         holders: impl Fn() -> Vec<NodeId>,
     ) -> Result<Vec<NodeId>, Error> {
         let wanted = self.request.ack_replicas;
-        let patience = self.give_up_at();
+        let deadline = self.give_up_at();
         let mut told = self.kv.streams.told();
         loop {
             let holding = holders();
             if holding.len() >= wanted {
                 return Ok(holding);
             }
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 let on: Vec<_> = holding.iter().map(ToString::to_string).collect();
                 let message = format!(
                     "the write took effect and is on disk at {}, but not yet at the {wanted} \
@@ -54,7 +54,7 @@ impl Serving<'_> {
             }
             tokio::select! {
                 _ = told.changed() => {}
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(POLL_EVERY) => {}
             }
         }
     }

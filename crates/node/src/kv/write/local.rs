@@ -19,7 +19,7 @@ use crate::kv::serve::{Answer, Serving, internal};
 use crate::streams::Draft;
 
 /// The most a local write may name of what it ends. It must fit into a message: an id has about thirty bytes.
-const NAMED_MAX: usize = 100_000;
+const REMOVED_IDS_MAX: usize = 100_000;
 
 /// What a local write finds in the base and the overlay.
 struct Found {
@@ -29,7 +29,7 @@ struct Found {
     /// A copy of the write is folded.
     in_base: bool,
     /// The version of a register, if it was read.
-    outweighed_by: Option<WriteTime>,
+    current_version: Option<WriteTime>,
     /// The ids that the write ends.
     named: Vec<OperationId>,
 }
@@ -46,7 +46,7 @@ impl Found {
             epoch: meta.epoch,
             base: meta.last_stamp,
             in_base: false,
-            outweighed_by: None,
+            current_version: None,
             named: Vec::new(),
         })
     }
@@ -57,7 +57,7 @@ impl Serving<'_> {
         let Self { kv, handle, request, .. } = *self;
         let write = self.accept_write(OperationKind::Local).await?;
         let Accepted { key, op, context, id: WriteId { id, .. }, .. } = write;
-        let origin = self.own_origin(self.soon()).await?;
+        let origin = self.own_origin(self.short_deadline()).await?;
         // An origin timestamp is above the birth and above the admission: the node that gives it has merged both.
 
         let admitted = async {
@@ -68,14 +68,14 @@ impl Serving<'_> {
         let is_causal = request.plan.level == Level::Causal;
         if is_causal {
             // What it is to follow must be here, or reads of it here would wait (pitfall B12).
-            self.causes_met().await?;
-        } else if self.ends_what_is_here(op, !context.is_empty()) {
+            self.wait_for_deps().await?;
+        } else if self.removes_local_state(op, !context.is_empty()) {
             // It follows nothing, but what its own session has done before, it is to end (docs/spec.md, session rule
             // 4).
-            self.own_writes_met().await?;
+            self.wait_for_own_writes().await?;
         }
-        let covers_session = is_causal || self.is_full() && self.is_met_here();
-        let Found { epoch, base, in_base, outweighed_by, named } =
+        let covers_session = is_causal || self.wants_full_receipt() && self.deps_are_met();
+        let Found { epoch, base, in_base, current_version, named } =
             self.find(key, op, context, &id)?;
         let draft = Draft {
             range: handle.id(),
@@ -86,7 +86,7 @@ impl Serving<'_> {
             id,
             level: request.plan.level,
             named,
-            past: if is_causal { self.past() } else { Dependencies::default() },
+            past: if is_causal { self.session_deps() } else { Dependencies::default() },
         };
         if id.expires_at() < kv.host.clock.hybrid().peek() {
             return Err(latitude_range::Refusal::IdExpired.into_error());
@@ -104,18 +104,18 @@ impl Serving<'_> {
                 let (node, position) = taken.delta;
                 let holders =
                     || kv.streams.holders(handle.record.keyspace, key.as_bytes(), node, position);
-                self.on_enough_disks(holders).await?
+                self.wait_for_acks(holders).await?
             }
             // A node that has applied as much of the log as is applied here has it.
-            None => self.on_enough_disks(|| kv.streams.have_applied(handle.id(), base)).await?,
+            None => self.wait_for_acks(|| kv.streams.have_applied(handle.id(), base)).await?,
         };
         let version = WriteTime::of_local_write(&id);
         let mut receipt = self.receipt();
         receipt.version = Some(version.to_wire());
-        if self.is_full() {
+        if self.wants_full_receipt() {
             let duplicate = taken.is_none_or(|taken| taken.duplicate);
             receipt.set_proof(v1::Proof::Durable);
-            receipt.superseded = outweighed_by.is_some_and(|other| other > version);
+            receipt.superseded = current_version.is_some_and(|other| other > version);
             receipt.set_duplicate(match duplicate {
                 true => v1::Duplicate::Yes,
                 // Of a register's writes the base knows the winning one.
@@ -157,7 +157,7 @@ impl Serving<'_> {
     ) -> Result<Found, Error> {
         let Self { kv, handle, request, .. } = *self;
         // Only a full receipt tells whether another write wins.
-        if !self.is_full()
+        if !self.wants_full_receipt()
             && let Some(base) = handle.group.summary()
             && let Some(found) = Found::without_reading(&base, key, id.birth)
         {
@@ -182,7 +182,7 @@ impl Serving<'_> {
         let reader = reader.with_deltas(shown);
         let seen = reader.get(key).map_err(internal)?;
         // What a put of siblings takes the place of is what its client has read; anything else ends what is seen here.
-        let outweighed_by = match value_type {
+        let current_version = match value_type {
             ValueType::Register => seen.as_ref().and_then(|row| row.state().version),
             _ => None,
         };
@@ -193,10 +193,10 @@ impl Serving<'_> {
         };
         // A copy of what was taken is answered like the first.
         let is_known = in_base || in_overlay;
-        if !is_known && named.len() > NAMED_MAX {
+        if !is_known && named.len() > REMOVED_IDS_MAX {
             let message = format!(
                 "the write would remove {} earlier writes to the key, but a causal or eventual \
-                 write can remove at most {NAMED_MAX}: use level strict, which has no such limit",
+                 write can remove at most {REMOVED_IDS_MAX}: use level strict, which has no such limit",
                 named.len()
             );
             return Err(Error::new(Reason::ValueTooLarge, message));
@@ -204,19 +204,19 @@ impl Serving<'_> {
         if !is_known && !seen.has_room_for(value_type, op, &named) {
             return Err(latitude_range::Refusal::Full.into_error());
         }
-        Ok(Found { epoch, base, in_base, outweighed_by, named })
+        Ok(Found { epoch, base, in_base, current_version, named })
     }
 
     /// Whether the write ends what is seen here. One of siblings with a context ends what its client has read.
-    fn ends_what_is_here(&self, op: &Op, has_context: bool) -> bool {
+    fn removes_local_state(&self, op: &Op, has_context: bool) -> bool {
         let value_type = self.handle.record.value_type;
-        let names_itself = value_type == ValueType::Siblings && has_context;
-        !names_itself && op.traits().removes_observed.contains(&value_type)
+        let uses_context = value_type == ValueType::Siblings && has_context;
+        !uses_context && op.traits().removes_observed.contains(&value_type)
     }
 
     /// This node as an active origin of the range. A replica is admitted soon after it came, unless a member is silent:
     /// then that may take long, and clients use another origin.
-    pub(crate) async fn own_origin(&self, patience: Instant) -> Result<Origin, Error> {
+    pub(crate) async fn own_origin(&self, deadline: Instant) -> Result<Origin, Error> {
         let node = self.kv.cluster.node()?;
         let mut origins = self.handle.group.origins();
         loop {
@@ -227,7 +227,7 @@ impl Serving<'_> {
                     if origin.state == OriginState::Active || InjectedBug::SealIgnored.is_on() =>
                 {
                     // The node that gives origin timestamps must know as much.
-                    self.know_origins(self.handle);
+                    self.sync_origins(self.handle);
                     return Ok(origin);
                 }
                 Some(origin) => {
@@ -246,7 +246,7 @@ impl Serving<'_> {
                 }
                 None => {}
             }
-            match tokio::time::timeout_at(patience, origins.changed()).await {
+            match tokio::time::timeout_at(deadline, origins.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(no_origin("it was just removed from this node")),
                 Err(_) => return Err(no_origin("the range's leader has not admitted it yet")),
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_write_of_a_register_that_cannot_be_folded_yet_reads_nothing() {
+    fn only_a_register_write_that_cannot_be_folded_yet_skips_the_read() {
         let span = KeySpan::new(b"a", Some(b"m")).unwrap();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
         meta.last_stamp.time = Timestamp::from_ms(20);

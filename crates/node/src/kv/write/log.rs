@@ -50,8 +50,11 @@ impl Serving<'_> {
                 origins.iter().for_each(|origin| need.raise(origin.node, session.clock()));
             }
         }
-        let past =
-            if InjectedBug::LogPastDropped.is_on() { Dependencies::default() } else { self.past() };
+        let past = if InjectedBug::LogPastDropped.is_on() {
+            Dependencies::default()
+        } else {
+            self.session_deps()
+        };
         let operation = LogOperation {
             id,
             answered_below,
@@ -67,27 +70,27 @@ impl Serving<'_> {
         if let Some(error) = self.missing_quorum() {
             return Err(error);
         }
-        self.have_fold_proposed(&need).await?;
+        self.propose_fold_first(&need).await?;
         if request.ack_replicas > 1 {
             // The quorum may have fewer replicas.
             handle.group.hurry();
         }
         let Written { reply, at, stamp } =
             match timeout_at(self.give_up_at(), handle.proposer.propose(operation)).await {
-                Ok(written) => written.map_err(|error| with_silent(handle, error))?,
-                Err(_) => return Err(self.late()),
+                Ok(written) => written.map_err(|error| with_unreachable_voters(handle, error))?,
+                Err(_) => return Err(self.timeout_error()),
             };
         let done = reply.result.map_err(latitude_range::Refusal::into_error)?;
         let result = result_of(op, &done);
         // Of a later copy it is not known any more; what is there now follows it, unless it was overwritten.
         let follows = match reply.duplicate && op.traits().reads_value() {
-            true => self.row_past(key)?,
+            true => self.row_deps(key)?,
             false => reply.follows,
         };
-        let durable_on = self.on_enough_disks(|| handle.group.durable_on(at)).await?;
+        let durable_on = self.wait_for_acks(|| handle.group.durable_on(at)).await?;
         let mut receipt = self.receipt();
         receipt.version = version_of(&done);
-        if self.is_full() {
+        if self.wants_full_receipt() {
             receipt.log = Some(v1::LogPosition { term: at.term, index: at.index });
             receipt.as_of = stamp.time.0;
             receipt.set_proof(v1::Proof::Committed);
@@ -112,7 +115,7 @@ impl Serving<'_> {
     }
 
     /// What the key's row follows now.
-    fn row_past(&self, key: &Key) -> Result<Dependencies, Error> {
+    fn row_deps(&self, key: &Key) -> Result<Dependencies, Error> {
         let snapshot = self.kv.host.engine.snapshot();
         let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
         let mut past = reader.meta().gc_past.clone();
@@ -122,7 +125,7 @@ impl Serving<'_> {
 }
 
 /// Adds who is silent to an error for want of a quorum.
-fn with_silent(handle: &Replica, error: Error) -> Error {
+fn with_unreachable_voters(handle: &Replica, error: Error) -> Error {
     if error.reason != Reason::NoQuorum {
         return error;
     }
