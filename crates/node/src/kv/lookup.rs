@@ -1,4 +1,5 @@
-//! Finds a keyspace by its name. The node's directory may be old, so only a refreshed one denies a name.
+//! Finds a keyspace by name. This node's directory may be stale, so it is refreshed before a name is reported
+//! as unknown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster::startup::StartupPhase;
 use crate::replica::Replicas;
 
-/// A call without a deadline waits so long for a refresh, and so many round trips.
+/// How long a call without a deadline waits for a refresh: a fixed time plus a number of round trips.
 ///
 /// The SDK waits about a second. So over the wide area it gives up first on a node that is cut off, and reports that node
 /// as unreachable. A shorter wait would refuse calls in a healthy cluster.
@@ -47,7 +48,7 @@ pub(crate) async fn keyspace_until(
     if found.is_ok() {
         return found;
     }
-    // One look that is not older than the question: what was created before it is there.
+    // A refresh that starts after the request sees every keyspace created before the request.
     let is_current = refresh_until(replicas, until()).await;
     let directory = replicas.cluster.catalog.current();
     if directory.version() == 0 {
@@ -59,7 +60,7 @@ pub(crate) async fn keyspace_until(
         return Err(Error::new(Reason::Unreachable, message));
     }
     let found = directory.keyspace(name, known).cloned();
-    // Every cluster has that one, from the end of its founding on: what lacks it is not the whole directory.
+    // Every initialized cluster has the default keyspace. A directory without it is incomplete.
     if found.is_err() && directory.keyspace(DEFAULT, None).is_err() {
         return Err(StartupPhase::Learning.error());
     }
@@ -73,9 +74,9 @@ pub(crate) async fn keyspace_until(
     found
 }
 
-/// Refreshes the directory. Returns whether it was current by then.
+/// Refreshes the directory. Returns whether that succeeded before `until`.
 pub(crate) async fn refresh_until(replicas: &Replicas, until: Instant) -> bool {
-    // Boxed, or every command would carry the room for it.
+    // Boxed, so that this rare path does not enlarge the future of every command.
     timeout_at(until, Box::pin(replicas.refresh_catalog())).await.unwrap_or(false)
 }
 

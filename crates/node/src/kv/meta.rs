@@ -295,7 +295,7 @@ async fn execute(
     Ok(execute_on_meta(kv, command).await?.result)
 }
 
-/// Does what a command says on the meta range, here or at another node.
+/// Executes a command on the meta range, on this node or another. Retries until the deadline.
 pub(crate) async fn execute_on_meta(kv: &Kv, command: v1::Command) -> Result<v1::Reply, Error> {
     let keyspace = meta_keyspace();
     let started = Instant::now();
@@ -310,8 +310,8 @@ pub(crate) async fn execute_on_meta(kv: &Kv, command: v1::Command) -> Result<v1:
             Ok(reply) => return Ok(reply),
             Err(error) => error,
         };
-        // The id is the same each time, so it may be sent again after any outcome of an earlier attempt; but that one
-        // may have happened.
+        // Every attempt has the same id, so a retry is always safe. An earlier attempt may have taken effect,
+        // though.
         unknown |= error.may_have_applied();
         if !error.is_retryable() || Instant::now() >= request.deadline || request.no_forward {
             return Err(with_unknown_outcome(error, unknown));
@@ -320,7 +320,7 @@ pub(crate) async fn execute_on_meta(kv: &Kv, command: v1::Command) -> Result<v1:
     }
 }
 
-/// The error of a command that was passed on: an earlier node may have done what the last one refused.
+/// Marks the outcome as unknown if an earlier attempt may have taken effect.
 fn with_unknown_outcome(error: Error, unknown: bool) -> Error {
     if unknown { Error { outcome: Outcome::Unknown, ..error } } else { error }
 }

@@ -1,5 +1,5 @@
-//! The meters of the ranges that this node serves. A range has one from its first request until its rates have faded,
-//! also if its replica leaves: the planner adds the rates of all nodes.
+//! Measures the load of the ranges that this node serves. A range has a meter from its first request until
+//! its rates decay to zero. The meter outlives the replica, because the planner sums the rates of all nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const SHARDS: usize = 32;
 /// Each meter with the epoch that its range had at the last tick.
 type Shard = BTreeMap<RangeId, (Epoch, Meter)>;
 
-/// The bytes of a replica, after the epoch and the applied index at which they were estimated.
+/// The epoch and applied index of a size estimate, and the replica's size in bytes.
 type Size = ((Epoch, u64), u64);
 
 #[derive(Default)]
@@ -57,12 +57,13 @@ pub(crate) fn count(kv: &Kv, handle: &Replica, request: &Request) {
     meter.count(region_of(&kv.host, &request.region, request.no_forward), kind, key);
 }
 
-/// The region of a client. One that names none is near the node that it asks, unless it looks for leaders by itself.
+/// Returns a client's region. A client that names none is assumed to be in this node's region, unless it does
+/// its own routing.
 pub(crate) fn region_of<'a>(host: &'a Host, named: &'a str, routes_itself: bool) -> &'a str {
     if named.is_empty() && !routes_itself { &host.config.region } else { named }
 }
 
-/// Turns counts into rates, for ever.
+/// Turns counts into rates until the node stops.
 pub(crate) async fn run(kv: Arc<Kv>) {
     let (meters, thresholds) = (&kv.meters, &kv.host.config.thresholds);
     let (mut ticked, mut began) = (Instant::now(), Instant::now());
@@ -93,7 +94,7 @@ pub(crate) async fn run(kv: Arc<Kv>) {
 }
 
 impl Meters {
-    /// The hottest keys with their operations in a second, the highest first.
+    /// The hottest keys with their operations per second, highest first.
     pub(crate) fn hot_keys(
         &self,
         thresholds: &Thresholds,
@@ -108,7 +109,7 @@ impl Meters {
         keys
     }
 
-    /// Reads a replica's meter, if it has one that has measured its present span.
+    /// Reads a replica's meter, if it has one that has measured the current span.
     pub(crate) fn read<T>(&self, handle: &Replica, read: impl FnOnce(&Meter) -> T) -> Option<T> {
         let shard = self.shard(handle.id());
         let (epoch, meter) = shard.get(&handle.id())?;

@@ -1,6 +1,6 @@
-//! A strict or sequential operation sees its session's own local writes: they are folded ahead of it, or known not
-//! to be missing from the base (contract 1.2 rule 4). One without a session sees those that
-//! the node has taken to which it was sent.
+//! Makes a strict or sequential operation see its session's local writes (contract 1.2 rule 4). They are
+//! folded before it, unless the base is known to have them. An operation without a session sees the local
+//! writes of the node that received it.
 
 use std::time::Duration;
 
@@ -15,19 +15,18 @@ use super::Kv;
 use crate::kv::request::Request;
 use crate::kv::serve::Serving;
 
-/// How long a fold that was proposed is waited for before it is proposed again.
+/// How long to wait for a proposed fold before proposing it again.
 const REPROPOSE_AFTER: Duration = Duration::from_millis(500);
-/// How old a request may become while a fold is waited for. A client that is near the leader waits a second for an
-/// answer, and NOT_FOLDED must be there before: of a write whose answer it missed it would have to say that it may have
-/// happened.
+/// The age at which a request stops waiting for a fold. A client near the leader times out after one second.
+/// `NOT_FOLDED` must arrive before that, or the client has to report the write's outcome as unknown.
 const WAIT_MAX: Duration = Duration::from_millis(800);
 
-/// The session that a strict or sequential request of a client without one is served in here, if this node has taken
-/// local writes of the same keys that are not in the log yet. They may be this very client's, made a moment ago at
-/// another level: so they are folded ahead of it, as a session's own are. Those that other nodes have taken it may
-/// miss.
+/// Returns an implicit session for a strict or sequential request that has none, if this node has unfolded
+/// local writes to the same keys.
 ///
-/// A scan asks for those in its span, in the range that serves it.
+/// The same client may have just made those writes at another level, so they are folded first, like a
+/// session's own. The request may miss local writes on other nodes. For a scan, this covers its span within
+/// the range that serves it.
 pub(crate) fn session_of_own_writes(
     kv: &Kv,
     keyspace: &KeyspaceRecord,
@@ -44,13 +43,13 @@ pub(crate) fn session_of_own_writes(
 }
 
 impl Serving<'_> {
-    /// The instant up to which a fold is waited for.
+    /// The deadline for a fold.
     fn fold_by(&self) -> Instant {
         self.short_deadline().min(self.started + WAIT_MAX)
     }
 
-    /// At the leader: has local writes up to these origin timestamps folded, as far as any of this range is missing
-    /// from its base. Every later snapshot shows them.
+    /// On the leader: folds this range's local writes up to `needed`, if the base lacks any. Every later
+    /// snapshot contains them.
     pub(crate) async fn wait_until_folded(&self, needed: &OriginTimestamps) -> Result<(), Error> {
         let deadline = self.fold_by();
         let mut origins = self.handle.group.origins();
@@ -63,7 +62,7 @@ impl Serving<'_> {
             Mark::FoldedForRead.hit();
             let folded = async {
                 self.kv.streams.propose_fold(self.handle.id(), needed.clone()).await?;
-                // Applied soon, or not at all: then it is proposed again.
+                // The fold is applied soon or never. In the second case the loop proposes it again.
                 drop(timeout(REPROPOSE_AFTER, origins.changed()).await);
                 Ok::<(), Error>(())
             };
@@ -74,7 +73,7 @@ impl Serving<'_> {
         }
     }
 
-    /// At the leader: has local writes up to these origin timestamps proposed ahead of what is proposed next.
+    /// On the leader: proposes a fold of the local writes up to `needed`, ahead of the next proposal.
     pub(crate) async fn propose_fold_first(&self, needed: &OriginTimestamps) -> Result<(), Error> {
         let is_folded = has_folded(&self.handle.group.origins().borrow(), needed);
         if *needed == OriginTimestamps::default() || is_folded {
@@ -97,7 +96,7 @@ impl Serving<'_> {
     }
 }
 
-/// The error of an operation that must not be done without local writes that are not here.
+/// The error for an operation whose session has local writes that have not reached the leader.
 pub(crate) fn not_folded(origin: NodeId) -> Error {
     let message = format!(
         "the operation depends on this session's local writes at {origin}, which have not \

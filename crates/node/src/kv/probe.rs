@@ -26,7 +26,7 @@ pub(crate) async fn wait_until_served(kv: &Kv, name: &str, deadline: Instant) ->
     let directory = kv.cluster.catalog.current();
     let everything = KeySpan::all();
     let probes = directory.ranges_in(keyspace.id, &everything).map(|range| {
-        // The least key of the range.
+        // The smallest key of the range.
         let key = match range.span.start() {
             [] => Bytes::from_static(&[0]),
             start => Bytes::copy_from_slice(start),

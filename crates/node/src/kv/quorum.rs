@@ -41,7 +41,7 @@ pub(crate) fn missing(cluster: &Cluster, handle: &Replica) -> Option<Error> {
     configuration.voters.iter().find_map(|voters| majority_out(handle.id(), voters.iter(), is_out))
 }
 
-/// The same by the directory, for a request that no reachable node has served.
+/// Like [`missing`], but uses the directory's record. For a request that no reachable node has served.
 pub(crate) fn missing_by_record(cluster: &Cluster, record: &RangeRecord) -> Option<Error> {
     let directory = cluster.catalog.current();
     let is_out = |node| directory.is_gone(node) || is_unreachable(cluster, node);
@@ -61,7 +61,7 @@ pub(crate) async fn lost(cluster: &Cluster, handle: &Replica, until: Instant) ->
     }
 }
 
-/// The `NO_QUORUM` error, if the voters that are not out are no majority.
+/// The `NO_QUORUM` error, if the remaining voters are not a majority.
 fn majority_out<'a>(
     range: RangeId,
     voters: impl ExactSizeIterator<Item = &'a ReplicaId>,
@@ -81,7 +81,8 @@ fn is_unreachable(cluster: &Cluster, node: NodeId) -> bool {
     let state = cluster.peers.state(node);
     match state.seen() {
         Some(seen) => seen.elapsed() > SILENT_AFTER,
-        // Its process has ended; or it was never heard, and may still be starting together with this one.
+        // Either its process has exited, or it has never replied and may still be starting together with this
+        // node.
         None => state.heard.is_some() || cluster.silence(node) > cluster.liveness_timeout(),
     }
 }

@@ -1,5 +1,4 @@
-//! Reading the base of a range from one snapshot: what every level that reads base has in common, and
-//! strict reads.
+//! Strict reads, and the step that all levels share: building a reply from one snapshot of a range.
 
 mod causal;
 mod sequential;
@@ -19,21 +18,22 @@ use crate::kv::request::{Operation, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::values;
 
-/// What proves an answer, and how fresh it is known to be.
+/// The guarantees of a read, for its receipt and its session.
 pub(crate) struct ReadEvidence {
     pub(crate) proof: v1::Proof,
     pub(crate) staleness_ms: Option<u64>,
-    /// Up to when the replica knows everything, where that is what proves it.
+    /// The closed timestamp, if the read relies on one.
     pub(crate) closed: Option<Timestamp>,
     pub(crate) session_effect: SessionEffect,
-    /// Whether all the session follows was here before the read looked.
+    /// Whether all dependencies of the session were here before the read.
     pub(crate) covers_session: bool,
-    /// For a causal scan: how far the streams of the range's origins were shown before it looked.
+    /// For a causal scan: the visible watermarks of the range's origins before the read.
     pub(crate) visible_to: OriginTimestamps,
 }
 
 impl ReadEvidence {
-    /// By the log alone, which has all that the session follows of it.
+    /// The evidence for a read from the log alone, which contains all log entries that the session depends
+    /// on.
     pub(crate) fn in_log(proof: v1::Proof) -> Self {
         Self {
             proof,
@@ -46,19 +46,20 @@ impl ReadEvidence {
     }
 }
 
-/// What a read does to its session.
+/// The effect of a read on its session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SessionEffect {
-    /// The session has met what was read, and stands where the snapshot does.
+    /// Adds the rows' dependencies, and advances the session timestamp to the snapshot's.
     InLog,
-    /// The session has met what was read.
+    /// Adds the rows' dependencies.
     Causal,
-    /// The session has met nothing but a clock.
+    /// Advances only the session's clock.
     Eventual,
 }
 
 impl Serving<'_> {
-    /// A linearizable read: after it arrived a quorum confirms, or the lease shows, that no other node leads.
+    /// Serves a linearizable read. After the request arrives, a quorum or the lease confirms that no other
+    /// node leads.
     pub(crate) async fn strict_read(&self) -> Result<Answer, Error> {
         let session_ts = self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::stood);
         let barrier = self.handle.strict_read_barrier(session_ts);
@@ -69,7 +70,7 @@ impl Serving<'_> {
                 return Err(missing.unwrap_or_else(|| self.timeout_error()));
             }
         };
-        // What is applied while own local writes are folded does no harm: the quorum's word stays true.
+        // Entries applied during this fold are harmless: the read index stays valid.
         if let Some(own) = self.request.session.as_ref().map(Token::own) {
             self.wait_until_folded(own).await?;
         }
@@ -82,7 +83,7 @@ impl Serving<'_> {
         )
     }
 
-    /// A snapshot of what the request reads of the base.
+    /// Takes a snapshot of the part of the base that the request reads.
     pub(crate) fn base(&self) -> Base<'_> {
         self.handle.group.base(match &self.request.operation {
             Operation::Get { key } => Some(key),
@@ -90,7 +91,7 @@ impl Serving<'_> {
         })
     }
 
-    /// The answer of a snapshot. The session then stands where the snapshot does, if it did not stand above.
+    /// Builds the answer from a snapshot, and updates the session according to its [`SessionEffect`].
     pub(crate) fn read_from(
         &self,
         reader: &Reader<'_>,
@@ -99,7 +100,8 @@ impl Serving<'_> {
         let mut session = self.session();
         let mut receipt = self.receipt();
         let (range, meta) = (self.handle.id(), reader.meta());
-        // In this snapshot, after the read index: the child of a split may have taken writes since.
+        // Check the span in this snapshot, after the read index: the child of a split may have accepted
+        // writes since.
         if !self.request.routing_key().is_in(&meta.span) {
             return Err(latitude_range::Refusal::Moved.into_error());
         }
@@ -109,8 +111,8 @@ impl Serving<'_> {
             stamps: CommitTimestamp::ZERO,
             past: Dependencies::default(),
         };
-        // What is not there follows the deletions that have been forgotten (pitfalls 16a, B14); and so does what is
-        // there, if it was written after one of them.
+        // An absent key depends on the deletions whose tombstones were dropped (pitfalls 16a, B14). So does a
+        // key that was written after one of them.
         observed.dropped(meta.gc_stamp, &meta.gc_past);
         let (result, unfolded) = match &self.request.operation {
             Operation::Get { key } => {
@@ -123,8 +125,8 @@ impl Serving<'_> {
             }
             Operation::Scan(scan) => {
                 let (page, unfolded) = read_scan(reader, scan, &mut observed).map_err(internal)?;
-                // Of what other ranges hold of what these rows follow nothing is known here.
-                // And of what this one holds what was shown when it was read counts, not what is by now.
+                // These rows may depend on writes in other ranges, which this replica cannot check. For this
+                // range, use the watermarks from the time of the read, not the current ones.
                 let was_visible = |origin: &Origin| {
                     let shown = evidence.visible_to.of(origin.node).max(origin.folded);
                     origin.capped(observed.past.seen.of(origin.node)) <= shown
@@ -181,7 +183,7 @@ impl Serving<'_> {
     }
 }
 
-/// What a read has met: it goes into the session's dependency set.
+/// The timestamps and dependencies of the rows read. They are added to the session's dependencies.
 pub(crate) struct Observed {
     range: RangeId,
     epoch: Epoch,
@@ -200,7 +202,7 @@ impl Observed {
         self.past.join(past);
     }
 
-    /// Above all of it.
+    /// An upper bound of all observed timestamps.
     fn clock(&self) -> Timestamp {
         self.stamps.time.max(self.past.seen.highest()).max(self.past.log_highest().time)
     }
@@ -211,7 +213,7 @@ impl Observed {
     }
 }
 
-/// The deltas that were merged into what was read, by origin.
+/// The deltas that were merged into the result, by origin.
 fn unfolded_to_wire(unfolded: Unfolded) -> Vec<v1::Unfolded> {
     unfolded
         .into_iter()
@@ -223,14 +225,14 @@ fn unfolded_to_wire(unfolded: Unfolded) -> Vec<v1::Unfolded> {
         .collect()
 }
 
-/// The origins of which less than these origin timestamps was waited for.
+/// The origins for which the request waited for less than these origin timestamps.
 pub(crate) fn capped_to_wire(origins: &[Origin], positions: &OriginTimestamps) -> Vec<v1::Capped> {
     capped(origins, positions)
         .map(|(node, last)| v1::Capped { node: node.0, last: last.0 })
         .collect()
 }
 
-/// A scan's part in one range, and where it goes on.
+/// Reads the part of a scan that lies in one range, and computes the key at which it resumes.
 fn read_scan(
     reader: &Reader<'_>,
     scan: &Scan,
@@ -251,12 +253,12 @@ fn read_scan(
             if scan.reverse {
                 Bytes::copy_from_slice(key.as_bytes())
             } else {
-                // The least key above the last one looked at.
+                // The smallest key above the last one visited.
                 [key.as_bytes(), &[0]].concat().into()
             }
         })
     } else if scan.reverse {
-        // The range ends here; does the span go on below it?
+        // Resume below this range if the scan's span extends there.
         (range.start() > scan.span.start()).then(|| Bytes::copy_from_slice(range.start()))
     } else {
         let next_start =

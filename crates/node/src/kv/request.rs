@@ -23,26 +23,26 @@ use tokio::time::Instant;
 
 use self::write::parse_write;
 
-/// The most rows a scan answers, and how many if it names no limit.
+/// The maximum and the default number of rows in a scan's reply.
 const SCAN_ROWS: (usize, usize) = (10_000, 1_000);
-/// The most bytes a scan answers, and how many if it names no limit.
+/// The maximum and the default number of bytes in a scan's reply.
 const SCAN_BYTES: (usize, usize) = (8 << 20, 1 << 20);
-/// The longest deadline a client may ask for.
+/// The longest timeout that a client may set.
 const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 const REQUEST_ID_LEN_MAX: usize = 64;
 
-/// What is to be done.
+/// The read or write that a request performs.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
     Get {
         key: Key,
     },
     Scan(Scan),
-    /// An operation that fits the type of the keyspace.
+    /// A write that the keyspace's type supports.
     Write {
         key: Key,
         op: Op,
-        /// The siblings that the client has read; for any other type there are none.
+        /// The siblings that the client has read. Empty for other types.
         context: Vec<OperationId>,
     },
 }
@@ -56,7 +56,7 @@ pub(crate) struct Scan {
     pub(crate) keys_only: bool,
 }
 
-/// A write's id, with what the client says of its earlier ones.
+/// A write's id, and the sequence number below which the client has received all replies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteId {
     pub(crate) id: OperationId,
@@ -69,26 +69,26 @@ pub(crate) struct Request {
     pub(crate) operation: Operation,
     pub(crate) plan: Plan,
     pub(crate) level_asked: Level,
-    /// `None`: the client gave none, or it is a read.
+    /// `None` for a read, or if the client sent no id.
     pub(crate) id: Option<WriteId>,
     pub(crate) deadline: Instant,
     pub(crate) receipt: v1::ReceiptDetail,
     /// The range and epoch the client routed by.
     pub(crate) routed_by: Option<(RangeId, Epoch)>,
     pub(crate) no_forward: bool,
-    /// The region that its client names, or empty.
+    /// The client's region, or empty.
     pub(crate) region: String,
-    /// The session it continues; `None`: a new one.
+    /// The session to continue. `None` starts a new one.
     pub(crate) session: Option<Token>,
-    /// The session is no more than what this node adds for a client that has none.
+    /// Whether this node created the session for a client that sent none.
     pub(crate) session_is_implicit: bool,
-    /// A read must prove that it is no staler.
+    /// The staleness bound that a read must prove.
     pub(crate) staleness_max: Option<Duration>,
-    /// A write is acknowledged once so many replicas have it on disk; 0: as many as its level demands.
+    /// The number of replicas that must have a write on disk before the reply. 0 means the level's default.
     pub(crate) ack_replicas: usize,
-    /// Weaker ways to serve it, if its own cannot be had.
+    /// Plans at weaker levels, used if the current level is unavailable.
     accept: VecDeque<Plan>,
-    /// Why it is served at another level than asked for.
+    /// The reason for a fallback to a weaker level.
     pub(crate) fallback: Option<Reason>,
 }
 
@@ -97,7 +97,7 @@ impl Operation {
         matches!(self, Self::Write { .. })
     }
 
-    /// Its key, what it does, and the ids its client names, if it is a write.
+    /// Returns the key, operation and context of a write.
     pub(crate) fn as_write(&self) -> Option<(&Key, &Op, &[OperationId])> {
         match self {
             Self::Get { .. } | Self::Scan(_) => None,
@@ -105,7 +105,7 @@ impl Operation {
         }
     }
 
-    /// Its name, for metrics and logs.
+    /// The operation's name, for metrics and logs.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Get { .. } => "get",
@@ -140,7 +140,7 @@ impl Request {
         let keyspace_levels =
             levels::KeyspaceLevels::new(keyspace.default_level, keyspace.log_only);
         let planned = levels::plan(class, level, keyspace_levels);
-        // A write that names no level need not be at the keyspace's default.
+        // A conditional write without a level is strict, whatever the keyspace's default.
         let own_level = planned.as_ref().map(|plan| plan.level).ok().or(level);
         let mut accept = accepted(
             &command.accept,
@@ -201,7 +201,7 @@ impl Request {
         kind_at(&self.plan)
     }
 
-    /// The same request at the next level that the client takes instead, because of `why`.
+    /// Returns the request at the next level that the client accepts, and records `why`.
     pub(crate) fn fall_back(mut self, why: Reason) -> Option<Self> {
         self.plan = self.accept.pop_front()?;
         self.fallback = Some(why);
@@ -221,7 +221,7 @@ impl Request {
         !self.accept.is_empty()
     }
 
-    /// The keys it is about.
+    /// The keys that the request reads or writes.
     pub(crate) fn span(&self) -> KeySpan {
         match &self.operation {
             Operation::Get { key } | Operation::Write { key, .. } => KeySpan::of_key(key),
@@ -229,7 +229,7 @@ impl Request {
         }
     }
 
-    /// The place among keys that decides which range serves it.
+    /// The key position that selects the range.
     pub(crate) fn routing_key(&self) -> RoutingKey<'_> {
         match &self.operation {
             Operation::Get { key } | Operation::Write { key, .. } => RoutingKey::At(key.as_bytes()),
@@ -242,12 +242,12 @@ impl Request {
     }
 }
 
-/// The kind of the ids of writes that are served this way.
+/// The kind of id for a write with this plan.
 fn kind_at(plan: &Plan) -> OperationKind {
     if plan.level.writes_through_log() { OperationKind::Log } else { OperationKind::Local }
 }
 
-/// The ways to serve a request at the weaker levels its client takes, as far as they are served.
+/// Plans the request at each weaker level that the client accepts. Skips levels that cannot serve it.
 fn accepted(
     wire: &[i32],
     has_client_id: bool,
@@ -269,8 +269,9 @@ fn accepted(
                 Error::new(Reason::ArgumentInvalid, message)
             })?;
         if has_client_id {
-            // Through the log it would be the same write, at the same leader. At a local level it would be another
-            // one, which needs another id: were this reply lost, the client's retry could not be told from it.
+            // A write with a client's id never falls back. Through the log it would be the same write at the
+            // same leader. At a local level it needs another id, so a retry after a lost reply could not be
+            // deduplicated.
             continue;
         }
         plans.extend(plan(accept).ok());

@@ -1,8 +1,8 @@
-//! From a command to the replica that serves it, here or elsewhere, and back.
+//! Routes a command to a replica that can serve it, on this node or another.
 //!
 //! ```text
 //!   command ─▶ keyspace ─▶ request ─▶ range ─▶ here and leading? ─ yes ─▶ propose │ read index + snapshot
-//!                                                └─ no ─▶ NOT_LEADER with a hint, or passed on (search.rs)
+//!                                                └─ no ─▶ NOT_LEADER with a hint, or forwarded (search.rs)
 //! ```
 
 mod forward;
@@ -35,7 +35,7 @@ use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
-/// How long a request waits for the end of an election at a node that does not lead.
+/// How long a request waits on a follower for an election to end.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Kv {
@@ -67,7 +67,8 @@ impl Kv {
         if let Some(session) = &request.session {
             let until = give_up_at(&self.cluster, request.deadline, started);
             check_nodes(&self.replicas, session, until).await?;
-            // Before the request has any effect, so that its timestamps are above all that the session has seen (INV-2).
+            // Advance the clock before the request has any effect, so that its timestamps are above all that
+            // the session has seen (INV-2).
             with_deadline(until, self.host.clock.admit_session(session.clock())).await?;
         }
         let span = tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
@@ -91,8 +92,8 @@ pub(crate) fn parse(
     Request::parse(command, keyspace, id, now, cluster.host.config.limits.default_timeout)
 }
 
-/// A token names only nodes that there are, or were: their numbers bound its size. One that is made up would
-/// otherwise grow every session that meets what was written with it.
+/// Rejects a token that names a node id which was never assigned. The node ids bound the size of a token. A
+/// forged one would enlarge every session that reads a value written with it.
 async fn check_nodes(replicas: &Replicas, session: &Token, until: Instant) -> Result<(), Error> {
     let unknown = || {
         let highest = replicas.cluster.catalog.current().last_node();
@@ -101,7 +102,7 @@ async fn check_nodes(replicas: &Replicas, session: &Token, until: Instant) -> Re
     if unknown().is_none() {
         return Ok(());
     }
-    // A node that joined a moment ago, of which this one has not heard.
+    // The node may have joined since the last refresh of the directory.
     let is_current = lookup::refresh_until(replicas, until).await;
     match unknown() {
         None => Ok(()),
@@ -121,7 +122,8 @@ async fn check_nodes(replicas: &Replicas, session: &Token, until: Instant) -> Re
     }
 }
 
-/// Serves a request at its level or, if that cannot be had and its client said so, at a weaker one.
+/// Serves a request at its level. If that level is unavailable, falls back to the weaker ones that the client
+/// accepts.
 async fn route_with_fallback(
     kv: &Kv,
     command: &mut v1::Command,
@@ -132,14 +134,14 @@ async fn route_with_fallback(
     let deadline = request.deadline;
     loop {
         if request.may_fall_back() {
-            // What is left must be enough for the weaker level.
+            // Reserve a quarter of the remaining time for the weaker level.
             request.deadline -= deadline.saturating_duration_since(Instant::now()) / 4;
         }
         let result = route(kv, command, request, keyspace, started).await;
         let error = match result {
             Ok(mut reply) => {
                 if let (Some(why), Some(receipt)) = (request.fallback, &mut reply.receipt) {
-                    // Another node that served it knows the level that it was passed on with.
+                    // A node that served a forwarded request knows only the level at which it was forwarded.
                     receipt.level_asked = request.level_asked.to_wire();
                     receipt.fallback_reason = why.name().into();
                 }
@@ -148,19 +150,20 @@ async fn route_with_fallback(
             Err(error) => error,
         };
         let is_final = !matches!(error.kind(), Kind::Unavailable | Kind::Deadline);
-        // A write that may have happened must not happen again under another id.
+        // A write that may have taken effect must not be repeated under another id.
         if is_final || error.may_have_applied() {
             return Err(error);
         }
         *request = request.clone().fall_back(error.reason).ok_or(error)?;
         request.deadline = deadline;
-        // The node that it is passed on to begins where it stands.
+        // A node that receives the forwarded command starts at the current level.
         command.level = request.plan.level.to_wire();
         command.accept = request.accepted_levels().map(|level| level.to_wire()).collect();
     }
 }
 
-/// Serves a request here or, for a client that does not route by itself, wherever it can be served.
+/// Serves a request on this node. Unless the client does its own routing, forwards the request when
+/// necessary.
 pub(super) async fn route(
     kv: &Kv,
     command: &v1::Command,
@@ -175,7 +178,7 @@ pub(super) async fn route(
     });
     let request = with_session.as_deref().unwrap_or(request);
     if !request.no_forward {
-        // Boxed, or every command of the SDK would carry the room for it.
+        // Boxed, so that the futures of SDK commands, which never take this path, stay small.
         return Box::pin(route_anywhere(kv, command.clone(), request.clone(), keyspace, started))
             .await;
     }
@@ -185,7 +188,7 @@ pub(super) async fn route(
     let served = serve(kv, &here, request, started).await;
     let served = match served {
         Err(error) if error.reason == Reason::NoLeader => {
-            // An election is under way. Its end is known here before the client would ask again.
+            // An election is in progress. This node learns the result sooner than the client would retry.
             match next_leader(&here, request.deadline).await {
                 Some(leader) if leader == here.group.replica() => {
                     serve(kv, &here, request, started).await
@@ -199,8 +202,10 @@ pub(super) async fn route(
     served.map(Answer::into_reply)
 }
 
-/// A write has one id at every node, so it happens once however often it is tried. An attempt of which it is not known
-/// whether it took effect is settled by a later one that succeeds, and by nothing else.
+/// Tries replicas until one serves the request.
+///
+/// A write has the same id on every node, so it takes effect at most once. After an attempt with an unknown
+/// outcome, only a later success makes the outcome known.
 async fn route_anywhere(
     kv: &Kv,
     mut command: v1::Command,
@@ -209,10 +214,10 @@ async fn route_anywhere(
     started: Instant,
 ) -> Result<v1::Reply, Error> {
     if let Some(session) = request.session.as_ref().filter(|_| request.session_is_implicit) {
-        // Also for a node that it is passed on to.
+        // Forwarded commands need the implicit session too.
         command.token = session.encode().into();
     }
-    // Kept until no attempt can be under way.
+    // Held until no attempt can be in flight.
     let own_id = match request.operation.is_write() && request.id.is_none() {
         true => {
             let until = give_up_at(&kv.cluster, request.deadline, started);
@@ -238,7 +243,8 @@ async fn route_anywhere(
             (Next::Here, None) => Err(not_here(&record)),
             (Next::Forward(node), _) => {
                 if search.may_have_applied() {
-                    // In a later keyspace of the same name it would be another write.
+                    // Pin the keyspace: in a recreated keyspace of the same name, the retry would be a second
+                    // write.
                     command.keyspace_id = keyspace.id.0;
                 }
                 forward::forward(
@@ -259,7 +265,7 @@ async fn route_anywhere(
         match attempt {
             Ok(mut reply) => {
                 if request.session_is_implicit && request.receipt == v1::ReceiptDetail::None {
-                    // Another node has made it for ours.
+                    // The other node returned a token for the implicit session, which the client never had.
                     reply.token.clear();
                 }
                 return Ok(with_retry_safety(reply, own_id.is_none()));
@@ -270,7 +276,7 @@ async fn route_anywhere(
     }
 }
 
-/// The leader of a range in which an election is under way, as soon as there is one; `None`: it takes long.
+/// Waits for an election to end, and returns the leader. Returns `None` on timeout.
 async fn next_leader(here: &Replica, deadline: Instant) -> Option<ReplicaId> {
     let until = deadline.min(Instant::now() + ELECTION_TIMEOUT);
     let mut known = here.group.leadership();
@@ -280,7 +286,7 @@ async fn next_leader(here: &Replica, deadline: Instant) -> Option<ReplicaId> {
     known.leader
 }
 
-/// An id for a write that came without one, so that every node it is passed to recognises it.
+/// Creates an id for a write that has none, so that every node recognizes a retry.
 async fn own_id<'a>(kv: &'a Kv, request: &Request) -> Result<OwnId<'a>, Error> {
     if kv.cluster.peers.is_unsynced() {
         let message = "this node's clock differs from those of most nodes, so it cannot create an operation \
@@ -290,7 +296,8 @@ async fn own_id<'a>(kv: &'a Kv, request: &Request) -> Result<OwnId<'a>, Error> {
     OwnId::make(kv, request.id_kind()).await
 }
 
-/// The reply to a command; where this node gave it an id, its client knows of none and must not repeat it.
+/// Clears `retry_safe` if this node created the id. The client does not know that id, so its retry would be a
+/// new write.
 fn with_retry_safety(mut reply: v1::Reply, has_client_id: bool) -> v1::Reply {
     if let Some(receipt) = reply.receipt.as_mut().filter(|_| !has_client_id) {
         receipt.retry_safe = false;
@@ -298,7 +305,7 @@ fn with_retry_safety(mut reply: v1::Reply, has_client_id: bool) -> v1::Reply {
     reply
 }
 
-/// The range that a request begins in.
+/// Returns the range in which a request starts.
 pub(crate) fn find_range(
     directory: &Directory,
     keyspace: &KeyspaceRecord,
@@ -322,7 +329,7 @@ pub(crate) fn find_range(
     })
 }
 
-/// The error of a request for a range that has no replica here: its preferred leader knows best.
+/// The error for a range that has no replica on this node. Its hint is the range's preferred leader.
 fn not_here(record: &RangeRecord) -> Error {
     let error = not_leader(record.id, record.voters.first().copied());
     Error { reason: Reason::RangeNotHere, ..error }

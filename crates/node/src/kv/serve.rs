@@ -1,10 +1,10 @@
-//! Serving a request from a replica of this node: by its log, by a read index, or by a closed timestamp.
+//! Serves a request from a replica on this node, by the route that its level requires.
 //!
 //! ```text
 //!   ThroughLog ─▶ proposer ─▶ committed, applied ─┐
 //!   ReadIndex ──▶ quorum ───▶ one snapshot ───────┼─▶ result, receipt, the session's new token
 //!   ClosedTime ─▶ closed ≥ s? one snapshot ───────┤
-//!   LocalWrite ─▶ past met? delta, synced here ───┤
+//!   LocalWrite ─▶ deps met? delta, synced here ───┤
 //!   Causal-, EventualRead ─▶ base and overlay ────┘
 //! ```
 
@@ -23,10 +23,10 @@ use crate::kv::{meters, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
-/// How long a replica waits for what may come soon, on top of round trips.
+/// How long a replica waits for missing data, in addition to round trips.
 const SHORT_WAIT: Duration = Duration::from_millis(400);
 
-/// An answer, before it becomes a message.
+/// The result of a request, before it is encoded as a reply.
 pub(crate) struct Answer {
     pub(super) result: v1::reply::Result,
     pub(super) receipt: v1::Receipt,
@@ -80,7 +80,7 @@ pub(crate) async fn serve(
 }
 
 impl Serving<'_> {
-    /// The session that the answer continues, if the client will look at it.
+    /// Returns the session to continue in the reply, or `None` if the client does not use the token.
     pub(super) fn session(&self) -> Option<Token> {
         let has_one = self.request.session.is_some() && !self.request.session_is_implicit;
         let wanted = has_one || self.request.receipt != v1::ReceiptDetail::None;
@@ -88,7 +88,7 @@ impl Serving<'_> {
         Some(self.request.session.clone().unwrap_or_else(|| Token::new(cluster)))
     }
 
-    /// What a write of the session follows, without what need not be said.
+    /// Returns the session's dependencies for a write, without those that are stable on all replicas.
     pub(super) fn session_deps(&self) -> Dependencies {
         let Some(session) = &self.request.session else { return Dependencies::default() };
         let mut past = session.past().clone();
@@ -98,20 +98,20 @@ impl Serving<'_> {
         past
     }
 
-    /// The instant at which waiting makes no more sense: a round trip before the deadline, so that the
-    /// error that says why is there in time.
+    /// The time at which to stop waiting: one round trip before the deadline, so that the error reaches the
+    /// client in time.
     pub(super) fn give_up_at(&self) -> Instant {
         give_up_at(&self.kv.cluster, self.request.deadline, self.started)
     }
 
-    /// The instant up to which a replica waits for what may come soon, before it says that it is not there: the client
-    /// may ask again, here or elsewhere.
+    /// The time until which a replica waits for missing data. It then returns an error, and the client can
+    /// retry here or on another replica.
     pub(super) fn short_deadline(&self) -> Instant {
         let round_trips = 4 * self.kv.cluster.peers.round_trip_max();
         self.give_up_at().min(Instant::now() + round_trips + SHORT_WAIT)
     }
 
-    /// The part of the receipt that every answer has.
+    /// Builds the part of the receipt that all replies share.
     pub(super) fn receipt(&self) -> v1::Receipt {
         let Self { kv, handle, request, .. } = self;
         if request.receipt == v1::ReceiptDetail::None {
@@ -141,7 +141,7 @@ impl Serving<'_> {
         self.request.receipt == v1::ReceiptDetail::Full
     }
 
-    /// The error of a request whose time is up, with the nodes that are silent.
+    /// The error for a request that timed out. Names the unreachable voters if the quorum is lost.
     pub(super) fn timeout_error(&self) -> Error {
         let handle = self.handle;
         let status = handle.group.status();
@@ -162,7 +162,7 @@ impl Serving<'_> {
     }
 }
 
-/// The instant at which a request that came at `started` is given up: see [`Serving::give_up_at`].
+/// The time at which to give up a request that arrived at `started`. See [`Serving::give_up_at`].
 pub(crate) fn give_up_at(cluster: &Cluster, deadline: Instant, started: Instant) -> Instant {
     let whole = deadline.saturating_duration_since(started);
     let round_trip = cluster.peers.round_trip_max().max(Duration::from_millis(5));
@@ -181,7 +181,8 @@ fn prefer_no_quorum(cluster: &Cluster, handle: &Replica, error: Error) -> Error 
     }
 }
 
-/// A fault of the store, or of ours; or the replica has left this node while it was asked.
+/// Converts an error of the range's state: a storage failure, a bug, or a replica that was removed during the
+/// request.
 pub(super) fn internal(error: latitude_range::ApplyError) -> Error {
     let reason = match &error {
         latitude_range::ApplyError::Missing(_) => Reason::RangeNotHere,
@@ -198,8 +199,8 @@ pub(super) fn internal(error: latitude_range::ApplyError) -> Error {
 impl Answer {
     pub(crate) fn into_reply(self) -> v1::Reply {
         let receipt = (self.receipt != v1::Receipt::default()).then_some(self.receipt);
-        // The token's clock covers its parts, and no more: were it this node's, a node whose clock is wrong
-        // would spoil every session that it only lets read.
+        // The token's clock covers only the token's contents. If it included this node's clock, a node with a
+        // wrong clock would corrupt every session that reads from it.
         let token = self.session.map(|session| session.encode()).unwrap_or_default().into();
         v1::Reply { result: Some(self.result), receipt, token, ..v1::Reply::default() }
     }

@@ -1,7 +1,7 @@
-//! Typed values on the wire: the types of keyspaces, what a key holds, the context of siblings.
+//! Converts value types, values and sibling contexts to and from their wire form.
 //!
-//! A context is the ids of the siblings that a client read. It is opaque to clients, who send it back as they
-//! got it; what they may do with it is bounded here.
+//! A context lists the ids of the siblings that a client has read. It is opaque to clients, which send it
+//! back unchanged. This module limits its size.
 
 use bytes::Bytes;
 use latitude_range::{Sibling, Value, ValueType};
@@ -10,9 +10,9 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, OperationId, Reason, WriteTime};
 
 const CONTEXT_VERSION: u8 = 1;
-/// More siblings than this no write takes the place of: each may cost a row of its own.
+/// The most siblings that one write can replace. Each may cost a row of its own.
 const CONTEXT_IDS_MAX: usize = 1000;
-/// What an id takes at most: birth and sequence of up to ten bytes each, client, kind.
+/// An id takes at most: 10 bytes of birth, 16 of client, 10 of sequence and 1 of kind.
 const CONTEXT_LEN_MAX: usize = 1 + 3 + CONTEXT_IDS_MAX * (10 + 16 + 10 + 1);
 
 pub(crate) fn value_type_from_wire(wire: i32) -> Result<ValueType, Error> {
@@ -44,7 +44,7 @@ pub(crate) fn value_type_to_wire(value_type: ValueType) -> i32 {
     }) as i32
 }
 
-/// What a get answers; `version`: the row's, if there is one.
+/// Builds the result of a get. `version` is the row's version, if there is a row.
 pub(crate) fn get_result(value: Value, version: Option<WriteTime>) -> v1::GetResult {
     let exists = exists(&value);
     let (value, typed) = to_wire(value);
@@ -96,7 +96,7 @@ fn to_wire(value: Value) -> (Option<Bytes>, Option<v1::TypedValue>) {
     (None, Some(v1::TypedValue { value: Some(typed) }))
 }
 
-/// Of more siblings than a write may name, the first: the next read names the rest.
+/// Encodes the ids of the first [`CONTEXT_IDS_MAX`] siblings. The next read returns the rest.
 fn context_to_wire(siblings: &[Sibling]) -> Bytes {
     let ids: Vec<_> = siblings.iter().map(|sibling| sibling.id).take(CONTEXT_IDS_MAX).collect();
     if ids.is_empty() {
@@ -105,7 +105,7 @@ fn context_to_wire(siblings: &[Sibling]) -> Bytes {
     postcard::to_extend(&ids, vec![CONTEXT_VERSION]).expect("operation ids always serialize").into()
 }
 
-/// The ids that a context names; none if it is empty.
+/// Decodes the ids in a context. An empty context has none.
 pub(crate) fn context_from_wire(wire: &Bytes) -> Result<Vec<OperationId>, Error> {
     let damaged = || {
         let message =

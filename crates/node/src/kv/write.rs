@@ -24,7 +24,7 @@ struct Accepted<'a> {
     /// The siblings that the client has read.
     context: &'a [OperationId],
     id: WriteId,
-    /// Set if this node made the id. The id stays reserved until this is dropped.
+    /// Set if this node created the id. The id stays reserved until this is dropped.
     _own_id: Option<OwnId<'a>>,
 }
 
@@ -36,7 +36,7 @@ impl Accepted<'_> {
 }
 
 impl<'a> Serving<'a> {
-    /// Checks that this node can take the write, and gives it an id of this kind if it has none.
+    /// Checks that this node can accept the write, and gives it an id of this kind if it has none.
     async fn accept_write(&self, kind: OperationKind) -> Result<Accepted<'a>, Error> {
         let Self { kv, handle, request, .. } = *self;
         let Some((key, op, context)) = request.operation.as_write() else {
@@ -55,9 +55,9 @@ impl<'a> Serving<'a> {
     }
 }
 
-/// Whether the node takes this write now.
+/// Rejects a write if the disk is full or the clock is out of sync.
 fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
-    // What makes room goes on, and so does the meta range: keyspaces are dropped there.
+    // Allow writes that free space. Also allow the meta range, where keyspaces are dropped.
     if cluster.host.is_disk_full() && range != RangeId::META && !op.traits().frees_space {
         Mark::DiskFull.hit();
         return Err(Error::new(
@@ -78,7 +78,7 @@ fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
     Ok(())
 }
 
-/// The version written, or the one found instead.
+/// The version written or, after a failed comparison, the version found.
 fn version_of(done: &Done) -> Option<v1::Version> {
     match done {
         Done::Written { version } | Done::Added { version, .. } => Some(version.to_wire()),
@@ -87,7 +87,7 @@ fn version_of(done: &Done) -> Option<v1::Version> {
     }
 }
 
-/// What a client of the operation is told.
+/// Builds the result that the client receives.
 fn result_of(op: &Op, done: &Done) -> v1::reply::Result {
     use v1::reply::Result;
     let version = version_of(done);
@@ -100,7 +100,7 @@ fn result_of(op: &Op, done: &Done) -> v1::reply::Result {
             let (applied, sum) = match done {
                 Done::OutOfBounds { found } => (false, Some(*found)),
                 Done::Added { sum, .. } => (true, Some(*sum)),
-                // A local one: its sum is not known.
+                // A local write does not know the sum.
                 Done::Written { .. } | Done::Mismatch { .. } => (true, None),
             };
             Result::CounterAdd(v1::CounterAddResult { applied, version, sum })

@@ -10,12 +10,12 @@ use rand::rngs::SmallRng;
 use super::Kv;
 use crate::kv::request::WriteId;
 
-/// Makes the ids of writes that came without one.
+/// Generates the ids of writes that arrive without one.
 pub(crate) struct OwnIds {
     client: ClientId,
     next: u64,
     last_birth: Timestamp,
-    /// Sequences given and not yet finished.
+    /// The sequence numbers of writes in flight.
     outstanding: BTreeSet<u64>,
 }
 
@@ -42,15 +42,15 @@ impl OwnIds {
     }
 }
 
-/// An id of this node's own, for one write. Dropped once nothing sends the write any more, for only then
-/// may its answer be forgotten.
+/// An id that this node created for one write. Drop it only after the last attempt, because the range may
+/// then discard the stored result.
 pub(crate) struct OwnId<'a> {
     pub(crate) id: WriteId,
     ids: &'a Mutex<OwnIds>,
 }
 
 impl<'a> OwnId<'a> {
-    /// A new id, born now.
+    /// Creates an id whose birth is the current time.
     pub(crate) async fn make(kv: &'a Kv, kind: OperationKind) -> Result<Self, Error> {
         let now = kv.host.clock.now().await?;
         let id = kv.own_ids.lock().next(now, kind);

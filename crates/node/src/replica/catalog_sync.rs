@@ -1,9 +1,9 @@
 //! Keeps the catalog current.
 //!
-//! A node with a replica of the meta range reads the directory from that replica after each applied entry. Any other
-//! node polls all nodes that have one, because none of them knows whether it has the latest version. [`Replicas::refresh_catalog`]
-//! is a
-//! linearizable read, for requests that name a record which the catalog lacks.
+//! A node with a replica of the meta range reads the directory from that replica after each applied entry.
+//! Any other node polls all nodes that have one, because none of them knows whether it has the latest
+//! version. [`Replicas::refresh_catalog`] is a linearizable read, for requests that name a record which the
+//! catalog lacks.
 
 use std::future::{pending, ready};
 use std::pin::pin;
@@ -26,31 +26,32 @@ use crate::cluster::Cluster;
 use crate::cluster::catalog::{MetaRows, WireRows, assemble, from_wire, read_rows, to_wire};
 use crate::host::Host;
 
-/// How often a node without the meta range asks, unless it is told that it is behind.
+/// How often a node without the meta range polls. It polls at once when a request finds the catalog stale.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// While the nodes that have the meta range have not answered for so long, all others are asked as well.
+/// If no replica of the meta range has replied for this long, all other nodes are polled too.
 const POLL_ALL_AFTER: Duration = Duration::from_secs(3);
 
-/// A question about a keyspace that is not known here waits, in each of two steps, at most this long ...
+/// The timeout of each of the two steps of a refresh, in addition to [`REFRESH_ROUND_TRIPS`].
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// ... and so many round trips: for a new connection, the question, and the leader's round with a quorum.
+/// The round trips allowed per step: for a new connection, the request, and the leader's round with a quorum.
 const REFRESH_ROUND_TRIPS: u32 = 4;
 
-/// A replica that does not lead is asked again for so long, and the same round trips: enough for a leader transfer.
+/// How long a replica that is not the leader is retried, in addition to the round trips. Covers a leader
+/// transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// After so long without an answer the next one is asked as well.
+/// The delay before the request is also sent to the next replica.
 const HEDGE_AFTER: Duration = Duration::from_millis(150);
 
 impl Replicas {
-    /// Waits, for a moment, until the catalog is not older than this call. Whether it is not.
+    /// Waits briefly until the catalog is at least as new as the start of this call. Returns whether it is.
     ///
-    /// Only the leader of the meta range can tell. The replica that is thought to lead is asked first, and each other one a
-    /// little after the one before, so that a silent one keeps from nothing.
+    /// Only the leader of the meta range knows the latest version. The request goes to the presumed leader
+    /// first, then to the other replicas at short intervals, so that an unreachable node does not block it.
     pub(crate) async fn refresh_catalog(&self) -> bool {
         let meta = self.get(RangeId::META);
         let own = meta.as_ref().map(|meta| meta.group.replica().node);
@@ -65,7 +66,7 @@ impl Replicas {
             }
             loop {
                 match proved_version(self, node).await {
-                    // The leadership may be on its way to this node.
+                    // Leadership may be moving to this node.
                     Err(Reason::NotLeader | Reason::NoLeader) if Instant::now() < transferred => {
                         sleep(HEDGE_AFTER).await
                     }
@@ -98,7 +99,7 @@ async fn proved_version(replicas: &Replicas, node: NodeId) -> Result<u64, Reason
     reply.map(|reply| reply.version).map_err(|error| error.reason)
 }
 
-/// Answers another node that asks for the directory.
+/// Serves another node's request for the directory.
 pub(crate) async fn serve_directory(
     replicas: &Replicas,
     request: &pb::DirectoryRequest,
@@ -125,7 +126,7 @@ pub(crate) async fn serve_directory(
     Ok(pb::DirectoryReply { version, directory: Some(bytes.into()) })
 }
 
-/// What this node has heard from others, for one that has not found any of those.
+/// Serves the request from this node's cached copy, for a node that has found no replica of the meta range.
 fn serve_from_catalog(
     cluster: &Cluster,
     request: &pb::DirectoryRequest,
@@ -140,7 +141,7 @@ fn serve_from_catalog(
     Some(pb::DirectoryReply { version, directory: encoded })
 }
 
-/// The meta range's rows and the index they stand for, from one snapshot of this node's replica.
+/// Reads the applied index and the rows of the meta range from one snapshot of this node's replica.
 pub(crate) fn read(host: &Host, group: &Group) -> Result<(u64, MetaRows), Error> {
     let snapshot = host.engine.snapshot();
     let version = group.applied_in(&*snapshot);
@@ -148,7 +149,7 @@ pub(crate) fn read(host: &Host, group: &Group) -> Result<(u64, MetaRows), Error>
     Ok((version, read_rows(&*snapshot)?))
 }
 
-/// The other nodes that have a replica of the meta range, as far as is known.
+/// The other nodes that have a replica of the meta range, according to the catalog.
 fn others_with_meta(cluster: &Cluster) -> Vec<NodeId> {
     let (own, directory) = (cluster.node().ok(), cluster.catalog.current());
     let replicas = directory.range(RangeId::META).into_iter().flat_map(|meta| meta.replicas());
@@ -177,14 +178,14 @@ pub(super) async fn run(replicas: Arc<Replicas>) {
 async fn own_replica(replicas: &Replicas) {
     let mut behind = replicas.cluster.catalog.watch_behind();
     while replicas.registry.get(RangeId::META).is_none() {
-        // The node that opens it says that it knows more.
+        // Opening the replica marks the catalog as stale.
         if behind.changed().await.is_err() {
             pending::<()>().await;
         }
     }
 }
 
-/// Follows this node's own replica of the meta range until it goes.
+/// Updates the catalog from this node's replica of the meta range, until the replica stops.
 async fn follow(cluster: &Cluster, group: &Group) {
     let mut applied = pin!(group.watch_applied());
     loop {
@@ -203,8 +204,8 @@ async fn follow(cluster: &Cluster, group: &Group) {
     }
 }
 
-/// Asks other nodes while this one's replica of the meta range may miss what they know: it hears no leader, or has been
-/// removed. A removed member is not told so by its log.
+/// Polls the other nodes while this node's replica of the meta range may be stale: it has no leader, or was
+/// removed from the range. A removed member does not learn of its removal from its log.
 async fn poll_if_left_out(cluster: &Cluster, group: &Group) {
     loop {
         sleep(POLL_EVERY).await;
@@ -220,7 +221,7 @@ async fn poll_if_left_out(cluster: &Cluster, group: &Group) {
     }
 }
 
-/// Asks every other node once what it knows.
+/// Polls every other node once.
 async fn poll_all_nodes(cluster: &Cluster) {
     let (own, directory) = (cluster.node().ok(), cluster.catalog.current());
     let others = directory.nodes().map(|node| node.id).filter(|node| Some(*node) != own);
@@ -232,8 +233,9 @@ async fn poll_all_nodes(cluster: &Cluster) {
     join_all(requests.collect::<Vec<_>>()).await;
 }
 
-/// Asks the nodes that have the meta range, each by itself, for ever: one that is cut off or has not caught up hides
-/// nothing that another one knows. While none answers, the others are asked: the meta range may have moved.
+/// Polls each replica of the meta range independently, so that a partitioned or lagging one delays no other.
+/// While none replies, polls all nodes, because the meta range may have moved. Returns when the set of
+/// replicas changes.
 async fn poll_meta_replicas(cluster: &Cluster) {
     loop {
         let holders = others_with_meta(cluster);
@@ -241,7 +243,7 @@ async fn poll_meta_replicas(cluster: &Cluster) {
         let requests = holders.iter().map(|node| poll_node(cluster, *node, &answered));
         let requests = async {
             join_all(requests).await;
-            // There is no other one.
+            // There is no replica to poll.
             pending::<()>().await;
         };
         let moved = async {
@@ -273,12 +275,13 @@ async fn poll_node(cluster: &Cluster, node: NodeId, answered: &Mutex<Instant>) {
                 cluster.catalog.offer(directory);
             }
         }
-        // Either the time is up or a request found out that the catalog is old, maybe while it was asked.
+        // Wake early if a request finds the catalog stale, even if it did so during the last poll.
         let _ = timeout(POLL_EVERY, behind.changed()).await;
     }
 }
 
-/// What a node knows that is newer than what is known here, if anything. `None`: it has not answered.
+/// Fetches a node's directory. Returns `Some(None)` if it is not newer than the catalog, and `None` without a
+/// valid reply.
 async fn fetch(cluster: &Cluster, node: NodeId) -> Option<Option<Directory>> {
     let membership = cluster.membership()?;
     let mut client = cluster.peers.client(node).ok()?;

@@ -1,14 +1,14 @@
-//! Closed timestamps of a replica: asked of the leader, many reads to a question.
+//! Requests closed timestamps from the range's leader. Many reads share one request.
 //!
 //! ```text
-//!   sequential reads ─┐                       ┌─ leads here: close()
-//!                     ├─▶ rounds (rule) ─▶ ask ┤                       ─▶ (L, c) ─▶ ClosedTimes (rule)
-//!   refresh, 150 ms ──┘                       └─ elsewhere: one message, answered when closed
+//!   sequential reads ─┐                  ┌─ leader is here: close()
+//!                     ├─▶ SingleFlight ──┤                       ─▶ (L, c) ─▶ ClosedTimes (rule)
+//!   refresh, 150 ms ──┘                  └─ elsewhere: one message, answered when closed
 //! ```
 //!
-//! A range that is read here, or was written lately, is refreshed, so that sequential reads of it need not
-//! wait. The messages of all ranges that are due leave together, in one frame for each other node. A range
-//! without requests costs nothing.
+//! A range that was recently read on this node, or recently written, is refreshed periodically, so that its
+//! sequential reads need not wait. The requests of all due ranges are sent together, in one frame per node.
+//! An idle range costs nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,16 +26,16 @@ use crate::replica::single_flight::SingleFlight;
 
 /// How often closed timestamps in use are refreshed.
 pub(super) const REFRESH_EVERY: Duration = Duration::from_millis(150);
-/// A range is in use for so long after it was read or written.
+/// A range counts as in use for this long after a read or write.
 const IN_USE: Duration = Duration::from_secs(10);
-/// At most this many ranges that are read are refreshed at once. More take turns, and a read that needs a newer time
-/// asks for it.
+/// The most recently read ranges refreshed in one pass. If there are more, they take turns, and a read that
+/// needs a newer timestamp requests one.
 const READ_MAX: usize = 32;
-/// Ranges that were written and not read are refreshed only while there are at most this many. A refresh costs as much
-/// as a write, and only saves a first read its question.
+/// Ranges that were written but not read are refreshed only while there are at most this many. A refresh
+/// costs as much as a write, and saves only the first read a request.
 const UNREAD_MAX: usize = 16;
 
-/// The closed timestamps of one replica. Cheap to clone; all clones are the same.
+/// The closed timestamps of one replica. Clones are cheap and share their state.
 #[derive(Clone)]
 pub(crate) struct ClosedTimestamps {
     requests: SingleFlight<Closed, Error>,
@@ -51,12 +51,13 @@ struct State {
     written: Option<(CommitTimestamp, Instant)>,
 }
 
-/// Why a replica's closed timestamp may be wanted.
+/// The reason to refresh a replica's closed timestamp.
 enum Usage {
     Read,
-    /// Written lately, but not since the last look.
+    /// Written recently, but not since the last pass.
     Written,
-    /// Unused; or writes flow, and each applied commit timestamp is closed by itself.
+    /// Idle, or written continuously. In the second case each applied commit timestamp serves as a closed
+    /// one.
     None,
 }
 
@@ -85,17 +86,17 @@ impl ClosedTimestamps {
         self.state().times.reached(place(applied))
     }
 
-    /// A closed timestamp that was asked for after this call.
+    /// Returns a closed timestamp from a request that starts after this call.
     pub(crate) async fn demand(&self) -> Result<Closed, Error> {
         self.requests.call().await
     }
 
-    /// Has one asked for, by and by.
+    /// Requests a closed timestamp in the background.
     pub(crate) fn nudge(&self) {
         self.requests.nudge();
     }
 
-    /// Notes a sequential read: the replica is refreshed for a while.
+    /// Records a read, which keeps the closed timestamp refreshed for [`IN_USE`].
     pub(crate) fn record_read(&self) {
         self.state().read = Some(Instant::now());
     }
@@ -108,7 +109,7 @@ impl ClosedTimestamps {
 impl State {
     fn usage(&mut self, last_stamp: CommitTimestamp, now: Instant) -> Usage {
         let recent = |at: Instant| now.saturating_duration_since(at) < IN_USE;
-        // What a replica finds applied when it first looks was written some time.
+        // On the first pass, the last applied entry counts as just written.
         let moved = self.written.is_none_or(|(stamp, _)| stamp != last_stamp);
         if moved {
             self.written = Some((last_stamp, now));
@@ -157,10 +158,10 @@ pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
     }
 }
 
-/// Asks the range's leader for a closed timestamp.
+/// Requests a closed timestamp from the range's leader.
 async fn request_from_leader(replicas: &Replicas, range: RangeId) -> Result<Closed, Error> {
     let handle = replicas.get(range).ok_or_else(gone)?;
-    // Before the question leaves: what is acknowledged by now is below what the answer closes.
+    // Taken before the request is sent: every write acknowledged by now is below the closed timestamp.
     let asked = replicas.host.started.elapsed();
     let leadership = handle.group.leadership();
     let (at, time) = match leadership.leader {
@@ -176,7 +177,7 @@ async fn request_from_leader(replicas: &Replicas, range: RangeId) -> Result<Clos
     Ok(Closed { at: place(at), time, asked })
 }
 
-/// Closes a time of a range that is led here. All requests that want one share it.
+/// Closes a timestamp of a range that this node leads. Concurrent callers share one round.
 pub(crate) async fn close_here(
     replicas: &Replicas,
     range: RangeId,
@@ -184,7 +185,7 @@ pub(crate) async fn close_here(
     let handle = replicas.get(range).ok_or_else(|| {
         Error::new(Reason::RangeNotHere, format!("this node has no replica of range {range}"))
     })?;
-    // Entries of a leader that has lost its quorum settle when another one takes over, not before.
+    // The entries of a leader without a quorum settle only when another leader takes over.
     let limit = 2 * replicas.host.config.settings.election_timeout_max;
     timeout(limit, handle.closes.call()).await.unwrap_or_else(|_| {
         let message = format!("range {range} could not close a timestamp within {limit:?}");
@@ -192,7 +193,7 @@ pub(crate) async fn close_here(
     })
 }
 
-/// The error of requests that wait for a replica that goes away.
+/// The error for requests that wait on a replica which is being removed.
 pub(crate) fn gone() -> Error {
     Error::new(Reason::RangeNotHere, "the replica was just removed from this node")
 }

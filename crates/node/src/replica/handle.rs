@@ -1,4 +1,4 @@
-//! A replica as the rest of the node sees it: its Raft group, its proposer, its readers.
+//! The handle of a replica: its Raft group, its proposer and its shared read rounds.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ pub(crate) struct Replica(Arc<ReplicaParts>);
 // Each request clones a handle several times.
 const _: () = assert!(size_of::<Replica>() == size_of::<usize>());
 
-/// What the handles of a replica share.
+/// The state that all handles of a replica share.
 pub(crate) struct ReplicaParts {
-    /// As it was when the replica was opened: its replicas, span and epoch may be others by now.
+    /// The record from the time the replica was opened. Its replicas, span and epoch may be stale.
     pub(crate) record: Arc<RangeRecord>,
     pub(crate) group: Group,
     pub(crate) proposer: Proposer,
@@ -39,7 +39,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) closes: SingleFlight<(LogPosition, Timestamp), Error>,
     pub(crate) leases: Leases,
     pub(crate) closed_timestamps: ClosedTimestamps,
-    /// Its loops.
+    /// The tasks that [`Replica::stop`] aborts.
     pub(crate) tasks: Arc<[AbortHandle]>,
 }
 
@@ -70,7 +70,7 @@ impl Replica {
         self.group.leadership().token.is_some()
     }
 
-    /// Whether a range has a leader that is heard here and, if it is this node, hears a quorum.
+    /// Whether the range has a reachable leader. If this node is the leader, it must reach a quorum.
     pub(crate) fn has_live_leader(&self, cluster: &Cluster) -> bool {
         let leadership = self.group.leadership();
         if leadership.token.is_some() {
@@ -88,7 +88,7 @@ impl Replica {
         }
     }
 
-    /// The part the replica plays, on the wire.
+    /// The replica's Raft role, in wire form.
     pub(crate) fn role(&self) -> v1::Role {
         match self.group.role() {
             Role::Leader => v1::Role::Leader,
@@ -97,17 +97,17 @@ impl Replica {
         }
     }
 
-    /// Waits until a strict read that began before this call can be answered from the base here.
+    /// Waits until this replica's base can serve a strict read that began before this call.
     ///
-    /// `session_ts`: where the read's session stands, which this node's clock has merged. Then every entry stamped
-    /// up to there must be applied, also one that is under way and that no read index covers: the session would
-    /// stand above it without having seen it (pitfall B6).
+    /// This node's clock must have merged `session_ts`. Every entry up to that timestamp must be applied,
+    /// including one in flight that no read index covers. Otherwise the session would pass that entry without
+    /// seeing it (pitfall B6).
     pub(crate) fn strict_read_barrier(
         &self,
         session_ts: CommitTimestamp,
     ) -> BoxFuture<'_, Result<Proof, Error>> {
         async move {
-            // Commit timestamps rise in a log: what is to come is above what is applied.
+            // Commit timestamps increase along the log, so all future entries are above the applied one.
             let (_, applied) = self.group.applied_position();
             if self.answers_at_once() {
                 return Ok(Proof::ReadIndex);
@@ -143,17 +143,19 @@ impl Replica {
             || InjectedBug::NoReadIndex.is_on() && leads()
     }
 
-    /// The index that a read of a session which stands above what is applied must see applied, if the lease
-    /// holds and nothing stamped up to there can come any more: neither from this leader, which has settled all
-    /// it had stamped, nor from a later one, for a quorum has heard from this one's clock when it was there.
-    /// `None`: a time must be closed.
+    /// Returns the read index for a session that is ahead of the applied state, or `None` if a timestamp must
+    /// be closed.
+    ///
+    /// The lease must hold, and no further entry may commit at or below `session_ts`. This leader adds none,
+    /// because its earlier proposals have settled. A later leader adds none, because a quorum has received
+    /// this leader's clock at or above that time.
     async fn settled_under_lease(&self, session_ts: CommitTimestamp) -> Result<Option<u64>, Error> {
         let token = self.group.leadership().token;
         let barrier = self.proposer.barrier().await?;
         let index = self.leases.read_index(&self.group, Some(session_ts.time)).await;
         let Some(index) = index.map_err(|error| self.read_error(error))? else { return Ok(None) };
         self.proposer.settled(barrier).await?;
-        // Of a leadership that is over, what was settled may still be committed by another.
+        // If this replica has lost leadership, another leader may still commit the settled entries.
         let leads = token.is_some() && self.group.leadership().token == token;
         if leads {
             Mark::LeaseAfterSettling.hit();
@@ -168,13 +170,16 @@ impl Replica {
         self.group.applied(index).await.map_err(|error| self.read_error(error))
     }
 
-    /// Closes a time that is above every commit timestamp given in the range so far (INV-4): a replica that has applied
-    /// the log up to the position has every entry stamped up to the time, for ever.
+    /// Closes a timestamp above all commit timestamps assigned in the range so far (INV-4). A replica that
+    /// has applied the log up to the returned position has every entry that will ever commit at or below that
+    /// timestamp.
     ///
-    /// The time is taken first, between two entries of this leader's. The round that follows shows that a
-    /// quorum has heard from this leadership when its clock was there, so that every later leader stamps
-    /// above; and by the end everything this leader had stamped is applied here. An error if this replica
-    /// does not lead, or is not known to. [`ReplicaParts::closes`] does it for many at once.
+    /// The timestamp is taken first, between two entries of this leader. The following round proves that a
+    /// quorum has received this leader's clock at or above it, so every later leader assigns higher
+    /// timestamps. When this returns, all earlier entries of this leader are applied here.
+    ///
+    /// Fails unless this replica is confirmed as the leader. [`ReplicaParts::closes`] shares one call among
+    /// many requests.
     pub(crate) async fn close(&self) -> Result<(LogPosition, Timestamp), Error> {
         let barrier = self.proposer.barrier().await?;
         let round = async {
@@ -185,7 +190,8 @@ impl Replica {
         };
         let (index, ()) = futures::try_join!(round, self.proposer.settled(barrier))?;
         self.applied(index).await?;
-        // Committed, so it is in the log of every later leader; and at or above all that was to be closed.
+        // This position is committed, so every later leader has it. It is at or after every entry that the
+        // timestamp covers.
         let (at, _) = self.group.applied_position();
         Ok((at, barrier.time))
     }
@@ -209,7 +215,7 @@ impl Replica {
         }
     }
 
-    /// The error of a request that too few voters answered.
+    /// The `NO_QUORUM` error for this range.
     pub(crate) fn no_quorum(&self, silent: Vec<NodeId>) -> Error {
         no_quorum(self.id(), self.group.voters().len(), silent)
     }
@@ -221,7 +227,7 @@ impl Replica {
     }
 }
 
-/// The error of a request to a range of so many voters, of whom too few answer.
+/// The `NO_QUORUM` error for a range with `voters` voters, of which `silent` are unreachable.
 pub(crate) fn no_quorum(range: RangeId, voters: usize, mut silent: Vec<NodeId>) -> Error {
     silent.sort_unstable();
     let missing = MissingQuorum { range, needed: voters as u32 / 2 + 1, silent };

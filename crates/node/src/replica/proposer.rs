@@ -1,17 +1,16 @@
-//! The one place where a range's entries are stamped, ordered and handed to Raft (INV-3).
+//! The only place that timestamps a range's entries, orders them and proposes them to Raft (INV-3).
 //!
 //! ```text
 //!   operations ─▶ [ queue ] ─▶ as many as are waiting ─▶ one Entry: stamp, encode, propose ─▶ Raft
 //!                                                               └── one task per range ──┘
 //! ```
 //!
-//! Commands are gathered *before* Raft, because what costs there is the entry, not the command: while
-//! entries are under way up to the limit, the next one fills up. On a fast network few entries are let
-//! under way, so that they are large; over an ocean many, so that none waits for a round trip that is
-//! not its own.
+//! Operations are batched *before* Raft, because Raft's cost is per entry. While the number of entries in
+//! flight is at its limit, the next entry fills up. On a fast network the limit is low, so that entries are
+//! large. Over a wide area it is high, so that no entry waits for the round trip of another.
 //!
-//! The same section gives times to be closed (INV-4): what it stamped before is told apart from what it will
-//! stamp after.
+//! The same task provides the timestamps to close (INV-4). A [`Barrier`] separates the entries that it has
+//! already timestamped from all later ones.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,15 +36,15 @@ use crate::host::clock::Clock;
 const OPERATIONS_MAX: usize = 1024;
 /// ... and this many bytes of keys and values, unless a single operation has more.
 const BYTES_MAX: usize = 1 << 20;
-/// Entries under way at once where a commit takes less than [`FAST_COMMIT`], and where it takes more.
+/// The limit of entries in flight if a commit takes less than [`FAST_COMMIT`], and if it takes longer.
 const IN_FLIGHT: (usize, usize) = (2, 16);
-/// Nodes with a shorter round trip are in one place.
+/// Nodes with a shorter round trip count as one site.
 const NEAR: Duration = Duration::from_millis(2);
 /// How long a new leader waits for its first quorum.
 const FIRST_ROUND: Duration = Duration::from_secs(5);
 const FAST_COMMIT: Duration = Duration::from_millis(5);
 
-/// An operation's answer: its reply and where it stands in the log.
+/// The result of an operation, with the log position and commit timestamp of its entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Written {
     pub(crate) reply: Reply,
@@ -53,13 +52,13 @@ pub(crate) struct Written {
     pub(crate) stamp: CommitTimestamp,
 }
 
-/// What waits to be in an entry.
+/// A proposal that is queued for the next log entry.
 enum Proposal {
     Operation {
         operation: Box<Operation>,
         answer: oneshot::Sender<Result<Written, Error>>,
     },
-    /// Deltas for the base; ahead of every operation that comes after.
+    /// Deltas to fold into the base, ahead of every operation queued later.
     Fold {
         segments: Vec<Segment>,
         answer: Done,
@@ -74,23 +73,23 @@ enum Proposal {
 /// Receives the entry's position once this replica has applied it, or the reason for the failure.
 type Done = oneshot::Sender<Result<LogPosition, Error>>;
 
-/// A time between two entries of this leader: see [`Proposer::barrier`].
+/// A timestamp between two entries of this leader. See [`Proposer::barrier`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Barrier {
-    /// Above every commit timestamp given before, below every one given after.
+    /// Above every earlier commit timestamp, and below every later one.
     pub(crate) time: Timestamp,
-    /// How many entries had been stamped.
+    /// The number of entries proposed before the barrier.
     proposed: u64,
-    /// Under which leadership it was taken.
+    /// The leadership under which the barrier was taken.
     token: LeaderToken,
 }
 
-/// What became of the entries so far.
+/// The progress of the entries proposed so far.
 #[derive(Clone, Copy, Default, Debug)]
 struct Settled {
-    /// The first so many have been answered, or have failed.
+    /// The first `count` entries have been applied or have failed.
     count: u64,
-    /// The latest leadership under which one was lost: appended, with unknown outcome.
+    /// The latest leadership that lost an entry: the entry was appended, and its outcome is unknown.
     lost_under: Option<LeaderToken>,
 }
 
@@ -121,8 +120,8 @@ impl Proposer {
         (Self { queue, barriers, settled }, run)
     }
 
-    /// A time of this leader's that separates what it has stamped from what it will stamp. An error if this
-    /// replica does not lead.
+    /// Returns a barrier between this leader's past and future entries. Fails if this replica is not the
+    /// leader.
     pub(crate) async fn barrier(&self) -> Result<Barrier, Error> {
         let (answer, received) = oneshot::channel();
         let gone =
@@ -131,19 +130,20 @@ impl Proposer {
         received.await.unwrap_or_else(|_| Err(gone()))
     }
 
-    /// Resolves once every entry that was stamped before the section, under its leadership, is applied here,
-    /// or certainly was not appended.
+    /// Resolves once every entry before the barrier, under the same leadership, is applied here or was
+    /// definitely not appended.
     ///
     /// # Errors
-    /// One was lost with the leadership: another leader may yet commit it, stamped below the section.
+    /// An entry was lost with the leadership. Another leader may still commit it, with a timestamp below the
+    /// barrier.
     pub(crate) async fn settled(&self, barrier: Barrier) -> Result<(), Error> {
         let mut settled = self.settled.clone();
         if settled.borrow().count < barrier.proposed {
             Mark::SectionWaits.hit();
         }
         let now = settled.wait_for(|settled| settled.count >= barrier.proposed).await;
-        // What was lost under an earlier leadership is in the log by now, below the first entry of this one,
-        // or will never be.
+        // An entry lost under an earlier leadership either precedes this leader's first entry or will never
+        // commit.
         match now.map(|settled| settled.lost_under) {
             Ok(lost) if lost < Some(barrier.token) => Ok(()),
             Ok(_) => Err(Error::new(
@@ -156,7 +156,7 @@ impl Proposer {
         }
     }
 
-    /// Proposes an operation and waits for its answer.
+    /// Proposes an operation and waits for its result.
     pub(crate) async fn propose(&self, operation: Operation) -> Result<Written, Error> {
         let (answer, received) = oneshot::channel();
         let operation = Box::new(operation);
@@ -165,8 +165,8 @@ impl Proposer {
         received.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Queues a fold, before this returns, and resolves once it is applied here: ahead of every operation that
-    /// is proposed after this call.
+    /// Queues a fold immediately, ahead of every operation proposed after this call. The future resolves when
+    /// this replica has applied it.
     pub(crate) fn fold(
         &self,
         segments: Vec<Segment>,
@@ -203,14 +203,14 @@ impl Proposer {
     }
 }
 
-/// Its holder is in the section.
+/// Assigns commit timestamps and barriers. Only the proposer's task holds it, which orders them.
 struct Stamper {
     group: Group,
     keyspace: KeyspaceId,
     clock: Clock,
     node: NodeId,
     stamped_under: Option<LeaderToken>,
-    /// How many entries it has stamped.
+    /// The number of entries proposed.
     proposed: u64,
 }
 
@@ -228,9 +228,9 @@ async fn run(
     let mut commit_takes = Duration::ZERO;
     let mut held: Option<Proposal> = None;
     let stalls_after = stamper.group.settings().election_timeout_max;
-    // No entry that is under way has ended for long, and what waits would be refused.
+    // Set when the entries in flight have stalled and Raft would reject new proposals.
     let mut refuses = false;
-    // When one ended last, or was looked at for that.
+    // The time of the last progress, or of the last check for a stall.
     let mut moved = Instant::now();
     loop {
         let limit = in_flight_max(commit_takes, peers.round_trip_max());
@@ -245,7 +245,7 @@ async fn run(
                     settled.lost_under = settled.lost_under.max(lost);
                 });
                 if let Some(took) = took {
-                    // Follows a change within a few commits and forgets a hiccup as fast.
+                    // A moving average that follows a change, and forgets an outlier, within a few commits.
                     commit_takes = (commit_takes * 3 + took) / 4;
                 }
                 continue;
@@ -258,15 +258,15 @@ async fn run(
                 Some(first) => first,
                 None => return,
             },
-            // Not from here on: requests for sections would put it off for ever.
+            // Count from `moved`, not from now: barrier requests would otherwise postpone the check forever.
             () = sleep_until(moved + stalls_after), if is_full && !refuses => {
                 (refuses, moved) = (stamper.refusal().is_some(), Instant::now());
                 continue;
             }
         };
         if is_full {
-            // Raft refuses what comes now, but keeps what it has: without this the next would wait behind it, and
-            // its error could not say that it was never proposed.
+            // Raft rejects new proposals but keeps those in flight. Fail this one now. Otherwise it would
+            // wait behind them and time out with an unknown outcome, although it was never proposed.
             match stamper.refusal() {
                 Some(error) => {
                     first.fail(&error);
@@ -279,7 +279,8 @@ async fn run(
         match &body {
             Body::Write(write) => host.metrics.observe_entry(write.operations.len()),
             Body::Sweep(_) => {}
-            // Requests wait until followers apply these. The child of a split has no quorum before.
+            // Requests wait until followers apply these entries. Until then, the child of a split has no
+            // quorum.
             _ => stamper.group.hurry(),
         }
         match stamper.append(body).await {
@@ -312,13 +313,13 @@ async fn run(
     }
 }
 
-/// How many entries may be under way. Between near nodes a slow commit means load, which more and smaller entries would
-/// only raise.
+/// The limit of entries in flight. Between nearby nodes a slow commit indicates load, which more and smaller
+/// entries would only increase.
 fn in_flight_max(commit_takes: Duration, round_trip: Duration) -> usize {
     if commit_takes < FAST_COMMIT || round_trip < NEAR { IN_FLIGHT.0 } else { IN_FLIGHT.1 }
 }
 
-/// What one entry does, and who waits for it.
+/// The body of one entry, and the callers that wait for it.
 struct Batch {
     body: Body,
     answers: Answers,
@@ -355,7 +356,8 @@ async fn next(
     }
 }
 
-/// `first` and what else is waiting, as far as it fits; what does not is held for the next entry.
+/// Batches `first` with the queued proposals that fit. The first that does not fit is held for the next
+/// entry.
 fn gather(
     first: Proposal,
     held: &mut Option<Proposal>,
@@ -370,7 +372,7 @@ fn gather(
         bytes += proposal.size();
         let fits = bytes <= BYTES_MAX && write.operations.len() < OPERATIONS_MAX;
         match proposal {
-            // No request waits for it any more, and it was never proposed.
+            // The request has given up, and the operation was never proposed.
             Proposal::Operation { answer, .. } if answer.is_closed() && !is_first => {}
             proposal if !fits && !is_first => {
                 *held = Some(proposal);
@@ -399,7 +401,7 @@ fn gather(
 }
 
 impl Proposal {
-    /// It was not proposed.
+    /// Fails a proposal that never reached Raft.
     fn fail(self, error: &Error) {
         match self {
             Self::Operation { answer, .. } => drop(answer.send(Err(error.clone()))),
@@ -409,7 +411,7 @@ impl Proposal {
         }
     }
 
-    /// About how many bytes it brings.
+    /// The approximate size in bytes.
     fn size(&self) -> usize {
         match self {
             Self::Operation { operation, .. } => operation.size(),
@@ -420,7 +422,7 @@ impl Proposal {
 }
 
 impl Stamper {
-    /// Why nothing can be proposed: this replica does not lead, or a quorum is silent.
+    /// Returns an error if nothing can be proposed: this replica is not the leader, or cannot reach a quorum.
     fn refusal(&self) -> Option<Error> {
         let status = self.group.status();
         let range = self.group.range();
@@ -432,7 +434,7 @@ impl Stamper {
         (!has_quorum).then(|| into_error(range, ProposeError::NoQuorum))
     }
 
-    /// A time between what it has stamped and what it will stamp.
+    /// Takes a barrier at the current time.
     async fn barrier(&self) -> Result<Barrier, Error> {
         let leadership = self.group.leadership();
         let token =
@@ -440,7 +442,7 @@ impl Stamper {
         Ok(Barrier { time: self.clock.now().await?, proposed: self.proposed, token })
     }
 
-    /// Stamps an entry and hands it to Raft.
+    /// Timestamps an entry and proposes it to Raft.
     async fn append(
         &mut self,
         body: Body,
@@ -452,8 +454,8 @@ impl Stamper {
         let leadership = group.leadership();
         let token = leadership.token.ok_or_else(|| not_leader(group.range(), leadership.leader))?;
         if *stamped_under != Some(token) {
-            // Raft takes entries of a leader only once a quorum has answered it, and refuses those before:
-            // one round of messages, rather than an error to a client who has done nothing wrong.
+            // Raft rejects a new leader's entries until a quorum has replied to it. Wait for that round
+            // instead of failing the client's request.
             let first_round = async { group.applied(group.read_index(FIRST_ROUND).await?).await };
             let late = |_| ReadError::NoQuorum { heard: Vec::new() };
             let first_round = timeout(FIRST_ROUND, first_round).await.map_err(late).flatten();
@@ -462,12 +464,13 @@ impl Stamper {
                 ReadError::NoQuorum { .. } => into_error(group.range(), ProposeError::NoQuorum),
                 ReadError::Stopped => not_leader(group.range(), None),
             })?;
-            // A new leader is above every commit timestamp in its own log before it gives its first (INV-3 ii).
+            // A new leader advances its clock past every commit timestamp in its log before it assigns one
+            // (INV-3 ii).
             clock.merge(group.stamp_max().time).await?;
             *stamped_under = Some(token);
         }
-        // The births, and the clocks of sessions, were merged when the requests came in, so the commit timestamp is
-        // above each.
+        // Births and session clocks were merged when the requests arrived, so the commit timestamp is above
+        // them.
         let time = match &body {
             Body::Write(Write { operations, .. })
                 if InjectedBug::StampOutsideSection.is_on() && !operations.is_empty() =>
@@ -538,7 +541,7 @@ mod tests {
         (Proposer { queue, barriers, settled }, settle)
     }
 
-    /// Entries 0 and 1 were stamped before it, under the leadership of term 3.
+    /// A barrier after entries 0 and 1, in term 3.
     fn barrier() -> Barrier {
         Barrier { time: Timestamp::from_ms(9), proposed: 2, token: leadership(3) }
     }
@@ -565,7 +568,8 @@ mod tests {
         );
     }
 
-    /// The next leader may commit it, stamped below the section: a time closed then would lie (INV-4).
+    /// The next leader may commit the entry below the barrier, which would violate a timestamp closed there
+    /// (INV-4).
     #[tokio::test]
     async fn a_barrier_fails_if_its_leader_has_lost_an_entry() {
         let (proposer, settle) = proposer();

@@ -1,17 +1,17 @@
-//! Questions about a range that many requests share: one is asked for all that wait.
+//! Shares one call among all requests that wait for the same result.
 //!
 //! ```text
-//!   requests ─▶ rounds (rule) ─▶ ask ─▶ the answer, for all requests that came before it was asked
+//!   requests ─▶ rounds (rule) ─▶ call ─▶ one result, for all requests that arrived before the call started
 //! ```
 //!
-//! | question | asked by | of whom | answer |
+//! | call | used by | contacts | result |
 //! | --- | --- | --- | --- |
-//! | read index | strict reads, closed timestamps | a quorum | which entry must be applied |
-//! | lease | strict reads where leases are on | no node | the same, or that it does not hold |
+//! | read index | strict reads, closed timestamps | a quorum | the entry that must be applied |
+//! | lease | strict reads if leases are on | no node | the same, or none if the lease has expired |
 //! | close | sequential reads of all replicas, refreshes | the leader's own log and a quorum | a closed timestamp |
 //!
-//! A strict read takes effect at a moment after it arrived, at which no other node led; its snapshot is taken later
-//! and holds everything that was committed then.
+//! A strict read takes effect at a moment after its arrival at which no other node was the leader. Its
+//! snapshot is taken later, and contains every entry committed by that moment.
 //!
 //! Source: Ongaro, *Consensus: Bridging Theory and Practice*, 6.4.
 
@@ -22,10 +22,10 @@ use latitude_consistency::{NextRound, Rounds};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-/// `None`: no request waits, the answer is wanted all the same.
+/// `None` is a nudge: it starts a round, but no request waits for the result.
 type Waiter<T, E> = Option<oneshot::Sender<Result<T, E>>>;
 
-/// One kind of question about one range. Cheap to clone; clones share their rounds.
+/// One kind of call for one range. Cheap to clone; clones share their rounds.
 pub(crate) struct SingleFlight<T, E> {
     queue: mpsc::UnboundedSender<Waiter<T, E>>,
     /// The error once the loop has ended.
@@ -39,7 +39,7 @@ impl<T, E: Clone> Clone for SingleFlight<T, E> {
 }
 
 impl<T: Clone + Send + 'static, E: Clone + Send + 'static> SingleFlight<T, E> {
-    /// The questions, and the loop that the caller must run for them. `call` asks one.
+    /// Returns the handle, and the loop that the caller must run for it. `call` performs one round.
     pub(crate) fn new(
         gone: E,
         call: impl Fn() -> BoxFuture<'static, Result<T, E>> + Send + 'static,
@@ -48,16 +48,16 @@ impl<T: Clone + Send + 'static, E: Clone + Send + 'static> SingleFlight<T, E> {
         (Self { queue, gone }, run(call, arrivals))
     }
 
-    /// The answer to a question that is asked after this call.
+    /// Returns the result of a round that starts after this call.
     pub(crate) async fn call(&self) -> Result<T, E> {
         let (waiter, answer) = oneshot::channel();
         self.queue.send(Some(waiter)).map_err(|_| self.gone.clone())?;
         answer.await.unwrap_or_else(|_| Err(self.gone.clone()))
     }
 
-    /// Has the question asked, and waits for nothing.
+    /// Requests a round without waiting for it.
     pub(crate) fn nudge(&self) {
-        // Without requests the answer is not needed.
+        // If the loop has ended, the result is not needed.
         let _ = self.queue.send(None);
     }
 }
@@ -95,7 +95,7 @@ async fn run<T: Clone, E: Clone>(
             },
             () = sleep_until(due.unwrap_or(began)), if due.is_some() => {}
         }
-        // If no request waits, one entry is enough; while a link is slow they must not pile up.
+        // Drop cancelled waiters and all nudges but one, so that they do not pile up on a slow link.
         let mut nudges = 0;
         rounds.retain(|waiter| match waiter {
             Some(waiter) => !waiter.is_closed(),
@@ -125,7 +125,7 @@ mod tests {
 
     const TAKES: Duration = Duration::from_millis(100);
 
-    /// Questions whose answer is how many were asked before, and that count.
+    /// A call that returns the number of earlier calls, and the counter.
     fn counted() -> (SingleFlight<u32, ()>, Arc<AtomicU32>) {
         let calls = Arc::new(AtomicU32::new(0));
         let count = Arc::clone(&calls);

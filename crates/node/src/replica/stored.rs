@@ -1,20 +1,22 @@
-//! Which replicas the store holds, and which directories may change that.
+//! Tracks the replicas in the store, and decides which versions of the directory may create or delete them.
 //!
-//! The directory says which replicas a node is to have. A node does not keep it over a restart, and hears of it from
-//! others that may have missed the latest, so it may begin an incarnation with an older one than it has seen before:
+//! The directory lists the replicas that a node should have. After a restart the node fetches it from peers,
+//! which may be behind. So the node may see an older version than it saw before the restart:
 //!
 //! ```text
 //!   entries of the meta range: ···── 90 ──···── 100: R is created ──···── 110: R is dropped ──···▶
 //!                                    │                             │
-//!                        says nothing of R,                        has R, whose rows were deleted
-//!                        which may live here                       here if 110 was seen before
+//!                        does not list R,                          lists R, whose rows were deleted
+//!                        which may be stored here                  here if 110 was seen before
 //! ```
 //!
-//! To delete R by the directory of 90 would lose what it has acknowledged; to make it again by one below 110 would
-//! bring it back empty, under an id that has voted. So the store notes the newest directory by which a replica was made
-//! or deleted, in the same batch, and an older one changes nothing. Versions are indexes of the meta range's log, and
-//! numbers of ranges are never used again: what a directory at or above the note lacks was dropped, and for ever.
-//! The exception is the child of a split, whose replicas exist before its record. The reconciler keeps those.
+//! Deleting R because of version 90 would lose acknowledged writes. Recreating R from a version below 110
+//! would bring it back empty, under an id that has voted. So each batch that creates or deletes a replica
+//! also stores the directory's version, and an older directory changes nothing.
+//!
+//! Versions are indexes in the meta range's log, and range ids are never reused. So a range that is missing
+//! from a directory at or above the stored version was dropped permanently. The exception is the child of a
+//! split, whose replicas exist before its record. The reconciler keeps those.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +30,8 @@ use crate::cluster::identity::IdentityError;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct StoredReplicas {
     stored: BTreeMap<RangeId, ReplicaId>,
-    /// The version of the newest directory by which they were changed; `None`: a version of Latitude that did not note
-    /// it made them, so any of them may be newer than any directory.
+    /// The version of the newest directory that created or deleted a replica. `None` if an older release
+    /// wrote the store without it: any replica may then be newer than any directory.
     changed_by: Option<u64>,
 }
 
@@ -56,8 +58,8 @@ impl StoredReplicas {
         Ok(Self { stored, changed_by })
     }
 
-    /// Where no directory is noted yet, begins with one that lacks no replica, and so is not older than any; for a
-    /// store without replicas any directory will do. `None`: there is nothing to write.
+    /// Stores the first version, if there is none and `directory` lists every stored replica. Such a
+    /// directory is not older than any of them. Returns `None` if there is nothing to write.
     pub(crate) fn init_version(&mut self, directory: &Directory) -> Option<Batch> {
         let lacks_one = || self.stored.keys().any(|range| directory.range(*range).is_none());
         if self.changed_by.is_some() || lacks_one() {
@@ -69,7 +71,7 @@ impl StoredReplicas {
         Some(batch)
     }
 
-    /// The replica of the range that is there.
+    /// The stored replica of a range.
     pub(crate) fn of(&self, range: RangeId) -> Option<ReplicaId> {
         self.stored.get(&range).copied()
     }
@@ -87,23 +89,24 @@ impl StoredReplicas {
         self.iter().filter(|(range, _)| directory.range(*range).is_none())
     }
 
-    /// Whether a replica of the range is there.
+    /// Whether any replica of the range is stored.
     pub(crate) fn has(&self, range: RangeId) -> bool {
         self.stored.contains_key(&range)
     }
 
-    /// Whether the replica is there.
+    /// Whether exactly this replica is stored.
     pub(crate) fn contains(&self, range: RangeId, replica: ReplicaId) -> bool {
         self.stored.get(&range) == Some(&replica)
     }
 
-    /// Whether this directory may have replicas made that are not there: an older one does not know what was dropped.
+    /// Whether this directory is new enough to create replicas. An older one may list ranges that were
+    /// dropped.
     pub(crate) fn may_create_from(&self, directory: &Directory) -> bool {
         self.changed_by.is_none_or(|version| directory.version() >= version)
     }
 
-    /// The replicas that this directory does not name: their ranges were dropped, or have other replicas. An older
-    /// directory does not know what was created.
+    /// The stored replicas that this directory does not list, because their ranges were dropped or moved.
+    /// Empty for an older directory, which may lack new ranges.
     pub(crate) fn unwanted_in(&self, directory: &Directory) -> Vec<(RangeId, ReplicaId)> {
         if self.changed_by.is_none_or(|version| directory.version() < version) {
             return Vec::new();
@@ -114,7 +117,7 @@ impl StoredReplicas {
         self.iter().filter(|stored| !is_wanted(stored)).collect()
     }
 
-    /// Notes that a replica is made by this directory.
+    /// Records that this directory creates a replica.
     pub(crate) fn stage_create(
         &self,
         range: RangeId,
@@ -126,15 +129,16 @@ impl StoredReplicas {
         self.stage_version(directory, batch);
     }
 
-    /// Notes that a replica is deleted by this directory.
+    /// Records that this directory deletes a replica.
     pub(crate) fn stage_delete(&self, range: RangeId, directory: &Directory, batch: &mut Batch) {
         batch.delete(Column::Node, key::node::replica(range));
         self.stage_version(directory, batch);
     }
 
-    /// Notes that replicas are made or deleted by this directory.
+    /// Records the version of a directory that creates or deletes replicas.
     pub(crate) fn stage_version(&self, directory: &Directory, batch: &mut Batch) {
-        // Where it is not known how new the other replicas are, this would say that they are no newer.
+        // Without a stored version the other replicas may be newer than this directory. Writing one would
+        // hide that.
         if self.changed_by.is_some() {
             let version = directory.version().to_be_bytes().to_vec();
             batch.put(Column::Node, key::node::directory(), version);
@@ -148,7 +152,7 @@ pub(crate) fn is_kept(stored: ReplicaId, record: &RangeRecord) -> bool {
     record.held().any(|held| held.node == stored.node && held.generation <= stored.generation)
 }
 
-/// Notes that a replica is there.
+/// Records that the store holds a replica.
 pub(crate) fn stage_replica(range: RangeId, replica: ReplicaId, batch: &mut Batch) {
     let generation = replica.generation.0.to_be_bytes().to_vec();
     batch.put(Column::Node, key::node::replica(range), generation);
@@ -186,7 +190,7 @@ mod tests {
         }
     }
 
-    /// The directory of an entry of the meta range, with these ranges, each of a keyspace of its own.
+    /// A directory with this version and these ranges, each in its own keyspace.
     fn directory(version: u64, ranges: &[RangeId]) -> Directory {
         let rows = ranges.iter().flat_map(|range| {
             let id = KeyspaceId(range.0 as u32);
@@ -219,7 +223,7 @@ mod tests {
             Self(MemoryEngine::open(&MemoryDisk::new()).unwrap())
         }
 
-        /// The replicas as a node finds them that hears of this directory.
+        /// Loads the replicas like a node that has received this directory.
         fn replicas(&self, directory: &Directory) -> StoredReplicas {
             let mut replicas = StoredReplicas::load(&self.0, NODE).unwrap();
             if let Some(batch) = replicas.init_version(directory) {
@@ -245,7 +249,7 @@ mod tests {
             self.0.write(batch).unwrap();
         }
 
-        /// As a version left it that noted no directories.
+        /// Removes the stored version, as in a store of an older release.
         fn forget(&self) {
             let mut batch = Batch::new();
             batch.delete(Column::Node, key::node::directory());
@@ -304,7 +308,7 @@ mod tests {
         store.forget();
         let stale = directory(90, &[OLD]);
         assert_eq!(store.dropped_in(&stale), []);
-        // What is made by such a directory does not make it new.
+        // Creating a replica from the stale directory must not store its version.
         assert!(store.replicas(&stale).may_create_from(&stale));
         store.create(RangeId(9), &stale);
         assert_eq!(store.dropped_in(&stale), []);

@@ -1,12 +1,12 @@
-//! Reads at level causal and eventual: from base and overlay of this replica.
+//! Causal and eventual reads, from this replica's base and overlay.
 //!
 //! ```text
-//!   what may be shown (V) ─▶ one snapshot of the base ─▶ session's past met? ─ yes ─▶ base + overlay, merged
+//!   visible deltas (V) ─▶ one snapshot of the base ─▶ session's deps met? ─ yes ─▶ base + overlay, merged
 //!          ▲                                                  │ no
-//!          └── origins nudged, times closed, or time passes ◀─┘
+//!          └── nudge origins, close timestamps, or wait ◀─────┘
 //! ```
 //!
-//! An eventual read asks nothing: it gets what is durable here.
+//! An eventual read has no dependencies. It returns the state that is durable on this node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,16 +25,16 @@ use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::handle::Replica;
 use crate::streams::{behind_told, demand_of, has_logs, unmet_logs};
 
-/// A read whose session is met by what this replica holds and shows.
+/// The evidence for a read whose dependencies are covered by this replica's watermarks.
 fn by_watermarks() -> ReadEvidence {
     ReadEvidence::in_log(v1::Proof::Watermarks)
 }
 
-/// What of a session's dependency set is not here.
+/// A dependency of the session that this node lacks.
 enum Unmet {
-    /// Local writes of this node.
+    /// Local writes of this origin.
     Stream(NodeId),
-    /// Entries of these ranges, or that there are none.
+    /// Log entries of these ranges, or the proof that there are none.
     Logs(Vec<Replica>),
 }
 
@@ -42,7 +42,7 @@ impl Serving<'_> {
     pub(crate) async fn eventual_read(&self) -> Result<Answer, Error> {
         let age = self.ensure_fresh(false).await?;
         let span = self.request.span();
-        // Before the look: what arrives after it is not in the answer.
+        // Check before the read: writes that arrive later are not in the result.
         let covers_session = self.wants_full_receipt() && self.deps_are_met();
         let shown = self.kv.streams.eventual_look(self.handle.id(), &span);
         let session_effect = SessionEffect::Eventual;
@@ -56,14 +56,15 @@ impl Serving<'_> {
     pub(crate) async fn causal_read(&self) -> Result<Answer, Error> {
         self.handle.closed_timestamps.record_read();
         if self.handle.has_streams() {
-            // Tokens omit what every origin has, and others need not have it (INV-12).
+            // Tokens omit the writes that all origins have. A replica that is not an origin may lack them
+            // (INV-12).
             self.own_origin(self.short_deadline()).await?;
         }
         let session = self.request.session.as_ref();
         self.wait_until_met(|| self.unmet_in_range(session)).await?;
         let age = self.ensure_fresh(true).await?;
         if self.handle.has_streams() {
-            // It may have been sealed while this waited; soon after nothing is held here any more.
+            // The origin may have been sealed during the wait. Its deltas are dropped soon after that.
             self.own_origin(Instant::now()).await?;
         }
         let span = self.request.span();
@@ -77,7 +78,7 @@ impl Serving<'_> {
         self.answer_with(shown, age, ReadEvidence { session_effect, visible_to, ..by_watermarks() })
     }
 
-    /// Waits until everything the session follows can be read at this node, in all of its ranges.
+    /// Waits until all dependencies of the session, in all ranges, are readable on this node.
     pub(crate) async fn wait_for_deps(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
@@ -95,8 +96,8 @@ impl Serving<'_> {
         self.wait_until_met(unmet).await
     }
 
-    /// INV-7 for this range: the streams of its origins shown as far as the session has seen, its log and the floor
-    /// met.
+    /// Checks INV-7 for this range: its origins' streams are visible as far as the session has seen, and its
+    /// log has reached the session's entry and floor.
     fn unmet_in_range(&self, session: Option<&Token>) -> Option<Unmet> {
         let past = session.filter(|_| !InjectedBug::SeenIgnored.is_on())?.past();
         self.unmet_logs_of_range(past).or_else(|| {
@@ -105,13 +106,14 @@ impl Serving<'_> {
         })
     }
 
-    /// The log of this range as far as the session follows it; with it the origins are known.
+    /// Checks that this range's log is applied as far as the session requires. The set of origins is then
+    /// known.
     fn unmet_logs_of_range(&self, past: &Dependencies) -> Option<Unmet> {
         let handle = self.handle;
 
-        // The log first: it says which origins there are (pitfall 12).
+        // Check the log first, because it defines the set of origins (pitfall 12).
         let mut demand = demand_of(&self.kv.replicas, handle, past);
-        // And what the session need not say.
+        // Include the entries that tokens may omit.
         demand.own = demand.own.max(self.kv.streams.log_told(handle.id()));
         if !has_logs(handle, demand) {
             return Some(Unmet::Logs(vec![handle.clone()]));
@@ -120,8 +122,8 @@ impl Serving<'_> {
         None
     }
 
-    /// Waits until the session's own writes in this range are here; what they follow need not be. The token does not
-    /// say which of the log's entries are its own: all of them must be here.
+    /// Waits until the session's own writes in this range are here, without their dependencies. The token
+    /// does not distinguish its own log entries from those it has read, so all of them are required.
     pub(crate) async fn wait_for_own_writes(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
@@ -133,13 +135,14 @@ impl Serving<'_> {
         self.wait_until_met(unmet).await
     }
 
-    /// The origins that the applied log of a range has admitted, before anything is concluded from who they are.
+    /// Passes the origins in a range's applied log to the streams. Call this before relying on the set of
+    /// origins.
     pub(crate) fn sync_origins(&self, handle: &Replica) {
         let origins = Arc::clone(&handle.group.origins().borrow());
         self.kv.streams.folded(handle.id(), &origins);
     }
 
-    /// Whether everything the session follows can be read of this range here, now.
+    /// Whether all dependencies of the session in this range are readable here without waiting.
     pub(crate) fn deps_are_met(&self) -> bool {
         self.unmet_in_range(self.request.session.as_ref()).is_none()
     }
@@ -148,7 +151,7 @@ impl Serving<'_> {
         let give_up = self.short_deadline();
         let mut nudged: Option<NodeId> = None;
         loop {
-            // Before the look: what changes after it is noticed.
+            // Subscribe before the check, so that no change is missed.
             let mut changes = self.kv.streams.changes();
             let Some(missing) = unmet() else { return Ok(()) };
             match &missing {
@@ -227,8 +230,8 @@ impl Serving<'_> {
         self.read_from(&reader, ReadEvidence { staleness_ms, ..evidence })
     }
 
-    /// Whether the session's own local writes in the range are in the base, or are known not to be missing from
-    /// it; else the leader has them folded first. Of which origin something is missing.
+    /// Returns an origin that has local writes of the session which this range's base may lack. The leader
+    /// must fold those first.
     pub(crate) fn own_unfolded(&self, reader: &Reader<'_>) -> Option<NodeId> {
         let own = self.request.session.as_ref()?.own();
         if *own == OriginTimestamps::default() {

@@ -1,13 +1,12 @@
-//! Sequential reads: from the replica that was asked, as soon as it knows everything up to the session's
-//! time.
+//! Sequential reads. Any replica serves them, once it has applied all entries up to the session timestamp.
 //!
 //! ```text
-//!   applied, closed ─▶ one snapshot: value, last stamp a ─▶ s ≤ max(a, closed), fresh enough? ─ yes ─▶ answer
-//!          ▲                                                           │ no                    session: max(s, a)
-//!          └── what the leader closes now is applied here ◀── ask ─────┘
+//!   applied, closed ─▶ one snapshot: value, last commit a ─▶ s ≤ max(a, closed), fresh enough? ─ yes ─▶ answer
+//!          ▲                                                           │ no                     session: max(s, a)
+//!          └── apply the log up to it ◀── request a closed timestamp ──┘
 //! ```
 //!
-//! Why that is right: `latitude_consistency::Known`.
+//! `latitude_consistency::Known` explains why this is correct.
 
 use std::time::Duration;
 
@@ -21,10 +20,10 @@ use super::ReadEvidence;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::proposer::not_leader;
 
-/// Pause before a leader that could not close is asked again.
+/// The pause before retrying a leader that could not close a timestamp.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What a replica lacks to answer a sequential read.
+/// The reason why a replica cannot serve a sequential read yet.
 struct Shortfall {
     reason: Reason,
     message: String,
@@ -36,7 +35,7 @@ impl Serving<'_> {
         self.handle.group.wake();
         let give_up = self.short_deadline();
         let mut waited = false;
-        // How long the last question to the leader took.
+        // The duration of the last request to the leader.
         let mut took = None;
         loop {
             let shortfall = match self.answer_by_closed_time(false).await? {
@@ -54,8 +53,8 @@ impl Serving<'_> {
                 self.kv.host.metrics.observe_sequential_wait();
             }
             if self.handle.group.leadership().token.is_some() {
-                // The leader knows all there is once it has applied what it has given; and a quorum's word
-                // that it still leads makes the answer as fresh as any.
+                // The leader is up to date once it has applied its own proposals. A quorum's confirmation of
+                // its leadership then meets any staleness bound.
                 Mark::LeaderReadsStrictly.hit();
                 let read = self.strict_read().await;
                 let lost_quorum =
@@ -72,7 +71,8 @@ impl Serving<'_> {
                 && shortfall.reason == Reason::StalenessUnproved
                 && self.request.staleness_max.is_some_and(|most| took > most)
             {
-                // The answer's age counts from the question, and asking again takes as long.
+                // Staleness counts from the start of the request to the leader, and a retry would take as
+                // long.
                 return Err(self.too_far(shortfall, took));
             }
             Mark::ClosedOnDemand.hit();
@@ -89,9 +89,9 @@ impl Serving<'_> {
         }
     }
 
-    /// Whether nothing is lacking but local writes that the client, which has no session, has not asked for, and the
-    /// leader that would fold them is silent, has no quorum or has had its time. Then the answer is old, as a
-    /// sequential one may be.
+    /// Whether the read may proceed without the local writes of an implicit session, which the client never
+    /// required. It may if nothing else is missing, and the leader is unreachable, has no quorum or has not
+    /// folded them in time. The result is then stale, which a sequential read allows.
     fn may_skip_own_writes(&self, shortfall: &Shortfall, give_up: Instant) -> bool {
         let has_live_leader = || {
             let leader = self.handle.group.leadership().leader;
@@ -103,7 +103,7 @@ impl Serving<'_> {
             && (Instant::now() + PAUSE >= give_up || !has_live_leader())
     }
 
-    /// Has a time closed, and applies everything up to it.
+    /// Requests a closed timestamp, and waits until the log is applied up to it.
     async fn catch_up(&self) -> Result<(), Error> {
         let closed = self.handle.closed_timestamps.demand().await?;
         let gone =
@@ -111,14 +111,15 @@ impl Serving<'_> {
         self.handle.group.applied(closed.at.index).await.map_err(gone)
     }
 
-    /// The answer of what is here now, if it is enough.
+    /// Serves the read from the current state, or returns the reason why that is insufficient.
     ///
-    /// - `without_own`: though local writes of the session are not in the log here yet.
+    /// With `without_own`, the read proceeds even if the session's local writes are not in this replica's
+    /// log.
     async fn answer_by_closed_time(
         &self,
         without_own: bool,
     ) -> Result<Result<Answer, Shortfall>, Error> {
-        // In this order: all that is applied by now is in the snapshot taken after.
+        // Read the applied position first, so that the snapshot contains everything up to it.
         let (applied, _) = self.handle.group.applied_position();
         let closed = self.handle.closed_timestamps.reached(applied);
         if let Some(closed) = closed {
@@ -135,7 +136,8 @@ impl Serving<'_> {
         let clock = self.kv.host.clock.hybrid();
         let is_synced = !self.kv.cluster.peers.is_unsynced();
         let now = self.kv.host.started.elapsed();
-        // What keeps a bound is the question alone. Where there was none, clocks may tell the receipt more.
+        // Only the age of a closed timestamp can satisfy a staleness bound. Without one, clocks may still
+        // give an estimate for the receipt.
         let age = closed.map(|closed| closed.age(now));
         let max_offset = is_synced.then(|| clock.max_offset());
         let staleness = staleness(closed, now, last_stamp, clock.physical_us(), max_offset);
@@ -172,8 +174,8 @@ impl Serving<'_> {
         self.read_from(&reader, ReadEvidence { staleness_ms, closed, ..evidence }).map(Ok)
     }
 
-    /// The error of a replica that is too far from the leader to be as fresh as asked for. Only the leader is
-    /// nearer, so the request is to go there.
+    /// The error for a replica that is too far from the leader to meet the staleness bound. Its hint is the
+    /// leader.
     fn too_far(&self, shortfall: Shortfall, took: Duration) -> Error {
         let message = format!(
             "{}; a round trip to the leader takes {took:?}. Read from the leader, or allow more staleness",
@@ -186,7 +188,7 @@ impl Serving<'_> {
         }
     }
 
-    /// The error of a replica that does not get to know enough.
+    /// The error for a replica that could not catch up.
     fn behind(&self, shortfall: Shortfall, cause: Option<Error>) -> Error {
         Mark::ReadMovedOn.hit();
         let why = match cause {
@@ -199,7 +201,7 @@ impl Serving<'_> {
         if shortfall.reason != Reason::NotFolded {
             return error;
         }
-        // The leader can have them folded.
+        // The leader can fold them.
         let leader = self.handle.group.leadership().leader;
         Error { leader: not_leader(self.handle.id(), leader).leader, ..error }
     }

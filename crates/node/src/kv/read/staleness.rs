@@ -1,12 +1,12 @@
-//! How stale an answer from base and overlay may be, and making it fresher.
+//! Bounds the staleness of a causal or eventual read, and refreshes the replica if the bound is too large.
 //!
 //! ```text
-//!   base:    age of the question whose answer, a closed time, has been reached
-//!   overlay: age of the oldest nudge, among the range's origins, whose answer is held (shown, at level causal)
+//!   base:    age of the request for the latest closed timestamp that the replica has reached
+//!   overlay: age of the oldest nudge, among the range's origins, whose reply is stored (visible, at level causal)
 //!   answer:  the older of both
 //! ```
 //!
-//! Both are counted on this node's own monotonic clock, from before the question left: no other clock is in it.
+//! Both ages use only this node's monotonic clock, and count from before the request was sent.
 
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A read gives up after this many rounds whose replies took longer than its bound.
 const SLOW_ROUNDS_MAX: u32 = 3;
 
-/// What is known of an answer's age, before it is read.
+/// Upper bounds of the replica's staleness, taken before the read.
 struct Age {
-    /// `None`: nothing.
+    /// `None` if unknown.
     base: Option<Duration>,
-    /// Of the oldest stream; `None`: nothing is known of that origin's.
+    /// The origin with the stalest stream, and that stream's age if it is known.
     streams: Option<(NodeId, Option<Duration>)>,
 }
 
@@ -39,16 +39,16 @@ impl Age {
 }
 
 impl Serving<'_> {
-    /// An upper bound of the staleness of what is read after this, if there is one: no more than the request allows.
-    ///
-    /// - `shown`: only what is shown to causal reads will be read.
+    /// Waits until the replica meets the request's staleness bound. Returns an upper bound of the staleness
+    /// of a following read, if one is known and needed. The argument is true if the read uses only causally
+    /// visible deltas.
     ///
     /// # Errors
-    /// [`Reason::StalenessUnproved`] if the request demands more than can be proved here.
+    /// [`Reason::StalenessUnproved`] if this replica cannot prove the bound.
     pub(crate) async fn ensure_fresh(&self, shown: bool) -> Result<Option<Duration>, Error> {
         let most = self.request.staleness_max;
         if most.is_none() && !self.wants_full_receipt() {
-            // The client does not look at it, and most reads are like this.
+            // The common case: the client does not use the bound.
             return Ok(None);
         }
         let age = self.age(shown);
@@ -65,7 +65,7 @@ impl Serving<'_> {
             let asked = Instant::now();
             let round_trip = self.kv.cluster.peers.round_trip_max();
             let again = asked + RETRY_AFTER + 3 * round_trip;
-            // An error of either shows in what is known after.
+            // Errors are ignored: after a failed refresh the age is still too large.
             let refreshed = join(self.refresh_base(), self.refresh_streams(shown, asked));
             let is_answered = timeout_at(again.min(give_up), refreshed).await.is_ok();
             let age = self.age(shown);
@@ -73,7 +73,7 @@ impl Serving<'_> {
                 return Ok(Some(known));
             }
             slow_rounds += u32::from(is_answered);
-            // A busy moment passes, but the distance stays.
+            // A retry can outlast a load spike, but cannot shorten the round trip.
             let is_too_far = is_answered && round_trip >= most;
             if is_too_far || slow_rounds >= SLOW_ROUNDS_MAX || Instant::now() >= give_up {
                 return Err(self.too_old(&age, most));
@@ -83,7 +83,7 @@ impl Serving<'_> {
 
     fn age(&self, shown: bool) -> Age {
         let (applied, _) = self.handle.group.applied_position();
-        // One that is admitted up to there may have taken what is older than the base, and is to be asked.
+        // An origin admitted up to this position may have writes older than the base, so it must be included.
         self.sync_origins(self.handle);
         let closed = self.handle.closed_timestamps.reached(applied);
         let base = closed.map(|closed| closed.age(self.kv.host.started.elapsed()));
@@ -94,7 +94,7 @@ impl Serving<'_> {
 
     async fn refresh_base(&self) {
         if let Ok(closed) = self.handle.closed_timestamps.demand().await {
-            // If the replica leaves this node now, so does the read.
+            // If the replica is removed meanwhile, the read fails later.
             drop(self.handle.group.applied(closed.at.index).await);
         }
     }
@@ -106,7 +106,7 @@ impl Serving<'_> {
             self.kv.streams.nudge(&self.kv.cluster, origin);
         }
         loop {
-            // Before the look: what changes after it is noticed.
+            // Subscribe before the check, so that no change is missed.
             let mut changes = streams.changes();
             match streams.as_of(self.handle.id(), shown) {
                 Some((_, as_of)) if as_of.is_none_or(|as_of| as_of < since) => {}

@@ -1,4 +1,4 @@
-//! Commands as any client may send them.
+//! Fuzzes the parsing of client commands.
 
 use latitude_consistency::Token;
 use latitude_kit::fuzz::fuzz;

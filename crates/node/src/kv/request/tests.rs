@@ -79,7 +79,8 @@ fn swap(expected: v1::compare_and_set::Expected) -> Wire {
     Wire::CompareAndSet(v1::CompareAndSet { key: bytes("k"), expected, new_value })
 }
 
-/// Every write, the operation it is, the types that have it and those where it is checked in the log.
+/// Every kind of write: its wire form, its operation, the types that support it, and the types for which it
+/// is conditional.
 pub(super) fn writes() -> Vec<(Wire, Op, &'static [ValueType], &'static [ValueType])> {
     use ValueType::{Counter, Flag, Map, Register, Set, Siblings};
     let key = bytes("k");
@@ -171,7 +172,7 @@ fn fallback_levels_must_be_weaker_than_the_planned_level() {
     let write = || put("v", "");
     assert_eq!(accepting(write(), &[eventual]), Ok((Level::Causal, vec![Level::Eventual])));
     assert_eq!(accepting(write(), &[sequential]), Err(Reason::ArgumentInvalid));
-    // No more than there are.
+    // More entries than there are levels.
     assert_eq!(accepting(write(), &[eventual; 5]), Err(Reason::ArgumentInvalid));
 }
 

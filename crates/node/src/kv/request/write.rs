@@ -1,4 +1,4 @@
-//! Writes: every one becomes an operation that fits its keyspace's type.
+//! Parses a write into an operation, and validates it against the keyspace.
 
 use bytes::Bytes;
 use latitude_directory::KeyspaceRecord;
@@ -14,7 +14,7 @@ use crate::kv::values;
 /// The longest set element or map field: as long as a key may be.
 const NAME_LEN_MAX: usize = 4096;
 
-/// A command's write, with everything checked that its keyspace says of it.
+/// Parses a command's write, and checks it against the keyspace's type and size limits.
 pub(super) fn parse_write(wire: &Wire, keyspace: &KeyspaceRecord) -> Result<Operation, Error> {
     let none = Bytes::new();
     let (key, op, context) = match wire {
@@ -41,7 +41,7 @@ pub(super) fn parse_write(wire: &Wire, keyspace: &KeyspaceRecord) -> Result<Oper
         }
     };
     let key = Key::from_wire(key)?;
-    // Everything there is may go through the log; whether it may go another way depends on the level.
+    // The log supports every operation. Planning checks later whether the level does.
     op.check(keyspace.value_type, OperationKind::Log)?;
     if !context.is_empty() && keyspace.value_type != ValueType::Siblings {
         let message = format!("a {} has no context: leave it empty", keyspace.value_type);
@@ -102,7 +102,7 @@ fn check_sizes(op: &Op, keyspace: &KeyspaceRecord) -> Result<(), Error> {
     match op {
         Op::Put { value } => fits("value", value),
         Op::CompareAndSet { expected, new_value } => {
-            // No key holds a longer one.
+            // No stored value can be longer.
             if let Expected::Value(value) = expected {
                 fits("expected value", value)?;
             }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster::Cluster;
 use crate::kv::meters;
 
-/// Has another node serve a command, if it can.
+/// Forwards a command to `target`, and turns an error reply into an error.
 pub(super) async fn forward(
     cluster: &Cluster,
     target: NodeId,
@@ -41,7 +41,7 @@ pub(super) async fn forward(
     }
 }
 
-/// What another node says to a command. An error says that the node was not heard.
+/// Sends a command and returns the reply. An error means that no valid reply arrived.
 pub(super) async fn send_command(
     cluster: &Cluster,
     target: NodeId,

@@ -1,5 +1,5 @@
-//! Finds the replica of this node that has a request's keys. The bases here and the directory learn of a split at
-//! different times, and the bases decide.
+//! Finds the replica on this node that holds a request's keys. Replicas and the directory learn of a split at
+//! different times. The replica's applied state decides.
 
 use std::time::Duration;
 
@@ -17,12 +17,13 @@ use crate::replica::handle::Replica;
 /// How long a request waits for the child of a split to open.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The replica to ask for a request that the directory routes to `record`.
+/// Returns the local replica for a request that the directory routes to `record`.
 pub(super) fn replica(kv: &Kv, record: &RangeRecord, request: &Request) -> Option<Replica> {
     match kv.replicas.get(record.id) {
         Some(routed) if has_keys(&routed, request) => Some(routed),
         Some(parent) => by_keys(kv, record, request).or(Some(parent)),
-        // A parent that lags still serves the local levels. Its leader is of no use to the others.
+        // A parent that has not applied the split can still serve causal and eventual requests. The other
+        // levels need the child's leader.
         None => by_keys(kv, record, request).filter(|found| {
             found.group.epoch() > record.epoch || !request.plan.level.writes_through_log()
         }),
@@ -38,7 +39,7 @@ fn has_keys(handle: &Replica, request: &Request) -> bool {
     request.routing_key().is_in(&handle.group.span())
 }
 
-/// Refuses a request whose client would learn a newer route from the directory here.
+/// Rejects a request if the client's route is older than this node's directory.
 pub(super) fn check_route(record: &RangeRecord, request: &Request) -> Result<(), Error> {
     match request.routed_by {
         Some((range, epoch)) if range != record.id && epoch <= record.epoch => {
@@ -76,7 +77,7 @@ pub(super) async fn serve(
         }
         match serve::serve(kv, &handle, request, started).await {
             Err(error) if error.reason == Reason::RangeMoved => {
-                // The base has a split a moment before it is published.
+                // A split is applied to the base shortly before it is published.
                 let mut origins = handle.group.origins();
                 let published =
                     origins.wait_for(|origins| !request.routing_key().is_in(&origins.span));
@@ -99,7 +100,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Whether the replica is a child whose first election is under way.
+/// Whether the replica is the child of a split and is still in its first election.
 fn is_new(handle: &Replica) -> bool {
     handle.record.epoch.0 > 1 && handle.group.applied_position().0.index == 0
 }

@@ -1,13 +1,14 @@
-//! The search for a node that serves a command, on behalf of a client that talks to one node alone.
+//! Searches for a node that can serve a command, on behalf of a client that connects to only one node.
 //!
 //! ```text
-//!   who is named ─▶ this node ─▶ the others that are heard, nearest first ─▶ a pause ─▶ all of them again
+//!   hinted node ─▶ this node ─▶ other reachable nodes, nearest first ─▶ pause ─▶ next round
 //!        ▲                                       │
-//!        └───────────── a hint ──────────────────┘
+//!        └──────────── leader hint ──────────────┘
 //! ```
 //!
-//! It ends with an answer, with an error that no other node can mend, after one round if the range is known to have no
-//! quorum, or shortly before the deadline, so that the client receives the reason.
+//! The search ends with a reply, or with an error that no other node can fix. It ends after one round if the
+//! range is known to have no quorum. Otherwise it ends shortly before the deadline, so that the client
+//! receives the reason.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,49 +25,50 @@ use crate::kv::request::Request;
 use crate::kv::serve::give_up_at;
 use crate::replica::handle::{Replica, no_quorum};
 
-/// Pause before all are asked again: doubles up to the last.
+/// The first and the longest pause between rounds. The pause doubles with each round.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(200));
-/// A request that may be served at a weaker level is after so many pauses.
+/// A request that accepts a weaker level falls back after this many pauses.
 const PAUSES_BEFORE_FALLBACK: u32 = 4;
-/// A silent node is waited for at least so long; with each one that was, twice as long, up to so many times.
+/// The shortest timeout of an attempt. Each timeout doubles the next one, up to [`TIMEOUT_DOUBLINGS_MAX`]
+/// times.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
-/// On top of round trips: the node works.
+/// The time allowed for the other node's work, in addition to round trips.
 const PROCESSING_TIME: Duration = Duration::from_millis(500);
 
-/// What to do next.
+/// The next step of a search.
 pub(super) enum Next {
-    /// Serve it from the replica here.
+    /// Serve the request from the local replica.
     Here,
-    /// Pass it on.
+    /// Forward it to this node.
     Forward(NodeId),
-    /// Wait so long, and look again.
+    /// Wait this long, then continue.
     Pause(Duration),
-    /// It cannot be had in time.
+    /// Fail with this error.
     GiveUp(Error),
 }
 
-/// One search.
+/// The state of the search for one request.
 pub(super) struct Search<'a> {
     cluster: &'a Cluster,
     request: &'a Request,
     began: Instant,
-    /// Nothing is begun after this.
+    /// No attempt starts after this time.
     until: Instant,
-    /// The node that is being asked.
+    /// The node of the current attempt.
     at: Option<NodeId>,
-    /// Who was asked since the last pause.
+    /// The nodes tried since the last pause.
     tried: BTreeSet<NodeId>,
-    /// The node to ask next, as another node said.
+    /// The node to try next, from the hint in the last error.
     hint_target: Option<NodeId>,
-    /// Whether there is nothing to do before a pause.
+    /// Whether the next step is a pause.
     must_pause: bool,
     pauses: u32,
-    /// How many were silent.
+    /// The number of attempts that got no reply.
     timeouts: u32,
-    /// Whether an attempt of a write may have happened.
+    /// Whether an attempt of a write may have taken effect.
     unknown: bool,
-    /// What a node said last, or why none did.
+    /// The last error that a node returned. If none has replied, the first connection error.
     last_error: Option<Error>,
     /// A node's `NO_QUORUM` error.
     no_quorum: Option<Error>,
@@ -91,12 +93,12 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether an attempt of a write may have happened.
+    /// Whether an attempt of a write may have taken effect.
     pub(super) fn may_have_applied(&self) -> bool {
         self.unknown
     }
 
-    /// How long the node that is asked may be silent.
+    /// How long to wait for the reply to the current attempt.
     pub(super) fn attempt_timeout(&self) -> Duration {
         let round_trip = self.at.and_then(|node| self.cluster.peers.state(node).round_trip);
         let attempt_timeout =
@@ -104,7 +106,7 @@ impl<'a> Search<'a> {
         attempt_timeout * 2u32.pow(self.timeouts.min(TIMEOUT_DOUBLINGS_MAX))
     }
 
-    /// What to do next for a key of this range, of which `here` is the replica of this node.
+    /// Chooses the next step. `here` is this node's replica of the range.
     pub(super) fn next(&mut self, record: &RangeRecord, here: Option<&Replica>) -> Next {
         if self.last_error.is_some() && Instant::now() >= self.until {
             return Next::GiveUp(self.timeout_error(record));
@@ -123,13 +125,13 @@ impl<'a> Search<'a> {
         if Some(node) == own { Next::Here } else { Next::Forward(node) }
     }
 
-    /// Notes why the node that was asked has not served it.
+    /// Records the error of the current attempt.
     ///
     /// # Errors
-    /// The error of the whole, if no other node can mend it.
+    /// The final error of the request, if no other node can do better.
     pub(super) fn failed(&mut self, error: Error) -> Result<(), Error> {
         self.unknown |= self.request.operation.is_write() && error.may_have_applied();
-        // What a client routes by it must learn again itself.
+        // A client that sent its own route must refresh that route itself.
         let moved = error.reason == Reason::RangeMoved && self.request.routed_by.is_some();
         if moved || !matches!(error.kind(), Kind::Redirect | Kind::Unavailable) {
             return Err(self.final_error(error));
@@ -139,7 +141,7 @@ impl<'a> Search<'a> {
         }
         self.hint_target = error.leader.as_ref().map(|hint| hint.node);
         if error.reason == Reason::NotFolded && self.hint_target.is_none() {
-            // The leader's own word: no other node can do more.
+            // The error came from the leader, so no other node can do better.
             self.hint_target = self.at;
             self.must_pause = true;
         }
@@ -155,24 +157,26 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// An error of the whole: what an earlier attempt may have done no later refusal undoes.
+    /// Sets the outcome of the final error. A later rejection does not undo an earlier attempt that may have
+    /// taken effect.
     pub(super) fn final_error(&self, error: Error) -> Error {
         let outcome = if self.unknown { Outcome::Unknown } else { error.outcome };
         let is_write = self.request.operation.is_write();
         Error { outcome: if is_write { outcome } else { Outcome::NotApplied }, ..error }
     }
 
-    /// Whether a node is still to be asked in this round, and may answer.
+    /// Whether a node is reachable and has not been tried in this round.
     fn is_candidate(&self, node: NodeId) -> bool {
         !self.tried.contains(&node) && self.cluster.is_live(node) && !self.cluster.is_mute(node)
     }
 
-    /// Whether only the range's leader can serve it.
+    /// Whether only the range's leader can serve the request.
     fn wants_leader(&self) -> bool {
         matches!(self.request.plan.route, Route::ThroughLog | Route::ReadIndex)
     }
 
-    /// The nearest other node that may serve it; before it the one that leads if all is well.
+    /// Returns the nearest other candidate. If the request needs the leader, the preferred leader comes
+    /// first.
     fn nearest(&self, record: &RangeRecord, here: Option<&Replica>) -> Option<NodeId> {
         let active_origins = |handle: &Replica| {
             let origins = handle.group.origins();
@@ -202,14 +206,14 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// All that are heard were asked.
+    /// Ends a round in which all reachable nodes were tried: pauses or gives up.
     fn pause(&mut self, record: &RangeRecord) -> Next {
         if let Some(error) = self.refusal_without_quorum(record) {
             return Next::GiveUp(self.final_error(error));
         }
         let falls_back = self.request.may_fall_back() && self.pauses >= PAUSES_BEFORE_FALLBACK;
-        // In a minority no other answer will come. Of whom a node that has just started has not heard yet, it will
-        // soon.
+        // Retries are useless in a minority partition. Wait for the liveness timeout first, because a node
+        // that has just started has not reached its peers yet.
         let waited_enough = self.began.elapsed() >= self.cluster.liveness_timeout();
         let silent = self.cluster.silent_nodes(&record.voters);
         let is_minority = silent.len() * 2 >= record.voters.len();
@@ -242,7 +246,7 @@ impl<'a> Search<'a> {
         (missing.is_some() && gives_up).then(|| self.timeout_error(record))
     }
 
-    /// The error of a command that no node has served in time.
+    /// The error for a command that no node served in time.
     fn timeout_error(&self, record: &RangeRecord) -> Error {
         let unanswered = || {
             let message =
@@ -250,7 +254,7 @@ impl<'a> Search<'a> {
             Error::new(Reason::Unreachable, message)
         };
         let last = self.last_error.clone().unwrap_or_else(unanswered);
-        // A client that goes nowhere does not need to know where to go.
+        // This client does no routing, so a redirect is useless to it.
         let error = match last.kind() {
             Kind::Redirect => {
                 let message = format!(

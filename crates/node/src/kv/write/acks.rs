@@ -1,4 +1,4 @@
-//! A write is acknowledged once as many replicas have it on disk as its client wants.
+//! Delays the reply to a write until `ack_replicas` replicas have it on disk.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::kv::serve::Serving;
 
-/// How often it is looked who has a log entry on disk, beyond its quorum.
+/// How often to check which replicas beyond the quorum have a log entry on disk.
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
 impl Serving<'_> {
-    /// Refuses what can never be acknowledged, before anything is done.
+    /// Rejects a write that requires more replicas than the range has, before it has any effect.
     pub(crate) fn check_ack_replicas(&self) -> Result<(), Error> {
         let replicas = self.handle.replica_count();
         if self.request.ack_replicas <= replicas {
@@ -25,11 +25,10 @@ impl Serving<'_> {
         Err(Error::new(Reason::ArgumentInvalid, message))
     }
 
-    /// Waits until enough nodes hold a write that has happened, and says which.
+    /// Waits until enough nodes have a completed write on disk, and returns them.
     ///
     /// # Errors
-    /// [`Reason::DeadlineExceeded`], with an outcome that is not known: the write has happened, and is on fewer disks
-    /// than it was to be.
+    /// [`Reason::DeadlineExceeded`] with an unknown outcome: the write took effect, but is on too few disks.
     pub(crate) async fn wait_for_acks(
         &self,
         holders: impl Fn() -> Vec<NodeId>,

@@ -1,5 +1,5 @@
-//! Local writes: taken by this node as an origin of the range, durable here before they are acknowledged, and
-//! folded into the log later.
+//! Causal and eventual writes. This node accepts them as an origin of the range, and syncs them to its disk
+//! before it replies. They are folded into the log later.
 
 use latitude_consensus::Summary;
 use latitude_probe::{InjectedBug, Mark};
@@ -18,25 +18,26 @@ use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::streams::Draft;
 
-/// The most a local write may name of what it ends. It must fit into a message: an id has about thirty bytes.
+/// The most ids that a local write may remove. The write must fit in one message, at about 30 bytes per id.
 const REMOVED_IDS_MAX: usize = 100_000;
 
-/// What a local write finds in the base and the overlay.
+/// The state of a local write's key in the base and the overlay.
 struct Found {
     epoch: Epoch,
     /// The last commit timestamp of the base.
     base: CommitTimestamp,
-    /// A copy of the write is folded.
+    /// Whether a copy of this write is already folded.
     in_base: bool,
     /// The version of a register, if it was read.
     current_version: Option<WriteTime>,
-    /// The ids that the write ends.
+    /// The ids that the write removes.
     named: Vec<OperationId>,
 }
 
 impl Found {
-    /// A write of a register ends nothing and always has room. If it was born after all folded origin timestamps, no
-    /// copy of it is folded: the origin timestamp of a write is above its birth.
+    /// Skips the read where possible. A register write removes no ids and always fits. If its birth is above
+    /// all folded origin timestamps, no copy of it is folded, because a write's origin timestamp is above its
+    /// birth.
     fn without_reading(base: &Summary, key: &Key, birth: Timestamp) -> Option<Self> {
         let Summary { meta, folded_up_to } = base;
         let is_new = meta.value_type == ValueType::Register
@@ -58,7 +59,8 @@ impl Serving<'_> {
         let write = self.accept_write(OperationKind::Local).await?;
         let Accepted { key, op, context, id: WriteId { id, .. }, .. } = write;
         let origin = self.own_origin(self.short_deadline()).await?;
-        // An origin timestamp is above the birth and above the admission: the node that gives it has merged both.
+        // Advance the clock, so that the origin timestamp is above the write's birth and the origin's
+        // admission.
 
         let admitted = async {
             kv.host.clock.admit(write.latest_birth()).await?;
@@ -67,11 +69,12 @@ impl Serving<'_> {
         with_deadline(self.give_up_at(), admitted).await?;
         let is_causal = request.plan.level == Level::Causal;
         if is_causal {
-            // What it is to follow must be here, or reads of it here would wait (pitfall B12).
+            // The write's dependencies must be here first, or local reads of the write would block (pitfall
+            // B12).
             self.wait_for_deps().await?;
         } else if self.removes_local_state(op, !context.is_empty()) {
-            // It follows nothing, but what its own session has done before, it is to end (docs/spec.md, session rule
-            // 4).
+            // An eventual write has no dependencies, but it must remove its session's earlier writes
+            // (docs/spec.md, session rule 4).
             self.wait_for_own_writes().await?;
         }
         let covers_session = is_causal || self.wants_full_receipt() && self.deps_are_met();
@@ -106,7 +109,7 @@ impl Serving<'_> {
                     || kv.streams.holders(handle.record.keyspace, key.as_bytes(), node, position);
                 self.wait_for_acks(holders).await?
             }
-            // A node that has applied as much of the log as is applied here has it.
+            // Every node that has applied the log as far as this one has the write.
             None => self.wait_for_acks(|| kv.streams.have_applied(handle.id(), base)).await?,
         };
         let version = WriteTime::of_local_write(&id);
@@ -118,7 +121,7 @@ impl Serving<'_> {
             receipt.superseded = current_version.is_some_and(|other| other > version);
             receipt.set_duplicate(match duplicate {
                 true => v1::Duplicate::Yes,
-                // Of a register's writes the base knows the winning one.
+                // The base keeps only the winning write of a register.
                 false if receipt.superseded => v1::Duplicate::Unknown,
                 false => v1::Duplicate::No,
             });
@@ -133,7 +136,7 @@ impl Serving<'_> {
                 Some(taken) => {
                     let (origin_node, position) = taken.delta;
                     session.meet_own_write(origin_node, position);
-                    // A node that has applied this knows that there is such an origin.
+                    // A node that has applied the admission knows this origin.
                     session.meet_entry(handle.id(), epoch, taken.admitted);
                 }
                 None => session.meet_entry(handle.id(), epoch, base),
@@ -144,10 +147,10 @@ impl Serving<'_> {
         Ok(Answer { result, receipt, session })
     }
 
-    /// What the write finds of its key here.
+    /// Reads the state of the write's key on this replica.
     ///
     /// # Errors
-    /// The key is not in the range, or has no room for the write.
+    /// The key is outside the range, or the write would exceed a size limit.
     fn find(
         &self,
         key: &Key,
@@ -156,7 +159,7 @@ impl Serving<'_> {
         id: &OperationId,
     ) -> Result<Found, Error> {
         let Self { kv, handle, request, .. } = *self;
-        // Only a full receipt tells whether another write wins.
+        // Only a full receipt reports whether another write wins.
         if !self.wants_full_receipt()
             && let Some(base) = handle.group.summary()
             && let Some(found) = Found::without_reading(&base, key, id.birth)
@@ -164,12 +167,12 @@ impl Serving<'_> {
             return Ok(found);
         }
         let span = KeySpan::of_key(key);
-        // It ends what a read of its level shows here.
+        // The write removes the state that a read at its level would return here.
         let shown = match request.plan.level == Level::Causal {
             true => kv.streams.causal_look(handle.id(), &span),
             false => kv.streams.eventual_look(handle.id(), &span),
         };
-        // Before the look at the base: what is not here any more then is there.
+        // Check the overlay before the base: a delta that leaves the overlay is in the base by then.
         let in_overlay = kv.streams.holds(handle.id(), id);
         let snapshot = handle.group.base(Some(key));
         let reader = snapshot.reader().map_err(internal)?;
@@ -181,7 +184,8 @@ impl Serving<'_> {
         let in_base = reader.knows(key, id).map_err(internal)?;
         let reader = reader.with_deltas(shown);
         let seen = reader.get(key).map_err(internal)?;
-        // What a put of siblings takes the place of is what its client has read; anything else ends what is seen here.
+        // A put of siblings replaces those that its client has read. Any other write removes the state
+        // visible here.
         let current_version = match value_type {
             ValueType::Register => seen.as_ref().and_then(|row| row.state().version),
             _ => None,
@@ -191,7 +195,7 @@ impl Serving<'_> {
             ValueType::Siblings if !context.is_empty() => context.to_vec(),
             _ => seen.named_by(id, op),
         };
-        // A copy of what was taken is answered like the first.
+        // A retry of an accepted write must succeed like the original.
         let is_known = in_base || in_overlay;
         if !is_known && named.len() > REMOVED_IDS_MAX {
             let message = format!(
@@ -207,15 +211,18 @@ impl Serving<'_> {
         Ok(Found { epoch, base, in_base, current_version, named })
     }
 
-    /// Whether the write ends what is seen here. One of siblings with a context ends what its client has read.
+    /// Whether the write removes the state visible here. A write of siblings with a context removes only
+    /// those that its client has read.
     fn removes_local_state(&self, op: &Op, has_context: bool) -> bool {
         let value_type = self.handle.record.value_type;
         let uses_context = value_type == ValueType::Siblings && has_context;
         !uses_context && op.traits().removes_observed.contains(&value_type)
     }
 
-    /// This node as an active origin of the range. A replica is admitted soon after it came, unless a member is silent:
-    /// then that may take long, and clients use another origin.
+    /// Returns this node's origin in the range, if it is active. Waits for its admission until `deadline`.
+    ///
+    /// A new replica is normally admitted quickly. With an unreachable member that can take long, and clients
+    /// use another origin.
     pub(crate) async fn own_origin(&self, deadline: Instant) -> Result<Origin, Error> {
         let node = self.kv.cluster.node()?;
         let mut origins = self.handle.group.origins();
@@ -226,7 +233,7 @@ impl Serving<'_> {
                 Some(origin)
                     if origin.state == OriginState::Active || InjectedBug::SealIgnored.is_on() =>
                 {
-                    // The node that gives origin timestamps must know as much.
+                    // The streams assign origin timestamps, so they must know of the admission too.
                     self.sync_origins(self.handle);
                     return Ok(origin);
                 }
@@ -254,7 +261,7 @@ impl Serving<'_> {
         }
     }
 
-    /// Whether another node that answers takes local writes of the range.
+    /// Whether another reachable node accepts local writes for the range.
     fn another_is_active(&self, origins: &[Origin]) -> bool {
         let is_active = |origin: &Origin| origin.state == OriginState::Active;
         origins.iter().any(|origin| is_active(origin) && self.kv.cluster.is_live(origin.node))

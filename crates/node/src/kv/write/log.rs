@@ -1,4 +1,5 @@
-//! Log writes: proposed to the range's log, answered once committed and applied.
+//! Strict and sequential writes. They are proposed to the range's Raft log, and acknowledged once committed
+//! and applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::Written;
 
-/// Answers kept for one client at most: they are written with every entry the client is in.
+/// The most results stored for one client. They are rewritten with every entry that contains a write of that
+/// client.
 const UNANSWERED_MAX: u64 = 1 << 16;
 
 impl Serving<'_> {
@@ -46,7 +48,8 @@ impl Serving<'_> {
             let origins = Arc::clone(&handle.group.origins().borrow());
             let own = handle.group.replica().node;
             if handle.has_streams() && !origins.iter().any(|origin| origin.node == own) {
-                // What tokens omit was not told to this node: it is below the session's clock.
+                // This node is not an origin, so it has no reports of the stable writes that tokens omit. The
+                // session's clock is an upper bound for them.
                 origins.iter().for_each(|origin| need.raise(origin.node, session.clock()));
             }
         }
@@ -82,7 +85,8 @@ impl Serving<'_> {
             };
         let done = reply.result.map_err(latitude_range::Refusal::into_error)?;
         let result = result_of(op, &done);
-        // Of a later copy it is not known any more; what is there now follows it, unless it was overwritten.
+        // The original dependencies of a duplicate are not stored. The current row includes them, unless it
+        // was overwritten.
         let follows = match reply.duplicate && op.traits().reads_value() {
             true => self.row_deps(key)?,
             false => reply.follows,
@@ -105,7 +109,7 @@ impl Serving<'_> {
             receipt.capped = capped_to_wire(&handle.group.origins().borrow(), &need);
             receipt.server_us = self.started.elapsed().as_micros() as u64;
         }
-        // Who is told of what was found has read it, at the entry's place.
+        // A result that reveals the stored value counts as a read at the entry's position.
         let session = self.session().map(|mut session| {
             session.meet_entry(handle.id(), handle.group.epoch(), stamp);
             session.meet_past(&follows);
@@ -114,7 +118,7 @@ impl Serving<'_> {
         Ok(Answer { result, receipt, session })
     }
 
-    /// What the key's row follows now.
+    /// Returns the current dependencies of the key's row.
     fn row_deps(&self, key: &Key) -> Result<Dependencies, Error> {
         let snapshot = self.kv.host.engine.snapshot();
         let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
@@ -124,7 +128,7 @@ impl Serving<'_> {
     }
 }
 
-/// Adds who is silent to an error for want of a quorum.
+/// Adds the unreachable voters to a `NO_QUORUM` error.
 fn with_unreachable_voters(handle: &Replica, error: Error) -> Error {
     if error.reason != Reason::NoQuorum {
         return error;
