@@ -75,7 +75,7 @@ impl Cluster {
 
     /// Makes the node a member, and loads the directory that the store has.
     pub(crate) fn join(&self, membership: &Membership) -> Result<(), String> {
-        let directory = catalog::known_before(&*self.host.engine, membership)
+        let directory = catalog::load_stored(&*self.host.engine, membership)
             .map_err(|error| format!("the store's note of the cluster cannot be read: {error}"))?;
         self.catalog.offer(directory);
         tracing::info!(node = %membership.node, cluster = %membership.cluster, "in the cluster");
@@ -89,11 +89,11 @@ impl Cluster {
             "lease silence",
             self.leases.clone().forget_former_promise(Arc::clone(&self.host)),
         );
-        tasks.spawn("incarnations", incarnations::keep(this()));
-        tasks.spawn("catalog persistence", catalog::keep_noted(this()));
-        tasks.spawn("liveness", liveness::keep(this()));
-        tasks.spawn("wall clock", wall_clock::keep(this()));
-        tasks.spawn("peer discovery", discovery::look_for_others(this()));
+        tasks.spawn("incarnations", incarnations::run(this()));
+        tasks.spawn("catalog persistence", catalog::run_persistence(this()));
+        tasks.spawn("liveness", liveness::run(this()));
+        tasks.spawn("wall clock", wall_clock::run(this()));
+        tasks.spawn("peer discovery", discovery::run(this()));
     }
 
     /// The node's membership, once it has joined.
@@ -115,7 +115,7 @@ impl Cluster {
     pub(crate) fn not_joined(&self) -> Error {
         match &*self.phase.borrow() {
             Some(phase) => phase.error(),
-            None if self.membership().is_some() => StartupPhase::Learning.error(),
+            None if self.membership().is_some() => StartupPhase::LoadingDirectory.error(),
             None => Error::new(
                 Reason::NotInitialized,
                 "this node belongs to no cluster yet: run `latitude init` against one of the nodes",
@@ -132,7 +132,7 @@ impl Cluster {
     pub(crate) fn not_serving(&self) -> Option<String> {
         match self.membership() {
             Some(_) if self.has_left() => Some(HAS_LEFT.into()),
-            Some(_) => wall_clock::trouble(self),
+            Some(_) => wall_clock::problem(self),
             None => self.phase.borrow().as_ref().map(|phase| phase.why().to_string()),
         }
     }
@@ -140,6 +140,6 @@ impl Cluster {
     /// Why the whole store is quarantined, if it is: it may lack writes that it acknowledged.
     pub(crate) fn quarantine(&self) -> Option<String> {
         let quarantine = self.identity.lock().quarantine.clone();
-        quarantine.or_else(|| self.incarnations.trial().map(str::to_string))
+        quarantine.or_else(|| self.incarnations.unconfirmed_reason().map(str::to_string))
     }
 }

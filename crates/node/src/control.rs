@@ -35,7 +35,7 @@ use std::sync::Arc;
 use latitude_types::RangeId;
 use parking_lot::Mutex;
 
-use self::health::Evidence;
+use self::health::HealthCache;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::kv::Kv;
@@ -52,7 +52,7 @@ pub(crate) struct Control {
     /// The step that each membership change waits for, in the ranges that this node leads.
     pub(crate) progress: Mutex<BTreeMap<RangeId, String>>,
     /// The latest health reports.
-    evidence: Evidence,
+    health_cache: HealthCache,
 }
 
 impl Control {
@@ -64,7 +64,7 @@ impl Control {
             streams: kv.streams.clone(),
             kv: Arc::clone(kv),
             progress: Mutex::default(),
-            evidence: Evidence::default(),
+            health_cache: HealthCache::default(),
         }
     }
 
@@ -72,15 +72,15 @@ impl Control {
     pub(crate) fn start(self: &Arc<Self>) {
         let Self { host, replicas, kv, .. } = &**self;
         let tasks = &host.tasks;
-        tasks.spawn("reconciler", reconciler::keep(Arc::clone(kv)));
-        tasks.spawn("health poll", health::keep(Arc::clone(self)));
-        tasks.spawn("failover", failover::keep(Arc::clone(replicas)));
-        tasks.every("event log", events::LOOK_EVERY, events::logger(Arc::clone(replicas)));
-        tasks.spawn("leader balancer", balancer::keep(Arc::clone(self)));
-        tasks.spawn("controller", controller::keep(Arc::clone(self)));
-        tasks.spawn("split repair", split::keep(Arc::clone(kv)));
-        tasks.spawn("planner", planner::keep(Arc::clone(self)));
-        tasks.spawn("hot ranges", loads::hot_ranges::keep(Arc::clone(kv)));
-        tasks.spawn("announce", announce::keep(Arc::clone(kv)));
+        tasks.spawn("reconciler", reconciler::run(Arc::clone(kv)));
+        tasks.spawn("health poll", health::run(Arc::clone(self)));
+        tasks.spawn("failover", failover::run(Arc::clone(replicas)));
+        tasks.every("event log", events::CHECK_INTERVAL, events::logger(Arc::clone(replicas)));
+        tasks.spawn("leader balancer", balancer::run(Arc::clone(self)));
+        tasks.spawn("controller", controller::run(Arc::clone(self)));
+        tasks.spawn("split repair", split::run(Arc::clone(kv)));
+        tasks.spawn("planner", planner::run(Arc::clone(self)));
+        tasks.spawn("hot ranges", loads::hot_ranges::run(Arc::clone(kv)));
+        tasks.spawn("announce", announce::run(Arc::clone(kv)));
     }
 }

@@ -49,8 +49,8 @@ fn directories() {
         let again = |known| catalog::from_wire(9, &catalog::to_wire(known), &[founder()]);
         let Ok(read) = catalog::from_wire(9, bytes, &[founder()]) else { return false };
         // A row may be of another node than its key says: that is put right when it is told.
-        let told = again(&read).expect("it can be told");
-        assert_eq!(again(&told), Ok(told));
+        let received = again(&read).expect("it can be told");
+        assert_eq!(again(&received), Ok(received));
         true
     });
 }
@@ -81,7 +81,7 @@ fn identities_in_a_store() {
         batch.put(Column::Node, key::node::ident(), bytes.to_vec());
         batch.put(Column::Node, key::node::cluster(), bytes.to_vec());
         engine.write(batch).unwrap();
-        let _ = catalog::known_before(&engine, &membership);
+        let _ = catalog::load_stored(&engine, &membership);
         let Ok(read) = Identity::load(&engine, STORE) else { return false };
         let mut batch = Batch::new();
         read.stage(&mut batch);

@@ -94,7 +94,7 @@ impl Node {
     pub async fn start(config: NodeConfig, ports: Ports) -> Result<Self, StartError> {
         let Ports { clock: physical, net, engine, flush, failpoints, secrets, seed } = ports;
         let mut identity = Identity::load(&*engine, config.store)?;
-        let promise = Promise::of_start(&*engine, &config)?;
+        let promise = Promise::load(&*engine, &config)?;
         let silent_until = promise.silent_until();
         // Check for damage before the first sync, which may hide it.
         if let Some(damage) = engine.damage() {
@@ -225,7 +225,7 @@ impl Node {
             replica.stop().await;
         }
         let _ = timeout(Duration::from_secs(2), self.server).await;
-        cluster.incarnations.note_all().await;
+        cluster.incarnations.persist_all().await;
         // HAZARD: the clock must issue no timestamp after this. No task is left that would request one.
         host.clock.seal().await;
     }
@@ -308,7 +308,7 @@ impl NodeConfig {
     /// `None` if it has not joined a cluster yet, or if the store cannot be read, which its start then reports.
     pub fn stored_region(engine: &dyn Engine, store: StoreId) -> Option<String> {
         let membership = Identity::load(engine, store).ok()?.membership?;
-        let directory = catalog::known_before(engine, &membership).ok()?;
+        let directory = catalog::load_stored(engine, &membership).ok()?;
         Some(directory.node(membership.node)?.region.clone())
     }
 }

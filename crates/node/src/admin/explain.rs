@@ -17,7 +17,7 @@ pub(crate) async fn explain(
     let directory = control.cluster.catalog.current();
     let unknown = || Error::new(Reason::ArgumentInvalid, format!("there is no range {id}"));
     let record = directory.range(id).ok_or_else(unknown)?;
-    let loads = Loads::ask(&control.kv).await;
+    let loads = Loads::collect(&control.kv).await;
     let range = range_load(&directory, record, &loads);
     let cluster = cluster(control, &directory, &loads);
     let Explanation { mut reasons, mut improvements } =

@@ -6,7 +6,7 @@ use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, KeySpan};
 
 use crate::auth::access::{self, Principal};
-use crate::cluster::status::place_of;
+use crate::cluster::status::current_address;
 use crate::kv::lookup;
 use crate::replica::Replicas;
 
@@ -25,7 +25,7 @@ pub(crate) async fn locate(
     let ranges = directory.ranges_in(keyspace.id, &span).take(limit).map(|range| {
         let leader = replicas.get(range.id).and_then(|handle| handle.group.leadership().leader);
         // A client would wait for an unreachable leader before it tries this node.
-        let leader = leader.filter(|leader| !replicas.cluster.is_mute(leader.node));
+        let leader = leader.filter(|leader| !replicas.cluster.is_suspect(leader.node));
         v1::RangeLocation {
             range_id: range.id.0,
             epoch: range.epoch.0,
@@ -44,7 +44,7 @@ pub(crate) async fn locate(
             .nodes()
             .map(|node| v1::NodeLocation {
                 node: node.id.0,
-                address: place_of(&replicas.cluster, node).seen_from(&request.region).to_string(),
+                address: current_address(&replicas.cluster, node).seen_from(&request.region).to_string(),
                 region: node.region.clone(),
                 zone: node.zone.clone(),
             })

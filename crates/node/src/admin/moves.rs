@@ -10,10 +10,10 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::admin::forward::{broadcast, forwarded};
 use crate::admin::name_of_keyspace;
-use crate::cluster::liveness::unheard;
+use crate::cluster::liveness::version_unknown;
 use crate::control::Control;
 use crate::control::loads::Loads;
-use crate::control::move_history::{self, Why};
+use crate::control::move_history::{self, MoveCause};
 use crate::kv::Kv;
 use crate::kv::meta::{self, newest};
 
@@ -56,13 +56,13 @@ pub(crate) async fn move_replica(
         let next = replaced(&record, from, to).map_err(invalid)?;
         let (level, oldest) = control.cluster.peers.lowest_level(own);
         if level == 0 {
-            return Err(unheard(oldest));
+            return Err(version_unknown(oldest));
         }
         let changed = record.begin(next, &directory, level);
         let changed = changed.map_err(|error| invalid(error.to_string()))?;
-        let bytes = Loads::ask(&control.kv).await.bytes(range);
+        let bytes = Loads::collect(&control.kv).await.bytes(range);
         let (from, to) = (Some(from), Some(to));
-        let why = Why { reason: "command".into(), from, to, bytes };
+        let why = MoveCause { reason: "command".into(), from, to, bytes };
         move_history::begin(&control.kv, &record, &changed, why).await?;
         newest(&control.replicas, deadline).await?;
     }

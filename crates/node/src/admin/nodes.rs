@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::invalid;
 use crate::cluster::Cluster;
-use crate::cluster::liveness::unheard;
+use crate::cluster::liveness::version_unknown;
 use crate::cluster::status::node_status;
 use crate::control::Control;
 use crate::control::health::{self, has_damaged_store};
@@ -45,7 +45,7 @@ pub(crate) async fn set_node(
                  to move its replicas away"
             )));
         }
-        v1::NodeState::Gone => match health::needs(control, &directory, id) {
+        v1::NodeState::Gone => match health::range_that_needs(control, &directory, id) {
             None => record.forget(level),
             Some(range) => {
                 return Err(invalid(format!(
@@ -56,7 +56,7 @@ pub(crate) async fn set_node(
         },
     };
     let changed = changed.map_err(|error| match error {
-        ChangeError::UnheardNode => unheard(oldest),
+        ChangeError::UnheardNode => version_unknown(oldest),
         error => invalid(error.to_string()),
     })?;
     if changed != *record {
@@ -84,7 +84,7 @@ fn with_remedy(error: Error) -> Error {
 /// live.
 async fn is_still_reachable(cluster: &Cluster, id: NodeId) -> bool {
     let started = Instant::now();
-    while cluster.silence(id) > started.elapsed() {
+    while cluster.time_since_reply(id) > started.elapsed() {
         if !cluster.is_live(id) {
             return false;
         }

@@ -131,7 +131,7 @@ pub(crate) async fn split_range(
 
 /// Fails if the range has no quorum, and lists its unreachable voters.
 fn check_quorum(cluster: &Cluster, record: &RangeRecord) -> Result<(), Error> {
-    let silent = cluster.silent_nodes(&record.voters);
+    let silent = cluster.unreachable_nodes(&record.voters);
     match silent.len() * 2 < record.voters.len() {
         true => Ok(()),
         false => Err(no_quorum(record.id, record.voters.len(), silent)),

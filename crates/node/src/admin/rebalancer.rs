@@ -12,7 +12,7 @@ use latitude_types::{Error, NodeId, RangeId};
 use crate::admin::{invalid, name_of_keyspace};
 use crate::control::Control;
 use crate::control::loads::Loads;
-use crate::control::planner::LOOK_EVERY;
+use crate::control::planner::PLAN_INTERVAL;
 use crate::control::planner::view::cluster;
 use crate::kv::{Kv, meta};
 use crate::replica::Replicas;
@@ -28,7 +28,7 @@ pub(crate) async fn plan_moves(
     request: &v1::PlanRequest,
 ) -> Result<v1::PlanReply, Error> {
     let directory = control.cluster.catalog.current();
-    let mut cluster = cluster(control, &directory, &Loads::ask(&control.kv).await);
+    let mut cluster = cluster(control, &directory, &Loads::collect(&control.kv).await);
     let new_nodes = join(&mut cluster, &directory, &request.join)?;
     for node in request.decommission.iter().map(|node| NodeId(*node)) {
         let leaving = cluster.nodes.get_mut(&node);
@@ -135,7 +135,7 @@ fn estimate_duration(moves: &[Proposal], bytes_per_second: u64) -> Duration {
         *rounds.entry(one.round).or_default() += one.bytes;
     }
     let sent = |bytes: &u64| Duration::from_secs_f64(*bytes as f64 / bytes_per_second as f64);
-    rounds.values().map(|bytes| LOOK_EVERY + MOVE_OVERHEAD + sent(bytes)).sum()
+    rounds.values().map(|bytes| PLAN_INTERVAL + MOVE_OVERHEAD + sent(bytes)).sum()
 }
 
 fn to_wire(proposal: &Proposal, keyspace: String) -> Option<v1::PlannedMove> {

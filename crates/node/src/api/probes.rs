@@ -54,7 +54,7 @@ pub(crate) async fn readyz(services: Arc<Services>, uri: Uri) -> Response {
 pub(crate) async fn metrics(services: Arc<Services>, request: Parts) -> Response {
     let accept = request.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let format = Format::for_accept(accept.unwrap_or_default());
-    let health = services.cluster_health(health::FOR_PROBES).await;
+    let health = services.cluster_health(health::PROBE_AGE_MAX).await;
     let text =
         services.exporter.render(&services, request.extensions.get::<Principal>(), health.as_ref());
     ([(CONTENT_TYPE, format.content_type())], format.convert(text)).into_response()

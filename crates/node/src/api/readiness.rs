@@ -52,7 +52,7 @@ pub(crate) fn node_problems(replicas: &Replicas, level: Level) -> Vec<String> {
 
 /// The problems of the cluster, as `admin status` lists them. Empty: it is healthy.
 pub(crate) async fn cluster_problems(services: &Services) -> Vec<String> {
-    match services.cluster_health(health::FOR_PROBES).await {
+    match services.cluster_health(health::PROBE_AGE_MAX).await {
         Some(health) => health.problems,
         None => vec![
             services.cluster.not_serving().unwrap_or_else(|| services.cluster.not_joined().message),

@@ -25,7 +25,7 @@ use crate::cluster::identity::Membership;
 pub(crate) struct Catalog {
     current: Arc<watch::Sender<Arc<Directory>>>,
     /// Changes when a newer one seems to exist.
-    behind: Arc<watch::Sender<()>>,
+    refresh_requests: Arc<watch::Sender<()>>,
     /// Whether this node has an open replica of the meta range.
     is_local: Arc<AtomicBool>,
 }
@@ -60,7 +60,7 @@ impl Catalog {
     pub(crate) fn new() -> Self {
         Self {
             current: Arc::new(watch::Sender::new(Arc::default())),
-            behind: Arc::new(watch::Sender::new(())),
+            refresh_requests: Arc::new(watch::Sender::new(())),
             is_local: Arc::default(),
         }
     }
@@ -76,13 +76,13 @@ impl Catalog {
     }
 
     /// Says that a newer one seems to exist.
-    pub(crate) fn is_behind(&self) {
-        self.behind.send_replace(());
+    pub(crate) fn request_refresh(&self) {
+        self.refresh_requests.send_replace(());
     }
 
     /// Changes after each call of [`Catalog::is_behind`].
-    pub(crate) fn watch_behind(&self) -> watch::Receiver<()> {
-        self.behind.subscribe()
+    pub(crate) fn watch_refresh_requests(&self) -> watch::Receiver<()> {
+        self.refresh_requests.subscribe()
     }
 
     /// Whether the catalog follows a replica of the meta range on this node, instead of other nodes.
@@ -113,7 +113,7 @@ impl Catalog {
             if let Some(found) = wanted(&watch.borrow_and_update()) {
                 return found;
             }
-            self.is_behind();
+            self.request_refresh();
             if watch.changed().await.is_err() {
                 pending::<()>().await;
             }
@@ -146,7 +146,7 @@ pub(crate) fn stored_nodes(engine: &dyn Engine, membership: &Membership) -> Vec<
     let stored = read_rows(&*engine.snapshot()).and_then(|rows| assemble(0, meta, founders, rows));
     match stored {
         Ok(directory) => directory.nodes().cloned().collect(),
-        Err(_) => match known_before(engine, membership) {
+        Err(_) => match load_stored(engine, membership) {
             Ok(directory) => directory.nodes().cloned().collect(),
             Err(_) => founders.clone(),
         },
@@ -156,13 +156,13 @@ pub(crate) fn stored_nodes(engine: &dyn Engine, membership: &Membership) -> Vec<
 /// Where the meta range and the nodes were, as a node without a replica of the meta range must know when it starts
 /// again.
 #[derive(Serialize, Deserialize)]
-struct Noted {
+struct StoredCluster {
     meta: Vec<u8>,
     nodes: Vec<Vec<u8>>,
 }
 
 /// What a node knows of its cluster when it starts: as it was noted last or, if it never was, when the node came in.
-pub(crate) fn known_before(
+pub(crate) fn load_stored(
     engine: &dyn Engine,
     membership: &Membership,
 ) -> Result<Directory, String> {
@@ -170,15 +170,15 @@ pub(crate) fn known_before(
     let Some(row) = row else {
         return Ok(Directory::of_meta(membership.meta.clone(), membership.founders.clone()));
     };
-    let noted: Noted = postcard::from_bytes(&row).map_err(|error| error.to_string())?;
-    let meta = RangeRecord::decode(&noted.meta).map_err(|error| error.to_string())?;
-    let nodes = noted.nodes.iter().map(|node| NodeRecord::decode(node));
+    let stored: StoredCluster = postcard::from_bytes(&row).map_err(|error| error.to_string())?;
+    let meta = RangeRecord::decode(&stored.meta).map_err(|error| error.to_string())?;
+    let nodes = stored.nodes.iter().map(|node| NodeRecord::decode(node));
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
     Ok(Directory::of_meta(meta, nodes))
 }
 
 /// Notes where the meta range and the nodes are, whenever that changes.
-pub(crate) async fn keep_noted(cluster: Arc<Cluster>) {
+pub(crate) async fn run_persistence(cluster: Arc<Cluster>) {
     let mut watch = cluster.catalog.watch();
     let mut last = None;
     loop {
@@ -187,14 +187,14 @@ pub(crate) async fn keep_noted(cluster: Arc<Cluster>) {
             && let Some(meta) = directory.range(RangeId::META)
         {
             let nodes = directory.nodes().map(NodeRecord::encode).collect();
-            let noted = postcard::to_stdvec(&Noted { meta: meta.encode(), nodes });
-            let noted = noted.expect("our records serialize");
-            if last.as_ref() != Some(&noted) {
+            let stored = postcard::to_stdvec(&StoredCluster { meta: meta.encode(), nodes });
+            let stored = stored.expect("our records serialize");
+            if last.as_ref() != Some(&stored) {
                 let mut batch = Batch::new();
-                batch.put(Column::Node, key::node::cluster(), noted.clone());
+                batch.put(Column::Node, key::node::cluster(), stored.clone());
                 // It is durable with what is synced next. Lost, the one before it serves nearly as well.
                 match cluster.host.engine.write(batch) {
-                    Ok(()) => last = Some(noted),
+                    Ok(()) => last = Some(stored),
                     Err(error) => tracing::warn!(%error, "where the cluster is cannot be noted"),
                 }
             }
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn once_a_cluster_is_founded_its_nodes_are_those_of_the_meta_range() {
+    fn a_founded_cluster_takes_its_nodes_from_the_meta_range() {
         let third = (directory_key::node(NodeId(3)), founder(3).encode());
         let counter = (directory_key::next(Counter::Node), b"4".to_vec());
         assert_eq!(nodes(&[third, counter]), [NodeId(3)]);
@@ -310,11 +310,11 @@ mod tests {
     /// The node would know no way to the meta range, and tell others of none.
     #[test]
     fn a_directory_without_the_meta_range_is_refused() {
-        let told = |meta: RangeRecord| {
+        let received = |meta: RangeRecord| {
             let rows = WireRows { meta: meta.encode(), rows: Vec::new() };
             from_wire(1, &postcard::to_stdvec(&rows).unwrap(), &[founder(1)])
         };
-        assert!(told(meta()).is_ok());
-        assert!(told(RangeRecord { id: RangeId(7), ..meta() }).is_err());
+        assert!(received(meta()).is_ok());
+        assert!(received(RangeRecord { id: RangeId(7), ..meta() }).is_err());
     }
 }

@@ -19,7 +19,7 @@ use crate::host::Host;
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often the join list is asked while a node is not heard.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Who this node is, for others that found a cluster.
 pub(crate) fn identify(cluster: &Cluster) -> pb::IdentifyReply {
@@ -36,11 +36,11 @@ pub(crate) fn identify(cluster: &Cluster) -> pb::IdentifyReply {
         node: membership.map_or(0, |membership| membership.node.0),
         ..pb::IdentifyReply::default()
     };
-    wall_clock::tell(&cluster.host, &mut reply);
+    wall_clock::add_clocks(&cluster.host, &mut reply);
     reply
 }
 
-pub(crate) async fn ask_who(host: &Host, address: &str) -> Result<pb::IdentifyReply, String> {
+pub(crate) async fn identify_peer(host: &Host, address: &str) -> Result<pb::IdentifyReply, String> {
     let mut client = unary_peer(host, address)?;
     let reply = timeout(CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await;
     reply
@@ -57,21 +57,21 @@ pub(crate) fn cause_of(status: &tonic::Status) -> String {
 
 /// Learns from the join list where other nodes are, while some are not heard: all may have been started at new
 /// addresses, and then no record tells them.
-pub(crate) async fn look_for_others(cluster: Arc<Cluster>) {
+pub(crate) async fn run(cluster: Arc<Cluster>) {
     let Some(membership) = cluster.membership() else { return };
     loop {
         for address in &cluster.host.config.join {
             if cluster.all_are_live() {
                 break;
             }
-            let Ok(who) = ask_who(&cluster.host, address).await else { continue };
-            let node = NodeId(who.node);
-            let is_of_cluster = who.cluster_id == membership.cluster.id.0.as_slice();
+            let Ok(identity) = identify_peer(&cluster.host, address).await else { continue };
+            let node = NodeId(identity.node);
+            let is_of_cluster = identity.cluster_id == membership.cluster.id.0.as_slice();
             if is_of_cluster && node != membership.node && !cluster.is_live(node) {
-                cluster.peers.found(node, address_from(&who.address, &who.region_addresses));
+                cluster.peers.found(node, address_from(&identity.address, &identity.region_addresses));
             }
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -44,9 +44,9 @@ use super::Cluster;
 use crate::cluster::identity::IdentityError;
 
 /// So many incarnations are kept and told. A node that was away for more starts takes the last incarnation's word.
-const LIVES_MAX: usize = 64;
+const INCARNATIONS_MAX: usize = 64;
 /// Sets these random numbers apart from others of the same seed.
-const OWN_STREAM: u64 = 0x006c_6976_6573;
+const SEED_SALT: u64 = 0x006c_6976_6573;
 /// How the refusal of a store begins that lacks what others know it had.
 const STORE_REFUSED: &str = "store refused: ";
 
@@ -56,11 +56,11 @@ pub(crate) const REPLACE_STORE: &str = "Stop the node, move its store away, and 
     copy of a range";
 
 /// Between the node that refuses a store and its reason.
-const SAYS: &str = " says: ";
+const REASON_SEPARATOR: &str = " says: ";
 
 /// The reason for which a node refuses a store, without that node.
-fn said(reason: &str) -> &str {
-    reason.split_once(SAYS).map_or(reason, |(_, why)| why)
+fn without_peer(reason: &str) -> &str {
+    reason.split_once(REASON_SEPARATOR).map_or(reason, |(_, why)| why)
 }
 
 /// What is said to a node that has left the cluster for ever, and comes back.
@@ -72,7 +72,7 @@ pub(crate) fn has_left(node: NodeId) -> String {
 
 /// One start of a node on its store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Life {
+struct Incarnation {
     /// Drawn at random. 0: the incarnation of a version that drew none.
     id: u64,
     /// How many writes the store held when it began, all of them durable.
@@ -83,7 +83,7 @@ struct Life {
 #[derive(Clone, Debug)]
 pub(crate) struct History {
     starts: u32,
-    lives: Vec<Life>,
+    incarnations: Vec<Incarnation>,
     /// When the store's files were made, as they are now.
     made_at: Option<u64>,
     /// The files were copied since the last incarnation that was let in.
@@ -97,14 +97,14 @@ impl History {
         starts: u32,
         seed: u64,
     ) -> Result<Self, IdentityError> {
-        let id = SmallRng::seed_from_u64(seed ^ OWN_STREAM).next_u64().max(1);
-        let mut lives = vec![Life { id, held: engine.durable() }];
-        for number in (1..starts).rev().take(LIVES_MAX - 1) {
+        let id = SmallRng::seed_from_u64(seed ^ SEED_SALT).next_u64().max(1);
+        let mut incarnations = vec![Incarnation { id, held: engine.durable() }];
+        for number in (1..starts).rev().take(INCARNATIONS_MAX - 1) {
             // Those of a version that drew none have left no row.
             let row = engine.get(Column::Node, &key::node::life(number))?;
-            let life =
-                row.map(|row| decode_life(&row).ok_or_else(|| damaged("a life"))).transpose()?;
-            lives.push(life.unwrap_or_default());
+            let entry =
+                row.map(|row| decode_incarnation(&row).ok_or_else(|| damaged("a life"))).transpose()?;
+            incarnations.push(entry.unwrap_or_default());
         }
         let made_at = engine.made_at();
         let known = match engine.get(Column::Node, &key::node::made_at())? {
@@ -112,18 +112,18 @@ impl History {
             None => None,
         };
         let copied = known.is_some() && made_at.is_some() && known != made_at;
-        Ok(Self { starts, lives, made_at, copied })
+        Ok(Self { starts, incarnations, made_at, copied })
     }
 
     /// What must be durable before another node hears of this incarnation.
     pub(crate) fn stage(&self, batch: &mut Batch) {
-        let Life { id, held } = self.lives[0];
+        let Incarnation { id, held } = self.incarnations[0];
         batch.put(
             Column::Node,
             key::node::life(self.starts),
             [id.to_be_bytes(), held.to_be_bytes()].concat(),
         );
-        if let Some(old) = self.starts.checked_sub(LIVES_MAX as u32) {
+        if let Some(old) = self.starts.checked_sub(INCARNATIONS_MAX as u32) {
             batch.delete(Column::Node, key::node::life(old));
         }
         if !self.copied {
@@ -140,18 +140,18 @@ impl History {
 
 /// What is remembered of another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Known {
+struct PeerIncarnation {
     store: StoreId,
     starts: u32,
-    life: u64,
+    id: u64,
     /// So many writes it had durable.
     durable: u64,
 }
 
-impl Known {
+impl PeerIncarnation {
     /// Whether a node that names these lives, the one of number `starts` first, can be the one that is
     /// remembered; else why not.
-    fn goes_on_as(&self, starts: u32, lives: &[Life]) -> Result<(), String> {
+    fn check_successor(&self, starts: u32, incarnations: &[Incarnation]) -> Result<(), String> {
         let Some(since) = starts.checked_sub(self.starts) else {
             return Err(format!(
                 "this is its start {starts}, and start {} was heard before",
@@ -159,17 +159,17 @@ impl Known {
             ));
         };
         let since = since as usize;
-        let Some(same) = lives.get(since) else {
+        let Some(same) = incarnations.get(since) else {
             // An older version names none: its start is not the one that drew this incarnation.
-            return match since == 0 && self.life != 0 {
+            return match since == 0 && self.id != 0 {
                 true => Err(format!("its start {starts} was another one")),
                 false => Ok(()),
             };
         };
-        if self.life != 0 && same.id != self.life {
+        if self.id != 0 && same.id != self.id {
             return Err(format!("its start {} was another one", self.starts));
         }
-        match since.checked_sub(1).and_then(|next| lives.get(next)) {
+        match since.checked_sub(1).and_then(|next| incarnations.get(next)) {
             Some(next) if next.id != 0 && next.held < self.durable => Err(format!(
                 "it had {} writes durable at its start {}, and began the next with {}",
                 self.durable, self.starts, next.held
@@ -179,10 +179,10 @@ impl Known {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let Self { store, starts, life, durable } = self;
+        let Self { store, starts, id, durable } = self;
         let mut row = store.0.to_vec();
         row.extend(starts.to_be_bytes());
-        row.extend(life.to_be_bytes());
+        row.extend(id.to_be_bytes());
         row.extend(durable.to_be_bytes());
         row
     }
@@ -190,11 +190,11 @@ impl Known {
     fn decode(row: &[u8]) -> Option<Self> {
         let (store, row) = row.split_first_chunk()?;
         let (starts, row) = row.split_first_chunk()?;
-        let (life, row) = row.split_first_chunk()?;
+        let (id, row) = row.split_first_chunk()?;
         Some(Self {
             store: StoreId(*store),
             starts: u32::from_be_bytes(*starts),
-            life: u64::from_be_bytes(*life),
+            id: u64::from_be_bytes(*id),
             durable: number(row)?,
         })
     }
@@ -204,9 +204,9 @@ fn number(row: &[u8]) -> Option<u64> {
     row.try_into().ok().map(u64::from_be_bytes)
 }
 
-fn decode_life(row: &[u8]) -> Option<Life> {
+fn decode_incarnation(row: &[u8]) -> Option<Incarnation> {
     let (id, held) = row.split_first_chunk()?;
-    Some(Life { id: u64::from_be_bytes(*id), held: number(held)? })
+    Some(Incarnation { id: u64::from_be_bytes(*id), held: number(held)? })
 }
 
 fn damaged(what: &str) -> IdentityError {
@@ -224,16 +224,16 @@ struct Inner {
     committer: Committer,
     history: History,
     /// The store's files were copied, and not enough others have answered yet.
-    on_trial: AtomicBool,
-    known: Mutex<BTreeMap<NodeId, Known>>,
+    is_unconfirmed: AtomicBool,
+    known: Mutex<BTreeMap<NodeId, PeerIncarnation>>,
     /// Held while a node is met, until that is noted.
-    meeting: tokio::sync::Mutex<()>,
+    greeting_lock: tokio::sync::Mutex<()>,
     /// The nodes that are refused, and why: said once.
     refused: Mutex<BTreeMap<NodeId, String>>,
     /// The nodes that have let this incarnation in.
-    let_in_by: watch::Sender<BTreeSet<NodeId>>,
+    accepted_by: watch::Sender<BTreeSet<NodeId>>,
     /// Why this incarnation must end, once another node has said so.
-    left_behind: watch::Sender<Option<String>>,
+    refusal: watch::Sender<Option<String>>,
 }
 
 impl Incarnations {
@@ -245,20 +245,20 @@ impl Incarnations {
         let mut known = BTreeMap::new();
         for row in engine.scan(Column::Node, key::node::peers().into()) {
             let (key, row) = row?;
-            let peer = key::node::decode_peer(&key).zip(Known::decode(&row));
+            let peer = key::node::decode_peer(&key).zip(PeerIncarnation::decode(&row));
             let (node, peer) = peer.ok_or_else(|| damaged("another node"))?;
             known.insert(node, peer);
         }
         let inner = Inner {
             engine,
             committer,
-            on_trial: AtomicBool::new(history.copied),
+            is_unconfirmed: AtomicBool::new(history.copied),
             history,
             known: Mutex::new(known),
-            meeting: tokio::sync::Mutex::default(),
+            greeting_lock: tokio::sync::Mutex::default(),
             refused: Mutex::default(),
-            let_in_by: watch::Sender::default(),
-            left_behind: watch::Sender::default(),
+            accepted_by: watch::Sender::default(),
+            refusal: watch::Sender::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -269,40 +269,40 @@ impl Incarnations {
     }
 
     /// This node's last incarnations, as it names them on each connection.
-    pub(crate) fn told(&self) -> Vec<pb::Life> {
-        let lives = self.inner.history.lives.iter();
-        lives.map(|Life { id, held }| pb::Life { id: *id, held: *held }).collect()
+    pub(crate) fn to_wire(&self) -> Vec<pb::Life> {
+        let incarnations = self.inner.history.incarnations.iter();
+        incarnations.map(|Incarnation { id, held }| pb::Life { id: *id, held: *held }).collect()
     }
 
     /// Signs a frame that is about to leave. What it acknowledges is durable.
     pub(crate) fn sign(&self, frame: Frame) -> Frame {
-        let life = self.inner.history.lives[0].id;
-        Frame { life, durable: self.inner.engine.durable(), ..frame }
+        let id = self.inner.history.incarnations[0].id;
+        Frame { life: id, durable: self.inner.engine.durable(), ..frame }
     }
 
     /// Takes in which incarnation speaks on a new connection, before anything it says counts; or refuses it.
-    pub(crate) async fn meet(&self, node: NodeId, greeting: &Greeting) -> Result<(), String> {
-        let _one_at_a_time = self.inner.meeting.lock().await;
-        let lives: Vec<_> =
-            greeting.lives.iter().map(|life| Life { id: life.id, held: life.held }).collect();
+    pub(crate) async fn on_greeting(&self, node: NodeId, greeting: &Greeting) -> Result<(), String> {
+        let _one_at_a_time = self.inner.greeting_lock.lock().await;
+        let incarnations: Vec<_> =
+            greeting.lives.iter().map(|entry| Incarnation { id: entry.id, held: entry.held }).collect();
         let store = StoreId(greeting.store_id[..].try_into().unwrap_or_default());
-        let new = Known {
+        let new = PeerIncarnation {
             store,
             starts: greeting.store_starts,
-            life: lives.first().map_or(0, |life| life.id),
-            durable: lives.first().map_or(0, |life| life.held),
+            id: incarnations.first().map_or(0, |entry| entry.id),
+            durable: incarnations.first().map_or(0, |entry| entry.held),
         };
         let is_new = {
             let mut known = self.inner.known.lock();
             let former = known.get(&node).filter(|former| former.store == store).copied();
             if let Some(former) = &former
-                && let Err(why) = former.goes_on_as(new.starts, &lives)
+                && let Err(why) = former.check_successor(new.starts, &incarnations)
             {
                 drop(known);
                 return Err(self.refuse(node, &why));
             }
             let is_new =
-                former.is_none_or(|known| (known.starts, known.life) != (new.starts, new.life));
+                former.is_none_or(|known| (known.starts, known.id) != (new.starts, new.id));
             if is_new {
                 known.insert(node, new);
             }
@@ -310,17 +310,17 @@ impl Incarnations {
         };
         self.inner.refused.lock().remove(&node);
         if is_new {
-            self.note([(node, new)]).await;
+            self.persist([(node, new)]).await;
         }
         Ok(())
     }
 
     /// Takes in which incarnation has sent a frame and how far it is durable; or refuses it, if a later one was
     /// heard.
-    pub(crate) fn hear(&self, node: NodeId, frame: &Frame) -> Result<(), String> {
+    pub(crate) fn on_frame(&self, node: NodeId, frame: &Frame) -> Result<(), String> {
         let mut known = self.inner.known.lock();
         let Some(peer) = known.get_mut(&node).filter(|_| frame.life != 0) else { return Ok(()) };
-        if peer.life == frame.life {
+        if peer.id == frame.life {
             peer.durable = peer.durable.max(frame.durable);
             return Ok(());
         }
@@ -343,17 +343,17 @@ impl Incarnations {
     }
 
     /// A node has let this incarnation in, as far as it remembers.
-    pub(crate) fn let_in(&self, by: NodeId) {
-        self.inner.let_in_by.send_if_modified(|nodes| nodes.insert(by));
+    pub(crate) fn on_accepted(&self, by: NodeId) {
+        self.inner.accepted_by.send_if_modified(|nodes| nodes.insert(by));
     }
 
     /// A node has turned this one away.
-    pub(crate) fn turned_away(&self, by: NodeId, message: &str) {
+    pub(crate) fn on_refused(&self, by: NodeId, message: &str) {
         if let Some(why) = message.strip_prefix(STORE_REFUSED) {
-            self.inner.left_behind.send_if_modified(|reason| {
+            self.inner.refusal.send_if_modified(|reason| {
                 let first = reason.is_none();
                 if first {
-                    *reason = Some(format!("{by}{SAYS}{why}"));
+                    *reason = Some(format!("{by}{REASON_SEPARATOR}{why}"));
                 }
                 first
             });
@@ -361,14 +361,14 @@ impl Incarnations {
     }
 
     /// Resolves once another node has let this incarnation in.
-    pub(crate) async fn are_let_in(&self) {
+    pub(crate) async fn wait_until_accepted(&self) {
         // This end holds the other.
-        let _ = self.inner.let_in_by.subscribe().wait_for(|nodes| !nodes.is_empty()).await;
+        let _ = self.inner.accepted_by.subscribe().wait_for(|nodes| !nodes.is_empty()).await;
     }
 
     /// Why replicas are not opened yet, if they are not.
-    pub(crate) fn trial(&self) -> Option<&'static str> {
-        self.inner.on_trial.load(Ordering::Relaxed).then_some(
+    pub(crate) fn unconfirmed_reason(&self) -> Option<&'static str> {
+        self.inner.is_unconfirmed.load(Ordering::Relaxed).then_some(
             "the store's files were copied since it was last in use: its replicas neither vote nor serve \
              until enough other nodes have confirmed that it is no old copy. Start the other nodes",
         )
@@ -376,31 +376,31 @@ impl Incarnations {
 
     /// Whether a replica of this node may be opened.
     pub(crate) fn may_open(&self, node: NodeId, record: &RangeRecord) -> bool {
-        self.trial().is_none() || {
-            let let_in_by = self.inner.let_in_by.borrow();
+        self.unconfirmed_reason().is_none() || {
+            let accepted_by = self.inner.accepted_by.borrow();
             let others =
                 record.voters.iter().map(|voter| voter.node).filter(|voter| *voter != node);
-            let (confirmed, silent): (Vec<_>, Vec<_>) =
-                others.partition(|voter| let_in_by.contains(voter));
-            confirmed.len() >= enough(record.voters.len(), confirmed.len() + silent.len())
+            let (confirmed, unconfirmed): (Vec<_>, Vec<_>) =
+                others.partition(|voter| accepted_by.contains(voter));
+            confirmed.len() >= confirmations_needed(record.voters.len(), confirmed.len() + unconfirmed.len())
         }
     }
 
     /// Every replica may be opened: from now on the store is where it is.
-    pub(crate) fn pass_trial(&self) -> Batch {
-        self.inner.on_trial.store(false, Ordering::Relaxed);
+    pub(crate) fn confirm(&self) -> Batch {
+        self.inner.is_unconfirmed.store(false, Ordering::Relaxed);
         let mut batch = Batch::new();
         self.inner.history.stage_made_at(&mut batch);
         batch
     }
 
     /// Notes how far the others were durable, before this node stops.
-    pub(crate) async fn note_all(&self) {
+    pub(crate) async fn persist_all(&self) {
         let known = self.inner.known.lock().clone();
-        self.note(known).await;
+        self.persist(known).await;
     }
 
-    async fn note(&self, known: impl IntoIterator<Item = (NodeId, Known)>) {
+    async fn persist(&self, known: impl IntoIterator<Item = (NodeId, PeerIncarnation)>) {
         let mut batch = Batch::new();
         for (node, peer) in known {
             batch.put(Column::Node, key::node::peer(node), peer.encode());
@@ -419,7 +419,7 @@ impl Incarnations {
 
 /// How many of the `others` among a range's voters must have confirmed a node for one of them to be in each
 /// quorum that the node completed; of a learner, a quorum.
-fn enough(voters: usize, others: usize) -> usize {
+fn confirmations_needed(voters: usize, others: usize) -> usize {
     let quorum = voters / 2 + 1;
     let is_voter = others < voters;
     if is_voter { (others + 2 - quorum).min(others) } else { quorum.min(others) }
@@ -427,13 +427,13 @@ fn enough(voters: usize, others: usize) -> usize {
 
 /// Ends this node's part in everything once another one says that its store is left behind; and opens what
 /// waits as others let it in.
-pub(crate) async fn keep(cluster: Arc<Cluster>) {
-    let mut left_behind = cluster.incarnations.inner.left_behind.subscribe();
-    let mut let_in_by = cluster.incarnations.inner.let_in_by.subscribe();
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let mut refusal = cluster.incarnations.inner.refusal.subscribe();
+    let mut accepted_by = cluster.incarnations.inner.accepted_by.subscribe();
     loop {
-        let reason = left_behind.borrow_and_update().clone();
+        let reason = refusal.borrow_and_update().clone();
         if let Some(reason) = reason {
-            let has_left = cluster.node().is_ok_and(|own| has_left(own).ends_with(said(&reason)));
+            let has_left = cluster.node().is_ok_and(|own| has_left(own).ends_with(without_peer(&reason)));
             let reason = match has_left {
                 true => format!("{reason}; its replicas neither vote nor serve"),
                 false => format!(
@@ -458,8 +458,8 @@ pub(crate) async fn keep(cluster: Arc<Cluster>) {
         }
         tokio::select! {
             biased;
-            changed = left_behind.changed() => if changed.is_err() { return },
-            changed = let_in_by.changed() => match changed {
+            changed = refusal.changed() => if changed.is_err() { return },
+            changed = accepted_by.changed() => match changed {
                 Ok(()) => cluster.quarantine_changed.notify_one(),
                 Err(_) => return,
             },

@@ -36,7 +36,7 @@ pub(crate) struct Promise {
 
 impl Promise {
     /// The promise of a node that starts on this store.
-    pub(crate) fn of_start(
+    pub(crate) fn load(
         engine: &dyn Engine,
         config: &NodeConfig,
     ) -> latitude_storage::Result<Self> {
@@ -107,7 +107,7 @@ impl Leases {
         physical: Arc<dyn PhysicalClock>,
         clock: Clock,
     ) -> Self {
-        let now = look(&*physical, &clock);
+        let now = read_clocks(&*physical, &clock);
         let rule = (!promise.own.is_zero()).then(|| Mutex::new(LeaseRule::new(promise.own, now)));
         let peers = Mutex::default();
         Self { inner: Arc::new(Inner { promise, silent_until, physical, clock, rule, peers }) }
@@ -142,14 +142,14 @@ impl Leases {
     }
 
     /// Takes in what a peer said when a connection to it was made, before any answer of its on it.
-    pub(crate) fn heard(&self, node: NodeId, starts: u32, lease_us: u64) {
+    pub(crate) fn on_greeting(&self, node: NodeId, starts: u32, lease_us: u64) {
         let mut peers = self.inner.peers.lock();
         let known = peers.entry(node).or_default();
         *known = (starts, lease_us > 0).max(*known);
         drop(peers);
         if let Some(rule) = &self.inner.rule {
             let mut rule = rule.lock();
-            rule.promised(node, starts, Duration::from_micros(lease_us), self.look());
+            rule.promised(node, starts, Duration::from_micros(lease_us), self.read_clocks());
         }
     }
 
@@ -163,7 +163,7 @@ impl Leases {
     /// Whether a node may have started so lately that it would refuse to take over.
     pub(crate) fn may_be_silent(&self, node: NodeId) -> bool {
         let rule = self.inner.rule.as_ref();
-        rule.is_some_and(|rule| rule.lock().may_be_silent(node, self.look()))
+        rule.is_some_and(|rule| rule.lock().may_be_silent(node, self.read_clocks()))
     }
 
     /// The index that a strict read which began before this call must see applied, if this replica's lease
@@ -171,36 +171,36 @@ impl Leases {
     pub(crate) async fn read_index(
         &self,
         group: &Group,
-        stands: Option<Timestamp>,
+        session_ts: Option<Timestamp>,
     ) -> Result<Option<u64>, ReadError> {
-        let Some(grant) = self.grant(group, stands) else { return Ok(None) };
+        let Some(grant) = self.grant(group, session_ts) else { return Ok(None) };
         let index = group.lease_index(grant.age_max).await?;
         Ok(index.filter(|_| self.still_holds(grant)))
     }
 
-    fn grant(&self, group: &Group, stands: Option<Timestamp>) -> Option<Grant> {
+    fn grant(&self, group: &Group, session_ts: Option<Timestamp>) -> Option<Grant> {
         let rule = self.inner.rule.as_ref()?;
         let own = group.replica().node;
         let voters = group.voters().into_iter().map(|replica| replica.node);
         let others = voters.filter(|node| *node != own);
-        rule.lock().grant(others, stands, self.look())
+        rule.lock().grant(others, session_ts, self.read_clocks())
     }
 
     fn still_holds(&self, grant: Grant) -> bool {
         let rule = self.inner.rule.as_ref();
-        rule.is_some_and(|rule| rule.lock().still_holds(grant, self.look()))
+        rule.is_some_and(|rule| rule.lock().still_holds(grant, self.read_clocks()))
     }
 
     /// Looks at the clocks. Under the rule's lock, so that looks are taken in in their order.
-    fn look(&self) -> ClockLook {
-        look(&*self.inner.physical, &self.inner.clock)
+    fn read_clocks(&self) -> ClockLook {
+        read_clocks(&*self.inner.physical, &self.inner.clock)
     }
 }
 
 /// The hybrid clock is read first: what is noted is that it stood there *by* that monotonic time. In the other order
 /// a message could leave between the two, after the monotonic time and with a clock below the hybrid one, and a node
 /// that acknowledged it would count as having heard of that.
-fn look(physical: &dyn PhysicalClock, clock: &Clock) -> ClockLook {
+fn read_clocks(physical: &dyn PhysicalClock, clock: &Clock) -> ClockLook {
     let hybrid = clock.hybrid().peek();
     ClockLook { wall_us: physical.wall_us(), monotonic_us: physical.monotonic_us(), hybrid }
 }

@@ -12,21 +12,21 @@ use super::Cluster;
 use crate::host::Host;
 
 /// How often each node is asked, if heartbeats are not more frequent.
-const PING_EVERY: Duration = Duration::from_millis(250);
+const PING_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// A node is live if it answered within this many intervals.
-const PATIENCE: u32 = 4;
+const TIMEOUT_INTERVALS: u32 = 4;
 
 impl Cluster {
     /// Whether a node has answered lately. A node always hears itself.
     pub(crate) fn is_live(&self, node: NodeId) -> bool {
-        let heard = || self.peers.state(node).heard;
+        let last_reply = || self.peers.state(node).last_reply;
         self.node() == Ok(node)
-            || heard().is_some_and(|heard| heard.elapsed() <= self.liveness_timeout())
+            || last_reply().is_some_and(|last_reply| last_reply.elapsed() <= self.liveness_timeout())
     }
 
     /// Whether a node gives no sign of life at the moment. That may pass: a request goes elsewhere, and nothing else
     /// changes.
-    pub(crate) fn is_mute(&self, node: NodeId) -> bool {
+    pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
         let own = self.node().unwrap_or_default();
         self.peers.silences().reports(own, node)
     }
@@ -37,15 +37,15 @@ impl Cluster {
     }
 
     /// How long a node has not answered; since the start of this one, if it has never.
-    pub(crate) fn silence(&self, node: NodeId) -> Duration {
+    pub(crate) fn time_since_reply(&self, node: NodeId) -> Duration {
         match self.node() == Ok(node) {
             true => Duration::ZERO,
-            false => self.peers.state(node).heard.unwrap_or(self.host.started).elapsed(),
+            false => self.peers.state(node).last_reply.unwrap_or(self.host.started).elapsed(),
         }
     }
 
     /// The nodes of these replicas that are not live.
-    pub(crate) fn silent_nodes(&self, replicas: &[ReplicaId]) -> Vec<NodeId> {
+    pub(crate) fn unreachable_nodes(&self, replicas: &[ReplicaId]) -> Vec<NodeId> {
         replicas.iter().map(|replica| replica.node).filter(|node| !self.is_live(*node)).collect()
     }
 
@@ -61,30 +61,30 @@ impl Cluster {
 
     /// A node that has said nothing for so long is not live.
     pub(crate) fn liveness_timeout(&self) -> Duration {
-        interval(&self.host) * PATIENCE
+        interval(&self.host) * TIMEOUT_INTERVALS
     }
 
     /// How often every other node is asked: often enough that a lost leader is noticed within a second.
     pub(crate) fn ping_interval(&self) -> Duration {
-        interval(&self.host).min(PING_EVERY)
+        interval(&self.host).min(PING_INTERVAL_MAX)
     }
 
     /// Reports the nodes that have given no sign of life, and drops what they have reported.
-    pub(crate) fn report_silent(&self, awake_since: Instant) {
+    pub(crate) fn update_suspects(&self, awake_since: Instant) {
         let Ok(own) = self.node() else { return };
-        let is_silent = |node: &NodeId| {
+        let is_suspect = |node: &NodeId| {
             let state = self.peers.state(*node);
-            let patience = SILENT_AFTER + 3 * state.round_trip.unwrap_or_default();
-            match state.seen() {
-                Some(seen) => seen.max(awake_since).elapsed() > patience,
+            let time_limit = SUSPECT_AFTER + 3 * state.round_trip.unwrap_or_default();
+            match state.last_seen() {
+                Some(seen) => seen.max(awake_since).elapsed() > time_limit,
                 // Never heard since the start, or its process has ended.
-                None => state.heard.is_some() || awake_since.elapsed() > patience,
+                None => state.last_reply.is_some() || awake_since.elapsed() > time_limit,
             }
         };
-        let silent: BTreeSet<_> = self.other_nodes().into_iter().filter(is_silent).collect();
+        let suspects: BTreeSet<_> = self.other_nodes().into_iter().filter(is_suspect).collect();
         let mut silences = self.peers.silences();
-        silent.iter().for_each(|node| silences.forget(*node));
-        silences.report(own, silent);
+        suspects.iter().for_each(|node| silences.forget(*node));
+        silences.report(own, suspects);
     }
 
     /// The warning of `admin status` while a live node is further away than Raft's timing allows.
@@ -106,18 +106,18 @@ impl Cluster {
 }
 
 /// Asks every node, for as long as this one runs.
-pub(crate) async fn keep(cluster: Arc<Cluster>) {
+pub(crate) async fn run(cluster: Arc<Cluster>) {
     let every = cluster.ping_interval();
     let mut too_far = BTreeSet::new();
     loop {
         warn_of_distance(&cluster, &mut too_far);
-        let patience = cluster.liveness_timeout();
+        let time_limit = cluster.liveness_timeout();
 
         for node in cluster.other_nodes() {
             let peers = cluster.peers.clone();
             cluster.host.tasks.spawn("ping", async move {
                 // A node that does not answer is seen by its silence.
-                let _ = tokio::time::timeout(patience, peers.ping(node)).await;
+                let _ = tokio::time::timeout(time_limit, peers.ping(node)).await;
             });
         }
         sleep(every).await;
@@ -156,10 +156,10 @@ fn interval(host: &Host) -> Duration {
 }
 
 /// The refusal of a change for which the version of every node must be known.
-pub(crate) fn unheard(node: NodeId) -> Error {
+pub(crate) fn version_unknown(node: NodeId) -> Error {
     let message = format!("{node} has not been heard yet: its version must be known");
     Error::new(Reason::Unreachable, message)
 }
 
 /// A node is silent after so long without a sign of life, and three round trips. Pings leave several times as often.
-pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(800);
+pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(800);

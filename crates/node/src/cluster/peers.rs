@@ -29,7 +29,7 @@ use tokio::sync::{SetOnce, mpsc};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use self::addresses::Told;
+use self::addresses::ReportedAddress;
 pub(crate) use self::addresses::{address_from, region_addresses};
 use self::link::Call;
 use crate::cluster::catalog::Catalog;
@@ -43,7 +43,7 @@ use crate::host::log_throttle::LogThrottle;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PeerState {
     /// When it last answered.
-    pub(crate) heard: Option<Instant>,
+    pub(crate) last_reply: Option<Instant>,
     /// The smallest of its recent round trips.
     pub(crate) round_trip: Option<Duration>,
     /// The feature level it has named; 0: none yet.
@@ -55,15 +55,15 @@ pub(crate) struct PeerState {
     /// How often its store has started, by its greetings; 0: there was none yet.
     pub(crate) starts: u32,
     /// When it last sent something of its own.
-    spoke: Option<Instant>,
+    last_request: Option<Instant>,
     /// Nothing listened at its address when it was last called: its process has ended.
     is_refused: bool,
 }
 
 impl PeerState {
     /// When there was last a sign of life of the node; `None`: never, or its process has ended since.
-    pub(crate) fn seen(&self) -> Option<Instant> {
-        self.heard.max(self.spoke).filter(|_| !self.is_refused)
+    pub(crate) fn last_seen(&self) -> Option<Instant> {
+        self.last_reply.max(self.last_request).filter(|_| !self.is_refused)
     }
 
     /// Whether its process is known to have ended: nothing listens at its address.
@@ -86,17 +86,17 @@ struct Inner {
     /// Empty until the node has joined. Until then the catalog has no nodes, so no connection is opened.
     membership: Arc<SetOnce<Membership>>,
     /// The timeout for a connection attempt, and for a connection that owes replies.
-    silence_max: Duration,
+    connection_timeout: Duration,
     queues: Mutex<BTreeMap<(NodeId, Class), mpsc::UnboundedSender<Call>>>,
     channels: Mutex<BTreeMap<String, Channel>>,
     states: Mutex<BTreeMap<NodeId, PeerState>>,
-    addresses: Mutex<BTreeMap<NodeId, Told>>,
+    addresses: Mutex<BTreeMap<NodeId, ReportedAddress>>,
     /// Why peers refuse this node, as it was said last.
     refusals: LogThrottle<(NodeId, String)>,
     silences: Mutex<Silences>,
     offsets: Mutex<OffsetQuorum>,
     /// When most nodes were last at odds with this one's clock.
-    at_odds: Mutex<Option<Instant>>,
+    last_disagreement: Mutex<Option<Instant>>,
 }
 
 impl Peers {
@@ -113,7 +113,7 @@ impl Peers {
             leases: leases.clone(),
             incarnations: incarnations.clone(),
             membership: Arc::clone(membership),
-            silence_max: host.config.settings.election_timeout_max.max(Duration::from_secs(1)),
+            connection_timeout: host.config.settings.election_timeout_max.max(Duration::from_secs(1)),
             queues: Mutex::default(),
             channels: Mutex::default(),
             states: Mutex::default(),
@@ -121,7 +121,7 @@ impl Peers {
             refusals: LogThrottle::default(),
             silences: Mutex::default(),
             offsets: Mutex::default(),
-            at_odds: Mutex::default(),
+            last_disagreement: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -137,8 +137,8 @@ impl Peers {
     }
 
     /// A connection on which so long nothing is heard of what is asked is given up.
-    pub(crate) fn silence_max(&self) -> Duration {
-        self.inner.silence_max
+    pub(crate) fn connection_timeout(&self) -> Duration {
+        self.inner.connection_timeout
     }
 
     /// The largest round trip to any peer.
@@ -152,26 +152,26 @@ impl Peers {
         self.inner.host.clock.hybrid().reading()
     }
 
-    fn note(&self, node: NodeId, change: impl FnOnce(&mut PeerState)) {
+    fn update_state(&self, node: NodeId, change: impl FnOnce(&mut PeerState)) {
         change(self.inner.states.lock().entry(node).or_default());
     }
 
-    fn heard(&self, node: NodeId) {
-        self.note(node, |state| {
-            (state.heard, state.is_refused) = (Some(Instant::now()), false);
+    fn on_reply(&self, node: NodeId) {
+        self.update_state(node, |state| {
+            (state.last_reply, state.is_refused) = (Some(Instant::now()), false);
         });
     }
 
     /// A node has sent something of its own.
-    pub(crate) fn spoke(&self, node: NodeId) {
-        self.note(node, |state| {
-            (state.spoke, state.is_refused) = (Some(Instant::now()), false);
+    pub(crate) fn on_request(&self, node: NodeId) {
+        self.update_state(node, |state| {
+            (state.last_request, state.is_refused) = (Some(Instant::now()), false);
         });
     }
 
     /// A node has said who it is, and where.
-    pub(crate) fn met(&self, node: NodeId, greeting: &Greeting) {
-        self.note(node, |state| {
+    pub(crate) fn on_greeting(&self, node: NodeId, greeting: &Greeting) {
+        self.update_state(node, |state| {
             state.level = greeting.feature_level;
             state.restores_folds = greeting.restores_folds;
             state.reports_health = greeting.reports_health;
@@ -183,8 +183,8 @@ impl Peers {
         let (starts, address) =
             (greeting.store_starts, address_from(&greeting.address, &greeting.region_addresses));
         let mut addresses = self.inner.addresses.lock();
-        if addresses.get(&node).is_none_or(|told| told.starts <= starts) {
-            addresses.insert(node, Told { starts, address, is_doubtful: false });
+        if addresses.get(&node).is_none_or(|reported| reported.starts <= starts) {
+            addresses.insert(node, ReportedAddress { starts, address, has_failed: false });
         }
     }
 
@@ -193,10 +193,10 @@ impl Peers {
         let directory = self.inner.catalog.current();
         // Where replicas have changed before, every node knew how to read that.
         let has_changed = directory.ranges().any(|record| record.next_generation() > Generation(2));
-        let unheard = directory.level().max(if has_changed { CHANGES_LEVEL } else { 0 });
+        let assumed = directory.level().max(if has_changed { CHANGES_LEVEL } else { 0 });
         let level = |node: NodeId| match self.state(node).level {
             _ if node == own => LEVEL,
-            0 => unheard,
+            0 => assumed,
             level => level,
         };
         let levels = directory.nodes().map(|node| (level(node.id), node.id));
@@ -204,7 +204,7 @@ impl Peers {
     }
 
     /// The first frame on a connection to a node, which identifies this node.
-    pub(crate) fn hello(&self, to: NodeId, class: i32) -> Frame {
+    pub(crate) fn greeting_frame(&self, to: NodeId, class: i32) -> Frame {
         let Inner { host, leases, incarnations, membership, .. } = &*self.inner;
         let greeting = membership.get().map(|membership| Greeting {
             cluster_id: Bytes::copy_from_slice(&membership.cluster.id.0),
@@ -220,7 +220,7 @@ impl Peers {
             region_addresses: region_addresses(&host.address),
             store_starts: incarnations.starts(),
             lease_us: leases.promised_us(),
-            lives: incarnations.told(),
+            lives: incarnations.to_wire(),
         });
         Frame { greeting, ..self.frame(Vec::new()) }
     }

@@ -10,10 +10,10 @@ use tokio::time::timeout;
 use super::Cluster;
 
 /// How long a request waits for a node that begins. Clients give up on a node that is silent for a second.
-const BEGINS_WITHIN: Duration = Duration::from_millis(600);
+const JOIN_WAIT: Duration = Duration::from_millis(600);
 
 /// When to ask again a node that is about to serve.
-const TRY_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// What a node does before it serves.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,13 +21,13 @@ pub(crate) enum StartupPhase {
     /// It opens what its store holds.
     Opening,
     /// Its clock must not give times yet, and why.
-    Settling(String),
+    WaitingForClock(String),
     /// It looks for the cluster that it was told to join.
-    Looking,
+    Joining,
     /// It makes a cluster of its own.
     Founding,
     /// It is in a cluster, and learns what that holds.
-    Learning,
+    LoadingDirectory,
 }
 
 impl StartupPhase {
@@ -35,20 +35,20 @@ impl StartupPhase {
     pub(crate) fn why(&self) -> &str {
         match self {
             Self::Opening => "the node has just started and opens its store",
-            Self::Settling(why) => why,
-            Self::Looking => "the node has just started and looks for its cluster",
+            Self::WaitingForClock(why) => why,
+            Self::Joining => "the node has just started and looks for its cluster",
             Self::Founding => "the node has just started and makes its cluster",
-            Self::Learning => "the node has just come into its cluster and learns what that holds",
+            Self::LoadingDirectory => "the node has just come into its cluster and learns what that holds",
         }
     }
 
     /// The error of a request that comes too early. Clients try again by themselves.
     pub(crate) fn error(&self) -> Error {
         let reason = match self {
-            Self::Settling(_) => Reason::ClockUnsynced,
+            Self::WaitingForClock(_) => Reason::ClockUnsynced,
             _ => Reason::NoLeader,
         };
-        Error::new(reason, format!("not yet: {}", self.why())).retry_after(TRY_AGAIN)
+        Error::new(reason, format!("not yet: {}", self.why())).retry_after(RETRY_AFTER)
     }
 }
 
@@ -91,6 +91,6 @@ impl<T> AfterJoin<T> {
                 _ = phase.wait_for(Option::is_none) => {}
             }
         };
-        let _ = timeout(BEGINS_WITHIN, joined).await;
+        let _ = timeout(JOIN_WAIT, joined).await;
     }
 }

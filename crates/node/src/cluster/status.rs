@@ -37,7 +37,7 @@ pub(crate) fn node_status(
     let round_trip = peers.state(record.id).round_trip;
     v1::NodeStatus {
         node: record.id.0,
-        address: place_of(cluster, record).default,
+        address: current_address(cluster, record).default,
         region: record.region.clone(),
         zone: record.zone.clone(),
         live: state != v1::NodeState::Gone && cluster.is_live(record.id),
@@ -50,10 +50,10 @@ pub(crate) fn node_status(
 }
 
 /// Where a node is reached now. Its record follows once the meta range can be written.
-pub(crate) fn place_of(cluster: &Cluster, record: &NodeRecord) -> latitude_directory::Address {
-    let told = || cluster.peers.place_of(record.id);
+pub(crate) fn current_address(cluster: &Cluster, record: &NodeRecord) -> latitude_directory::Address {
+    let reported = || cluster.peers.addresses_of(record.id);
     match cluster.node() == Ok(record.id) {
         true => cluster.host.address.clone(),
-        false => told().unwrap_or_else(|| record.address.clone()),
+        false => reported().unwrap_or_else(|| record.address.clone()),
     }
 }

@@ -28,14 +28,14 @@ use crate::cluster::startup::StartupPhase;
 use crate::host::Host;
 
 /// How often a clock that is in doubt is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that starts waits so long for a majority to speak: it must serve what it can without one.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node without others follows a jump of its wall clock that has lasted for so long.
 const ALONE_AFTER: Duration = Duration::from_secs(60);
 /// An ordinary life leaves a clock less far ahead of real time than this.
-const FAR: Duration = BOUND_RESERVE.saturating_add(Duration::from_secs(2));
+const AHEAD_MAX: Duration = BOUND_RESERVE.saturating_add(Duration::from_secs(2));
 
 /// Returns once this node may give times: its clock is near real time, or near that of most nodes.
 pub(crate) async fn settle(cluster: &Cluster) {
@@ -43,31 +43,31 @@ pub(crate) async fn settle(cluster: &Cluster) {
     let (clock, size) = (cluster.host.clock.hybrid(), others.len() + 1);
     let began = Instant::now();
     loop {
-        let told = ask(&cluster.host, &others).await;
+        let reported = read_peer_clocks(&cluster.host, &others).await;
         // No time of this incarnation has been given: it begins where the wall clock is now.
         clock.go_by(clock.wall_us());
-        match judge_wall(&told, size, clock.max_offset() / 2) {
+        match judge_wall(&reported, size, clock.max_offset() / 2) {
             WallVerdict::Wrong { ahead_us } => {
-                let why = format!("this host's clock is {} those of most nodes", apart(ahead_us));
-                wait(cluster, why, LOOK_EVERY).await;
+                let why = format!("this host's clock is {} those of most nodes", describe_offset(ahead_us));
+                wait(cluster, why, CHECK_INTERVAL).await;
                 continue;
             }
-            WallVerdict::Open if began.elapsed() < SILENCE_MAX => {
-                sleep(LOOK_EVERY / 5).await;
+            WallVerdict::Open if began.elapsed() < MAJORITY_TIMEOUT => {
+                sleep(CHECK_INTERVAL / 5).await;
                 continue;
             }
             WallVerdict::Open | WallVerdict::Right => {}
         }
         let own = clock.ahead_us();
-        if let Some(ahead_us) = majority_time(&told, Some(own), size)
-            && ahead_us > FAR.as_micros() as i64
+        if let Some(ahead_us) = majority_time(&reported, Some(own), size)
+            && ahead_us > AHEAD_MAX.as_micros() as i64
         {
-            tracing::warn!("the cluster's time is {} the wall clock: it goes on", apart(ahead_us));
+            tracing::warn!("the cluster's time is {} the wall clock: it goes on", describe_offset(ahead_us));
             clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
         }
         // A restarted clock stands at its old bound; until real time is near, peers would refuse it.
         let settles = clock.settles_in();
-        if settles <= FAR {
+        if settles <= AHEAD_MAX {
             let why = "this node has just started, and its clock waits for real time".to_string();
             wait(cluster, why, settles).await;
             return;
@@ -75,7 +75,7 @@ pub(crate) async fn settle(cluster: &Cluster) {
         let why = format!(
             "this node has given times that are {settles:.0?} ahead of this host's clock, and waits for it"
         );
-        wait(cluster, why, LOOK_EVERY).await;
+        wait(cluster, why, CHECK_INTERVAL).await;
     }
 }
 
@@ -83,7 +83,7 @@ async fn wait(cluster: &Cluster, why: String, time: Duration) {
     if time.is_zero() {
         return;
     }
-    let phase = Some(StartupPhase::Settling(why));
+    let phase = Some(StartupPhase::WaitingForClock(why));
     cluster.phase.send_if_modified(|now| {
         let changed = *now != phase;
         if changed {
@@ -96,12 +96,12 @@ async fn wait(cluster: &Cluster, why: String, time: Duration) {
 }
 
 /// Has the node follow its wall clock, or not, for as long as it runs in a cluster.
-pub(crate) async fn keep(cluster: Arc<Cluster>) {
+pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut jumped: Option<(i64, Instant)> = None;
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
         let clock = cluster.host.clock.hybrid();
-        let (jump, at_odds) = (clock.wall_jump_us(), cluster.peers.is_unsynced());
+        let (jump, is_unsynced) = (clock.wall_jump_us(), cluster.peers.is_unsynced());
         let limit = clock.max_offset() / 2;
         match (jump, jumped) {
             (None, _) => jumped = None,
@@ -111,25 +111,25 @@ pub(crate) async fn keep(cluster: Arc<Cluster>) {
                 tracing::warn!(
                     "the wall clock has jumped: it is {} the time that has passed, by which this node goes until \
                      most nodes have the same",
-                    apart(jump)
+                    describe_offset(jump)
                 );
                 jumped = Some((jump, Instant::now()));
             }
         }
-        if jump.is_none() && !at_odds {
+        if jump.is_none() && !is_unsynced {
             continue;
         }
         let directory = cluster.catalog.current();
         let own = cluster.node().ok();
         let others: Vec<_> =
             directory.nodes().filter(|node| Some(node.id) != own).cloned().collect();
-        let told = ask(&cluster.host, &others).await;
+        let reported = read_peer_clocks(&cluster.host, &others).await;
         let size = others.len() + 1;
         let lasts = jumped.is_some_and(|(_, since)| since.elapsed() >= ALONE_AFTER);
-        if judge_wall(&told, size, limit) != WallVerdict::Right || others.is_empty() && !lasts {
+        if judge_wall(&reported, size, limit) != WallVerdict::Right || others.is_empty() && !lasts {
             continue;
         }
-        if let Some(ahead_us) = majority_time(&told, None, size).filter(|_| at_odds) {
+        if let Some(ahead_us) = majority_time(&reported, None, size).filter(|_| is_unsynced) {
             // Those it is at odds with go by this time.
             clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
         } else if jump.is_some() {
@@ -140,13 +140,13 @@ pub(crate) async fn keep(cluster: Arc<Cluster>) {
 }
 
 /// Why this node gives no times, or goes by others than its wall clock's.
-pub(crate) fn trouble(cluster: &Cluster) -> Option<String> {
+pub(crate) fn problem(cluster: &Cluster) -> Option<String> {
     if cluster.peers.is_unsynced() {
         return Some(match cluster.host.clock.hybrid().wall_jump_us() {
             Some(jump) => format!(
                 "the node's clock differs from those of most nodes; its wall clock has jumped, and is {} the time that \
                  has passed",
-                apart(jump)
+                describe_offset(jump)
             ),
             None => "the node's clock differs from those of most nodes".to_string(),
         });
@@ -155,7 +155,7 @@ pub(crate) fn trouble(cluster: &Cluster) -> Option<String> {
 }
 
 /// Adds what this node's clocks show to what it says of itself.
-pub(crate) fn tell(host: &Host, reply: &mut IdentifyReply) {
+pub(crate) fn add_clocks(host: &Host, reply: &mut IdentifyReply) {
     let clock = host.clock.hybrid();
     let wall_us = clock.wall_us();
     reply.wall_us = wall_us;
@@ -177,26 +177,26 @@ pub(crate) fn join(host: &Host, member: &IdentifyReply) {
     }
 }
 
-async fn ask(host: &Host, others: &[NodeRecord]) -> Vec<OtherClocks> {
-    let asked = others.iter().map(|node| timeout(ASK_TIMEOUT, ask_one(host, node)));
-    join_all(asked).await.into_iter().filter_map(|told| told.ok()?).collect()
+async fn read_peer_clocks(host: &Host, others: &[NodeRecord]) -> Vec<OtherClocks> {
+    let sent = others.iter().map(|node| timeout(REQUEST_TIMEOUT, read_peer_clock(host, node)));
+    join_all(sent).await.into_iter().filter_map(|reported| reported.ok()?).collect()
 }
 
-async fn ask_one(host: &Host, node: &NodeRecord) -> Option<OtherClocks> {
+async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<OtherClocks> {
     let mut client = unary_peer(host, node.address.seen_from(&host.config.region)).ok()?;
     // The first answer comes when there is a connection: only the second tells how long the way is.
     client.identify(IdentifyRequest {}).await.ok()?;
-    let asked = Instant::now();
-    let told = client.identify(IdentifyRequest {}).await.ok()?.into_inner();
-    let uncertainty_us = asked.elapsed().as_micros() as u64 / 2;
-    if told.wall_us == 0 || told.store_id != node.store.0.as_slice() {
+    let sent = Instant::now();
+    let reported = client.identify(IdentifyRequest {}).await.ok()?.into_inner();
+    let uncertainty_us = sent.elapsed().as_micros() as u64 / 2;
+    if reported.wall_us == 0 || reported.store_id != node.store.0.as_slice() {
         return None;
     }
     let then_us = host.clock.hybrid().wall_us().saturating_sub(uncertainty_us);
     let ahead = |of: u64| of.wrapping_sub(then_us) as i64;
     Some(OtherClocks {
-        wall_ahead_us: ahead(told.wall_us),
-        time_ahead_us: ahead(told.time_us),
+        wall_ahead_us: ahead(reported.wall_us),
+        time_ahead_us: ahead(reported.time_us),
         uncertainty_us,
     })
 }
@@ -211,7 +211,7 @@ fn others_in_store(cluster: &Cluster) -> Vec<NodeRecord> {
 }
 
 /// How far a clock is from something, for a person.
-fn apart(ahead_us: i64) -> String {
+fn describe_offset(ahead_us: i64) -> String {
     let by = Duration::from_millis(ahead_us.unsigned_abs() / 1_000);
     if ahead_us < 0 { format!("{by:?} behind") } else { format!("{by:?} ahead of") }
 }

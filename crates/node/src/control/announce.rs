@@ -16,12 +16,12 @@ use crate::host::Host;
 use crate::kv::{Kv, meta};
 
 /// The pause after a failed attempt.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long one read waits for a leader of the meta range.
-const READ_WITHIN: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Keeps the record right for as long as the node runs.
-pub(crate) async fn keep(kv: Arc<Kv>) {
+pub(crate) async fn run(kv: Arc<Kv>) {
     let Ok(node) = kv.cluster.node() else { return };
     // Its own record, from the meta range and not from the founding.
     kv.cluster.catalog.wait_for(|directory| (directory.version() > 0).then_some(())).await;
@@ -41,17 +41,17 @@ pub(crate) async fn keep(kv: Arc<Kv>) {
 async fn announce(kv: &Kv, node: NodeId) {
     // A copy of the store must not lead the others away from the original.
     if kv.cluster.catalog.current().nodes().count() > 1 {
-        kv.cluster.incarnations.are_let_in().await;
+        kv.cluster.incarnations.wait_until_accepted().await;
     }
     while let Err(error) = update(kv, node).await {
         tracing::warn!(%error, "the cluster does not know this node's new place yet");
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_INTERVAL).await;
     }
     tracing::info!(address = kv.host.address.default, "the cluster knows this node's new place");
 }
 
 async fn update(kv: &Kv, node: NodeId) -> Result<(), Error> {
-    let stored = meta::get(kv, &key::node(node), Instant::now() + READ_WITHIN).await?;
+    let stored = meta::get(kv, &key::node(node), Instant::now() + READ_TIMEOUT).await?;
     let missing = || Error::new(Reason::Internal, "the meta range has no record of this node");
     let known = decode_node(&stored.ok_or_else(missing)?)?;
     match moved_here(&kv.host, &known) {

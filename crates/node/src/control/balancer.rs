@@ -18,24 +18,24 @@ use crate::control::health::is_short_of_disk;
 use crate::control::records::node_info;
 use crate::replica::handle::Replica;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A range whose leader was moved, by us or by hand, is left alone for this many election timeouts.
-const REST: u32 = 3;
+const COOLDOWN_TIMEOUTS: u32 = 3;
 /// Transfers begun at once.
 const TRANSFERS_MAX: usize = 4;
 /// The same for a node that gives up all its ranges.
 const HAND_OVERS_MAX: usize = 256;
 /// While no leader moves, one look is left out for each so many replicas: a look visits the quiet ones too.
-const REPLICAS_PER_LOOK: usize = 256;
+const REPLICAS_PER_CHECK: usize = 256;
 
 /// Balances for as long as the node runs.
-pub(crate) async fn keep(control: Arc<Control>) {
-    let rest = control.host.config.settings.election_timeout_max * REST;
-    let mut resting: BTreeMap<RangeId, Instant> = BTreeMap::new();
+pub(crate) async fn run(control: Arc<Control>) {
+    let cooldown = control.host.config.settings.election_timeout_max * COOLDOWN_TIMEOUTS;
+    let mut in_cooldown: BTreeMap<RangeId, Instant> = BTreeMap::new();
     let mut fenced = false;
-    let mut left_out = 0;
+    let mut skipped = 0;
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
         if control.host.is_draining() {
             continue;
         }
@@ -55,29 +55,29 @@ pub(crate) async fn keep(control: Arc<Control>) {
         }
         if fenced {
             // Its clock is the odd one out, so it must not stamp: others can lead.
-            hand_over(&control, LOOK_EVERY).await;
+            hand_over(&control, CHECK_INTERVAL).await;
             continue;
         }
         if control.host.is_disk_full() {
             // As a leader it would reject every write of its ranges. Without an heir that has space it keeps them.
             let mut led = control.replicas.all();
             led.retain(|handle| handle.leads());
-            transfer_all(led, |handle| heir(&control, handle, |node| has_space(&control, node)))
+            transfer_all(led, |handle| transfer_target(&control, handle, |node| has_space(&control, node)))
                 .await;
             continue;
         }
-        resting.retain(|_, since| since.elapsed() < rest);
+        in_cooldown.retain(|_, since| since.elapsed() < cooldown);
         let replicas = control.replicas.count();
-        if resting.is_empty() && left_out < replicas / REPLICAS_PER_LOOK {
-            left_out += 1;
+        if in_cooldown.is_empty() && skipped < replicas / REPLICAS_PER_CHECK {
+            skipped += 1;
             continue;
         }
-        left_out = 0;
-        balance(&control, &mut resting).await;
+        skipped = 0;
+        balance(&control, &mut in_cooldown).await;
     }
 }
 
-async fn balance(control: &Control, resting: &mut BTreeMap<RangeId, Instant>) {
+async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>) {
     let Ok(own) = control.cluster.node() else { return };
     let directory = control.cluster.catalog.current();
     let handles = control.replicas.all();
@@ -113,7 +113,7 @@ async fn balance(control: &Control, resting: &mut BTreeMap<RangeId, Instant>) {
             replicas: replicas.collect(),
             leader,
             is_joint: status.joint,
-            transferring_to: (is_changing || resting.contains_key(&handle.id())).then_some(own),
+            transferring_to: (is_changing || in_cooldown.contains_key(&handle.id())).then_some(own),
         });
     }
     let nodes: Vec<_> = directory
@@ -129,7 +129,7 @@ async fn balance(control: &Control, resting: &mut BTreeMap<RangeId, Instant>) {
     let mut transfers = Vec::new();
     for transfer in rebalance_leaders(&nodes, &ranges, TRANSFERS_MAX).into_iter().filter(mine) {
         let Some(handle) = control.replicas.get(transfer.range) else { continue };
-        resting.insert(transfer.range, Instant::now());
+        in_cooldown.insert(transfer.range, Instant::now());
         if control.cluster.leases.are_in_use() {
             Mark::TransferUnderLease.hit();
         }
@@ -170,8 +170,8 @@ fn has_space(control: &Control, node: NodeId) -> bool {
 }
 
 /// Hands every leadership to another node, as far as one can take it. Returns whether that took less than `patience`.
-pub(crate) async fn hand_over(control: &Control, patience: Duration) -> bool {
-    let deadline = Instant::now() + patience;
+pub(crate) async fn hand_over(control: &Control, time_limit: Duration) -> bool {
+    let deadline = Instant::now() + time_limit;
     loop {
         let mut led = control.replicas.all();
         led.retain(|handle| handle.leads() && another_voter_runs(&control.cluster, handle));
@@ -179,7 +179,7 @@ pub(crate) async fn hand_over(control: &Control, patience: Duration) -> bool {
             return led.is_empty();
         }
         // If no voter can take over yet, that may change.
-        transfer_all(led, |handle| heir(control, handle, |_| Instant::now() < deadline)).await;
+        transfer_all(led, |handle| transfer_target(control, handle, |_| Instant::now() < deadline)).await;
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -205,7 +205,7 @@ fn another_voter_runs(cluster: &Cluster, handle: &Replica) -> bool {
 
 /// The best voter among those that can take a range over and are on a fit node: one with disk space, then the one
 /// with the longest log.
-fn heir(control: &Control, handle: &Replica, is_fit: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
+fn transfer_target(control: &Control, handle: &Replica, is_fit: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
     let (group, status) = (&handle.group, handle.group.status());
     let can_lead = |voter: &ReplicaId| {
         *voter != group.replica()

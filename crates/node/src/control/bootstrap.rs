@@ -25,9 +25,9 @@ use crate::cluster::startup::{AfterJoin, StartupPhase};
 use crate::host::Host;
 use crate::kv::Kv;
 
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a cluster may take to give a node its place.
-const ADMISSION_PATIENCE: Duration = Duration::from_secs(10);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The part of the control layer that runs before the node has joined.
 pub(crate) struct Bootstrap {
@@ -60,14 +60,14 @@ impl Bootstrap {
         self.cluster.phase.send_replace(Some(match is_member {
             true => StartupPhase::Opening,
             false if is_alone || has_plan => StartupPhase::Founding,
-            false => StartupPhase::Looking,
+            false => StartupPhase::Joining,
         }));
         let (tasks, this) = (&self.host.tasks, Arc::clone(self));
         match is_member {
             _ if has_plan => tasks.spawn("resume founding", found::resume(this)),
             true => {}
             false if is_alone => tasks.spawn("found cluster", found::alone(this)),
-            false => tasks.spawn("join cluster", join::look_for_cluster(this)),
+            false => tasks.spawn("join cluster", join::run(this)),
         }
     }
 
@@ -107,18 +107,18 @@ impl Bootstrap {
     }
 }
 
-fn sixteen(bytes: &[u8], what: &str) -> Result<[u8; 16], Error> {
+fn parse_id(bytes: &[u8], what: &str) -> Result<[u8; 16], Error> {
     <[u8; 16]>::try_from(bytes)
         .map_err(|_| Error::new(Reason::Malformed, format!("{what} has 16 bytes")))
 }
 
-fn record_of(id: NodeId, who: &pb::IdentifyReply) -> Result<NodeRecord, Error> {
+fn record_of(id: NodeId, identity: &pb::IdentifyReply) -> Result<NodeRecord, Error> {
     Ok(NodeRecord {
         id,
-        store: StoreId(sixteen(&who.store_id, "a store id")?),
-        region: who.region.clone(),
-        zone: who.zone.clone(),
-        address: address_from(&who.address, &who.region_addresses),
+        store: StoreId(parse_id(&identity.store_id, "a store id")?),
+        region: identity.region.clone(),
+        zone: identity.zone.clone(),
+        address: address_from(&identity.address, &identity.region_addresses),
         state: NodeState::Up,
     })
 }

@@ -36,13 +36,13 @@ use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 
 /// How often the ranges are compared with their records.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A step that failed is not taken again before.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Clients have heard by then of a node that takes local writes.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
 /// A replica that has not answered for so long is asked again.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is done at most once at a time in a range.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -56,28 +56,28 @@ enum Work {
     /// Move the leader.
     Transfer,
     /// Make this replica.
-    Make(ReplicaId),
+    Create(ReplicaId),
     /// Ask this replica how far it is.
-    Ask(ReplicaId),
+    Poll(ReplicaId),
 }
 
 /// What came of it.
 enum Outcome {
     Done,
-    Answered(MemberAnswer),
+    Status(MemberAnswer),
     Failed(String),
 }
 
-type Working = BoxFuture<'static, (RangeId, LeaderToken, Work, Outcome)>;
+type WorkFuture = BoxFuture<'static, (RangeId, LeaderToken, Work, Outcome)>;
 
 /// A range that this node leads, and whose replicas are not as they should be.
-struct Changing {
+struct ChangeState {
     token: LeaderToken,
     /// A directory that is not older than this leadership was known.
     is_current: bool,
-    under_way: BTreeSet<Work>,
+    in_flight: BTreeSet<Work>,
     /// Not again before.
-    rests: BTreeMap<Work, Instant>,
+    backoffs: BTreeMap<Work, Instant>,
     answers: BTreeMap<ReplicaId, MemberAnswer>,
     /// The last entry of the log when it was looked at before.
     last_index: u64,
@@ -88,10 +88,10 @@ struct Changing {
 }
 
 /// Changes what is to be changed, for as long as the node runs.
-pub(crate) async fn keep(control: Arc<Control>) {
+pub(crate) async fn run(control: Arc<Control>) {
     let mut visits = Visits::default();
-    let mut ranges: BTreeMap<RangeId, Changing> = BTreeMap::new();
-    let mut working: FuturesUnordered<Working> = FuturesUnordered::new();
+    let mut ranges: BTreeMap<RangeId, ChangeState> = BTreeMap::new();
+    let mut working: FuturesUnordered<WorkFuture> = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
@@ -101,7 +101,7 @@ pub(crate) async fn keep(control: Arc<Control>) {
                 }
                 continue;
             }
-            () = sleep(LOOK_EVERY) => {}
+            () = sleep(CHECK_INTERVAL) => {}
         }
         if control.host.is_draining() {
             continue;
@@ -118,13 +118,13 @@ pub(crate) async fn keep(control: Arc<Control>) {
             }
             handle.group.wake();
             led.insert(handle.id());
-            let changing = ranges.entry(handle.id()).or_insert_with(|| Changing::new(token));
+            let changing = ranges.entry(handle.id()).or_insert_with(|| ChangeState::new(token));
             if changing.token != token {
-                *changing = Changing::new(token);
+                *changing = ChangeState::new(token);
             }
             working.extend(changing.step(&control, &handle, &directory, record));
         }
-        ranges.retain(|range, changing| led.contains(range) || !changing.under_way.is_empty());
+        ranges.retain(|range, changing| led.contains(range) || !changing.in_flight.is_empty());
         control.progress.lock().retain(|range, _| led.contains(range));
     }
 }
@@ -156,13 +156,13 @@ fn has_lost_origin(directory: &Directory, handle: &Replica) -> bool {
     })
 }
 
-impl Changing {
+impl ChangeState {
     fn new(token: LeaderToken) -> Self {
         Self {
             token,
             is_current: false,
-            under_way: BTreeSet::new(),
-            rests: BTreeMap::new(),
+            in_flight: BTreeSet::new(),
+            backoffs: BTreeMap::new(),
             answers: BTreeMap::new(),
             last_index: u64::MAX,
             admitted: (CommitTimestamp::ZERO, Instant::now()),
@@ -171,26 +171,26 @@ impl Changing {
     }
 
     fn ended(&mut self, range: RangeId, work: Work, outcome: Outcome) {
-        self.under_way.remove(&work);
+        self.in_flight.remove(&work);
         match (work, outcome) {
-            (Work::Ask(replica), Outcome::Answered(answer)) => {
+            (Work::Poll(replica), Outcome::Status(answer)) => {
                 self.answers.insert(replica, answer);
             }
             (Work::Refresh, Outcome::Done) => self.is_current = true,
             // A transfer ends with another leader, or has failed.
-            (Work::Transfer, Outcome::Done) => self.rest(work, 10 * AGAIN_AFTER),
-            (_, Outcome::Done | Outcome::Answered(_)) => {}
+            (Work::Transfer, Outcome::Done) => self.back_off(work, 10 * RETRY_INTERVAL),
+            (_, Outcome::Done | Outcome::Status(_)) => {}
             (work, Outcome::Failed(why)) => {
-                if !matches!(work, Work::Ask(_)) {
+                if !matches!(work, Work::Poll(_)) {
                     tracing::debug!(%range, ?work, %why, "a step towards other replicas failed");
                 }
-                self.rest(work, AGAIN_AFTER);
+                self.back_off(work, RETRY_INTERVAL);
             }
         }
     }
 
-    fn rest(&mut self, work: Work, pause: Duration) {
-        self.rests.insert(work, Instant::now() + pause);
+    fn back_off(&mut self, work: Work, pause: Duration) {
+        self.backoffs.insert(work, Instant::now() + pause);
     }
 
     /// Begins some work, unless it is under way or rests.
@@ -198,14 +198,14 @@ impl Changing {
         &mut self,
         range: RangeId,
         work: Work,
-        doing: impl Future<Output = Outcome> + Send + 'static,
-    ) -> Option<Working> {
-        let rests = self.rests.get(&work).is_some_and(|until| Instant::now() < *until);
-        if rests || !self.under_way.insert(work) {
+        future: impl Future<Output = Outcome> + Send + 'static,
+    ) -> Option<WorkFuture> {
+        let is_paused = self.backoffs.get(&work).is_some_and(|until| Instant::now() < *until);
+        if is_paused || !self.in_flight.insert(work) {
             return None;
         }
         let token = self.token;
-        Some(Box::pin(async move { (range, token, work, doing.await) }))
+        Some(Box::pin(async move { (range, token, work, future.await) }))
     }
 
     /// Begins what can be done now.
@@ -215,7 +215,7 @@ impl Changing {
         handle: &Replica,
         directory: &Directory,
         record: &Arc<RangeRecord>,
-    ) -> Vec<Working> {
+    ) -> Vec<WorkFuture> {
         let range = handle.id();
         // What an earlier leader has appended is known once an entry of this one is applied.
         if handle.group.applied_position().0.term < self.token.term {
@@ -237,11 +237,11 @@ impl Changing {
             // A node that left now would learn from the directory that the child's keys have left it too.
             return Vec::new();
         }
-        let mut begun = self.ask(&control.kv, handle, record, &configuration);
+        let mut begun = self.poll(&control.kv, handle, record, &configuration);
         let (desired, actual) =
             self.compare(&control.cluster, handle, directory, record, &configuration, &origins);
         let mut steps = next_steps(&desired, &actual);
-        if let Some(waits_for) = progress::tell(&desired, &actual) {
+        if let Some(waits_for) = progress::describe(&desired, &actual) {
             control.progress.lock().insert(range, waits_for);
         }
         // A first replica that never began can only be made like later ones.
@@ -270,44 +270,44 @@ impl Changing {
                 configuration,
                 answers,
             };
-            if let Some((work, doing)) = context.begin(self.token, &origins, clock, step) {
-                begun.extend(self.begin(range, work, doing));
+            if let Some((work, future)) = context.begin(self.token, &origins, clock, step) {
+                begun.extend(self.begin(range, work, future));
             }
         }
         begun
     }
 
     /// Asks every other replica how far it is.
-    fn ask(
+    fn poll(
         &mut self,
         kv: &Arc<Kv>,
         handle: &Replica,
         record: &RangeRecord,
         configuration: &Configuration,
-    ) -> Vec<Working> {
-        let mut asked = configuration.members();
-        asked.extend(record.held());
-        self.answers.retain(|replica, _| asked.contains(replica));
+    ) -> Vec<WorkFuture> {
+        let mut polled = configuration.members();
+        polled.extend(record.held());
+        self.answers.retain(|replica, _| polled.contains(replica));
         let range = handle.id();
-        let ask = |replica: ReplicaId| {
+        let poll = |replica: ReplicaId| {
             let kv = Arc::clone(kv);
-            let question = async move {
+            let request = async move {
                 if replica.node == kv.cluster.node().unwrap_or_default() {
-                    return members::answer(&kv, range, replica.generation).await;
+                    return members::status(&kv, range, replica.generation).await;
                 }
-                let answer = kv.cluster.peers.ask_member(replica, range).await;
+                let answer = kv.cluster.peers.member_status(replica, range).await;
                 answer.map_err(|error| error.0)
             };
             let answered = async move {
-                match timeout(ANSWER_WITHIN, question).await {
-                    Ok(Ok(answer)) => Outcome::Answered(answer),
+                match timeout(STATUS_TIMEOUT, request).await {
+                    Ok(Ok(answer)) => Outcome::Status(answer),
                     Ok(Err(why)) => Outcome::Failed(why),
                     Err(_) => Outcome::Failed("it has not answered".into()),
                 }
             };
-            self.begin(range, Work::Ask(replica), answered)
+            self.begin(range, Work::Poll(replica), answered)
         };
-        asked.into_iter().filter_map(ask).collect()
+        polled.into_iter().filter_map(poll).collect()
     }
 
     /// Every node that has answered had a clock up to there.
@@ -339,8 +339,8 @@ impl Changing {
         others.remove(&leader);
         let caught_up = self.last_index;
         self.last_index = status.last_index;
-        let rests = |work| self.rests.get(&work).is_some_and(|until| Instant::now() < *until);
-        let may_lead = !rests(Work::Transfer);
+        let is_paused = |work| self.backoffs.get(&work).is_some_and(|until| Instant::now() < *until);
+        let may_lead = !is_paused(Work::Transfer);
         let peer = |replica: ReplicaId| {
             let answer = self.answers.get(&replica);
             let matched = handle.group.matched(replica);

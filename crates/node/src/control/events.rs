@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::replica::Replicas;
 
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An election is no news yet.
 const LEADERLESS_FOR: Duration = Duration::from_secs(5);
 /// So many ranges are named.
@@ -21,14 +21,14 @@ const NAMED_MAX: usize = 8;
 
 /// The periodic job that logs cluster events.
 pub(super) fn logger(replicas: Arc<Replicas>) -> impl FnMut() {
-    let mut silent: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    let mut unreachable: BTreeMap<NodeId, Instant> = BTreeMap::new();
     let mut led: BTreeMap<RangeId, LeaderToken> = BTreeMap::new();
     let mut leaderless: BTreeMap<RangeId, Instant> = BTreeMap::new();
-    let mut told_since = None;
+    let mut logged_since = None;
     move || {
-        tell_silent(&replicas.cluster, &mut silent);
+        log_reachability(&replicas.cluster, &mut unreachable);
         let mut elected = Vec::new();
-        let mut unled = BTreeSet::new();
+        let mut without_leader = BTreeSet::new();
         for handle in replicas.awake() {
             let range = handle.id();
             if let Some(token) = handle.group.leadership().token
@@ -37,27 +37,27 @@ pub(super) fn logger(replicas: Arc<Replicas>) -> impl FnMut() {
                 elected.push(range);
             }
             if !handle.has_live_leader(&replicas.cluster) {
-                unled.insert(range);
+                without_leader.insert(range);
             }
         }
         if !elected.is_empty() {
             led.retain(|range, _| replicas.get(*range).is_some());
             tracing::info!(count = elected.len(), ranges = names(elected.iter()), "elected leader");
         }
-        leaderless.retain(|range, _| unled.contains(range));
-        for range in unled {
+        leaderless.retain(|range, _| without_leader.contains(range));
+        for range in without_leader {
             leaderless.entry(range).or_insert_with(Instant::now);
         }
         let lasting = leaderless.iter().filter(|(_, since)| since.elapsed() >= LEADERLESS_FOR);
         let lasting: Vec<_> = lasting.map(|(range, _)| range).collect();
-        match (lasting.is_empty(), told_since) {
+        match (lasting.is_empty(), logged_since) {
             (false, None) => {
-                told_since = Some(Instant::now());
+                logged_since = Some(Instant::now());
                 let (count, ranges) = (lasting.len(), names(lasting.into_iter()));
                 tracing::warn!(count, ranges, "ranges have no leader with a quorum");
             }
             (true, Some(since)) if leaderless.is_empty() => {
-                told_since = None;
+                logged_since = None;
                 tracing::info!(after = ?rounded(since), "every range has a leader again");
             }
             _ => {}
@@ -65,19 +65,19 @@ pub(super) fn logger(replicas: Arc<Replicas>) -> impl FnMut() {
     }
 }
 
-fn tell_silent(cluster: &Cluster, silent: &mut BTreeMap<NodeId, Instant>) {
+fn log_reachability(cluster: &Cluster, unreachable: &mut BTreeMap<NodeId, Instant>) {
     let others = cluster.other_nodes();
-    silent.retain(|node, _| others.contains(node));
+    unreachable.retain(|node, _| others.contains(node));
     for node in others {
-        let is_silent = cluster.silence(node) > cluster.liveness_timeout();
-        match silent.get(&node) {
-            None if is_silent => {
-                silent.insert(node, Instant::now());
+        let is_unreachable = cluster.time_since_reply(node) > cluster.liveness_timeout();
+        match unreachable.get(&node) {
+            None if is_unreachable => {
+                unreachable.insert(node, Instant::now());
                 tracing::warn!(peer = %node, "the node does not answer");
             }
-            Some(since) if !is_silent => {
+            Some(since) if !is_unreachable => {
                 tracing::info!(peer = %node, after = ?rounded(*since), "the node answers again");
-                silent.remove(&node);
+                unreachable.remove(&node);
             }
             _ => {}
         }

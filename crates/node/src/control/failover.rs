@@ -32,7 +32,7 @@ const NEXT_AFTER_EACH: Duration = Duration::from_millis(1);
 const WRITTEN_WITHIN_MS: u64 = 10_000;
 
 /// Looks for lost leaders for as long as the node runs.
-pub(crate) async fn keep(replicas: Arc<Replicas>) {
+pub(crate) async fn run(replicas: Arc<Replicas>) {
     let every = replicas.cluster.ping_interval();
     let mut awake_since = Instant::now();
     let mut lost: BTreeMap<RangeId, (ReplicaId, Instant)> = BTreeMap::new();
@@ -42,7 +42,7 @@ pub(crate) async fn keep(replicas: Arc<Replicas>) {
         if due.elapsed() > LATE {
             awake_since = Instant::now();
         }
-        replicas.cluster.report_silent(awake_since);
+        replicas.cluster.update_suspects(awake_since);
         quiescence::update_liveness(&replicas);
         if replicas.host.is_draining() {
             continue;
@@ -72,14 +72,14 @@ pub(crate) async fn keep(replicas: Arc<Replicas>) {
             if since.elapsed() >= turn * place {
                 // If it fails, Raft's own timeouts find the next leader.
                 *since = Instant::now() + Duration::from_secs(1);
-                campaigns.push(succeed(&replicas.host, handle, leader));
+                campaigns.push(campaign(&replicas.host, handle, leader));
             }
         }
         join_all(campaigns).await;
     }
 }
 
-async fn succeed(host: &Host, handle: &Replica, lost: ReplicaId) {
+async fn campaign(host: &Host, handle: &Replica, lost: ReplicaId) {
     let (now, written) = (host.clock.hybrid().peek(), handle.group.stamp_max().time);
     let logs_may_differ = now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS;
     if let Err(error) = handle.group.succeed(lost, logs_may_differ).await {

@@ -28,17 +28,17 @@ use super::Control;
 use crate::replica::Replicas;
 
 /// Probes and scrapes share a result of this age, so that many of them cost the cluster no more than one.
-pub(crate) const FOR_PROBES: Duration = Duration::from_secs(1);
+pub(crate) const PROBE_AGE_MAX: Duration = Duration::from_secs(1);
 /// The pauses before nodes with lagging replicas are asked again. Followers of a busy range apply every 30 ms.
 const CATCH_UP_PAUSES_MS: [u64; 3] = [50, 150, 400];
 /// How long a node may take to report, beyond two round trips.
-const REPORT_WITHIN: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often damage and disk space are polled for repair.
-const POLL_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a node remembers about the health of the cluster.
 #[derive(Default)]
-pub(crate) struct Evidence {
+pub(crate) struct HealthCache {
     /// The last result, and when its survey began. Locked during a survey.
     last: tokio::sync::Mutex<Option<(Instant, v1::ClusterHealth)>>,
     /// The last polled reports of other nodes, without running replicas.
@@ -53,9 +53,9 @@ pub(crate) async fn of_cluster(control: &Control, age_max: Duration) -> Option<v
     if directory.version() == 0 || directory.is_gone(own) {
         return None;
     }
-    let asked = Instant::now();
-    let mut last = control.evidence.last.lock().await;
-    if let Some((_, health)) = last.as_ref().filter(|(begun, _)| *begun + age_max > asked) {
+    let requested = Instant::now();
+    let mut last = control.health_cache.last.lock().await;
+    if let Some((_, health)) = last.as_ref().filter(|(begun, _)| *begun + age_max > requested) {
         return Some(health.clone());
     }
     let begun = Instant::now();
@@ -74,7 +74,7 @@ async fn survey(replicas: &Replicas) -> rule::Findings {
         let directory = replicas.cluster.catalog.current();
         let (lagging, is_stale) = (survey.lagging(), survey.is_ahead_of(&directory));
         if is_stale {
-            replicas.cluster.catalog.is_behind();
+            replicas.cluster.catalog.request_refresh();
         } else if lagging.is_empty() {
             break;
         }
@@ -86,7 +86,7 @@ async fn survey(replicas: &Replicas) -> rule::Findings {
             break;
         }
     }
-    survey.judge(&replicas.cluster.catalog.current())
+    survey.evaluate(&replicas.cluster.catalog.current())
 }
 
 /// The reports of the wanted nodes that are live and answer in time.
@@ -97,8 +97,8 @@ async fn collect(
     is_wanted: impl Fn(NodeId) -> bool,
 ) -> BTreeMap<NodeId, HealthReport> {
     let peers = &replicas.cluster.peers;
-    let within = REPORT_WITHIN + 2 * peers.round_trip_max();
-    let ask = |node: NodeId| async move {
+    let within = REPORT_TIMEOUT + 2 * peers.round_trip_max();
+    let fetch = |node: NodeId| async move {
         let report = if replicas.cluster.node() == Ok(node) {
             report(replicas, request)
         } else if peers.state(node).reports_health {
@@ -111,21 +111,21 @@ async fn collect(
         Some((node, report))
     };
     let nodes = directory.nodes().map(|node| node.id);
-    let asked: Vec<_> =
-        nodes.filter(|id| is_wanted(*id) && replicas.cluster.is_live(*id)).map(ask).collect();
-    join_all(asked).await.into_iter().flatten().collect()
+    let requested: Vec<_> =
+        nodes.filter(|id| is_wanted(*id) && replicas.cluster.is_live(*id)).map(fetch).collect();
+    join_all(requested).await.into_iter().flatten().collect()
 }
 
 /// Polls the other nodes for damage and disk space until the node stops.
-pub(crate) async fn keep(control: Arc<Control>) {
+pub(crate) async fn run(control: Arc<Control>) {
     loop {
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let (others, directory) =
             (control.cluster.other_nodes(), control.cluster.catalog.current());
         let request = HealthRequest::default();
         let reports =
             collect(&control.replicas, &directory, request, |id| others.contains(&id)).await;
-        *control.evidence.polled.lock() = reports;
+        *control.health_cache.polled.lock() = reports;
     }
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn damaged_replicas(control: &Control) -> BTreeSet<(RangeId, ReplicaI
         .node()
         .ok()
         .map(|own| (own, report(&control.replicas, HealthRequest::default())));
-    let polled = control.evidence.polled.lock();
+    let polled = control.health_cache.polled.lock();
     let reports = polled.iter().chain(own.as_ref().map(|(own, report)| (own, report)));
     let replicas = reports.flat_map(|(&node, report)| {
         report.damaged.iter().map(move |damaged| {
@@ -160,12 +160,12 @@ pub(crate) fn is_short_of_disk(control: &Control, node: NodeId) -> bool {
 fn has_reported(control: &Control, node: NodeId, fault: fn(&HealthReport) -> bool) -> bool {
     match control.cluster.node() == Ok(node) {
         true => fault(&report(&control.replicas, HealthRequest::default())),
-        false => control.evidence.polled.lock().get(&node).is_some_and(fault),
+        false => control.health_cache.polled.lock().get(&node).is_some_and(fault),
     }
 }
 
 /// A range with a voter on this node that has no quorum while the node is silent.
-pub(crate) fn needs(control: &Control, directory: &Directory, node: NodeId) -> Option<RangeId> {
+pub(crate) fn range_that_needs(control: &Control, directory: &Directory, node: NodeId) -> Option<RangeId> {
     let damaged = damaged_replicas(control);
     let needs = |range: &&Arc<RangeRecord>| {
         let votes = |voter: &&ReplicaId| {

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use crate::kv::Kv;
 pub(crate) use hot_ranges::why_no_split;
-pub(crate) use report::{add_traffic, own};
+pub(crate) use report::{add_traffic, own_report};
 
 /// The reports of the nodes that answer.
 #[derive(Default)]
@@ -43,19 +43,19 @@ pub(crate) struct RangeLoad {
 
 impl Loads {
     /// Asks every live node.
-    pub(crate) async fn ask(kv: &Kv) -> Self {
+    pub(crate) async fn collect(kv: &Kv) -> Self {
         let own_id = kv.cluster.node().unwrap_or_default();
         let directory = kv.cluster.catalog.current();
         let others = directory.nodes().map(|node| node.id);
         let others = others.filter(|node| *node != own_id && kv.cluster.is_live(*node));
-        let patience = kv.cluster.liveness_timeout();
-        let asked = others.map(|node| async move {
-            let answer = timeout(patience, kv.cluster.peers.load(node)).await;
+        let time_limit = kv.cluster.liveness_timeout();
+        let requests = others.map(|node| async move {
+            let answer = timeout(time_limit, kv.cluster.peers.load(node)).await;
             Some((node, answer.ok()?.ok()?))
         });
-        let answers = join_all(asked.collect::<Vec<_>>()).await;
+        let answers = join_all(requests.collect::<Vec<_>>()).await;
         let mut loads = Self::default();
-        for (node, answer) in answers.into_iter().flatten().chain([(own_id, own(kv))]) {
+        for (node, answer) in answers.into_iter().flatten().chain([(own_id, own_report(kv))]) {
             for range in &answer.ranges {
                 let known = loads.ranges.entry(RangeId(range.range_id)).or_default();
                 known.bytes = known.bytes.max(range.bytes);
@@ -70,8 +70,8 @@ impl Loads {
     }
 
     /// Replaces the reports by new ones.
-    pub(crate) async fn ask_again(&mut self, kv: &Kv) {
-        let earlier = std::mem::replace(self, Self::ask(kv).await);
+    pub(crate) async fn refresh(&mut self, kv: &Kv) {
+        let earlier = std::mem::replace(self, Self::collect(kv).await);
         self.ranges
             .iter_mut()
             .for_each(|(id, load)| load.is_new = !earlier.ranges.contains_key(id));

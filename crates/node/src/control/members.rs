@@ -14,7 +14,7 @@ use crate::kv::Kv;
 ///
 /// Tokens omit what every member has. So the leader lets a new node serve only once each member counts it, and has all
 /// folded that was said to be everywhere before: that is below the clock of this answer.
-pub(crate) async fn answer(
+pub(crate) async fn status(
     kv: &Kv,
     range: RangeId,
     generation: Generation,

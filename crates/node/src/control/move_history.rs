@@ -12,11 +12,11 @@ use crate::kv::{Kv, meta};
 /// Moves that have ended are kept up to this number.
 const ENDED_MAX: usize = 100;
 /// A move that is not in its range's record after so long never began.
-const BEGINS_WITHIN_MS: u64 = 60_000;
+const START_TIMEOUT_MS: u64 = 60_000;
 
 /// Why a range's replicas change, and what for.
 #[derive(Clone, Debug)]
-pub(crate) struct Why {
+pub(crate) struct MoveCause {
     pub(crate) reason: String,
     pub(crate) from: Option<NodeId>,
     pub(crate) to: Option<NodeId>,
@@ -29,8 +29,8 @@ pub(crate) fn now_ms(host: &Host) -> u64 {
 }
 
 /// Notes a change that is about to be written into the range's record.
-async fn announce(kv: &Kv, changed: &RangeRecord, why: Why) -> Result<Move, Error> {
-    let Why { reason, from, to, bytes } = why;
+async fn record_start(kv: &Kv, changed: &RangeRecord, cause: MoveCause) -> Result<Move, Error> {
+    let MoveCause { reason, from, to, bytes } = cause;
     let generation = Generation(changed.next_generation().0 - 1);
     let (range, began_ms) = (changed.id, now_ms(&kv.host));
     let begun = Move { range, generation, reason, from, to, bytes, began_ms, ended: None };
@@ -39,35 +39,35 @@ async fn announce(kv: &Kv, changed: &RangeRecord, why: Why) -> Result<Move, Erro
 }
 
 /// Brings the notes up to date. Called by the leader of the meta range.
-pub(crate) async fn keep(kv: &Kv, directory: &Directory) -> Result<(), Error> {
+pub(crate) async fn update(kv: &Kv, directory: &Directory) -> Result<(), Error> {
     let now = now_ms(&kv.host);
     let mut ended = Vec::new();
-    for noted in directory.moves() {
-        match noted.stage(directory.range(noted.range).map(|record| &**record)) {
+    for entry in directory.moves() {
+        match entry.stage(directory.range(entry.range).map(|record| &**record)) {
             Stage::Joining | Stage::Leaving => {}
-            Stage::Announced if now < noted.began_ms + BEGINS_WITHIN_MS => {}
-            Stage::Announced => meta::delete(kv, &noted.key()).await?,
+            Stage::Announced if now < entry.began_ms + START_TIMEOUT_MS => {}
+            Stage::Announced => meta::delete(kv, &entry.key()).await?,
             Stage::Ended(ending) => {
-                let took = now.saturating_sub(noted.began_ms);
-                if noted.ended.is_none() {
-                    tell(&noted, ending, took);
-                    let row = Move { ended: Some((now, ending)), ..noted.clone() }.encode();
-                    meta::put(kv, &noted.key(), row.into()).await?;
+                let took = now.saturating_sub(entry.began_ms);
+                if entry.ended.is_none() {
+                    log_end(&entry, ending, took);
+                    let row = Move { ended: Some((now, ending)), ..entry.clone() }.encode();
+                    meta::put(kv, &entry.key(), row.into()).await?;
                 }
-                ended.push(noted);
+                ended.push(entry);
             }
         }
     }
-    ended.sort_by_key(|noted| noted.ended.map_or(now, |(at, _)| at));
+    ended.sort_by_key(|entry| entry.ended.map_or(now, |(at, _)| at));
     for old in &ended[..ended.len().saturating_sub(ENDED_MAX)] {
         meta::delete(kv, &old.key()).await?;
     }
     Ok(())
 }
 
-fn tell(noted: &Move, ending: Ending, took_ms: u64) {
-    let Move { range, reason, .. } = noted;
-    let (from, to) = (name(noted.from), name(noted.to));
+fn log_end(entry: &Move, ending: Ending, took_ms: u64) {
+    let Move { range, reason, .. } = entry;
+    let (from, to) = (name(entry.from), name(entry.to));
     match ending {
         Ending::Done => tracing::info!(%range, from, to, reason, took_ms, "a replica has moved"),
         Ending::Cancelled => tracing::info!(%range, from, to, reason, "a move was cancelled"),
@@ -84,17 +84,17 @@ pub(crate) async fn begin(
     kv: &Kv,
     record: &RangeRecord,
     changed: &RangeRecord,
-    why: Why,
+    cause: MoveCause,
 ) -> Result<(), Error> {
     let range = record.id;
     let node = |node: Option<NodeId>| node.map_or_else(|| "-".into(), |node| node.to_string());
-    let (from, to, reason) = (node(why.from), node(why.to), why.reason.clone());
-    let noted = announce(kv, changed, why).await?;
+    let (from, to, reason) = (node(cause.from), node(cause.to), cause.reason.clone());
+    let entry = record_start(kv, changed, cause).await?;
     let written = meta::replace_range(kv, record, changed).await;
     match &written {
         Ok(()) => tracing::info!(%range, from, to, reason, "a replica is to move"),
         // If it was written after all, the note is missing, and nothing else.
-        Err(error) if !error.may_have_applied() => drop(meta::delete(kv, &noted.key()).await),
+        Err(error) if !error.may_have_applied() => drop(meta::delete(kv, &entry.key()).await),
         Err(_) => {}
     }
     written

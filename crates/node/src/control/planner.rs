@@ -26,42 +26,42 @@ use self::view::cluster;
 use super::Control;
 use crate::cluster::Cluster;
 use crate::control::loads::Loads;
-use crate::control::move_history::{self, Why};
+use crate::control::move_history::{self, MoveCause};
 use crate::host::Host;
 use crate::kv::{Kv, meta};
 
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const PLAN_INTERVAL: Duration = Duration::from_secs(5);
 /// A silent node whose address another store has taken over is lost after so long, or earlier if every silent one is.
 const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// Plans for as long as the node runs.
-pub(crate) async fn keep(control: Arc<Control>) {
+pub(crate) async fn run(control: Arc<Control>) {
     let mut blocked = Vec::new();
     let window = control.host.config.thresholds.window;
     let mut loads = Loads::default();
     let mut departures = Departures::default();
     // When the nodes were asked, and how many ranges there were: a split makes sizes wrong.
-    let mut asked: Option<(Instant, usize)> = None;
+    let mut collected: Option<(Instant, usize)> = None;
     loop {
-        sleep(LOOK_EVERY.min(window)).await;
+        sleep(PLAN_INTERVAL.min(window)).await;
         let leads = control.replicas.get(RangeId::META).is_some_and(|meta| meta.leads());
         if !leads || control.host.is_draining() {
             continue;
         }
         let directory = control.cluster.catalog.current();
-        if let Err(error) = follow_nodes(&control.kv, &directory, &mut departures).await {
+        if let Err(error) = update_records(&control.kv, &directory, &mut departures).await {
             tracing::debug!(%error, "the records of the nodes are not up to date");
             continue;
         }
         let ranges = directory.ranges().count();
-        if asked.is_none_or(|(at, then)| at.elapsed() >= window / 2 || then != ranges) {
-            asked = Some((Instant::now(), ranges));
-            loads.ask_again(&control.kv).await;
+        if collected.is_none_or(|(at, then)| at.elapsed() >= window / 2 || then != ranges) {
+            collected = Some((Instant::now(), ranges));
+            loads.refresh(&control.kv).await;
         }
         let cluster = cluster(&control, &directory, &loads);
         let Plan { next, blocked: now } = plan(&cluster, &Limits::default());
         if now != blocked {
-            now.iter().filter(|one| !blocked.contains(one)).for_each(tell_blocked);
+            now.iter().filter(|one| !blocked.contains(one)).for_each(log_blocked);
             blocked = now;
         }
         for proposal in next.into_iter().filter(|one| may_begin(&control.host, &directory, one)) {
@@ -74,7 +74,7 @@ pub(crate) async fn keep(control: Arc<Control>) {
     }
 }
 
-fn tell_blocked(blocked: &Blocked) {
+fn log_blocked(blocked: &Blocked) {
     let Blocked { range, reason, why } = blocked;
     tracing::warn!(%range, %reason, why, "a replica cannot move");
 }
@@ -90,7 +90,7 @@ fn may_begin(host: &Host, directory: &Directory, proposal: &Proposal) -> bool {
 
 /// Brings the notes of the meta range up to date: what all nodes can read, which moves have ended, which nodes have
 /// left.
-async fn follow_nodes(
+async fn update_records(
     kv: &Kv,
     directory: &Directory,
     departures: &mut Departures,
@@ -99,7 +99,7 @@ async fn follow_nodes(
     if level.min(LEVEL) > directory.level() {
         meta::put(kv, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
     }
-    move_history::keep(kv, directory).await?;
+    move_history::update(kv, directory).await?;
     departures.retain(|node| directory.node(node).is_some_and(|node| node.state.is_leaving()));
     for node in directory.nodes() {
         let changed = if node.state.is_leaving() {
@@ -124,7 +124,7 @@ async fn follow_nodes(
 /// The node that has taken a silent one's address, on another store: the old store is lost.
 fn replaced_by(cluster: &Cluster, directory: &Directory, node: &NodeRecord) -> Option<NodeId> {
     let lost_after = LOST_AFTER.min(cluster.host.config.replace_after);
-    if cluster.is_live(node.id) || cluster.silence(node.id) < lost_after {
+    if cluster.is_live(node.id) || cluster.time_since_reply(node.id) < lost_after {
         return None;
     }
     let takes_over = |other: &&NodeRecord| {
@@ -142,14 +142,14 @@ async fn begin(
 ) -> Result<(), Error> {
     let (level, _) = kv.cluster.peers.lowest_level(kv.cluster.node()?);
     let Proposal { reason, from, to, bytes, .. } = proposal;
-    let why = Why { reason: reason.to_string(), from, to, bytes };
+    let cause = MoveCause { reason: reason.to_string(), from, to, bytes };
     let refused = |error: latitude_directory::ChangeError| {
         Error::new(Reason::ArgumentInvalid, error.to_string())
     };
     match proposal.action {
         Action::Begin(Replicas { voters, learners }) => {
             let changed = record.begin(Placement { voters, learners }, directory, level);
-            move_history::begin(kv, record, &changed.map_err(refused)?, why).await
+            move_history::begin(kv, record, &changed.map_err(refused)?, cause).await
         }
         Action::Cancel => meta::replace_range(kv, record, &record.cancel().map_err(refused)?).await,
         Action::Prefer(node) => {

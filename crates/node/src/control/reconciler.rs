@@ -32,7 +32,7 @@ use crate::replica::stored::{StoredReplicas, stage_replica};
 use crate::streams;
 
 /// Reconciles whenever the directory changes, for as long as the node runs.
-pub(crate) async fn keep(kv: Arc<Kv>) {
+pub(crate) async fn run(kv: Arc<Kv>) {
     let mut directory = kv.cluster.catalog.watch();
     loop {
         if let Err(error) = reconcile(&kv).await {
@@ -60,7 +60,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
     }
     let directory = kv.cluster.catalog.current();
     // First: a replica that is being made is in the store after this.
-    give_up_expected(&kv.replicas, node, &directory).await;
+    cancel_expected(&kv.replicas, node, &directory).await;
     let mut stored =
         StoredReplicas::load(&*kv.host.engine, node).map_err(|error| error.to_string())?;
     if let Some(batch) = stored.init_version(&directory) {
@@ -105,7 +105,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
                 expect(kv, &stored, &directory, replica, record)?;
                 continue;
             }
-            be_born(&kv.host, &stored, &directory, replica, record).await?;
+            write_birth(&kv.host, &stored, &directory, replica, record).await?;
         }
         // A snapshot is making it at this moment, or a split has made it instead.
         kv.replicas.registry.expect_no_more(record.id).await;
@@ -116,10 +116,10 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
         }
         open(kv, replica, record).await?;
     }
-    if all_may_open && kv.cluster.incarnations.trial().is_some() {
+    if all_may_open && kv.cluster.incarnations.unconfirmed_reason().is_some() {
         kv.host
             .engine
-            .write(kv.cluster.incarnations.pass_trial())
+            .write(kv.cluster.incarnations.confirm())
             .map_err(|error| error.to_string())?;
     }
     // An old directory may not know yet what is to be here.
@@ -143,7 +143,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
         if children.contains_key(&range) {
             continue;
         }
-        bury(kv, &stored, &directory, range, replica).await?;
+        delete_replica(kv, &stored, &directory, range, replica).await?;
         // A later replica of the range may be wanted, and its stored local writes may go.
         kv.replicas.reconcile.notify_one();
     }
@@ -177,7 +177,7 @@ fn is_new(record: &RangeRecord) -> bool {
 }
 
 /// Expects no replica any more that is there by now, or that this directory does not name.
-async fn give_up_expected(replicas: &Replicas, node: NodeId, directory: &Directory) {
+async fn cancel_expected(replicas: &Replicas, node: NodeId, directory: &Directory) {
     for expected in replicas.registry.expected() {
         let (range, replica) = (expected.range(), expected.replica());
         let is_wanted =
@@ -249,7 +249,7 @@ fn meta_of(record: &RangeRecord) -> RangeMeta {
 }
 
 /// Writes the first rows of a replica and makes them durable.
-async fn be_born(
+async fn write_birth(
     host: &Host,
     stored: &StoredReplicas,
     directory: &Directory,
@@ -296,7 +296,7 @@ async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<
     kv.replicas.registry.insert(group.clone());
     if record.id == RangeId::META {
         // Here it can be read from now on.
-        kv.cluster.catalog.is_behind();
+        kv.cluster.catalog.request_refresh();
     }
     if replica.generation == CHILD_GENERATION {
         let parent = kv.streams.range_at(record.keyspace, RoutingKey::Below(record.span.start()));
@@ -314,7 +314,7 @@ async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<
 ///
 /// Its range was dropped, or its record does not name it. A record names a replica until the committed configuration
 /// has excluded it, and all that its node took is in the log by then.
-async fn bury(
+async fn delete_replica(
     kv: &Kv,
     stored: &StoredReplicas,
     directory: &Directory,

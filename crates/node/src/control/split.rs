@@ -26,7 +26,7 @@ use crate::kv::Kv;
 use crate::kv::meta::{self, WRITE_WITHIN};
 use crate::replica::closed_timestamps::gone;
 use crate::replica::handle::Replica;
-pub(crate) use repair::keep;
+pub(crate) use repair::run;
 
 /// Splits a range that this node leads. Returns the child once the directory here has it.
 pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, Error> {
@@ -63,7 +63,7 @@ fn check(cluster: &Cluster, handle: &Replica, at: Key) -> Result<Split, Error> {
     let range = handle.id();
     let invalid = |message: String| Err(Error::new(Reason::ArgumentInvalid, message));
     match cluster.peers.lowest_level(cluster.node()?) {
-        (0, node) => return Err(liveness::unheard(node)),
+        (0, node) => return Err(liveness::version_unknown(node)),
         (..SPLIT_LEVEL, node) => {
             return invalid(format!("{node} runs a version without splits: upgrade it first"));
         }
@@ -124,6 +124,6 @@ pub(crate) fn record_of(
 pub(super) async fn write_record(kv: &Kv, record: &RangeRecord) -> Result<(), Error> {
     let deadline = Instant::now() + WRITE_WITHIN;
     meta::insert_range(kv, record, deadline).await?;
-    kv.cluster.catalog.is_behind();
+    kv.cluster.catalog.request_refresh();
     Ok(())
 }

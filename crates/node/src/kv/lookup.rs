@@ -62,7 +62,7 @@ pub(crate) async fn keyspace_until(
     let found = directory.keyspace(name, known).cloned();
     // Every initialized cluster has the default keyspace. A directory without it is incomplete.
     if found.is_err() && directory.keyspace(DEFAULT, None).is_err() {
-        return Err(StartupPhase::Learning.error());
+        return Err(StartupPhase::LoadingDirectory.error());
     }
     if found.is_err() && !is_current {
         let message = format!(

@@ -121,7 +121,7 @@ async fn replace_row(
     row: Vec<u8>,
 ) -> Result<(), Error> {
     let is_written = compare_and_set(kv, key, expected, row, Instant::now() + WRITE_WITHIN).await?;
-    kv.cluster.catalog.is_behind();
+    kv.cluster.catalog.request_refresh();
     match is_written {
         true => Ok(()),
         false => Err(Error::new(
@@ -195,14 +195,14 @@ pub(crate) async fn get(kv: &Kv, key: &Key, deadline: Instant) -> Result<Option<
 pub(crate) async fn put(kv: &Kv, key: &Key, value: Bytes) -> Result<(), Error> {
     let put = v1::Put { key: wire_key(key), value, ..v1::Put::default() };
     execute(kv, Operation::Put(put), Instant::now() + WRITE_WITHIN).await?;
-    kv.cluster.catalog.is_behind();
+    kv.cluster.catalog.request_refresh();
     Ok(())
 }
 
 /// Deletes a row.
 pub(crate) async fn delete(kv: &Kv, key: &Key) -> Result<(), Error> {
     delete_by(kv, key, Instant::now() + WRITE_WITHIN).await?;
-    kv.cluster.catalog.is_behind();
+    kv.cluster.catalog.request_refresh();
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use latitude_types::{Error, NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::Cluster;
-use crate::cluster::liveness::SILENT_AFTER;
+use crate::cluster::liveness::SUSPECT_AFTER;
 use crate::replica::handle::{Replica, no_quorum};
 
 /// A waiting request checks for a lost quorum after this time. A read under a lease is answered before.
@@ -75,14 +75,14 @@ fn majority_out<'a>(
 /// Whether the failure detector reports a node, and the node has not returned since. The detector allows for pauses of
 /// this process.
 fn is_unreachable(cluster: &Cluster, node: NodeId) -> bool {
-    if !cluster.is_mute(node) {
+    if !cluster.is_suspect(node) {
         return false;
     }
     let state = cluster.peers.state(node);
-    match state.seen() {
-        Some(seen) => seen.elapsed() > SILENT_AFTER,
+    match state.last_seen() {
+        Some(seen) => seen.elapsed() > SUSPECT_AFTER,
         // Either its process has exited, or it has never replied and may still be starting together with this
         // node.
-        None => state.heard.is_some() || cluster.silence(node) > cluster.liveness_timeout(),
+        None => state.last_reply.is_some() || cluster.time_since_reply(node) > cluster.liveness_timeout(),
     }
 }

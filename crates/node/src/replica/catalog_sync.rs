@@ -176,7 +176,7 @@ pub(super) async fn run(replicas: Arc<Replicas>) {
 
 /// Resolves when this node's own replica of the meta range has been opened.
 async fn own_replica(replicas: &Replicas) {
-    let mut behind = replicas.cluster.catalog.watch_behind();
+    let mut behind = replicas.cluster.catalog.watch_refresh_requests();
     while replicas.registry.get(RangeId::META).is_none() {
         // Opening the replica marks the catalog as stale.
         if behind.changed().await.is_err() {
@@ -267,7 +267,7 @@ async fn poll_meta_replicas(cluster: &Cluster) {
 }
 
 async fn poll_node(cluster: &Cluster, node: NodeId, answered: &Mutex<Instant>) {
-    let mut behind = cluster.catalog.watch_behind();
+    let mut behind = cluster.catalog.watch_refresh_requests();
     loop {
         if let Some(newer) = fetch(cluster, node).await {
             *answered.lock() = Instant::now();

@@ -33,7 +33,7 @@ impl Visits {
 pub(crate) fn update_liveness(replicas: &Replicas) {
     let live = replicas.cluster.other_nodes().into_iter();
     let live =
-        live.filter(|node| replicas.cluster.is_live(*node) && !replicas.cluster.is_mute(*node));
+        live.filter(|node| replicas.cluster.is_live(*node) && !replicas.cluster.is_suspect(*node));
     replicas
         .registry
         .set_live(live.map(|node| (node, replicas.cluster.peers.state(node).starts)).collect());

@@ -64,7 +64,7 @@ impl Peer {
         let mut ready: Vec<Message> = Vec::new();
         let mut open = true;
         let mut last_sent = Instant::now();
-        let keepalive_interval = cluster.peers.silence_max() / 2;
+        let keepalive_interval = cluster.peers.connection_timeout() / 2;
         loop {
             while let Some(Some(message)) = in_flight.next().now_or_never() {
                 ready.push(message);
@@ -83,7 +83,7 @@ impl Peer {
                     Some(Ok(frame)) => {
                         let checked = match cluster.catalog.current().is_gone(from) {
                             true => Err(incarnations::has_left(from)),
-                            false => cluster.incarnations.hear(from, &frame),
+                            false => cluster.incarnations.on_frame(from, &frame),
                         };
                         if let Err(why) = checked {
                             drop(frames.send(Err(Status::permission_denied(why))).await);
@@ -115,7 +115,7 @@ impl Peer {
         ready: &mut Vec<Message>,
     ) {
         let Control { host, cluster, .. } = &*self.control;
-        cluster.peers.spoke(self.id);
+        cluster.peers.on_request(self.id);
         let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
         let verdict = host.clock.receive(reading).await;
         cluster.peers.observe_refusal(self.id, Judge::Us, verdict.is_err());
@@ -188,7 +188,7 @@ impl Peer {
 
     fn pull(&self, call: Call, body: Bytes) -> Reply {
         // The stream of a copied store may lack writes, and the peer would not notice the gap.
-        if let Some(why) = self.control.cluster.incarnations.trial() {
+        if let Some(why) = self.control.cluster.incarnations.unconfirmed_reason() {
             return Reply::Ready(call.failure(why));
         }
         let (streams, from) = (self.control.streams.clone(), self.id);
@@ -217,12 +217,12 @@ impl Peer {
     fn member(&self, call: Call) -> Reply {
         let kv = Arc::clone(&self.control.kv);
         Reply::Later(Box::pin(async move {
-            call.outcome(members::answer(&kv, call.range, call.generation).await)
+            call.outcome(members::status(&kv, call.range, call.generation).await)
         }))
     }
 
     fn load(&self, call: Call) -> Reply {
-        Reply::Ready(call.encoded(&loads::own(&self.control.kv)))
+        Reply::Ready(call.encoded(&loads::own_report(&self.control.kv)))
     }
 
     fn tokens(&self, call: Call, body: Bytes) -> Reply {

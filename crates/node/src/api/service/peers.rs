@@ -36,11 +36,11 @@ impl Peer for Services {
             incoming.message().await?.ok_or_else(|| Status::invalid_argument("no greeting"))?;
         let greeting = hello.greeting.ok_or_else(|| Status::invalid_argument("no greeting"))?;
         let from = check_greeting(&self.cluster, &greeting)?;
-        let met = self.cluster.incarnations.meet(from, &greeting).await;
+        let met = self.cluster.incarnations.on_greeting(from, &greeting).await;
         met.map_err(Status::permission_denied)?;
-        self.cluster.peers.met(from, &greeting);
+        self.cluster.peers.on_greeting(from, &greeting);
         let (frames, replies) = mpsc::channel(16);
-        let hello = self.cluster.peers.hello(from, greeting.class);
+        let hello = self.cluster.peers.greeting_frame(from, greeting.class);
         frames.send(Ok(hello)).await.map_err(|_| Status::internal("the connection is closed"))?;
         let peer =
             exchange::Peer { id: from, auth: Arc::clone(&self.auth), control: Arc::clone(control) };

@@ -13,12 +13,12 @@ use tonic::transport::Channel;
 use super::Peers;
 
 /// Where a node has said that it is reached. Its record in the directory follows, once the meta range can be written.
-pub(super) struct Told {
+pub(super) struct ReportedAddress {
     /// The start of the node that said so.
     pub(super) starts: u32,
     pub(super) address: Address,
     /// It was not reached there the last time, so the address in its record is tried, and then this one again.
-    pub(super) is_doubtful: bool,
+    pub(super) has_failed: bool,
 }
 
 impl Peers {
@@ -29,7 +29,7 @@ impl Peers {
             return Ok(channel.clone());
         }
         let channel =
-            net::channel(Arc::clone(&self.inner.host.net), address, self.inner.silence_max)
+            net::channel(Arc::clone(&self.inner.host.net), address, self.inner.connection_timeout)
                 .map_err(|error| TransportError(format!("{address} is no address: {error}")))?;
         channels.insert(address.to_string(), channel.clone());
         Ok(channel)
@@ -46,32 +46,32 @@ impl Peers {
 
     /// Where a node is reached from here.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        Some(self.place_of(node)?.seen_from(&self.inner.host.config.region).to_string())
+        Some(self.addresses_of(node)?.seen_from(&self.inner.host.config.region).to_string())
     }
 
     /// Where a node is reached; `None`: it is not known, or has left the cluster.
-    pub(crate) fn place_of(&self, node: NodeId) -> Option<Address> {
+    pub(crate) fn addresses_of(&self, node: NodeId) -> Option<Address> {
         let directory = self.inner.catalog.current();
         let own = self.own();
         // Nodes that have left hear nothing, and are not heard.
         let takes_part = !directory.is_gone(node) && !directory.is_gone(own);
         let record = directory.node(node).filter(|_| takes_part)?;
-        let told = self.inner.addresses.lock();
-        let told = told.get(&node).filter(|told| !told.is_doubtful);
-        Some(told.map_or(&record.address, |told| &told.address).clone())
+        let reported = self.inner.addresses.lock();
+        let reported = reported.get(&node).filter(|reported| !reported.has_failed);
+        Some(reported.map_or(&record.address, |reported| &reported.address).clone())
     }
 
     /// A node was found at an address of the join list. That counts while it is not heard.
     pub(crate) fn found(&self, node: NodeId, address: Address) {
         let mut addresses = self.inner.addresses.lock();
-        let starts = addresses.get(&node).map_or(0, |told| told.starts);
-        addresses.insert(node, Told { starts, address, is_doubtful: false });
+        let starts = addresses.get(&node).map_or(0, |reported| reported.starts);
+        addresses.insert(node, ReportedAddress { starts, address, has_failed: false });
     }
 
     /// No connection to a node came about: the next attempt goes to its other address, if it has two.
     pub(super) fn not_reached(&self, node: NodeId) {
-        if let Some(told) = self.inner.addresses.lock().get_mut(&node) {
-            told.is_doubtful = !told.is_doubtful;
+        if let Some(reported) = self.inner.addresses.lock().get_mut(&node) {
+            reported.has_failed = !reported.has_failed;
         }
     }
 

@@ -35,7 +35,7 @@ pub(super) struct Call {
     range: RangeId,
     to: ReplicaId,
     body: Bytes,
-    answer: oneshot::Sender<Result<Bytes, TransportError>>,
+    reply: oneshot::Sender<Result<Bytes, TransportError>>,
 }
 
 impl Peers {
@@ -48,8 +48,8 @@ impl Peers {
         class: Class,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (answer, received) = oneshot::channel();
-        let call = Call { kind, range, to, body, answer };
+        let (reply, received) = oneshot::channel();
+        let call = Call { kind, range, to, body, reply };
         {
             let mut queues = self.inner.queues.lock();
             let queue = queues.entry((to.node, class)).or_insert_with(|| {
@@ -71,9 +71,9 @@ impl Peers {
         let mut pause = RECONNECT_PAUSE.0;
         loop {
             let Some(first) = queue.recv().await else { return };
-            let mut calls = CallsUnderWay::default();
+            let mut calls = CallsInFlight::default();
             let connected = Instant::now();
-            let error = self.converse(node, class, first, &mut queue, &mut calls).await;
+            let error = self.run_connection(node, class, first, &mut queue, &mut calls).await;
             tracing::debug!(peer = %node, ?class, %error, "connection ended");
             calls.fail(&error);
             self.renew_channel(node);
@@ -88,7 +88,7 @@ impl Peers {
                     biased;
                     () = &mut again => break,
                     call = queue.recv() => match call {
-                        Some(call) => drop(call.answer.send(Err(error.clone()))),
+                        Some(call) => drop(call.reply.send(Err(error.clone()))),
                         None => return,
                     },
                 }
@@ -98,13 +98,13 @@ impl Peers {
     }
 
     /// Connects and carries calls until the connection breaks; says why it did.
-    async fn converse(
+    async fn run_connection(
         &self,
         node: NodeId,
         class: Class,
         first: Call,
         queue: &mut mpsc::UnboundedReceiver<Call>,
-        calls: &mut CallsUnderWay,
+        calls: &mut CallsInFlight,
     ) -> TransportError {
         let broken = |what: &str, error: &dyn std::fmt::Display| {
             TransportError(format!("{node}: {what}: {error}"))
@@ -117,18 +117,18 @@ impl Peers {
         let channel = match net::channel(
             Arc::clone(&self.inner.host.net),
             &address,
-            self.inner.silence_max,
+            self.inner.connection_timeout,
         ) {
             Ok(channel) => channel,
             Err(error) => return broken("bad address", &error),
         };
         let (frames, outgoing) = mpsc::channel::<Frame>(8);
-        if frames.send(self.hello(node, class_to_wire(class))).await.is_err() {
+        if frames.send(self.greeting_frame(node, class_to_wire(class))).await.is_err() {
             return TransportError(format!("{node}: closed before it was opened"));
         }
         let mut client = client(channel);
         let opened =
-            timeout(self.inner.silence_max, client.exchange(ReceiverStream::new(outgoing))).await;
+            timeout(self.inner.connection_timeout, client.exchange(ReceiverStream::new(outgoing))).await;
         let mut incoming = match opened {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
@@ -137,7 +137,7 @@ impl Peers {
                     if self.inner.refusals.should_log((node, status.message().to_string())) {
                         tracing::warn!(peer = %node, address, reason = status.message(), "refused");
                     }
-                    self.inner.incarnations.turned_away(node, status.message());
+                    self.inner.incarnations.on_refused(node, status.message());
                 }
                 let reason = latitude_rpc::error_from_status(&status).message;
                 if (reason.contains("certificate") || reason.contains("TLS"))
@@ -146,7 +146,7 @@ impl Peers {
                     tracing::warn!(peer = %node, address, reason, "cannot connect");
                 }
                 if nothing_listens(&status) {
-                    self.note(node, |state| state.is_refused = true);
+                    self.update_state(node, |state| state.is_refused = true);
                 }
                 self.not_reached(node);
                 return broken("refused", &status.message());
@@ -155,7 +155,7 @@ impl Peers {
                 self.not_reached(node);
                 return TransportError(format!(
                     "{node}: no connection within {:?}",
-                    self.inner.silence_max
+                    self.inner.connection_timeout
                 ));
             }
         };
@@ -164,20 +164,20 @@ impl Peers {
             calls.gather(queue);
             let ready = !calls.unsent.is_empty();
             // A connection that owes answers and is silent is broken, even if TCP keeps it.
-            let owes = !calls.is_empty();
-            let silence_max = self.inner.silence_max + carry_time(calls.bytes);
+            let awaits_replies = !calls.is_empty();
+            let connection_timeout = self.inner.connection_timeout + carry_time(calls.bytes);
             tokio::select! {
                 biased;
                 received = incoming.message() => match received {
                     Ok(Some(frame)) => {
                         silent_since = Instant::now();
-                        if let Err(error) = self.take_in(node, frame, calls).await {
+                        if let Err(error) = self.on_frame(node, frame, calls).await {
                             return error;
                         }
                     }
                     Ok(None) => return TransportError(format!("{node}: it closed the connection")),
                     Err(status) => {
-                        self.inner.incarnations.turned_away(node, status.message());
+                        self.inner.incarnations.on_refused(node, status.message());
                         return broken("broke", &status.message());
                     }
                 },
@@ -194,20 +194,20 @@ impl Peers {
                     }
                     None => return TransportError("the node is stopping".into()),
                 },
-                () = tokio::time::sleep_until(silent_since + silence_max), if owes => {
+                () = tokio::time::sleep_until(silent_since + connection_timeout), if awaits_replies => {
                     Mark::ConnectionSilent.hit();
-                    return TransportError(format!("{node}: silent for {silence_max:?}"));
+                    return TransportError(format!("{node}: silent for {connection_timeout:?}"));
                 }
             }
         }
     }
 
     /// A peer's frame of answers. Its clock is merged before anything it says has an effect (INV-2).
-    async fn take_in(
+    async fn on_frame(
         &self,
         node: NodeId,
         frame: Frame,
-        calls: &mut CallsUnderWay,
+        calls: &mut CallsInFlight,
     ) -> Result<(), TransportError> {
         let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
         let verdict = self.inner.host.clock.receive(reading).await;
@@ -220,20 +220,20 @@ impl Peers {
             return Err(refused("it has left the cluster".into()));
         }
         if let Some(greeting) = frame.greeting.as_ref().filter(|greeting| greeting.node == node.0) {
-            self.inner.incarnations.meet(node, greeting).await.map_err(refused)?;
-            self.inner.incarnations.let_in(node);
+            self.inner.incarnations.on_greeting(node, greeting).await.map_err(refused)?;
+            self.inner.incarnations.on_accepted(node);
         }
-        self.inner.incarnations.hear(node, &frame).map_err(refused)?;
-        self.heard(node);
+        self.inner.incarnations.on_frame(node, &frame).map_err(refused)?;
+        self.on_reply(node);
         // The first frame of a connection: before any answer of the incarnation that speaks here counts.
         if let Some(greeting) = frame.greeting.filter(|greeting| greeting.node == node.0) {
-            self.met(node, &greeting);
-            self.inner.leases.heard(node, greeting.store_starts, greeting.lease_us);
+            self.on_greeting(node, &greeting);
+            self.inner.leases.on_greeting(node, greeting.store_starts, greeting.lease_us);
         }
         for message in frame.messages {
             let refused_for_clock = message.failure.starts_with(CLOCK_REFUSED);
             self.observe_refusal(node, Judge::Peer, refused_for_clock);
-            calls.answer(message);
+            calls.reply(message);
         }
         Ok(())
     }
@@ -259,7 +259,7 @@ fn class_to_wire(class: Class) -> i32 {
 
 /// The calls of one connection that wait for their answers.
 #[derive(Default)]
-struct CallsUnderWay {
+struct CallsInFlight {
     next: u64,
     /// Those that are in no frame yet, in their order.
     unsent: Vec<Message>,
@@ -271,16 +271,16 @@ struct CallsUnderWay {
 /// A call that waits for its answer.
 struct Waiting {
     len: usize,
-    answer: oneshot::Sender<Result<Bytes, TransportError>>,
+    reply: oneshot::Sender<Result<Bytes, TransportError>>,
 }
 
-impl CallsUnderWay {
+impl CallsInFlight {
     fn add(&mut self, call: Call) {
-        let Call { kind, range, to, body, answer } = call;
+        let Call { kind, range, to, body, reply } = call;
         self.next += 1;
         let len = body.len();
         self.bytes += len;
-        self.waiting.insert(self.next, Waiting { len, answer });
+        self.waiting.insert(self.next, Waiting { len, reply });
         let generation = to.generation.0;
         self.unsent.push(Message {
             call: self.next,
@@ -307,22 +307,22 @@ impl CallsUnderWay {
         self.waiting.is_empty()
     }
 
-    fn answer(&mut self, message: Message) {
+    fn reply(&mut self, message: Message) {
         // An answer to no call is one to a call of which we have despaired.
-        if let Some(Waiting { len, answer }) = self.waiting.remove(&message.call) {
+        if let Some(Waiting { len, reply }) = self.waiting.remove(&message.call) {
             self.bytes -= len;
             let result = if message.failure.is_empty() {
                 Ok(message.body)
             } else {
                 Err(TransportError(message.failure))
             };
-            drop(answer.send(result));
+            drop(reply.send(result));
         }
     }
 
     fn fail(self, error: &TransportError) {
         for waiting in self.waiting.into_values() {
-            drop(waiting.answer.send(Err(error.clone())));
+            drop(waiting.reply.send(Err(error.clone())));
         }
     }
 }
@@ -336,16 +336,16 @@ mod tests {
 
     /// In one they would be more than a peer takes, and the connection would break on them each time they are sent.
     #[test]
-    fn calls_that_are_queued_together_leave_in_frames_that_a_peer_takes() {
+    fn queued_calls_are_split_into_frames_within_the_size_limit() {
         const LARGE: usize = 16 << 20;
         let (queue, mut waiting) = mpsc::unbounded_channel();
         for len in [10, LARGE, LARGE, 10, 10] {
-            let (answer, _) = oneshot::channel();
+            let (reply, _) = oneshot::channel();
             let (kind, range) = (pb::MessageKind::Unspecified, RangeId(4));
             let (to, body) = (ReplicaId::default(), Bytes::from(vec![0; len]));
-            queue.send(Call { kind, range, to, body, answer }).unwrap();
+            queue.send(Call { kind, range, to, body, reply }).unwrap();
         }
-        let mut calls = CallsUnderWay::default();
+        let mut calls = CallsInFlight::default();
         let mut frames = Vec::new();
         loop {
             calls.gather(&mut waiting);

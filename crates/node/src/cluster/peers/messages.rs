@@ -23,12 +23,12 @@ impl Peers {
         let (kind, body) = (pb::MessageKind::Ping, Bytes::from_static(&[1]));
         let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
         let round_trip = sent.elapsed();
-        self.note(node, |state| {
+        self.update_state(node, |state| {
             // A recent minimum: a long answer tells of a busy machine, not of a long way.
             let eased = state.round_trip.map(|old| old + old / 16 + Duration::from_micros(50));
             state.round_trip = Some(eased.map_or(round_trip, |old| old.min(round_trip)));
         });
-        if let Some((physical_us, silent)) = body.split_first_chunk() {
+        if let Some((physical_us, suspects)) = body.split_first_chunk() {
             let received_us = self.inner.host.clock.hybrid().physical_us();
             let mut offsets = self.inner.offsets.lock();
             offsets.observe_round_trip(
@@ -38,20 +38,20 @@ impl Peers {
                 received_us,
             );
             drop(offsets);
-            let (silent, _) = silent.as_chunks();
-            let silent = silent.iter().map(|id| NodeId(u32::from_be_bytes(*id))).collect();
-            self.silences().report(node, silent);
+            let (suspects, _) = suspects.as_chunks();
+            let suspects = suspects.iter().map(|id| NodeId(u32::from_be_bytes(*id))).collect();
+            self.silences().report(node, suspects);
         }
         Ok(())
     }
 
     /// The answer to a ping: the physical clock and, for those that read it, the nodes that are not heard here.
-    pub(crate) fn pong(&self, asks_for_silent: bool) -> Bytes {
+    pub(crate) fn pong(&self, with_suspects: bool) -> Bytes {
         let mut body = self.inner.host.clock.hybrid().physical_us().to_be_bytes().to_vec();
-        if asks_for_silent {
+        if with_suspects {
             let own = self.own();
-            let silent = self.silences().reported_by(own);
-            body.extend(silent.iter().flat_map(|node| node.0.to_be_bytes()));
+            let suspects = self.silences().reported_by(own);
+            body.extend(suspects.iter().flat_map(|node| node.0.to_be_bytes()));
         }
         body.into()
     }
@@ -77,9 +77,9 @@ impl Peers {
     ) -> BoxFuture<'static, Result<pb::Stretch, TransportError>> {
         let to = ReplicaId { node: via, ..ReplicaId::default() };
         let body = pull.encode_to_vec().into();
-        let answer = self.queue(pb::MessageKind::Pull, to, RangeId(0), Class::Stream, body);
+        let reply = self.queue(pb::MessageKind::Pull, to, RangeId(0), Class::Stream, body);
         async move {
-            let body = answer.await?;
+            let body = reply.await?;
             pb::Stretch::decode(body).map_err(|error| TransportError(format!("{via}: {error}")))
         }
         .boxed()
@@ -98,23 +98,23 @@ impl Peers {
         &self,
         node: NodeId,
         range: RangeId,
-        question: pb::AuditQuestion,
+        request: pb::AuditQuestion,
     ) -> Result<pb::AuditAnswer, TransportError> {
         let to = ReplicaId { node, ..ReplicaId::default() };
-        let (kind, body) = (pb::MessageKind::Audit, question.encode_to_vec().into());
+        let (kind, body) = (pb::MessageKind::Audit, request.encode_to_vec().into());
         let body = self.queue(kind, to, range, Class::Heartbeat, body).await?;
         pb::AuditAnswer::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
     }
 
     /// Asks a node how far its replica of a range is.
-    pub(crate) async fn ask_member(
+    pub(crate) async fn member_status(
         &self,
         replica: ReplicaId,
         range: RangeId,
     ) -> Result<pb::MemberAnswer, TransportError> {
-        let answer =
+        let reply =
             self.queue(pb::MessageKind::Member, replica, range, Class::Heartbeat, Bytes::new());
-        let body = answer.await?;
+        let body = reply.await?;
         pb::MemberAnswer::decode(body)
             .map_err(|error| TransportError(format!("{}: {error}", replica.node)))
     }

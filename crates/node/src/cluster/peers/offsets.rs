@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::Peers;
 
 /// A clock that most nodes refused is right again once none of them has for so long.
-const CALM: Duration = Duration::from_secs(1);
+const RECOVERY_TIME: Duration = Duration::from_secs(1);
 
 impl Peers {
     /// How far a peer's clock is ahead, in milliseconds.
@@ -21,11 +21,11 @@ impl Peers {
     /// Whether this node's clock differs from a majority's, or did so a moment ago: one that finds its way back is
     /// refused and taken in turns.
     pub(crate) fn is_unsynced(&self) -> bool {
-        let was_at_odds = |at: Instant| at.elapsed() < CALM;
-        self.is_at_odds() || self.inner.at_odds.lock().is_some_and(was_at_odds)
+        let is_recent = |at: Instant| at.elapsed() < RECOVERY_TIME;
+        self.disagrees_with_majority() || self.inner.last_disagreement.lock().is_some_and(is_recent)
     }
 
-    fn is_at_odds(&self) -> bool {
+    fn disagrees_with_majority(&self) -> bool {
         let nodes = self.inner.catalog.current().nodes().count();
         self.inner.offsets.lock().is_unsynced(nodes)
     }
@@ -34,8 +34,8 @@ impl Peers {
     /// when that changes.
     pub(crate) fn observe_refusal(&self, node: NodeId, judge: Judge, refused: bool) {
         let changed = self.inner.offsets.lock().observe(node, judge, refused);
-        if refused && self.is_at_odds() {
-            *self.inner.at_odds.lock() = Some(Instant::now());
+        if refused && self.disagrees_with_majority() {
+            *self.inner.last_disagreement.lock() = Some(Instant::now());
         }
         match (changed, refused, judge) {
             (false, ..) => {}

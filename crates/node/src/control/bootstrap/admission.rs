@@ -8,7 +8,7 @@ use latitude_rpc::pb::peer as pb;
 use latitude_types::{Error, NodeId, RangeId, Reason, StoreId};
 use tokio::time::Instant;
 
-use super::{ADMISSION_PATIENCE, record_of, sixteen};
+use super::{ADMISSION_TIMEOUT, record_of, parse_id};
 use crate::cluster::identity::Membership;
 use crate::cluster::incarnations;
 use crate::kv::{Kv, meta};
@@ -16,12 +16,12 @@ use crate::kv::{Kv, meta};
 /// Gives a node a place in the cluster this one is in.
 pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::JoinReply, Error> {
     let membership = kv.cluster.membership().ok_or_else(|| kv.cluster.not_joined())?;
-    let who = request
+    let identity = request
         .who
         .as_ref()
         .ok_or_else(|| Error::new(Reason::Malformed, "the request names no node"))?;
-    let store = StoreId(sixteen(&who.store_id, "a store id")?);
-    let deadline = Instant::now() + ADMISSION_PATIENCE;
+    let store = StoreId(parse_id(&identity.store_id, "a store id")?);
+    let deadline = Instant::now() + ADMISSION_TIMEOUT;
     let directory = kv.cluster.catalog.current();
     let known = |directory: &Directory| directory.node_of_store(store).map(|node| node.id);
     if let Some(gone) = known(&directory).filter(|node| directory.is_gone(*node)) {
@@ -32,8 +32,8 @@ pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::Join
     let id = match founder.or_else(|| known(&directory)) {
         Some(id) => id,
         None => {
-            let id = number_of(kv, store, deadline).await?;
-            meta::insert(kv, &record_of(id, who)?, deadline).await?;
+            let id = assign_node_id(kv, store, deadline).await?;
+            meta::insert(kv, &record_of(id, identity)?, deadline).await?;
             id
         }
     };
@@ -67,7 +67,7 @@ pub(super) fn nodes_to_find<'a>(
 ///
 /// A node may ask several others for a place, each of which may not have heard yet what another one has done. So the
 /// number is bound to the store by one conditional write, before the node's record exists.
-pub(super) async fn number_of(kv: &Kv, store: StoreId, deadline: Instant) -> Result<NodeId, Error> {
+pub(super) async fn assign_node_id(kv: &Kv, store: StoreId, deadline: Instant) -> Result<NodeId, Error> {
     let key = directory_key::number_of(store);
     loop {
         if let Some(given) = meta::get_number(kv, &key, deadline).await? {

@@ -25,8 +25,8 @@ use latitude_types::{
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{ASK_EVERY, Bootstrap, decode_node, decode_range, record_of, sixteen};
-use crate::cluster::discovery::{self, CALL_TIMEOUT, ask_who, cause_of, identify};
+use super::{RETRY_INTERVAL, Bootstrap, decode_node, decode_range, record_of, parse_id};
+use crate::cluster::discovery::{self, CALL_TIMEOUT, identify_peer, cause_of, identify};
 use crate::cluster::identity::{Membership, Plan};
 use crate::cluster::startup::StartupPhase;
 use crate::cluster::{Cluster, status};
@@ -34,7 +34,7 @@ use crate::control::records;
 use crate::host::Host;
 use crate::kv::{Kv, meta, probe};
 
-const RESUME_PATIENCE: Duration = Duration::from_secs(30);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest value of a new keyspace that names no limit.
 const VALUE_LEN_MAX: u32 = 1 << 20;
@@ -43,9 +43,9 @@ const VALUE_LEN_MAX: u32 = 1 << 20;
 /// is a cluster already.
 pub(crate) async fn init(
     bootstrap: &Bootstrap,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<v1::InitReply, Error> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + time_limit;
     let mut phase = bootstrap.cluster.phase.subscribe();
     // The closure runs under the lock of `phase`, so it must not read the phase.
     let settled = phase.wait_for(|_| bootstrap.host.clock.is_settled());
@@ -57,15 +57,15 @@ pub(crate) async fn init(
     let planned = bootstrap.cluster.identity.lock().plan.clone();
     if let (Some(membership), None) = (bootstrap.membership.get(), &planned) {
         // Another node may still be at it; a cluster is one once it serves.
-        wait_until_furnished(bootstrap.serving().await?, deadline).await?;
+        wait_until_founded(bootstrap.serving().await?, deadline).await?;
         return init_reply(&bootstrap.cluster, membership, false);
     }
     let plan = match planned {
         Some(plan) => plan,
         None => {
-            let plan = match draw_up(&bootstrap.cluster, deadline).await? {
-                DrawnUp::Here(plan) => *plan,
-                DrawnUp::Elsewhere(address) => {
+            let plan = match make_plan(&bootstrap.cluster, deadline).await? {
+                Founder::Here(plan) => *plan,
+                Founder::Elsewhere(address) => {
                     return init_elsewhere(&bootstrap.host, &address, deadline).await;
                 }
             };
@@ -90,7 +90,7 @@ pub(crate) async fn init(
         founders: plan.founders.clone(),
     };
     let kv = bootstrap.become_member(membership.clone()).await?;
-    furnish(kv, &plan, deadline).await?;
+    write_first_records(kv, &plan, deadline).await?;
     let mut identity = bootstrap.cluster.identity.lock().clone();
     identity.plan = None;
     bootstrap.cluster.save_identity(identity).await?;
@@ -106,22 +106,22 @@ pub(super) async fn alone(bootstrap: Arc<Bootstrap>) {
 
 /// Goes on with a founding that this node began in an earlier incarnation.
 pub(super) async fn resume(bootstrap: Arc<Bootstrap>) {
-    while let Err(error) = init(&bootstrap, RESUME_PATIENCE).await {
+    while let Err(error) = init(&bootstrap, RESUME_TIMEOUT).await {
         tracing::warn!(%error, "the cluster this node began to found is not finished yet");
-        sleep(ASK_EVERY).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Becomes a founder, as another node has decided.
 pub(crate) async fn adopt(bootstrap: &Bootstrap, request: &pb::AdoptRequest) -> Result<(), Error> {
     check_settled(&bootstrap.cluster)?;
-    if StoreId(sixteen(&request.store_id, "a store id")?) != bootstrap.host.config.store {
+    if StoreId(parse_id(&request.store_id, "a store id")?) != bootstrap.host.config.store {
         return Err(Error::new(
             Reason::AlreadyInitialized,
             "another store lives at this address now",
         ));
     }
-    let id = ClusterId(sixteen(&request.cluster_id, "a cluster id")?);
+    let id = ClusterId(parse_id(&request.cluster_id, "a cluster id")?);
     let membership = Membership {
         cluster: ClusterIdentity { id, incarnation: request.cluster_incarnation },
         node: NodeId(request.node),
@@ -149,7 +149,7 @@ fn init_reply(
 }
 
 /// Who founds the cluster.
-enum DrawnUp {
+enum Founder {
     /// This node.
     Here(Box<Plan>),
     /// The node at this address: the first of all by address, so that several nodes told at once to found
@@ -158,27 +158,27 @@ enum DrawnUp {
 }
 
 /// Asks each node for its identity and assigns the node ids.
-async fn draw_up(cluster: &Cluster, deadline: Instant) -> Result<DrawnUp, Error> {
+async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Error> {
     let mut found: Vec<(String, pb::IdentifyReply)> = vec![(String::new(), identify(cluster))];
     for address in &cluster.host.config.join {
-        let who = loop {
-            match ask_who(&cluster.host, address).await {
-                Ok(who) => break who,
-                Err(error) if Instant::now() + ASK_EVERY >= deadline => {
+        let identity = loop {
+            match identify_peer(&cluster.host, address).await {
+                Ok(identity) => break identity,
+                Err(error) if Instant::now() + RETRY_INTERVAL >= deadline => {
                     let message = format!(
                         "{address} does not answer ({error}): start every node of the join list first"
                     );
                     return Err(Error::new(Reason::Unreachable, message));
                 }
-                Err(_) => sleep(ASK_EVERY).await,
+                Err(_) => sleep(RETRY_INTERVAL).await,
             }
         };
-        if !who.cluster_id.is_empty() {
+        if !identity.cluster_id.is_empty() {
             let message = format!("the node at {address} belongs to a cluster already");
             return Err(Error::new(Reason::AlreadyInitialized, message));
         }
-        if found.iter().all(|(_, other)| other.store_id != who.store_id) {
-            found.push((address.clone(), who));
+        if found.iter().all(|(_, other)| other.store_id != identity.store_id) {
+            found.push((address.clone(), identity));
         }
     }
     // The order of the join list depends on who was asked; that of addresses does not.
@@ -186,18 +186,18 @@ async fn draw_up(cluster: &Cluster, deadline: Instant) -> Result<DrawnUp, Error>
     if let Some((address, first)) = found.first()
         && first.store_id != cluster.host.config.store.0.as_slice()
     {
-        return Ok(DrawnUp::Elsewhere(address.clone()));
+        return Ok(Founder::Elsewhere(address.clone()));
     }
     let founders = found
         .iter()
         .zip(1..)
-        .map(|((_, who), id)| record_of(NodeId(id), who))
+        .map(|((_, identity), id)| record_of(NodeId(id), identity))
         .collect::<Result<Vec<_>, _>>()?;
     let nodes: Vec<_> = founders.iter().map(records::node_info).collect();
     let voters = records::first_generation(latitude_placement::founders(&nodes));
     let mut id = [0; 16];
     cluster.host.random.lock().fill_bytes(&mut id);
-    Ok(DrawnUp::Here(Box::new(Plan {
+    Ok(Founder::Here(Box::new(Plan {
         cluster: ClusterIdentity { id: ClusterId(id), incarnation: 1 },
         founders,
         meta: RangeRecord {
@@ -259,16 +259,16 @@ async fn adopt_elsewhere(
             Ok(Err(message)) => last = message,
             Err(_) => break,
         }
-        if Instant::now() + ASK_EVERY >= deadline {
+        if Instant::now() + RETRY_INTERVAL >= deadline {
             break;
         }
-        sleep(ASK_EVERY).await;
+        sleep(RETRY_INTERVAL).await;
     }
     Err(Error::new(Reason::Unreachable, format!("{address} cannot be made a founder: {last}")))
 }
 
 /// Writes what every cluster has into its meta range: the founders and the keyspace `default`.
-async fn furnish(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
+async fn write_first_records(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
     for founder in &plan.founders {
         meta::insert(kv, founder, deadline).await?;
     }
@@ -310,10 +310,10 @@ async fn furnish(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
         value_len_max: VALUE_LEN_MAX,
     };
     meta::insert(kv, &keyspace, deadline).await?;
-    wait_until_furnished(kv, deadline).await
+    wait_until_founded(kv, deadline).await
 }
 
 /// The last record of a founding is the keyspace `default`.
-async fn wait_until_furnished(kv: &Kv, deadline: Instant) -> Result<(), Error> {
+async fn wait_until_founded(kv: &Kv, deadline: Instant) -> Result<(), Error> {
     probe::wait_until_served(kv, "default", deadline).await
 }

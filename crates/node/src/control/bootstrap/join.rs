@@ -7,8 +7,8 @@ use latitude_rpc::pb::peer as pb;
 use latitude_types::{ClusterId, ClusterIdentity, Error, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ADMISSION_PATIENCE, ASK_EVERY, Bootstrap, decode_node, decode_range, sixteen};
-use crate::cluster::discovery::{self, ask_who, cause_of, identify};
+use super::{ADMISSION_TIMEOUT, RETRY_INTERVAL, Bootstrap, decode_node, decode_range, parse_id};
+use crate::cluster::discovery::{self, identify_peer, cause_of, identify};
 use crate::cluster::identity::Membership;
 use crate::cluster::startup::StartupPhase;
 use crate::cluster::wall_clock;
@@ -18,18 +18,18 @@ use crate::host::log_throttle::LogThrottle;
 const QUIET_FOR: Duration = Duration::from_secs(2);
 
 /// Looks for a cluster until this node is in one.
-pub(super) async fn look_for_cluster(bootstrap: Arc<Bootstrap>) {
+pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     let (started, failures) = (Instant::now(), LogThrottle::default());
     loop {
-        let mut is_there = false;
+        let mut found_cluster = false;
         for address in &bootstrap.host.config.join {
-            let tried = match ask_who(&bootstrap.host, address).await {
+            let tried = match identify_peer(&bootstrap.host, address).await {
                 // It waits for `init`, too. It may be this node.
-                Ok(who) if who.cluster_id.is_empty() => Ok(()),
-                Ok(who) => {
-                    is_there = true;
-                    wall_clock::join(&bootstrap.host, &who);
-                    take_place(&bootstrap, address).await
+                Ok(identity) if identity.cluster_id.is_empty() => Ok(()),
+                Ok(identity) => {
+                    found_cluster = true;
+                    wall_clock::join(&bootstrap.host, &identity);
+                    join_through(&bootstrap, address).await
                 }
                 Err(error) => Err(error),
             };
@@ -49,20 +49,20 @@ pub(super) async fn look_for_cluster(bootstrap: Arc<Bootstrap>) {
             }
         }
         // Where no node is in a cluster a person must make one.
-        bootstrap.cluster.phase.send_replace(is_there.then_some(StartupPhase::Looking));
+        bootstrap.cluster.phase.send_replace(found_cluster.then_some(StartupPhase::Joining));
         tokio::select! {
             biased;
             _ = bootstrap.membership() => return,
-            () = sleep(ASK_EVERY) => {}
+            () = sleep(RETRY_INTERVAL) => {}
         }
     }
 }
 
 /// Asks a node for a place in its cluster, and takes it.
-async fn take_place(bootstrap: &Bootstrap, address: &str) -> Result<(), String> {
+async fn join_through(bootstrap: &Bootstrap, address: &str) -> Result<(), String> {
     let mut client = discovery::unary_peer(&bootstrap.host, address)?;
-    let asked = client.join(pb::JoinRequest { who: Some(identify(&bootstrap.cluster)) });
-    let reply = timeout(ADMISSION_PATIENCE, asked).await.map_err(|_| "no answer".to_owned())?;
+    let request = client.join(pb::JoinRequest { who: Some(identify(&bootstrap.cluster)) });
+    let reply = timeout(ADMISSION_TIMEOUT, request).await.map_err(|_| "no answer".to_owned())?;
     let reply = reply.map_err(|status| cause_of(&status))?.into_inner();
     let membership = membership_of(&reply).map_err(|error| error.message)?;
     bootstrap.become_member(membership).await.map(drop).map_err(|error| error.message)
@@ -71,7 +71,7 @@ async fn take_place(bootstrap: &Bootstrap, address: &str) -> Result<(), String> 
 fn membership_of(reply: &pb::JoinReply) -> Result<Membership, Error> {
     Ok(Membership {
         cluster: ClusterIdentity {
-            id: ClusterId(sixteen(&reply.cluster_id, "a cluster id")?),
+            id: ClusterId(parse_id(&reply.cluster_id, "a cluster id")?),
             incarnation: reply.cluster_incarnation,
         },
         node: NodeId(reply.node),

@@ -4,7 +4,7 @@ use latitude_placement::{Actual, Desired, OriginState, Replicas};
 use latitude_types::{NodeId, ReplicaId};
 
 /// What the change waits for now; `None`: nothing is to change.
-pub(super) fn tell(desired: &Desired, actual: &Actual) -> Option<String> {
+pub(super) fn describe(desired: &Desired, actual: &Actual) -> Option<String> {
     let target = desired.next.as_ref().unwrap_or(&desired.at_rest);
     let arrives = || target.iter().find_map(|replica| arrival(desired, actual, replica));
     let leaves = || desired.leaving.iter().find_map(|replica| leave(desired, actual, *replica));
@@ -18,7 +18,7 @@ fn is_member(actual: &Actual, replica: ReplicaId) -> bool {
     actual.voters.iter().chain([&actual.learners]).any(|set| set.contains(&replica))
 }
 
-fn answers(actual: &Actual, replica: ReplicaId) -> bool {
+fn is_reachable(actual: &Actual, replica: ReplicaId) -> bool {
     replica == actual.leader || actual.peers.get(&replica).is_some_and(|peer| peer.answers)
 }
 
@@ -41,20 +41,20 @@ fn arrival(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Str
         None
     } else {
         // Every member counts it first.
-        Some(silent(actual, node).unwrap_or_else(|| format!("{node} is being admitted")))
+        Some(unreachable(actual, node).unwrap_or_else(|| format!("{node} is being admitted")))
     }
 }
 
 /// The members, apart from those on a node, that do not answer.
-fn silent(actual: &Actual, except: NodeId) -> Option<String> {
+fn unreachable(actual: &Actual, except: NodeId) -> Option<String> {
     let members = actual.voters.iter().flatten().chain(&actual.learners);
     let is_gone = |replica| actual.peers.get(replica).is_some_and(|peer| peer.is_gone);
-    let mut silent: Vec<_> = members
-        .filter(|member| member.node != except && !answers(actual, **member) && !is_gone(member))
+    let mut unreachable: Vec<_> = members
+        .filter(|member| member.node != except && !is_reachable(actual, **member) && !is_gone(member))
         .map(|member| member.node.to_string())
         .collect();
-    silent.dedup();
-    match &silent[..] {
+    unreachable.dedup();
+    match &unreachable[..] {
         [] => None,
         [one] => Some(format!("{one} does not answer: wait for it, or forget it")),
         some => Some(format!("{} do not answer: wait for them, or forget them", some.join(", "))),
@@ -62,15 +62,15 @@ fn silent(actual: &Actual, except: NodeId) -> Option<String> {
 }
 
 fn voters(actual: &Actual, target: &Replicas) -> String {
-    let silent: Vec<_> = actual.voters[0]
+    let unreachable: Vec<_> = actual.voters[0]
         .iter()
         .chain(&target.voters)
-        .filter(|voter| !answers(actual, **voter))
+        .filter(|voter| !is_reachable(actual, **voter))
         .map(|voter| voter.node.to_string())
         .collect();
-    match silent.is_empty() {
+    match unreachable.is_empty() {
         true => "the voters change".into(),
-        false => format!("the voters cannot change safely without {}", silent.join(", ")),
+        false => format!("the voters cannot change safely without {}", unreachable.join(", ")),
     }
 }
 
@@ -80,12 +80,12 @@ fn leave(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Strin
     let stays = desired.at_rest.iter().any(|other| other.node == node);
     let state = actual.origins.get(&node).filter(|_| !stays && !desired.log_only);
     Some(match state {
-        Some(OriginState::Active | OriginState::Sealing) if !answers(actual, replica) => {
+        Some(OriginState::Active | OriginState::Sealing) if !is_reachable(actual, replica) => {
             format!("the old replica on {node} does not answer: wait for it, or forget {node}")
         }
         Some(OriginState::Active) => format!("clients leave the old replica on {node}"),
         Some(OriginState::Sealing) => format!("the last local writes of {node} go into the log"),
-        Some(OriginState::Sealed(_)) if silent(actual, node).is_some() => silent(actual, node)?,
+        Some(OriginState::Sealed(_)) if unreachable(actual, node).is_some() => unreachable(actual, node)?,
         _ => format!("the old replica leaves {node}"),
     })
 }

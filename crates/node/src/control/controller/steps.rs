@@ -20,9 +20,9 @@ use crate::replica::handle::Replica;
 use crate::streams::Streams;
 
 /// How long origins are waited for before a node is admitted. Then it is tried again.
-const FOLD_WITHIN: Duration = Duration::from_secs(10);
+const FOLD_TIMEOUT: Duration = Duration::from_secs(10);
 /// A fold that was proposed and not applied within this is proposed again.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What steps are taken with.
 pub(super) struct Context<'a> {
@@ -63,7 +63,7 @@ impl Context<'_> {
             }
             Step::SendSnapshot(replica) => {
                 let make = async move { outcome(handle.group.make_replica(token, replica).await) };
-                (Work::Make(replica), make.boxed())
+                (Work::Create(replica), make.boxed())
             }
             Step::Admit(node) => {
                 let admit = async move { outcome(admit(&kv.streams, &handle, node, clock).await) };
@@ -136,7 +136,7 @@ async fn admit(
     clock: Timestamp,
 ) -> Result<(), String> {
     let mut origins = handle.group.origins();
-    let give_up = Instant::now() + FOLD_WITHIN;
+    let give_up = Instant::now() + FOLD_TIMEOUT;
     loop {
         let mut missing = OriginTimestamps::default();
         for origin in origins.borrow_and_update().iter() {
@@ -152,10 +152,10 @@ async fn admit(
         }
         let folded = async {
             streams.propose_fold(handle.id(), missing).await?;
-            drop(timeout(LOOK_AGAIN, origins.changed()).await);
+            drop(timeout(RETRY_INTERVAL, origins.changed()).await);
             Ok::<(), latitude_types::Error>(())
         };
-        if let Ok(Err(error)) = timeout(2 * LOOK_AGAIN, folded).await {
+        if let Ok(Err(error)) = timeout(2 * RETRY_INTERVAL, folded).await {
             return Err(error.to_string());
         }
     }

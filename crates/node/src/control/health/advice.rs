@@ -17,7 +17,7 @@ pub(super) fn explain(findings: Findings) -> ClusterHealth {
     ClusterHealth {
         nodes: findings.nodes as u32,
         ranges: findings.ranges as u32,
-        silent_nodes: findings.silent.iter().map(|node| node.0).collect(),
+        silent_nodes: findings.unreachable.iter().map(|node| node.0).collect(),
         under_replicated: ids(&findings.under_replicated),
         without_quorum: ids(&findings.without_quorum),
         without_leader: ids(&findings.without_leader),
@@ -34,7 +34,7 @@ fn problems(found: &Findings) -> Vec<String> {
     let lagging: Vec<_> = found.lagging.iter().collect();
     let lacking = found.under_replicated.len();
     let problems = [
-        phrase(&found.silent, "does not answer", "do not answer"),
+        phrase(&found.unreachable, "does not answer", "do not answer"),
         phrase(&quarantined, "is quarantined", "are quarantined"),
         phrase(&found.damaged, "has quarantined replicas", "have quarantined replicas"),
         phrase(&found.disk_full, "is short of disk space", "are short of disk space"),
@@ -57,15 +57,15 @@ fn problems(found: &Findings) -> Vec<String> {
 /// Names only commands that work in this state: every change of the cluster needs a quorum of the meta range.
 fn advice(found: &Findings) -> Vec<String> {
     let mut advice = Vec::new();
-    let (silent, has_quorums) = (names(&found.silent), found.without_quorum.is_empty());
+    let (unreachable, has_quorums) = (names(&found.unreachable), found.without_quorum.is_empty());
     let can_change = !found.without_quorum.contains(&RangeId::META);
-    match found.silent.first() {
+    match found.unreachable.first() {
         Some(first) if has_quorums => advice.push(format!(
-            "Start or reconnect {silent}. If a store is lost, start a node with an empty one and run \
+            "Start or reconnect {unreachable}. If a store is lost, start a node with an empty one and run \
              `latitude admin node forget {first}`."
         )),
         Some(_) => advice.push(format!(
-            "Start {silent} with the same store, or restore the network: a range without a quorum serves no strict \
+            "Start {unreachable} with the same store, or restore the network: a range without a quorum serves no strict \
              requests and cannot be repaired."
         )),
         None => {}
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn many_nodes_are_one_phrase() {
-        let found = Findings { silent: (1..=7).map(NodeId).collect(), ..Findings::default() };
+        let found = Findings { unreachable: (1..=7).map(NodeId).collect(), ..Findings::default() };
         assert_eq!(problems(&found), ["n1, n2, n3, n4, n5 and 2 more do not answer"]);
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Findings {
     pub(super) ranges: usize,
     /// Other nodes have a newer directory, so there may be ranges and nodes that were not judged.
     pub(super) is_stale: bool,
-    pub(super) silent: Vec<NodeId>,
+    pub(super) unreachable: Vec<NodeId>,
     /// Nodes whose whole store is quarantined, with the reason.
     pub(super) quarantined: Vec<(NodeId, String)>,
     /// Other nodes with quarantined replicas.
@@ -88,7 +88,7 @@ impl Survey {
         self.directory_version > directory.version()
     }
 
-    pub(super) fn judge(&self, directory: &Directory) -> Findings {
+    pub(super) fn evaluate(&self, directory: &Directory) -> Findings {
         let nodes: Vec<_> = directory.nodes().map(|node| node.id).collect();
         let reporting = |has: fn(&HealthReport) -> bool| -> Vec<NodeId> {
             nodes.iter().copied().filter(|node| self.nodes.get(node).is_some_and(has)).collect()
@@ -98,7 +98,7 @@ impl Survey {
             nodes: nodes.len(),
             ranges: directory.ranges().count(),
             is_stale: self.is_ahead_of(directory),
-            silent: nodes.iter().copied().filter(|node| !self.nodes.contains_key(node)).collect(),
+            unreachable: nodes.iter().copied().filter(|node| !self.nodes.contains_key(node)).collect(),
             quarantined: quarantined.map(|id| (id, self.nodes[&id].quarantine.clone())).collect(),
             damaged: reporting(|report| report.quarantine.is_empty() && !report.damaged.is_empty()),
             disk_full: reporting(|report| report.disk_full),
@@ -109,12 +109,12 @@ impl Survey {
         let keyspaces: BTreeMap<_, _> = directory.keyspaces().map(|of| (of.id, &**of)).collect();
         for range in directory.ranges() {
             let wanted = wanted(keyspaces.get(&range.keyspace).copied(), nodes.len());
-            self.judge_range(range, wanted, &mut findings);
+            self.evaluate_range(range, wanted, &mut findings);
         }
         findings
     }
 
-    fn judge_range(&self, range: &RangeRecord, wanted: Wanted, findings: &mut Findings) {
+    fn evaluate_range(&self, range: &RangeRecord, wanted: Wanted, findings: &mut Findings) {
         let running = self.running(range);
         let leaders = running.values().filter_map(|replica| replica.leader.as_ref());
         let leader = leaders.max_by_key(|leader| leader.term);

@@ -21,7 +21,7 @@ enum Cause {
 }
 
 /// Looks at the ranges led here, one at a time and for ever.
-pub(crate) async fn keep(kv: Arc<Kv>) {
+pub(crate) async fn run(kv: Arc<Kv>) {
     loop {
         kv.meters.period_ended.notified().await;
         for handle in kv.replicas.all() {

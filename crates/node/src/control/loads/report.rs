@@ -14,7 +14,7 @@ use crate::replica::handle::Replica;
 const KEYS_MAX: usize = 16;
 
 /// What this node holds and serves.
-pub(crate) fn own(kv: &Kv) -> LoadAnswer {
+pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
     let thresholds = &kv.host.config.thresholds;
     let replicas = kv.replicas.all().into_iter().map(|handle| {
         let load = RangeLoad {

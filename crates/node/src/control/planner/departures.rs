@@ -12,7 +12,7 @@ use crate::control::loads;
 use crate::kv::Kv;
 
 /// A node that keeps a replica is asked so often. Then it leaves with the replica on its disk.
-const ASKED_MAX: u32 = 6;
+const POLLS_MAX: u32 = 6;
 
 /// How often each leaving node has reported a replica.
 #[derive(Default)]
@@ -27,23 +27,23 @@ impl Departures {
     /// Asks a node that no record names whether it has closed its replicas. A silent one is not waited for.
     pub(super) async fn is_due(&mut self, kv: &Kv, node: NodeId) -> bool {
         let report = if kv.cluster.node().is_ok_and(|own| own == node) {
-            Some(loads::own(kv))
+            Some(loads::own_report(kv))
         } else if kv.cluster.is_live(node) {
-            let asked = timeout(kv.cluster.liveness_timeout(), kv.cluster.peers.load(node));
-            asked.await.ok().and_then(Result::ok)
+            let request = timeout(kv.cluster.liveness_timeout(), kv.cluster.peers.load(node));
+            request.await.ok().and_then(Result::ok)
         } else {
             Some(LoadAnswer::default())
         };
-        self.note(node, report.as_ref())
+        self.on_report(node, report.as_ref())
     }
 
     /// `None`: a live node has not answered.
-    fn note(&mut self, node: NodeId, report: Option<&LoadAnswer>) -> bool {
-        let asked = self.0.entry(node).or_default();
-        *asked += 1;
+    fn on_report(&mut self, node: NodeId, report: Option<&LoadAnswer>) -> bool {
+        let polls = self.0.entry(node).or_default();
+        *polls += 1;
         // A report also has the traffic of replicas that have left.
         let is_empty = |report: &LoadAnswer| report.ranges.iter().all(|range| range.applied == 0);
-        let is_due = *asked > ASKED_MAX || report.is_some_and(is_empty);
+        let is_due = *polls > POLLS_MAX || report.is_some_and(is_empty);
         if is_due {
             self.0.remove(&node);
         }
@@ -58,19 +58,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_with_an_open_replica_is_waited_for_but_not_for_ever() {
+    fn the_wait_for_a_node_with_an_open_replica_is_bounded() {
         let report = |applied| LoadAnswer {
             ranges: vec![RangeLoad { applied, ..RangeLoad::default() }],
             ..LoadAnswer::default()
         };
         let mut departures = Departures::default();
-        assert!((0..ASKED_MAX).all(|_| !departures.note(NodeId(1), Some(&report(7)))));
-        assert!(!departures.note(NodeId(2), None));
-        assert!(departures.note(NodeId(2), Some(&report(0))));
-        assert!(departures.note(NodeId(1), Some(&report(7))));
+        assert!((0..POLLS_MAX).all(|_| !departures.on_report(NodeId(1), Some(&report(7)))));
+        assert!(!departures.on_report(NodeId(2), None));
+        assert!(departures.on_report(NodeId(2), Some(&report(0))));
+        assert!(departures.on_report(NodeId(1), Some(&report(7))));
 
         for _ in 0..2 {
-            assert!((0..ASKED_MAX).all(|_| !departures.note(NodeId(1), Some(&report(7)))));
+            assert!((0..POLLS_MAX).all(|_| !departures.on_report(NodeId(1), Some(&report(7)))));
             departures.retain(|_| false);
         }
     }

@@ -17,7 +17,7 @@ use crate::control::move_history::now_ms;
 use crate::control::records::to_replicas;
 
 /// A range is left alone for so long after its replicas have changed.
-const REST: Duration = Duration::from_secs(15);
+const COOLDOWN: Duration = Duration::from_secs(15);
 /// A larger range has many keys, so it can split.
 const DIVISIBLE_BYTES: u64 = 64 << 20;
 
@@ -56,7 +56,7 @@ pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -
         bytes: loads.bytes(record.id),
         traffic: loads.ranges.get(&record.id).map(|of| of.traffic.clone()).unwrap_or_default(),
         is_unmeasured: is_unmeasured(record, loads),
-        rests: moves.lately.contains(&record.id) || splits_first(record),
+        rests: moves.recent.contains(&record.id) || splits_first(record),
     };
     let mut keyspaces: BTreeMap<_, _> =
         directory.keyspaces().map(|record| (record.id, keyspace(directory, record))).collect();
@@ -89,28 +89,28 @@ fn is_unmeasured(record: &RangeRecord, loads: &Loads) -> bool {
 /// What the rule must know of changes that were made before.
 struct Moves {
     /// Ranges that have changed a moment ago.
-    lately: BTreeSet<RangeId>,
+    recent: BTreeSet<RangeId>,
     /// Nodes that were lost, and whose replicas are being replaced.
     replaced: BTreeSet<NodeId>,
 }
 
 impl Moves {
     fn of(directory: &Directory, now_ms: u64, rest_after_load: Duration) -> Self {
-        let (mut lately, mut replaced) = (BTreeSet::new(), BTreeSet::new());
-        for noted in directory.moves() {
-            if let Some((at, _)) = noted.ended {
-                let rest = if noted.reason == "load" { rest_after_load } else { REST };
+        let (mut recent, mut replaced) = (BTreeSet::new(), BTreeSet::new());
+        for entry in directory.moves() {
+            if let Some((at, _)) = entry.ended {
+                let rest = if entry.reason == "load" { rest_after_load } else { COOLDOWN };
                 if now_ms < at + rest.as_millis() as u64 {
-                    lately.insert(noted.range);
+                    recent.insert(entry.range);
                 }
                 continue;
             }
-            let stage = noted.stage(directory.range(noted.range).map(|record| &**record));
-            if stage == Stage::Joining && noted.reason == "repair" && noted.from != noted.to {
-                replaced.extend(noted.from);
+            let stage = entry.stage(directory.range(entry.range).map(|record| &**record));
+            if stage == Stage::Joining && entry.reason == "repair" && entry.from != entry.to {
+                replaced.extend(entry.from);
             }
         }
-        Self { lately, replaced }
+        Self { recent, replaced }
     }
 }
 
@@ -120,7 +120,7 @@ fn health(control: &Control, node: NodeId, moves: &Moves) -> Health {
         _ if has_damaged_store(control, node) => Health::Dead,
         true if moves.replaced.contains(&node) => Health::Back,
         true => Health::Answers,
-        false if control.cluster.silence(node) >= control.host.config.replace_after => Health::Dead,
+        false if control.cluster.time_since_reply(node) >= control.host.config.replace_after => Health::Dead,
         false => Health::Silent,
     }
 }

@@ -19,34 +19,34 @@ use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 
 /// How often the replicas are checked. Work begins when two checks in a row find it.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a range may lack.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Lack {
+enum Missing {
     Record,
     Replica(ReplicaId),
 }
 
 /// Repairs for as long as the node runs.
-pub(crate) async fn keep(kv: Arc<Kv>) {
+pub(crate) async fn run(kv: Arc<Kv>) {
     let mut visits = Visits::default();
-    let mut suspected: BTreeSet<(RangeId, Lack)> = BTreeSet::new();
-    let (mut under_way, mut done) = (BTreeSet::new(), BTreeSet::new());
+    let mut suspected: BTreeSet<(RangeId, Missing)> = BTreeSet::new();
+    let (mut in_flight, mut done) = (BTreeSet::new(), BTreeSet::new());
     let mut working = FuturesUnordered::new();
     let mut next = Instant::now();
     loop {
         tokio::select! {
             biased;
             Some((work, is_done)) = working.next(), if !working.is_empty() => {
-                under_way.remove(&work);
+                in_flight.remove(&work);
                 if is_done {
                     done.insert(work);
                 }
                 continue;
             }
-            () = sleep_until(next) => next = Instant::now() + LOOK_EVERY,
+            () = sleep_until(next) => next = Instant::now() + CHECK_INTERVAL,
         }
         let directory = kv.cluster.catalog.current();
         if !directory.has_splits() {
@@ -54,14 +54,14 @@ pub(crate) async fn keep(kv: Arc<Kv>) {
         }
         let before = std::mem::take(&mut suspected);
         for handle in visits.next(&kv.replicas) {
-            for lack in lacks(&kv.cluster, &directory, &handle) {
-                let work = (handle.id(), lack);
+            for missing in find_missing(&kv.cluster, &directory, &handle) {
+                let work = (handle.id(), missing);
                 suspected.insert(work);
                 handle.group.wake();
-                if before.contains(&work) && !done.contains(&work) && under_way.insert(work) {
+                if before.contains(&work) && !done.contains(&work) && in_flight.insert(work) {
                     let (kv, handle) = (&kv, handle.clone());
                     working.push(async move {
-                        let repaired = Box::pin(repair(kv, &handle, lack)).await;
+                        let repaired = Box::pin(repair(kv, &handle, missing)).await;
                         let log = |why: &String| tracing::debug!(?work, %why, "a split is not finished yet");
                         (work, repaired.inspect_err(log).is_ok())
                     });
@@ -73,13 +73,13 @@ pub(crate) async fn keep(kv: Arc<Kv>) {
 }
 
 /// What a range may lack, as this replica sees it.
-fn lacks(cluster: &Cluster, directory: &Directory, handle: &Replica) -> Vec<Lack> {
+fn find_missing(cluster: &Cluster, directory: &Directory, handle: &Replica) -> Vec<Missing> {
     if handle.group.epoch() == Epoch(1) {
         return Vec::new();
     }
     let Some(record) = directory.range(handle.id()) else {
         let is_dropped = directory.range_at(handle.record.keyspace, &[]).is_none();
-        return if is_dropped { Vec::new() } else { vec![Lack::Record] };
+        return if is_dropped { Vec::new() } else { vec![Missing::Record] };
     };
     let (own, leadership) = (handle.group.replica(), handle.group.leadership());
     let is_other = |replica: &ReplicaId| *replica != own && cluster.is_live(replica.node);
@@ -87,22 +87,22 @@ fn lacks(cluster: &Cluster, directory: &Directory, handle: &Replica) -> Vec<Lack
         return Vec::new();
     }
     // Also a member that is leaving: it has to report its last local write.
-    let unheard = record.replicas().filter(|member| handle.group.matched(*member).is_none());
+    let unmatched = record.replicas().filter(|member| handle.group.matched(*member).is_none());
     let is_member =
         |replica: &ReplicaId| handle.group.configuration().borrow().members().contains(replica);
-    unheard.filter(is_other).filter(is_member).map(Lack::Replica).collect()
+    unmatched.filter(is_other).filter(is_member).map(Missing::Replica).collect()
 }
 
-async fn repair(kv: &Kv, handle: &Replica, lack: Lack) -> Result<(), String> {
-    let member = match lack {
-        Lack::Record => {
+async fn repair(kv: &Kv, handle: &Replica, missing: Missing) -> Result<(), String> {
+    let member = match missing {
+        Missing::Record => {
             return super::write_record(kv, &handle.record)
                 .await
                 .map_err(|error| error.to_string());
         }
-        Lack::Replica(member) => member,
+        Missing::Replica(member) => member,
     };
-    let answer = timeout(ANSWER_WITHIN, kv.cluster.peers.ask_member(member, handle.id())).await;
+    let answer = timeout(STATUS_TIMEOUT, kv.cluster.peers.member_status(member, handle.id())).await;
     if answer.map_err(|error| error.to_string())?.map_err(|error| error.0)?.exists {
         return Ok(());
     }

@@ -29,7 +29,7 @@ pub(super) async fn forward(
         Some(v1::reply::Result::Error(wire)) => {
             let error = Error::from_wire(wire)?;
             if error.kind() == Kind::Redirect {
-                cluster.catalog.is_behind();
+                cluster.catalog.request_refresh();
             }
             Err(error)
         }

@@ -167,7 +167,7 @@ impl<'a> Search<'a> {
 
     /// Whether a node is reachable and has not been tried in this round.
     fn is_candidate(&self, node: NodeId) -> bool {
-        !self.tried.contains(&node) && self.cluster.is_live(node) && !self.cluster.is_mute(node)
+        !self.tried.contains(&node) && self.cluster.is_live(node) && !self.cluster.is_suspect(node)
     }
 
     /// Whether only the range's leader can serve the request.
@@ -215,7 +215,7 @@ impl<'a> Search<'a> {
         // Retries are useless in a minority partition. Wait for the liveness timeout first, because a node
         // that has just started has not reached its peers yet.
         let waited_enough = self.began.elapsed() >= self.cluster.liveness_timeout();
-        let silent = self.cluster.silent_nodes(&record.voters);
+        let silent = self.cluster.unreachable_nodes(&record.voters);
         let is_minority = silent.len() * 2 >= record.voters.len();
         if self.wants_leader() && waited_enough && is_minority {
             return Next::GiveUp(self.final_error(no_quorum(

@@ -54,7 +54,7 @@ fn reports(nodes: u32, voters: &[u32]) -> Reports {
 fn health(nodes: u32, voters: &[u32], fault: impl FnOnce(&mut Reports)) -> ClusterHealth {
     let mut reports = reports(nodes, voters);
     fault(&mut reports);
-    explain(Survey::new(reports).judge(&cluster(nodes, voters)))
+    explain(Survey::new(reports).evaluate(&cluster(nodes, voters)))
 }
 
 fn node(reports: &mut Reports, node: u32) -> &mut HealthReport {
@@ -66,7 +66,7 @@ fn needed(health: &ClusterHealth) -> Vec<u32> {
 }
 
 #[test]
-fn a_range_needs_as_many_voters_as_the_size_of_the_cluster_asks_for() {
+fn the_required_number_of_voters_depends_on_the_cluster_size() {
     let is_healthy = |nodes, voters: &[u32]| health(nodes, voters, |_| {}).healthy();
     assert!(is_healthy(1, &[1]) && is_healthy(2, &[1]) && is_healthy(4, &[1, 2, 3]));
     assert!(!is_healthy(3, &[1]) && !is_healthy(5, &[1, 2, 3]));
@@ -132,11 +132,11 @@ fn a_follower_of_a_busy_range_is_caught_up_once_it_has_reached_the_first_reports
     let mut later = reports(3, &[1, 2, 3]);
     node(&mut later, 1).replicas[0].applied = 20;
     survey.update(later);
-    assert!(explain(survey.judge(&cluster(3, &[1, 2, 3]))).healthy());
+    assert!(explain(survey.evaluate(&cluster(3, &[1, 2, 3]))).healthy());
 }
 
 #[test]
-fn a_replica_that_is_being_rebuilt_is_no_voter_even_if_its_leader_does_not_say_so() {
+fn a_replica_being_rebuilt_is_not_a_voter_even_if_the_leader_reports_no_voters() {
     let before = cluster(3, &[1, 2, 3]);
     let meta = before.range(RangeId::META).unwrap();
     let mut next = meta.target();
@@ -146,7 +146,7 @@ fn a_replica_that_is_being_rebuilt_is_no_voter_even_if_its_leader_does_not_say_s
     let mut reports = reports(3, &[1, 2, 3]);
     node(&mut reports, 1).replicas[0].leader = Some(LeaderView::default());
     node(&mut reports, 3).replicas[0].generation = 2;
-    assert_eq!(needed(&explain(Survey::new(reports).judge(&directory))), [1, 2]);
+    assert_eq!(needed(&explain(Survey::new(reports).evaluate(&directory))), [1, 2]);
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_range_that_grows_from_one_voter_needs_that_voter_until_the_change_is_record
     let mut reports = reports(3, &[1, 2, 3]);
     node(&mut reports, 3).replicas[0].generation = joining.generation.0;
     let directory = Directory::of_meta(growing, before.nodes().cloned());
-    let health = explain(Survey::new(reports).judge(&directory));
+    let health = explain(Survey::new(reports).evaluate(&directory));
     assert_eq!((health.healthy(), needed(&health)), (false, vec![1]));
 }
 
