@@ -80,7 +80,7 @@ async fn an_old_copy_of_a_store_neither_votes_nor_serves_and_no_acknowledged_wri
     first.start().await?;
     let refused = eventually("the node with the newer record rejects the old copy", async || {
         let why = quarantine(&fixture, &third.address().to_string()).await?;
-        ensure!(why.contains("store lacks what"), "{why}");
+        ensure!(why.contains("store lacks writes"), "{why}");
         Ok(())
     });
     refused.await?;

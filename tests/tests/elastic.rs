@@ -144,7 +144,7 @@ impl Absent {
             other.process().pause().await?;
         }
         let third = start(self.dir.path(), "n3", address, &self.at)?;
-        logs(&third, "the node does not answer").await?;
+        logs(&third, "the node is unreachable").await?;
         self.others.iter_mut().try_for_each(|other| other.process().resume())?;
         Ok(third)
     }
@@ -160,7 +160,7 @@ impl Absent {
     }
 }
 
-const ANNOUNCED: &str = "the cluster knows this node's new place";
+const ANNOUNCED: &str = "updated this node's address, region and zone in the directory";
 
 async fn logs(node: &Single, line: &str) -> Result<()> {
     eventually(line, async || node.output()?.find(line).map(drop).context("not yet")).await

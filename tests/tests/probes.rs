@@ -85,7 +85,7 @@ async fn it_is_ready_in_a_cluster_that_is_not_healthy(node: &Single) -> Result<(
     let (at, raw) = (node.address(), Raw::to(node.address())?);
     eventually("the probe of the cluster fails", async || {
         let (status, body) = http(at, "/readyz?scope=cluster").await?;
-        ensure!(status == 503 && body.contains("n2 does not answer"), "{status}, {body}");
+        ensure!(status == 503 && body.contains("n2 is unreachable"), "{status}, {body}");
         Ok(())
     })
     .await?;

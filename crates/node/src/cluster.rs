@@ -33,7 +33,7 @@ use crate::host::Host;
 
 /// The status of a node that has left the cluster.
 pub(crate) const HAS_LEFT: &str =
-    "the node has left the cluster for ever: stop it; to join again it needs an empty store";
+    "the node has left the cluster permanently: stop it; to join again it needs an empty store";
 
 /// The node's identity and its view of the other nodes.
 pub(crate) struct Cluster {
@@ -76,9 +76,9 @@ impl Cluster {
     /// Makes the node a member, and loads the directory that the store has.
     pub(crate) fn join(&self, membership: &Membership) -> Result<(), String> {
         let directory = catalog::load_stored(&*self.host.engine, membership)
-            .map_err(|error| format!("the store's note of the cluster cannot be read: {error}"))?;
+            .map_err(|error| format!("cannot read the cluster record in the store: {error}"))?;
         self.catalog.offer(directory);
-        tracing::info!(node = %membership.node, cluster = %membership.cluster, "in the cluster");
+        tracing::info!(node = %membership.node, cluster = %membership.cluster, "joined the cluster");
         self.membership.set(membership.clone()).map_err(|_| "the node has joined twice".into())
     }
 

@@ -49,7 +49,7 @@ fn directories() {
         let again = |known| catalog::from_wire(9, &catalog::to_wire(known), &[founder()]);
         let Ok(read) = catalog::from_wire(9, bytes, &[founder()]) else { return false };
         // A row may be of another node than its key says: that is put right when it is told.
-        let received = again(&read).expect("it can be told");
+        let received = again(&read).expect("a decoded directory can be encoded");
         assert_eq!(again(&received), Ok(received));
         true
     });

@@ -44,7 +44,9 @@ pub(crate) async fn locate(
             .nodes()
             .map(|node| v1::NodeLocation {
                 node: node.id.0,
-                address: current_address(&replicas.cluster, node).seen_from(&request.region).to_string(),
+                address: current_address(&replicas.cluster, node)
+                    .seen_from(&request.region)
+                    .to_string(),
                 region: node.region.clone(),
                 zone: node.zone.clone(),
             })

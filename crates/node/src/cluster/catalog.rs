@@ -195,7 +195,9 @@ pub(crate) async fn run_persistence(cluster: Arc<Cluster>) {
                 // It is durable with what is synced next. Lost, the one before it serves nearly as well.
                 match cluster.host.engine.write(batch) {
                     Ok(()) => last = Some(stored),
-                    Err(error) => tracing::warn!(%error, "where the cluster is cannot be noted"),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot persist the addresses of the cluster's nodes")
+                    }
                 }
             }
         }

@@ -44,7 +44,7 @@ pub(crate) async fn identify_peer(host: &Host, address: &str) -> Result<pb::Iden
     let mut client = unary_peer(host, address)?;
     let reply = timeout(CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await;
     reply
-        .map_err(|_| "no answer".to_string())?
+        .map_err(|_| format!("no reply within {CALL_TIMEOUT:?}"))?
         .map(tonic::Response::into_inner)
         .map_err(|status| cause_of(&status))
 }
@@ -68,7 +68,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             let node = NodeId(identity.node);
             let is_of_cluster = identity.cluster_id == membership.cluster.id.0.as_slice();
             if is_of_cluster && node != membership.node && !cluster.is_live(node) {
-                cluster.peers.found(node, address_from(&identity.address, &identity.region_addresses));
+                cluster
+                    .peers
+                    .found(node, address_from(&identity.address, &identity.region_addresses));
             }
         }
         sleep(RETRY_INTERVAL).await;
@@ -78,5 +80,5 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 /// A client for calls to a node that may be in no cluster yet.
 pub(crate) fn unary_peer(host: &Host, address: &str) -> Result<PeerClient<Channel>, String> {
     let channel = net::channel(Arc::clone(&host.net), address, Duration::from_secs(2));
-    Ok(PeerClient::new(channel.map_err(|error| format!("{address} is no address: {error}"))?))
+    Ok(PeerClient::new(channel.map_err(|error| format!("invalid address {address}: {error}"))?))
 }

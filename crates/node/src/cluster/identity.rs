@@ -53,11 +53,11 @@ pub(crate) struct Plan {
 pub(crate) enum IdentityError {
     #[error(transparent)]
     Storage(#[from] latitude_storage::Error),
-    #[error("the store's record of its node cannot be read: {0}")]
+    #[error("cannot read the node's identity from the store: {0}")]
     Damaged(String),
     #[error(
-        "the store says it is {recorded}, but its directory is of store {opened}: it was copied or mixed up; \
-         use the original, or an empty directory"
+        "the data belongs to store {recorded}, but the directory belongs to store {opened}: files were copied \
+         or mixed up; use the original directory, or an empty one"
     )]
     OtherStore { recorded: StoreId, opened: StoreId },
 }
@@ -74,7 +74,9 @@ impl Identity {
                 postcard::from_bytes(rest).map_err(|error| damaged(error.to_string()))?
             }
             [version, ..] => {
-                return Err(damaged(format!("version {version}; this Latitude knows {VERSION}")));
+                return Err(damaged(format!(
+                    "it has format version {version}, but this release reads version {VERSION}"
+                )));
             }
             [] => return Err(damaged("it is empty".into())),
         };

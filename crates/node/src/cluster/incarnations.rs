@@ -56,7 +56,7 @@ pub(crate) const REPLACE_STORE: &str = "Stop the node, move its store away, and 
     copy of a range";
 
 /// Between the node that refuses a store and its reason.
-const REASON_SEPARATOR: &str = " says: ";
+const REASON_SEPARATOR: &str = " reports: ";
 
 /// The reason for which a node refuses a store, without that node.
 fn without_peer(reason: &str) -> &str {
@@ -102,13 +102,16 @@ impl History {
         for number in (1..starts).rev().take(INCARNATIONS_MAX - 1) {
             // Those of a version that drew none have left no row.
             let row = engine.get(Column::Node, &key::node::life(number))?;
-            let entry =
-                row.map(|row| decode_incarnation(&row).ok_or_else(|| damaged("a life"))).transpose()?;
+            let entry = row
+                .map(|row| decode_incarnation(&row).ok_or_else(|| damaged("an incarnation")))
+                .transpose()?;
             incarnations.push(entry.unwrap_or_default());
         }
         let made_at = engine.made_at();
         let known = match engine.get(Column::Node, &key::node::made_at())? {
-            Some(row) => Some(number(&row).ok_or_else(|| damaged("when its files were made"))?),
+            Some(row) => {
+                Some(number(&row).ok_or_else(|| damaged("the creation time of the files"))?)
+            }
             None => None,
         };
         let copied = known.is_some() && made_at.is_some() && known != made_at;
@@ -154,7 +157,7 @@ impl PeerIncarnation {
     fn check_successor(&self, starts: u32, incarnations: &[Incarnation]) -> Result<(), String> {
         let Some(since) = starts.checked_sub(self.starts) else {
             return Err(format!(
-                "this is its start {starts}, and start {} was heard before",
+                "this is its start {starts}, but its start {} has already connected",
                 self.starts
             ));
         };
@@ -162,16 +165,16 @@ impl PeerIncarnation {
         let Some(same) = incarnations.get(since) else {
             // An older version names none: its start is not the one that drew this incarnation.
             return match since == 0 && self.id != 0 {
-                true => Err(format!("its start {starts} was another one")),
+                true => Err(format!("its start {starts} was a different incarnation")),
                 false => Ok(()),
             };
         };
         if self.id != 0 && same.id != self.id {
-            return Err(format!("its start {} was another one", self.starts));
+            return Err(format!("its start {} was a different incarnation", self.starts));
         }
         match since.checked_sub(1).and_then(|next| incarnations.get(next)) {
             Some(next) if next.id != 0 && next.held < self.durable => Err(format!(
-                "it had {} writes durable at its start {}, and began the next with {}",
+                "it had {} writes durable at its start {}, but only {} when it started again",
                 self.durable, self.starts, next.held
             )),
             _ => Ok(()),
@@ -210,7 +213,7 @@ fn decode_incarnation(row: &[u8]) -> Option<Incarnation> {
 }
 
 fn damaged(what: &str) -> IdentityError {
-    IdentityError::Damaged(format!("the record of {what}"))
+    IdentityError::Damaged(format!("the record of {what} is damaged"))
 }
 
 /// This node's incarnation, and what it remembers of others. Cheap to clone; all clones are the same.
@@ -281,10 +284,17 @@ impl Incarnations {
     }
 
     /// Takes in which incarnation speaks on a new connection, before anything it says counts; or refuses it.
-    pub(crate) async fn on_greeting(&self, node: NodeId, greeting: &Greeting) -> Result<(), String> {
+    pub(crate) async fn on_greeting(
+        &self,
+        node: NodeId,
+        greeting: &Greeting,
+    ) -> Result<(), String> {
         let _one_at_a_time = self.inner.greeting_lock.lock().await;
-        let incarnations: Vec<_> =
-            greeting.lives.iter().map(|entry| Incarnation { id: entry.id, held: entry.held }).collect();
+        let incarnations: Vec<_> = greeting
+            .lives
+            .iter()
+            .map(|entry| Incarnation { id: entry.id, held: entry.held })
+            .collect();
         let store = StoreId(greeting.store_id[..].try_into().unwrap_or_default());
         let new = PeerIncarnation {
             store,
@@ -325,18 +335,18 @@ impl Incarnations {
             return Ok(());
         }
         let why =
-            format!("a later start of it, {}, was heard: another copy of it runs", peer.starts);
+            format!("its later start {} has connected, so another copy is running", peer.starts);
         drop(known);
         Err(self.refuse(node, &why))
     }
 
     fn refuse(&self, node: NodeId, why: &str) -> String {
         let why = format!(
-            "{STORE_REFUSED}{node}'s store lacks what {node} had acknowledged, or is in use twice: {why}"
+            "{STORE_REFUSED}{node}'s store lacks writes that {node} acknowledged, or is in use twice: {why}"
         );
         let mut refused = self.inner.refused.lock();
         if refused.get(&node) != Some(&why) {
-            tracing::warn!(peer = %node, reason = why, "refused");
+            tracing::warn!(peer = %node, reason = why, "refused a peer");
             refused.insert(node, why.clone());
         }
         why
@@ -370,7 +380,7 @@ impl Incarnations {
     pub(crate) fn unconfirmed_reason(&self) -> Option<&'static str> {
         self.inner.is_unconfirmed.load(Ordering::Relaxed).then_some(
             "the store's files were copied since it was last in use: its replicas neither vote nor serve \
-             until enough other nodes have confirmed that it is no old copy. Start the other nodes",
+             until enough other nodes have confirmed that it is not an old copy. Start the other nodes",
         )
     }
 
@@ -382,7 +392,8 @@ impl Incarnations {
                 record.voters.iter().map(|voter| voter.node).filter(|voter| *voter != node);
             let (confirmed, unconfirmed): (Vec<_>, Vec<_>) =
                 others.partition(|voter| accepted_by.contains(voter));
-            confirmed.len() >= confirmations_needed(record.voters.len(), confirmed.len() + unconfirmed.len())
+            confirmed.len()
+                >= confirmations_needed(record.voters.len(), confirmed.len() + unconfirmed.len())
         }
     }
 
@@ -412,7 +423,7 @@ impl Incarnations {
         };
         if let Err(error) = durable {
             // It is known in memory. A store that cannot be synced stops the node elsewhere.
-            tracing::warn!(error, "what other nodes have told of their stores is not noted");
+            tracing::warn!(error, "cannot persist the incarnations of peers");
         }
     }
 }
@@ -433,7 +444,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     loop {
         let reason = refusal.borrow_and_update().clone();
         if let Some(reason) = reason {
-            let has_left = cluster.node().is_ok_and(|own| has_left(own).ends_with(without_peer(&reason)));
+            let has_left =
+                cluster.node().is_ok_and(|own| has_left(own).ends_with(without_peer(&reason)));
             let reason = match has_left {
                 true => format!("{reason}; its replicas neither vote nor serve"),
                 false => format!(
@@ -449,9 +461,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             let mut identity = cluster.identity.lock().clone();
             identity.quarantine.get_or_insert(reason);
             if let Err(error) = cluster.save_identity(identity).await {
-                cluster.host.tasks.fail(format!(
-                    "the store is to be quarantined, and that cannot be noted: {error}"
-                ));
+                cluster
+                    .host
+                    .tasks
+                    .fail(format!("cannot persist the quarantine of the store: {error}"));
             }
             cluster.quarantine_changed.notify_one();
             return;

@@ -36,16 +36,13 @@ pub(crate) struct Promise {
 
 impl Promise {
     /// The promise of a node that starts on this store.
-    pub(crate) fn load(
-        engine: &dyn Engine,
-        config: &NodeConfig,
-    ) -> latitude_storage::Result<Self> {
+    pub(crate) fn load(engine: &dyn Engine, config: &NodeConfig) -> latitude_storage::Result<Self> {
         let row = engine.get(Column::Node, &key::node::lease())?;
         let former = match row.map(|row| <[u8; 8]>::try_from(&row[..])) {
             None => Duration::ZERO,
             Some(Ok(us)) => Duration::from_micros(u64::from_be_bytes(us)),
             Some(Err(_)) => {
-                let message = "the lease that the node has promised has the wrong length";
+                let message = "the stored lease promise has the wrong length";
                 return Err(latitude_storage::Error::new(Kind::Corrupt, message));
             }
         };
@@ -137,7 +134,7 @@ impl Leases {
             && let Err(error) = host.engine.write(batch)
         {
             // The promise stays in the store, and the next start is silent for it once more.
-            tracing::warn!(%error, "a former promise could not be forgotten");
+            tracing::warn!(%error, "cannot remove the previous lease promise from the store");
         }
     }
 

@@ -21,7 +21,8 @@ impl Cluster {
     pub(crate) fn is_live(&self, node: NodeId) -> bool {
         let last_reply = || self.peers.state(node).last_reply;
         self.node() == Ok(node)
-            || last_reply().is_some_and(|last_reply| last_reply.elapsed() <= self.liveness_timeout())
+            || last_reply()
+                .is_some_and(|last_reply| last_reply.elapsed() <= self.liveness_timeout())
     }
 
     /// Whether a node gives no sign of life at the moment. That may pass: a request goes elsewhere, and nothing else
@@ -140,7 +141,7 @@ fn warn_of_distance(cluster: &Cluster, too_far: &mut BTreeSet<NodeId>) {
                 peer = %node,
                 ?round_trip,
                 planned = ?most,
-                "further away than planned: restart every node with a larger --round-trip-max"
+                "the round trip to a peer exceeds the Raft timing: restart every node with a larger --round-trip-max"
             );
         }
     }
@@ -157,7 +158,9 @@ fn interval(host: &Host) -> Duration {
 
 /// The refusal of a change for which the version of every node must be known.
 pub(crate) fn version_unknown(node: NodeId) -> Error {
-    let message = format!("{node} has not been heard yet: its version must be known");
+    let message = format!(
+        "the version of {node} is unknown because it has been unreachable: start or reconnect it, then retry"
+    );
     Error::new(Reason::Unreachable, message)
 }
 

@@ -113,7 +113,11 @@ impl Peers {
             leases: leases.clone(),
             incarnations: incarnations.clone(),
             membership: Arc::clone(membership),
-            connection_timeout: host.config.settings.election_timeout_max.max(Duration::from_secs(1)),
+            connection_timeout: host
+                .config
+                .settings
+                .election_timeout_max
+                .max(Duration::from_secs(1)),
             queues: Mutex::default(),
             channels: Mutex::default(),
             states: Mutex::default(),

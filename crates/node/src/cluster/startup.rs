@@ -34,11 +34,13 @@ impl StartupPhase {
     /// What it does, for a person.
     pub(crate) fn why(&self) -> &str {
         match self {
-            Self::Opening => "the node has just started and opens its store",
+            Self::Opening => "the node is starting: it is opening its store",
             Self::WaitingForClock(why) => why,
-            Self::Joining => "the node has just started and looks for its cluster",
-            Self::Founding => "the node has just started and makes its cluster",
-            Self::LoadingDirectory => "the node has just come into its cluster and learns what that holds",
+            Self::Joining => "the node is starting: it is looking for its cluster",
+            Self::Founding => "the node is starting: it is creating a cluster",
+            Self::LoadingDirectory => {
+                "the node has joined its cluster and is loading the directory"
+            }
         }
     }
 
@@ -48,7 +50,7 @@ impl StartupPhase {
             Self::WaitingForClock(_) => Reason::ClockUnsynced,
             _ => Reason::NoLeader,
         };
-        Error::new(reason, format!("not yet: {}", self.why())).retry_after(RETRY_AFTER)
+        Error::new(reason, format!("not ready: {}", self.why())).retry_after(RETRY_AFTER)
     }
 }
 

@@ -50,7 +50,10 @@ pub(crate) fn node_status(
 }
 
 /// Where a node is reached now. Its record follows once the meta range can be written.
-pub(crate) fn current_address(cluster: &Cluster, record: &NodeRecord) -> latitude_directory::Address {
+pub(crate) fn current_address(
+    cluster: &Cluster,
+    record: &NodeRecord,
+) -> latitude_directory::Address {
     let reported = || cluster.peers.addresses_of(record.id);
     match cluster.node() == Ok(record.id) {
         true => cluster.host.address.clone(),

@@ -48,7 +48,10 @@ pub(crate) async fn settle(cluster: &Cluster) {
         clock.go_by(clock.wall_us());
         match judge_wall(&reported, size, clock.max_offset() / 2) {
             WallVerdict::Wrong { ahead_us } => {
-                let why = format!("this host's clock is {} those of most nodes", describe_offset(ahead_us));
+                let why = format!(
+                    "this host's clock is {} those of most nodes",
+                    describe_offset(ahead_us)
+                );
                 wait(cluster, why, CHECK_INTERVAL).await;
                 continue;
             }
@@ -62,18 +65,22 @@ pub(crate) async fn settle(cluster: &Cluster) {
         if let Some(ahead_us) = majority_time(&reported, Some(own), size)
             && ahead_us > AHEAD_MAX.as_micros() as i64
         {
-            tracing::warn!("the cluster's time is {} the wall clock: it goes on", describe_offset(ahead_us));
+            tracing::warn!(
+                "the cluster's time is {} the wall clock: this node uses the cluster's time",
+                describe_offset(ahead_us)
+            );
             clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
         }
         // A restarted clock stands at its old bound; until real time is near, peers would refuse it.
         let settles = clock.settles_in();
         if settles <= AHEAD_MAX {
-            let why = "this node has just started, and its clock waits for real time".to_string();
+            let why = "the node is starting: it is waiting for the wall clock to reach its last timestamp".to_string();
             wait(cluster, why, settles).await;
             return;
         }
         let why = format!(
-            "this node has given times that are {settles:.0?} ahead of this host's clock, and waits for it"
+            "this node issued timestamps that are {settles:.0?} ahead of this host's clock: it waits until the \
+             clock catches up"
         );
         wait(cluster, why, CHECK_INTERVAL).await;
     }
@@ -109,8 +116,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 if jump.abs_diff(before) <= limit.as_micros() as u64 => {}
             (Some(jump), _) => {
                 tracing::warn!(
-                    "the wall clock has jumped: it is {} the time that has passed, by which this node goes until \
-                     most nodes have the same",
+                    "the wall clock has jumped: it is {} the monotonic clock; this node ignores the jump until \
+                     most nodes confirm it",
                     describe_offset(jump)
                 );
                 jumped = Some((jump, Instant::now()));
@@ -133,7 +140,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             // Those it is at odds with go by this time.
             clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
         } else if jump.is_some() {
-            tracing::info!("the wall clock is right where it has jumped to: the node follows it");
+            tracing::info!("the jump of the wall clock is confirmed: the node follows it");
             clock.follow_wall();
         }
     }
@@ -144,8 +151,8 @@ pub(crate) fn problem(cluster: &Cluster) -> Option<String> {
     if cluster.peers.is_unsynced() {
         return Some(match cluster.host.clock.hybrid().wall_jump_us() {
             Some(jump) => format!(
-                "the node's clock differs from those of most nodes; its wall clock has jumped, and is {} the time that \
-                 has passed",
+                "the node's clock differs from those of most nodes; its wall clock has jumped, and is {} the \
+                 monotonic clock",
                 describe_offset(jump)
             ),
             None => "the node's clock differs from those of most nodes".to_string(),

@@ -44,10 +44,13 @@ async fn announce(kv: &Kv, node: NodeId) {
         kv.cluster.incarnations.wait_until_accepted().await;
     }
     while let Err(error) = update(kv, node).await {
-        tracing::warn!(%error, "the cluster does not know this node's new place yet");
+        tracing::warn!(%error, "cannot update this node's address, region and zone in the directory: retrying");
         sleep(RETRY_INTERVAL).await;
     }
-    tracing::info!(address = kv.host.address.default, "the cluster knows this node's new place");
+    tracing::info!(
+        address = kv.host.address.default,
+        "updated this node's address, region and zone in the directory"
+    );
 }
 
 async fn update(kv: &Kv, node: NodeId) -> Result<(), Error> {

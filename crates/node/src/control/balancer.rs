@@ -44,12 +44,12 @@ pub(crate) async fn run(control: Arc<Control>) {
             (false, true) => {
                 Mark::NodeFenced.hit();
                 tracing::warn!(
-                    "this node's clock differs from those of most nodes: it gives up leadership"
+                    "this node's clock differs from those of most nodes: transferring its leaderships"
                 );
             }
             (true, false) => {
                 Mark::NodeUnfenced.hit();
-                tracing::info!("this node's clock is in step with those of most nodes again");
+                tracing::info!("this node's clock agrees with those of most nodes again");
             }
             _ => {}
         }
@@ -62,8 +62,10 @@ pub(crate) async fn run(control: Arc<Control>) {
             // As a leader it would reject every write of its ranges. Without an heir that has space it keeps them.
             let mut led = control.replicas.all();
             led.retain(|handle| handle.leads());
-            transfer_all(led, |handle| transfer_target(&control, handle, |node| has_space(&control, node)))
-                .await;
+            transfer_all(led, |handle| {
+                transfer_target(&control, handle, |node| has_space(&control, node))
+            })
+            .await;
             continue;
         }
         in_cooldown.retain(|_, since| since.elapsed() < cooldown);
@@ -139,9 +141,9 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
             }
             match handle.group.transfer_leader(transfer.to).await {
                 Ok(()) => {
-                    tracing::debug!(range = %transfer.range, to = %transfer.to, "leader moved")
+                    tracing::debug!(range = %transfer.range, to = %transfer.to, "transferred leadership")
                 }
-                Err(error) => tracing::debug!(range = %transfer.range, %error, "leader not moved"),
+                Err(error) => tracing::debug!(range = %transfer.range, %error, "leadership transfer failed"),
             }
         });
     }
@@ -179,7 +181,8 @@ pub(crate) async fn hand_over(control: &Control, time_limit: Duration) -> bool {
             return led.is_empty();
         }
         // If no voter can take over yet, that may change.
-        transfer_all(led, |handle| transfer_target(control, handle, |_| Instant::now() < deadline)).await;
+        transfer_all(led, |handle| transfer_target(control, handle, |_| Instant::now() < deadline))
+            .await;
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -191,7 +194,7 @@ async fn transfer_all(led: Vec<Replica>, choose: impl Fn(&Replica) -> Option<Rep
         if let Some(to) = choose(&handle)
             && let Err(error) = handle.group.transfer_leader(to.node).await
         {
-            tracing::debug!(range = %handle.id(), %error, "leader not handed over");
+            tracing::debug!(range = %handle.id(), %error, "leadership transfer failed");
         }
     };
     stream::iter(led).for_each_concurrent(HAND_OVERS_MAX, transfer).await;
@@ -205,7 +208,11 @@ fn another_voter_runs(cluster: &Cluster, handle: &Replica) -> bool {
 
 /// The best voter among those that can take a range over and are on a fit node: one with disk space, then the one
 /// with the longest log.
-fn transfer_target(control: &Control, handle: &Replica, is_fit: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
+fn transfer_target(
+    control: &Control,
+    handle: &Replica,
+    is_fit: impl Fn(NodeId) -> bool,
+) -> Option<ReplicaId> {
     let (group, status) = (&handle.group, handle.group.status());
     let can_lead = |voter: &ReplicaId| {
         *voter != group.replica()

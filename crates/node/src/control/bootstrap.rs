@@ -83,7 +83,7 @@ impl Bootstrap {
                 if (current.cluster, current.node) == (membership.cluster, membership.node) => {}
             Some(current) => {
                 let message =
-                    format!("this node is {} of cluster {} already", current.node, current.cluster);
+                    format!("this node is already {} of cluster {}", current.node, current.cluster);
                 return Err(Error::new(Reason::AlreadyInitialized, message));
             }
             None => {
@@ -109,7 +109,7 @@ impl Bootstrap {
 
 fn parse_id(bytes: &[u8], what: &str) -> Result<[u8; 16], Error> {
     <[u8; 16]>::try_from(bytes)
-        .map_err(|_| Error::new(Reason::Malformed, format!("{what} has 16 bytes")))
+        .map_err(|_| Error::new(Reason::Malformed, format!("{what} must have 16 bytes")))
 }
 
 fn record_of(id: NodeId, identity: &pb::IdentifyReply) -> Result<NodeRecord, Error> {

@@ -182,7 +182,7 @@ impl ChangeState {
             (_, Outcome::Done | Outcome::Status(_)) => {}
             (work, Outcome::Failed(why)) => {
                 if !matches!(work, Work::Poll(_)) {
-                    tracing::debug!(%range, ?work, %why, "a step towards other replicas failed");
+                    tracing::debug!(%range, ?work, %why, "a step of a membership change failed");
                 }
                 self.back_off(work, RETRY_INTERVAL);
             }
@@ -226,7 +226,7 @@ impl ChangeState {
             let refresh = async move {
                 match control.replicas.refresh_catalog().await {
                     true => Outcome::Done,
-                    false => Outcome::Failed("the newest directory is not known".into()),
+                    false => Outcome::Failed("cannot refresh the directory".into()),
                 }
             };
             return self.begin(range, Work::Refresh, refresh).into_iter().collect();
@@ -302,7 +302,7 @@ impl ChangeState {
                 match timeout(STATUS_TIMEOUT, request).await {
                     Ok(Ok(answer)) => Outcome::Status(answer),
                     Ok(Err(why)) => Outcome::Failed(why),
-                    Err(_) => Outcome::Failed("it has not answered".into()),
+                    Err(_) => Outcome::Failed("the status request timed out".into()),
                 }
             };
             self.begin(range, Work::Poll(replica), answered)
@@ -339,7 +339,8 @@ impl ChangeState {
         others.remove(&leader);
         let caught_up = self.last_index;
         self.last_index = status.last_index;
-        let is_paused = |work| self.backoffs.get(&work).is_some_and(|until| Instant::now() < *until);
+        let is_paused =
+            |work| self.backoffs.get(&work).is_some_and(|until| Instant::now() < *until);
         let may_lead = !is_paused(Work::Transfer);
         let peer = |replica: ReplicaId| {
             let answer = self.answers.get(&replica);

@@ -73,10 +73,10 @@ fn log_reachability(cluster: &Cluster, unreachable: &mut BTreeMap<NodeId, Instan
         match unreachable.get(&node) {
             None if is_unreachable => {
                 unreachable.insert(node, Instant::now());
-                tracing::warn!(peer = %node, "the node does not answer");
+                tracing::warn!(peer = %node, "the node is unreachable");
             }
             Some(since) if !is_unreachable => {
-                tracing::info!(peer = %node, after = ?rounded(*since), "the node answers again");
+                tracing::info!(peer = %node, after = ?rounded(*since), "the node is reachable again");
                 unreachable.remove(&node);
             }
             _ => {}

@@ -165,7 +165,11 @@ fn has_reported(control: &Control, node: NodeId, fault: fn(&HealthReport) -> boo
 }
 
 /// A range with a voter on this node that has no quorum while the node is silent.
-pub(crate) fn range_that_needs(control: &Control, directory: &Directory, node: NodeId) -> Option<RangeId> {
+pub(crate) fn range_that_needs(
+    control: &Control,
+    directory: &Directory,
+    node: NodeId,
+) -> Option<RangeId> {
     let damaged = damaged_replicas(control);
     let needs = |range: &&Arc<RangeRecord>| {
         let votes = |voter: &&ReplicaId| {

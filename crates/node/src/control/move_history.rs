@@ -92,7 +92,7 @@ pub(crate) async fn begin(
     let entry = record_start(kv, changed, cause).await?;
     let written = meta::replace_range(kv, record, changed).await;
     match &written {
-        Ok(()) => tracing::info!(%range, from, to, reason, "a replica is to move"),
+        Ok(()) => tracing::info!(%range, from, to, reason, "started to move a replica"),
         // If it was written after all, the note is missing, and nothing else.
         Err(error) if !error.may_have_applied() => drop(meta::delete(kv, &entry.key()).await),
         Err(_) => {}

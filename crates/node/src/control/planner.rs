@@ -50,7 +50,7 @@ pub(crate) async fn run(control: Arc<Control>) {
         }
         let directory = control.cluster.catalog.current();
         if let Err(error) = update_records(&control.kv, &directory, &mut departures).await {
-            tracing::debug!(%error, "the records of the nodes are not up to date");
+            tracing::debug!(%error, "cannot update the node records");
             continue;
         }
         let ranges = directory.ranges().count();
@@ -68,7 +68,7 @@ pub(crate) async fn run(control: Arc<Control>) {
             let Some(record) = directory.range(proposal.range) else { continue };
             let (range, reason) = (proposal.range, proposal.reason);
             if let Err(error) = begin(&control.kv, &directory, record, proposal).await {
-                tracing::debug!(%range, %reason, %error, "no change has begun");
+                tracing::debug!(%range, %reason, %error, "cannot start a replica change");
             }
         }
     }
@@ -108,7 +108,7 @@ async fn update_records(
                 _ => None,
             }
         } else if let Some(other) = replaced_by(&kv.cluster, directory, node) {
-            tracing::warn!(node = %node.id, by = %other, "lost: another store has its address");
+            tracing::warn!(node = %node.id, by = %other, "forgetting a lost node: a node with another store has taken its address");
             node.forget(level).ok()
         } else {
             None

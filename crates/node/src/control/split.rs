@@ -52,8 +52,7 @@ pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, E
             .await)
     };
     timeout_at(deadline, divide).await.unwrap_or_else(|_| {
-        let message =
-            format!("the split of {range} has not finished in time: it is safe to repeat");
+        let message = format!("the split of {range} timed out: it is safe to retry");
         Err(Error::unknown(Reason::DeadlineExceeded, message))
     })
 }
@@ -94,7 +93,7 @@ fn check(cluster: &Cluster, handle: &Replica, at: Key) -> Result<Split, Error> {
 }
 
 fn changing(range: RangeId, how: &str) -> Error {
-    let message = format!("{range} {how}: split it afterwards");
+    let message = format!("{range} {how}: retry the split later");
     Error::new(Reason::RangeFrozen, message).retry_after(Duration::from_millis(100))
 }
 

@@ -83,6 +83,9 @@ fn is_unreachable(cluster: &Cluster, node: NodeId) -> bool {
         Some(seen) => seen.elapsed() > SUSPECT_AFTER,
         // Either its process has exited, or it has never replied and may still be starting together with this
         // node.
-        None => state.last_reply.is_some() || cluster.time_since_reply(node) > cluster.liveness_timeout(),
+        None => {
+            state.last_reply.is_some()
+                || cluster.time_since_reply(node) > cluster.liveness_timeout()
+        }
     }
 }

@@ -35,7 +35,9 @@ pub(super) async fn place_on_live(
         let Ok(placed) = place(&all, policy, learners, ranges) else { return Err(refusal.into()) };
         // A node that has just joined may be live without having replied yet.
         let may_be_live = |node: &NodeInfo| {
-            !node.live && cluster.peers.state(node.id).last_reply.is_none() && Instant::now() < deadline
+            !node.live
+                && cluster.peers.state(node.id).last_reply.is_none()
+                && Instant::now() < deadline
         };
         if !nodes.iter().any(may_be_live) {
             return if placed.iter().all(has_quorum) { Ok(placed) } else { Err(refusal.into()) };

@@ -123,11 +123,9 @@ async fn a_running_incarnation_is_refused_once_a_newer_one_has_connected() {
     assert!(connect(&peer, &original).await.is_err());
     assert_eq!(connect(&peer, &newer).await, Ok(()));
     original.on_refused(PEER, &refused);
-    assert!(
-        original.inner.refusal.borrow().as_ref().is_some_and(|why| why.contains("n1 says"))
-    );
+    assert!(original.inner.refusal.borrow().as_ref().is_some_and(|why| why.contains("n1 reports")));
     newer.on_refused(PEER, "this is n2, not n1");
-    assert_eq!(*newer.inner.refusal.borrow(), None, "that says nothing of the store");
+    assert_eq!(*newer.inner.refusal.borrow(), None, "this refusal is not about the store");
 }
 
 #[tokio::test]
@@ -145,7 +143,7 @@ async fn versions_without_incarnation_ids_are_checked_by_start_count() {
     let new = node.start(1);
     assert_eq!(connect(&peer, &new).await, Ok(()), "after an upgrade");
     assert!(peer.on_greeting(NODE, &old(2)).await.is_err());
-    assert_eq!(peer.on_greeting(NODE, &old(3)).await, Ok(()), "and back");
+    assert_eq!(peer.on_greeting(NODE, &old(3)).await, Ok(()), "after a downgrade");
     assert_eq!(peer.on_frame(NODE, &Frame::default()), Ok(()));
     node.starts = 3;
     assert_eq!(connect(&peer, &node.start(2)).await, Ok(()));
@@ -190,7 +188,7 @@ async fn a_copied_store_stays_unconfirmed_across_restarts_until_enough_peers_acc
     let mut node = Store::new();
     let record = range(&[1, 2, 3], &[]);
     assert!(node.start(1).may_open(NODE, &record));
-    assert!(node.start(2).may_open(NODE, &record), "it is where it was");
+    assert!(node.start(2).may_open(NODE, &record), "the files were not copied");
     let mut copy = node.copied();
     assert!(!copy.start(3).may_open(NODE, &record));
     let incarnations = copy.start(4);
@@ -201,5 +199,5 @@ async fn a_copied_store_stays_unconfirmed_across_restarts_until_enough_peers_acc
     assert!(incarnations.may_open(NODE, &record));
     incarnations.inner.engine.write(incarnations.confirm()).unwrap();
     drop(incarnations);
-    assert!(copy.start(5).may_open(NODE, &record), "the store is where it is now");
+    assert!(copy.start(5).may_open(NODE, &record), "the confirmation is stored");
 }

@@ -30,7 +30,7 @@ impl Peers {
         }
         let channel =
             net::channel(Arc::clone(&self.inner.host.net), address, self.inner.connection_timeout)
-                .map_err(|error| TransportError(format!("{address} is no address: {error}")))?;
+                .map_err(|error| TransportError(format!("invalid address {address}: {error}")))?;
         channels.insert(address.to_string(), channel.clone());
         Ok(channel)
     }
@@ -79,7 +79,7 @@ impl Peers {
     pub(crate) fn client(&self, node: NodeId) -> Result<PeerClient<Channel>, TransportError> {
         let address = self
             .address_of(node)
-            .ok_or_else(|| TransportError(format!("{node} is in no directory")))?;
+            .ok_or_else(|| TransportError(format!("{node} is not in the directory")))?;
         Ok(client(self.channel(&address)?))
     }
 }

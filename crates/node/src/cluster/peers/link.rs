@@ -112,7 +112,7 @@ impl Peers {
         calls.add(first);
         // A connection of its own for each class: one class's bytes must not wait for another's.
         let Some(address) = self.address_of(node) else {
-            return TransportError(format!("{node} is in no directory"));
+            return TransportError(format!("{node} is not in the directory"));
         };
         let channel = match net::channel(
             Arc::clone(&self.inner.host.net),
@@ -120,22 +120,25 @@ impl Peers {
             self.inner.connection_timeout,
         ) {
             Ok(channel) => channel,
-            Err(error) => return broken("bad address", &error),
+            Err(error) => return broken("invalid address", &error),
         };
         let (frames, outgoing) = mpsc::channel::<Frame>(8);
         if frames.send(self.greeting_frame(node, class_to_wire(class))).await.is_err() {
-            return TransportError(format!("{node}: closed before it was opened"));
+            return TransportError(format!(
+                "{node}: the connection closed before the greeting was sent"
+            ));
         }
         let mut client = client(channel);
         let opened =
-            timeout(self.inner.connection_timeout, client.exchange(ReceiverStream::new(outgoing))).await;
+            timeout(self.inner.connection_timeout, client.exchange(ReceiverStream::new(outgoing)))
+                .await;
         let mut incoming = match opened {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
                 // It lives and wants nothing to do with this node: no retry mends that, a person must.
                 if status.code() == tonic::Code::PermissionDenied {
                     if self.inner.refusals.should_log((node, status.message().to_string())) {
-                        tracing::warn!(peer = %node, address, reason = status.message(), "refused");
+                        tracing::warn!(peer = %node, address, reason = status.message(), "refused by a peer");
                     }
                     self.inner.incarnations.on_refused(node, status.message());
                 }
@@ -175,15 +178,15 @@ impl Peers {
                             return error;
                         }
                     }
-                    Ok(None) => return TransportError(format!("{node}: it closed the connection")),
+                    Ok(None) => return TransportError(format!("{node}: the peer closed the connection")),
                     Err(status) => {
                         self.inner.incarnations.on_refused(node, status.message());
-                        return broken("broke", &status.message());
+                        return broken("connection lost", &status.message());
                     }
                 },
                 permit = frames.reserve(), if ready => match permit {
                     Ok(permit) => permit.send(self.frame(take_frame_messages(&mut calls.unsent))),
-                    Err(_) => return TransportError(format!("{node}: the connection is gone")),
+                    Err(_) => return TransportError(format!("{node}: the connection is closed")),
                 },
                 call = queue.recv(), if !ready => match call {
                     Some(call) => {
@@ -196,7 +199,7 @@ impl Peers {
                 },
                 () = tokio::time::sleep_until(silent_since + connection_timeout), if awaits_replies => {
                     Mark::ConnectionSilent.hit();
-                    return TransportError(format!("{node}: silent for {connection_timeout:?}"));
+                    return TransportError(format!("{node}: no reply within {connection_timeout:?}"));
                 }
             }
         }
@@ -358,6 +361,6 @@ mod tests {
             frames.push(frame.messages.iter().map(|message| message.call).collect::<Vec<_>>());
         }
         assert_eq!(frames, [vec![1], vec![2], vec![3], vec![4, 5]]);
-        assert_eq!(calls.waiting.len(), 5, "they all wait for their answers");
+        assert_eq!(calls.waiting.len(), 5, "all calls wait for replies");
     }
 }

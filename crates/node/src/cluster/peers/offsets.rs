@@ -40,12 +40,14 @@ impl Peers {
         match (changed, refused, judge) {
             (false, ..) => {}
             (true, true, Judge::Us) => {
-                tracing::warn!(peer = %node, "its messages are refused: its clock is too far ahead");
+                tracing::warn!(peer = %node, "the peer's clock is too far ahead: its messages are refused");
             }
             (true, true, Judge::Peer) => {
-                tracing::warn!(peer = %node, "it refuses our messages: to it our clock is too far ahead");
+                tracing::warn!(peer = %node, "the peer refuses this node's messages: this node's clock is too far ahead of the peer's");
             }
-            (true, false, _) => tracing::info!(peer = %node, "clocks are in step again"),
+            (true, false, _) => {
+                tracing::info!(peer = %node, "the clock offset to the peer is within the limit again")
+            }
         }
     }
 }

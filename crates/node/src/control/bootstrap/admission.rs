@@ -8,7 +8,7 @@ use latitude_rpc::pb::peer as pb;
 use latitude_types::{Error, NodeId, RangeId, Reason, StoreId};
 use tokio::time::Instant;
 
-use super::{ADMISSION_TIMEOUT, record_of, parse_id};
+use super::{ADMISSION_TIMEOUT, parse_id, record_of};
 use crate::cluster::identity::Membership;
 use crate::cluster::incarnations;
 use crate::kv::{Kv, meta};
@@ -16,10 +16,9 @@ use crate::kv::{Kv, meta};
 /// Gives a node a place in the cluster this one is in.
 pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::JoinReply, Error> {
     let membership = kv.cluster.membership().ok_or_else(|| kv.cluster.not_joined())?;
-    let identity = request
-        .who
-        .as_ref()
-        .ok_or_else(|| Error::new(Reason::Malformed, "the request names no node"))?;
+    let identity = request.who.as_ref().ok_or_else(|| {
+        Error::new(Reason::Malformed, "the join request does not identify a node")
+    })?;
     let store = StoreId(parse_id(&identity.store_id, "a store id")?);
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
     let directory = kv.cluster.catalog.current();
@@ -67,7 +66,11 @@ pub(super) fn nodes_to_find<'a>(
 ///
 /// A node may ask several others for a place, each of which may not have heard yet what another one has done. So the
 /// number is bound to the store by one conditional write, before the node's record exists.
-pub(super) async fn assign_node_id(kv: &Kv, store: StoreId, deadline: Instant) -> Result<NodeId, Error> {
+pub(super) async fn assign_node_id(
+    kv: &Kv,
+    store: StoreId,
+    deadline: Instant,
+) -> Result<NodeId, Error> {
     let key = directory_key::number_of(store);
     loop {
         if let Some(given) = meta::get_number(kv, &key, deadline).await? {

@@ -25,8 +25,8 @@ use latitude_types::{
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{RETRY_INTERVAL, Bootstrap, decode_node, decode_range, record_of, parse_id};
-use crate::cluster::discovery::{self, CALL_TIMEOUT, identify_peer, cause_of, identify};
+use super::{Bootstrap, RETRY_INTERVAL, decode_node, decode_range, parse_id, record_of};
+use crate::cluster::discovery::{self, CALL_TIMEOUT, cause_of, identify, identify_peer};
 use crate::cluster::identity::{Membership, Plan};
 use crate::cluster::startup::StartupPhase;
 use crate::cluster::{Cluster, status};
@@ -81,8 +81,9 @@ pub(crate) async fn init(
         adopt_elsewhere(&bootstrap.host, &plan, founder, deadline).await?;
     }
     let own = plan.founders.iter().find(|founder| founder.store == bootstrap.host.config.store);
-    let own =
-        own.ok_or_else(|| Error::new(Reason::Internal, "the plan does not hold this node"))?;
+    let own = own.ok_or_else(|| {
+        Error::new(Reason::Internal, "this node is not among the founders in its own plan")
+    })?;
     let membership = Membership {
         cluster: plan.cluster,
         node: own.id,
@@ -100,14 +101,14 @@ pub(crate) async fn init(
 /// Founds a cluster of this node alone.
 pub(super) async fn alone(bootstrap: Arc<Bootstrap>) {
     if let Err(error) = init(&bootstrap, Duration::from_secs(60)).await {
-        bootstrap.host.tasks.fail(format!("no cluster could be made of this node: {error}"));
+        bootstrap.host.tasks.fail(format!("cannot create a single-node cluster: {error}"));
     }
 }
 
 /// Goes on with a founding that this node began in an earlier incarnation.
 pub(super) async fn resume(bootstrap: Arc<Bootstrap>) {
     while let Err(error) = init(&bootstrap, RESUME_TIMEOUT).await {
-        tracing::warn!(%error, "the cluster this node began to found is not finished yet");
+        tracing::warn!(%error, "cannot finish initializing the cluster: retrying");
         sleep(RETRY_INTERVAL).await;
     }
 }
@@ -118,7 +119,7 @@ pub(crate) async fn adopt(bootstrap: &Bootstrap, request: &pb::AdoptRequest) -> 
     if StoreId(parse_id(&request.store_id, "a store id")?) != bootstrap.host.config.store {
         return Err(Error::new(
             Reason::AlreadyInitialized,
-            "another store lives at this address now",
+            "the node at this address has a different store than when `latitude init` began",
         ));
     }
     let id = ClusterId(parse_id(&request.cluster_id, "a cluster id")?);
@@ -166,7 +167,7 @@ async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Erro
                 Ok(identity) => break identity,
                 Err(error) if Instant::now() + RETRY_INTERVAL >= deadline => {
                     let message = format!(
-                        "{address} does not answer ({error}): start every node of the join list first"
+                        "{address} is unreachable ({error}): start every node of the join list first"
                     );
                     return Err(Error::new(Reason::Unreachable, message));
                 }
@@ -174,7 +175,7 @@ async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Erro
             }
         };
         if !identity.cluster_id.is_empty() {
-            let message = format!("the node at {address} belongs to a cluster already");
+            let message = format!("the node at {address} already belongs to a cluster");
             return Err(Error::new(Reason::AlreadyInitialized, message));
         }
         if found.iter().all(|(_, other)| other.store_id != identity.store_id) {
@@ -229,7 +230,7 @@ async fn init_elsewhere(
     let request = v1::InitRequest { timeout_ms: (left.as_millis() as u32).max(1) };
     let mut admin = v1::admin_client::AdminClient::new(channel);
     let reply = timeout_at(deadline, admin.init(request)).await;
-    let reply = reply.map_err(|_| unreachable("no answer within the deadline".into()))?;
+    let reply = reply.map_err(|_| unreachable("no reply before the deadline".into()))?;
     reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
 }
 
@@ -248,7 +249,7 @@ async fn adopt_elsewhere(
         nodes: plan.founders.iter().map(|founder| founder.encode().into()).collect(),
     };
     let address = founder.address.seen_from(&host.config.region);
-    let mut last = "it does not answer".to_owned();
+    let mut last = "it is unreachable".to_owned();
     loop {
         let attempt = async {
             let mut client = discovery::unary_peer(host, address)?;
@@ -264,7 +265,7 @@ async fn adopt_elsewhere(
         }
         sleep(RETRY_INTERVAL).await;
     }
-    Err(Error::new(Reason::Unreachable, format!("{address} cannot be made a founder: {last}")))
+    Err(Error::new(Reason::Unreachable, format!("cannot add {address} to the new cluster: {last}")))
 }
 
 /// Writes what every cluster has into its meta range: the founders and the keyspace `default`.

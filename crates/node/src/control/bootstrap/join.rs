@@ -7,8 +7,8 @@ use latitude_rpc::pb::peer as pb;
 use latitude_types::{ClusterId, ClusterIdentity, Error, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ADMISSION_TIMEOUT, RETRY_INTERVAL, Bootstrap, decode_node, decode_range, parse_id};
-use crate::cluster::discovery::{self, identify_peer, cause_of, identify};
+use super::{ADMISSION_TIMEOUT, Bootstrap, RETRY_INTERVAL, decode_node, decode_range, parse_id};
+use crate::cluster::discovery::{self, cause_of, identify, identify_peer};
 use crate::cluster::identity::Membership;
 use crate::cluster::startup::StartupPhase;
 use crate::cluster::wall_clock;
@@ -62,7 +62,9 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
 async fn join_through(bootstrap: &Bootstrap, address: &str) -> Result<(), String> {
     let mut client = discovery::unary_peer(&bootstrap.host, address)?;
     let request = client.join(pb::JoinRequest { who: Some(identify(&bootstrap.cluster)) });
-    let reply = timeout(ADMISSION_TIMEOUT, request).await.map_err(|_| "no answer".to_owned())?;
+    let reply = timeout(ADMISSION_TIMEOUT, request)
+        .await
+        .map_err(|_| format!("no reply within {ADMISSION_TIMEOUT:?}"))?;
     let reply = reply.map_err(|status| cause_of(&status))?.into_inner();
     let membership = membership_of(&reply).map_err(|error| error.message)?;
     bootstrap.become_member(membership).await.map(drop).map_err(|error| error.message)

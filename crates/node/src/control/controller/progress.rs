@@ -31,12 +31,12 @@ fn arrival(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Str
         return None;
     }
     let Some(peer) = peer.filter(|peer| peer.answers) else {
-        return Some(format!("{node} does not answer"));
+        return Some(format!("{node} is unreachable"));
     };
     if !peer.exists {
-        Some(format!("{node} gets a snapshot"))
+        Some(format!("{node} is receiving a snapshot"))
     } else if !peer.is_caught_up {
-        Some(format!("{node} catches up"))
+        Some(format!("{node} is catching up"))
     } else if desired.next.is_some() {
         None
     } else {
@@ -50,14 +50,16 @@ fn unreachable(actual: &Actual, except: NodeId) -> Option<String> {
     let members = actual.voters.iter().flatten().chain(&actual.learners);
     let is_gone = |replica| actual.peers.get(replica).is_some_and(|peer| peer.is_gone);
     let mut unreachable: Vec<_> = members
-        .filter(|member| member.node != except && !is_reachable(actual, **member) && !is_gone(member))
+        .filter(|member| {
+            member.node != except && !is_reachable(actual, **member) && !is_gone(member)
+        })
         .map(|member| member.node.to_string())
         .collect();
     unreachable.dedup();
     match &unreachable[..] {
         [] => None,
-        [one] => Some(format!("{one} does not answer: wait for it, or forget it")),
-        some => Some(format!("{} do not answer: wait for them, or forget them", some.join(", "))),
+        [one] => Some(format!("{one} is unreachable: wait for it, or forget it")),
+        some => Some(format!("{} are unreachable: wait for them, or forget them", some.join(", "))),
     }
 }
 
@@ -69,7 +71,7 @@ fn voters(actual: &Actual, target: &Replicas) -> String {
         .map(|voter| voter.node.to_string())
         .collect();
     match unreachable.is_empty() {
-        true => "the voters change".into(),
+        true => "the voters are changing".into(),
         false => format!("the voters cannot change safely without {}", unreachable.join(", ")),
     }
 }
@@ -81,11 +83,15 @@ fn leave(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Strin
     let state = actual.origins.get(&node).filter(|_| !stays && !desired.log_only);
     Some(match state {
         Some(OriginState::Active | OriginState::Sealing) if !is_reachable(actual, replica) => {
-            format!("the old replica on {node} does not answer: wait for it, or forget {node}")
+            format!("the old replica on {node} is unreachable: wait for it, or forget {node}")
         }
-        Some(OriginState::Active) => format!("clients leave the old replica on {node}"),
-        Some(OriginState::Sealing) => format!("the last local writes of {node} go into the log"),
-        Some(OriginState::Sealed(_)) if unreachable(actual, node).is_some() => unreachable(actual, node)?,
-        _ => format!("the old replica leaves {node}"),
+        Some(OriginState::Active) => format!("clients are leaving the old replica on {node}"),
+        Some(OriginState::Sealing) => {
+            format!("the last local writes of {node} are being folded into the log")
+        }
+        Some(OriginState::Sealed(_)) if unreachable(actual, node).is_some() => {
+            unreachable(actual, node)?
+        }
+        _ => format!("the old replica is leaving {node}"),
     })
 }

@@ -148,7 +148,7 @@ async fn admit(
             break;
         }
         if Instant::now() > give_up {
-            return Err("local writes of the others have not come".into());
+            return Err("timed out waiting to fold the local writes of the other origins".into());
         }
         let folded = async {
             streams.propose_fold(handle.id(), missing).await?;

@@ -34,7 +34,7 @@ fn problems(found: &Findings) -> Vec<String> {
     let lagging: Vec<_> = found.lagging.iter().collect();
     let lacking = found.under_replicated.len();
     let problems = [
-        phrase(&found.unreachable, "does not answer", "do not answer"),
+        phrase(&found.unreachable, "is unreachable", "are unreachable"),
         phrase(&quarantined, "is quarantined", "are quarantined"),
         phrase(&found.damaged, "has quarantined replicas", "have quarantined replicas"),
         phrase(&found.disk_full, "is short of disk space", "are short of disk space"),
@@ -65,7 +65,8 @@ fn advice(found: &Findings) -> Vec<String> {
              `latitude admin node forget {first}`."
         )),
         Some(_) => advice.push(format!(
-            "Start {unreachable} with the same store, or restore the network: a range without a quorum serves no strict \
+            "Start {unreachable} with the same store, or restore the network: a range without a quorum serves \
+             no strict \
              requests and cannot be repaired."
         )),
         None => {}
@@ -134,6 +135,6 @@ mod tests {
     #[test]
     fn many_nodes_are_one_phrase() {
         let found = Findings { unreachable: (1..=7).map(NodeId).collect(), ..Findings::default() };
-        assert_eq!(problems(&found), ["n1, n2, n3, n4, n5 and 2 more do not answer"]);
+        assert_eq!(problems(&found), ["n1, n2, n3, n4, n5 and 2 more are unreachable"]);
     }
 }

@@ -98,7 +98,11 @@ impl Survey {
             nodes: nodes.len(),
             ranges: directory.ranges().count(),
             is_stale: self.is_ahead_of(directory),
-            unreachable: nodes.iter().copied().filter(|node| !self.nodes.contains_key(node)).collect(),
+            unreachable: nodes
+                .iter()
+                .copied()
+                .filter(|node| !self.nodes.contains_key(node))
+                .collect(),
             quarantined: quarantined.map(|id| (id, self.nodes[&id].quarantine.clone())).collect(),
             damaged: reporting(|report| report.quarantine.is_empty() && !report.damaged.is_empty()),
             disk_full: reporting(|report| report.disk_full),

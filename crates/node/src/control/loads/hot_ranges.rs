@@ -41,13 +41,13 @@ async fn relieve(kv: &Kv, handle: &Replica) {
     };
     match Box::pin(split(kv, range, at)).await {
         Ok(child) => {
-            tracing::info!(%range, %child, ?cause, "a range has split by itself");
+            tracing::info!(%range, %child, ?cause, "split a range automatically");
             match cause {
                 Cause::Size => kv.host.metrics.size_splits.inc(),
                 Cause::Load => kv.host.metrics.load_splits.inc(),
             };
         }
-        Err(error) => tracing::debug!(%range, ?cause, %error, "a range has not split"),
+        Err(error) => tracing::debug!(%range, ?cause, %error, "an automatic split failed"),
     }
 }
 
@@ -64,7 +64,7 @@ fn split_point(
         _ if bytes > thresholds.bytes && may_split() => {
             let middle = middle_key(&*kv.host.engine, record.keyspace, &handle.group.span());
             let middle = middle.inspect_err(|error| {
-                tracing::warn!(range = %record.id, %error, "a large range cannot be read to split it");
+                tracing::warn!(range = %record.id, %error, "cannot find the split key of a large range");
             });
             Some((middle.ok()??, Cause::Size))
         }
@@ -93,7 +93,7 @@ pub(crate) fn why_no_split(
     } else if record.next().is_some() || !record.leaving().is_empty() {
         Some("its replicas are changing")
     } else if bytes <= thresholds.bytes && !has_room() {
-        Some("more ranges would not help so few nodes")
+        Some("the keyspace has enough ranges for this number of nodes")
     } else {
         None
     }
@@ -117,6 +117,6 @@ async fn hand_over(kv: &Kv, directory: &Directory, record: &RangeRecord, handle:
         && !handle.group.status().joint
         && let Err(error) = handle.group.hand_over(to).await
     {
-        tracing::debug!(range = %record.id, %error, "leader not moved");
+        tracing::debug!(range = %record.id, %error, "leadership transfer failed");
     }
 }

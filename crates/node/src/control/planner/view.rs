@@ -120,7 +120,9 @@ fn health(control: &Control, node: NodeId, moves: &Moves) -> Health {
         _ if has_damaged_store(control, node) => Health::Dead,
         true if moves.replaced.contains(&node) => Health::Back,
         true => Health::Answers,
-        false if control.cluster.time_since_reply(node) >= control.host.config.replace_after => Health::Dead,
+        false if control.cluster.time_since_reply(node) >= control.host.config.replace_after => {
+            Health::Dead
+        }
         false => Health::Silent,
     }
 }

@@ -62,7 +62,7 @@ pub(crate) async fn run(kv: Arc<Kv>) {
                     let (kv, handle) = (&kv, handle.clone());
                     working.push(async move {
                         let repaired = Box::pin(repair(kv, &handle, missing)).await;
-                        let log = |why: &String| tracing::debug!(?work, %why, "a split is not finished yet");
+                        let log = |why: &String| tracing::debug!(?work, %why, "cannot finish an interrupted split: retrying");
                         (work, repaired.inspect_err(log).is_ok())
                     });
                 }

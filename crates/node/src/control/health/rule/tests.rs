@@ -78,7 +78,7 @@ fn the_required_number_of_voters_depends_on_the_cluster_size() {
 fn after_any_fault_of_one_node_only_that_node_may_stop() {
     type Fault = fn(&mut Reports);
     let faults: [(&str, Fault); 10] = [
-        ("n3 does not answer", |all| drop(all.remove(&NodeId(3)))),
+        ("n3 is unreachable", |all| drop(all.remove(&NodeId(3)))),
         ("1 of 1 range lacks replicas", |all| node(all, 3).replicas.clear()),
         ("1 of 1 range lacks replicas", |all| node(all, 3).replicas[0].generation = 2),
         ("n3 is behind", |all| node(all, 3).replicas[0].applied = 9),
