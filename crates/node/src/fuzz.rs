@@ -1,4 +1,4 @@
-//! What other nodes tell of the cluster, and what a damaged store says of its node.
+//! Fuzz tests for directories from peers, identities in a damaged store, and timeout headers.
 
 use latitude_directory::{Address, Change, Directory, NodeRecord, NodeState, RangeRecord};
 use latitude_kit::fuzz::fuzz;
@@ -48,7 +48,7 @@ fn directories() {
     fuzz([catalog::to_wire(&known)], |bytes| {
         let again = |known| catalog::from_wire(9, &catalog::to_wire(known), &[founder()]);
         let Ok(read) = catalog::from_wire(9, bytes, &[founder()]) else { return false };
-        // A row may be of another node than its key says: that is put right when it is told.
+        // A row's key may name a different node than its value. Encoding corrects that.
         let received = again(&read).expect("a decoded directory can be encoded");
         assert_eq!(again(&received), Ok(received));
         true

@@ -20,11 +20,11 @@ use tokio::sync::watch;
 use super::Cluster;
 use crate::cluster::identity::Membership;
 
-/// The directory as this node has it. Cheap to clone.
+/// This node's copy of the directory. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Catalog {
     current: Arc<watch::Sender<Arc<Directory>>>,
-    /// Changes when a newer one seems to exist.
+    /// Changes when a refresh is requested.
     refresh_requests: Arc<watch::Sender<()>>,
     /// Whether this node has an open replica of the meta range.
     is_local: Arc<AtomicBool>,
@@ -33,14 +33,14 @@ pub(crate) struct Catalog {
 /// Keys and values of the meta range.
 pub(crate) type MetaRows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The rows of the meta range, as they travel between nodes.
+/// The rows of the meta range, as sent between nodes.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WireRows {
     pub(crate) meta: Vec<u8>,
     pub(crate) rows: MetaRows,
 }
 
-/// The keyspace of the meta range, which is in no directory.
+/// The keyspace of the meta range. The directory has no record for it.
 pub(crate) fn meta_keyspace() -> Arc<KeyspaceRecord> {
     Arc::new(KeyspaceRecord {
         id: KeyspaceId::META,
@@ -65,22 +65,22 @@ impl Catalog {
         }
     }
 
-    /// The directory as it is known now.
+    /// The latest known directory.
     pub(crate) fn current(&self) -> Arc<Directory> {
         Arc::clone(&self.current.borrow())
     }
 
-    /// Watches it change.
+    /// Subscribes to changes of the directory.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Directory>> {
         self.current.subscribe()
     }
 
-    /// Says that a newer one seems to exist.
+    /// Requests a refresh, because a newer directory probably exists.
     pub(crate) fn request_refresh(&self) {
         self.refresh_requests.send_replace(());
     }
 
-    /// Changes after each call of [`Catalog::is_behind`].
+    /// Changes after each call of [`Catalog::request_refresh`].
     pub(crate) fn watch_refresh_requests(&self) -> watch::Receiver<()> {
         self.refresh_requests.subscribe()
     }
@@ -94,7 +94,7 @@ impl Catalog {
         self.is_local.store(is_local, Ordering::Release);
     }
 
-    /// Takes a directory unless the one known is newer.
+    /// Installs `directory` if it is newer than the current one, or the catalog is empty.
     pub(crate) fn offer(&self, directory: Directory) {
         self.current.send_if_modified(|current| {
             let newer =
@@ -106,7 +106,7 @@ impl Catalog {
         });
     }
 
-    /// Waits for a directory in which `wanted` finds something.
+    /// Waits until `wanted` returns a value for the directory.
     pub(crate) async fn wait_for<T>(&self, mut wanted: impl FnMut(&Directory) -> Option<T>) -> T {
         let mut watch = self.watch();
         loop {
@@ -140,7 +140,7 @@ pub(crate) fn read_rows(snapshot: &dyn View) -> Result<MetaRows, Error> {
     Ok(rows.collect())
 }
 
-/// The nodes of a cluster as this node's store has them: from its replica of the meta range, if it has one.
+/// The nodes of the cluster according to the store. Prefers the local replica of the meta range.
 pub(crate) fn stored_nodes(engine: &dyn Engine, membership: &Membership) -> Vec<NodeRecord> {
     let (meta, founders) = (membership.meta.clone(), &membership.founders);
     let stored = read_rows(&*engine.snapshot()).and_then(|rows| assemble(0, meta, founders, rows));
@@ -153,15 +153,15 @@ pub(crate) fn stored_nodes(engine: &dyn Engine, membership: &Membership) -> Vec<
     }
 }
 
-/// Where the meta range and the nodes were, as a node without a replica of the meta range must know when it starts
-/// again.
+/// The last known records of the meta range and the nodes. A node without a replica of the meta range needs
+/// them to find its cluster after a restart.
 #[derive(Serialize, Deserialize)]
 struct StoredCluster {
     meta: Vec<u8>,
     nodes: Vec<Vec<u8>>,
 }
 
-/// What a node knows of its cluster when it starts: as it was noted last or, if it never was, when the node came in.
+/// The directory that a node starts with: the last persisted one, or else the one from the time it joined.
 pub(crate) fn load_stored(
     engine: &dyn Engine,
     membership: &Membership,
@@ -177,7 +177,7 @@ pub(crate) fn load_stored(
     Ok(Directory::of_meta(meta, nodes))
 }
 
-/// Notes where the meta range and the nodes are, whenever that changes.
+/// Persists the records of the meta range and the nodes whenever they change.
 pub(crate) async fn run_persistence(cluster: Arc<Cluster>) {
     let mut watch = cluster.catalog.watch();
     let mut last = None;
@@ -192,7 +192,8 @@ pub(crate) async fn run_persistence(cluster: Arc<Cluster>) {
             if last.as_ref() != Some(&stored) {
                 let mut batch = Batch::new();
                 batch.put(Column::Node, key::node::cluster(), stored.clone());
-                // It is durable with what is synced next. Lost, the one before it serves nearly as well.
+                // The next sync makes this durable. If it is lost, the previous version serves nearly as
+                // well.
                 match cluster.host.engine.write(batch) {
                     Ok(()) => last = Some(stored),
                     Err(error) => {
@@ -207,9 +208,8 @@ pub(crate) async fn run_persistence(cluster: Arc<Cluster>) {
     }
 }
 
-/// The directory of the meta range's rows. As long as the cluster is being founded they may lack
-/// founders, which are known all the same: the node that writes their records must find the meta range's
-/// leader.
+/// Builds a directory from the rows of the meta range. During founding, the rows may lack some founders. They
+/// are added here, because the node that writes their records must find the meta range's leader.
 pub(crate) fn assemble(
     version: u64,
     meta: RangeRecord,
@@ -217,7 +217,7 @@ pub(crate) fn assemble(
     mut rows: MetaRows,
 ) -> Result<Directory, Error> {
     let holds = |rows: &MetaRows, key: &Key| rows.iter().any(|(row, _)| row == key.as_bytes());
-    // Written when every founder's record is.
+    // The counter is written after the records of all founders.
     if !holds(&rows, &directory_key::next(Counter::Node)) {
         for founder in founders {
             let key = directory_key::node(founder.id);
@@ -231,7 +231,7 @@ pub(crate) fn assemble(
         .map_err(|error| Error::new(Reason::Internal, error.to_string()))
 }
 
-/// The directory that another node has told.
+/// Decodes a directory received from a peer.
 pub(crate) fn from_wire(
     version: u64,
     directory: &[u8],
@@ -247,7 +247,7 @@ pub(crate) fn from_wire(
     assemble(version, meta, founders, rows)
 }
 
-/// The same directory, to be told.
+/// Encodes a directory for a peer.
 pub(crate) fn to_wire(directory: &Directory) -> Vec<u8> {
     let meta = directory.range(RangeId::META).map(|meta| meta.encode()).unwrap_or_default();
     let rows = WireRows { meta, rows: directory.rows() };
@@ -287,7 +287,7 @@ mod tests {
         }
     }
 
-    /// The nodes of a directory after these rows, of a cluster founded by n1 and n2.
+    /// The nodes in the directory built from `rows`, in a cluster founded by n1 and n2.
     fn nodes(rows: &[(Key, Vec<u8>)]) -> Vec<NodeId> {
         let rows =
             rows.iter().map(|(key, value)| (key.as_bytes().to_vec(), value.clone())).collect();
@@ -309,7 +309,7 @@ mod tests {
         assert_eq!(nodes(&[third, counter]), [NodeId(3)]);
     }
 
-    /// The node would know no way to the meta range, and tell others of none.
+    /// The node could not reach the meta range, and would pass that directory on to its peers.
     #[test]
     fn a_directory_without_the_meta_range_is_refused() {
         let received = |meta: RangeRecord| {

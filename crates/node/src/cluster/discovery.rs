@@ -18,10 +18,10 @@ use crate::host::Host;
 
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often the join list is asked while a node is not heard.
+/// How often the join list is polled while a peer is unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Who this node is, for others that found a cluster.
+/// This node's identity, for peers that found, join or search for a cluster.
 pub(crate) fn identify(cluster: &Cluster) -> pb::IdentifyReply {
     let membership = cluster.membership();
     let mut reply = pb::IdentifyReply {
@@ -55,8 +55,8 @@ pub(crate) fn cause_of(status: &tonic::Status) -> String {
     causes.last().map_or_else(|| error_from_status(status).message, ToString::to_string)
 }
 
-/// Learns from the join list where other nodes are, while some are not heard: all may have been started at new
-/// addresses, and then no record tells them.
+/// Polls the join list for the addresses of peers while any peer is unreachable. If all nodes restarted at
+/// new addresses, no record has them.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let Some(membership) = cluster.membership() else { return };
     loop {

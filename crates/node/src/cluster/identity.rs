@@ -1,4 +1,4 @@
-//! Who the node is, as its store has it.
+//! The node's identity, as persisted in its store.
 
 use latitude_directory::{NodeRecord, RangeRecord};
 use latitude_storage::{Batch, Column, Engine, key};
@@ -9,46 +9,41 @@ use super::Cluster;
 
 const VERSION: u8 = 2;
 
-/// What the store says of its node.
+/// The store's record of its node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Identity {
-    /// The store: copied to another directory, it would be the same node twice.
+    /// The store's id. Two copies of a store would act as the same node.
     pub(crate) store: StoreId,
-    /// How often a node has been started on it.
+    /// The number of starts on this store.
     pub(crate) starts: u32,
-    /// Its place in a cluster, once it has one.
+    /// `None` until the node has joined a cluster.
     pub(crate) membership: Option<Membership>,
-    /// The cluster it is founding, until every founder has heard of it.
+    /// The cluster that this node is founding, until the founding is complete.
     pub(crate) plan: Option<Plan>,
-    /// Why its replicas neither vote nor serve: its store lost what it had acknowledged.
+    /// Why the replicas neither vote nor serve: the store lost acknowledged writes.
     pub(crate) quarantine: Option<String>,
 }
 
-/// A node's place in a cluster; never changes.
+/// A node's membership in a cluster. It never changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Membership {
-    /// The cluster.
     pub(crate) cluster: ClusterIdentity,
-    /// The node's number in it.
     pub(crate) node: NodeId,
-    /// The meta range, as it was when the node came in.
+    /// The meta range at the time the node joined.
     pub(crate) meta: RangeRecord,
-    /// The nodes that hold it, to ask for the directory.
+    /// The nodes from which the first directory is requested.
     pub(crate) founders: Vec<NodeRecord>,
 }
 
-/// A cluster about to be founded.
+/// The plan for a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    /// The cluster.
     pub(crate) cluster: ClusterIdentity,
-    /// Its first nodes.
     pub(crate) founders: Vec<NodeRecord>,
-    /// Its meta range.
     pub(crate) meta: RangeRecord,
 }
 
-/// The store's rows about the node cannot be used.
+/// The node's identity cannot be loaded from the store.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
     #[error(transparent)]
@@ -63,7 +58,7 @@ pub(crate) enum IdentityError {
 }
 
 impl Identity {
-    /// The identity in the store, or that of a new store.
+    /// Loads the identity, or returns a fresh one for a new store.
     pub(crate) fn load(engine: &dyn Engine, store: StoreId) -> Result<Self, IdentityError> {
         let Some(row) = engine.get(Column::Node, &key::node::ident())? else {
             return Ok(Self { store, starts: 0, membership: None, plan: None, quarantine: None });
@@ -93,7 +88,7 @@ impl Identity {
 }
 
 impl Cluster {
-    /// Changes the store's record of its node, durably.
+    /// Replaces the identity and waits until it is durable.
     pub(crate) async fn save_identity(&self, identity: Identity) -> Result<(), Error> {
         let internal = |message: String| Error::new(Reason::Internal, message);
         let mut batch = Batch::new();

@@ -1,30 +1,32 @@
-//! The incarnations of stores, and what nodes remember of each other's.
+//! Detects stores that were restored from an old copy, or that run twice.
 //!
-//! A store that is put back from a copy lacks what its node acknowledged after the copy was made. Of two
-//! copies that run, each lacks what the other acknowledges. The store itself does not show it. So each
-//! start is a *incarnation* with a number drawn at random, durable before another node hears of it, and the other
-//! nodes remember the last incarnation they heard:
+//! A restored store lacks the writes that its node acknowledged after the copy was made. If two copies run,
+//! each lacks the writes that the other acknowledges. The store itself shows neither. So each start is an
+//! *incarnation* with a random id, which is durable before any peer learns it. Peers remember the last
+//! incarnation that connected:
 //!
 //! ```text
-//!   n3's store:   1:a7 ── 2:3c ── 3:f0 ──▶         n1 remembers: start 3 of n3 was f0, and how much was durable
-//!                    └─ a copy: 2:91 ── 3:5e ──▶   n1 hears that start 3 was 5e, and refuses it
+//!   n3's store:   1:a7 ── 2:3c ── 3:f0 ──▶         n1 stores: start 3 of n3 was f0, and its durable writes
+//!                    └─ a copy: 2:91 ── 3:5e ──▶   n1 receives 5e for start 3, and refuses it
 //! ```
 //!
-//! A node names its last incarnations on every connection, with how much the store held when each began. A node
-//! that remembers an incarnation that is not among them, or one that had more durable than the next began with,
-//! refuses the connection and says why. The refused node stops voting and serving for good. Each frame
-//! names the incarnation that speaks and how much of its store is durable. So an acknowledgement comes with what
-//! it rests on, and an older incarnation that still runs is turned away as soon as a newer one was heard.
+//! A greeting lists the sender's recent incarnations, each with the number of writes that the store held when
+//! it began. The peer refuses the connection if the incarnation that it remembers is missing, or had more
+//! durable writes than the next one began with. The refused node permanently stops voting and serving.
 //!
-//! An incarnation that was heard is noted durably. How far it was durable is kept in memory, and noted when the
-//! node that remembers it stops.
+//! Each frame carries the sender's incarnation and its number of durable writes. So every acknowledgement
+//! arrives with the count that covers it, and an older incarnation that still runs is refused as soon as a
+//! newer one has connected.
 //!
-//! If all nodes that heard an incarnation are away, the file system mostly tells: files that are copied are made at
-//! another time. After that a node opens a replica only once so many others have let it in that one of them
-//! belongs to every quorum the node may have been part of.
+//! A peer's incarnation is persisted when it first connects. Its number of durable writes is kept in memory,
+//! and persisted when this node stops.
 //!
-//! HAZARD: A snapshot of a whole disk that is put back does not show in the file system. Its node votes and
-//! serves until it has heard a node that remembers.
+//! If all peers that know an incarnation are down, the file system usually reveals a copy: copied files have
+//! a different creation time. The node then opens a replica only after enough peers have accepted it to
+//! intersect every quorum that it may have been part of.
+//!
+//! HAZARD: The file system does not reveal a restored snapshot of a whole disk. Such a node votes and serves
+//! until it reaches a peer that remembers a later state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,11 +45,12 @@ use tokio::sync::watch;
 use super::Cluster;
 use crate::cluster::identity::IdentityError;
 
-/// So many incarnations are kept and told. A node that was away for more starts takes the last incarnation's word.
+/// The number of incarnations that are stored and sent. A peer that missed more starts accepts the node
+/// unchecked.
 const INCARNATIONS_MAX: usize = 64;
-/// Sets these random numbers apart from others of the same seed.
+/// Separates these random numbers from others with the same seed.
 const SEED_SALT: u64 = 0x006c_6976_6573;
-/// How the refusal of a store begins that lacks what others know it had.
+/// The prefix of every refusal of a store. Peers parse it.
 const STORE_REFUSED: &str = "store refused: ";
 
 /// The remedy for a store that is damaged as a whole. Its stream may have gaps, so the node cannot keep its id.
@@ -55,15 +58,15 @@ pub(crate) const REPLACE_STORE: &str = "Stop the node, move its store away, and 
     empty store and --join. Keep the old store until `latitude admin status` reports healthy: it may hold the last \
     copy of a range";
 
-/// Between the node that refuses a store and its reason.
+/// Separates the refusing peer from its reason.
 const REASON_SEPARATOR: &str = " reports: ";
 
-/// The reason for which a node refuses a store, without that node.
+/// A refusal without the peer that sent it.
 fn without_peer(reason: &str) -> &str {
     reason.split_once(REASON_SEPARATOR).map_or(reason, |(_, why)| why)
 }
 
-/// What is said to a node that has left the cluster for ever, and comes back.
+/// The refusal for a node that has left the cluster and reconnects. Peers of every release compare this text.
 pub(crate) fn has_left(node: NodeId) -> String {
     format!(
         "{STORE_REFUSED}{node} has left the cluster for ever: to join again it needs an empty store"
@@ -73,25 +76,25 @@ pub(crate) fn has_left(node: NodeId) -> String {
 /// One start of a node on its store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Incarnation {
-    /// Drawn at random. 0: the incarnation of a version that drew none.
+    /// Random. 0 for a release that has no incarnation ids.
     id: u64,
-    /// How many writes the store held when it began, all of them durable.
+    /// The number of writes in the store at the start, all durable.
     held: u64,
 }
 
-/// The incarnations of this node's store, the present one first.
+/// The incarnations of this node's store, newest first.
 #[derive(Clone, Debug)]
 pub(crate) struct History {
     starts: u32,
     incarnations: Vec<Incarnation>,
-    /// When the store's files were made, as they are now.
+    /// The current creation time of the store's files.
     made_at: Option<u64>,
-    /// The files were copied since the last incarnation that was let in.
+    /// The files were copied after the last confirmed incarnation.
     copied: bool,
 }
 
 impl History {
-    /// Begins the incarnation of that number.
+    /// Begins the incarnation for start number `starts`.
     pub(crate) fn begin(
         engine: &dyn Engine,
         starts: u32,
@@ -100,7 +103,7 @@ impl History {
         let id = SmallRng::seed_from_u64(seed ^ SEED_SALT).next_u64().max(1);
         let mut incarnations = vec![Incarnation { id, held: engine.durable() }];
         for number in (1..starts).rev().take(INCARNATIONS_MAX - 1) {
-            // Those of a version that drew none have left no row.
+            // Releases without incarnation ids left no row.
             let row = engine.get(Column::Node, &key::node::life(number))?;
             let entry = row
                 .map(|row| decode_incarnation(&row).ok_or_else(|| damaged("an incarnation")))
@@ -118,7 +121,7 @@ impl History {
         Ok(Self { starts, incarnations, made_at, copied })
     }
 
-    /// What must be durable before another node hears of this incarnation.
+    /// Stages the rows that must be durable before a peer learns of this incarnation.
     pub(crate) fn stage(&self, batch: &mut Batch) {
         let Incarnation { id, held } = self.incarnations[0];
         batch.put(
@@ -141,19 +144,19 @@ impl History {
     }
 }
 
-/// What is remembered of another node.
+/// The last known incarnation of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct PeerIncarnation {
     store: StoreId,
     starts: u32,
     id: u64,
-    /// So many writes it had durable.
+    /// The highest number of durable writes that it has reported.
     durable: u64,
 }
 
 impl PeerIncarnation {
-    /// Whether a node that names these lives, the one of number `starts` first, can be the one that is
-    /// remembered; else why not.
+    /// Checks that a peer's history continues this incarnation. The first of `incarnations` is start number
+    /// `starts`.
     fn check_successor(&self, starts: u32, incarnations: &[Incarnation]) -> Result<(), String> {
         let Some(since) = starts.checked_sub(self.starts) else {
             return Err(format!(
@@ -163,7 +166,7 @@ impl PeerIncarnation {
         };
         let since = since as usize;
         let Some(same) = incarnations.get(since) else {
-            // An older version names none: its start is not the one that drew this incarnation.
+            // An older release sends no ids, so it cannot be the start that drew this one.
             return match since == 0 && self.id != 0 {
                 true => Err(format!("its start {starts} was a different incarnation")),
                 false => Ok(()),
@@ -216,7 +219,7 @@ fn damaged(what: &str) -> IdentityError {
     IdentityError::Damaged(format!("the record of {what} is damaged"))
 }
 
-/// This node's incarnation, and what it remembers of others. Cheap to clone; all clones are the same.
+/// This node's incarnation, and the last known one of each peer. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Incarnations {
     inner: Arc<Inner>,
@@ -226,16 +229,16 @@ struct Inner {
     engine: Arc<dyn Engine>,
     committer: Committer,
     history: History,
-    /// The store's files were copied, and not enough others have answered yet.
+    /// The store's files were copied, and too few peers have accepted this incarnation.
     is_unconfirmed: AtomicBool,
     known: Mutex<BTreeMap<NodeId, PeerIncarnation>>,
-    /// Held while a node is met, until that is noted.
+    /// Held from the check of a greeting until its incarnation is persisted.
     greeting_lock: tokio::sync::Mutex<()>,
-    /// The nodes that are refused, and why: said once.
+    /// The last logged refusal of each peer, so that each is logged once.
     refused: Mutex<BTreeMap<NodeId, String>>,
-    /// The nodes that have let this incarnation in.
+    /// The peers that have accepted this incarnation.
     accepted_by: watch::Sender<BTreeSet<NodeId>>,
-    /// Why this incarnation must end, once another node has said so.
+    /// The first refusal of this store by a peer.
     refusal: watch::Sender<Option<String>>,
 }
 
@@ -266,24 +269,26 @@ impl Incarnations {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// How often a node was started on this store, this start included.
+    /// The number of starts on this store, including this one.
     pub(crate) fn starts(&self) -> u32 {
         self.inner.history.starts
     }
 
-    /// This node's last incarnations, as it names them on each connection.
+    /// This node's recent incarnations, for a greeting.
     pub(crate) fn to_wire(&self) -> Vec<pb::Life> {
         let incarnations = self.inner.history.incarnations.iter();
         incarnations.map(|Incarnation { id, held }| pb::Life { id: *id, held: *held }).collect()
     }
 
-    /// Signs a frame that is about to leave. What it acknowledges is durable.
+    /// Adds the incarnation and the number of durable writes to an outgoing frame. That number covers every
+    /// acknowledgement in the frame.
     pub(crate) fn sign(&self, frame: Frame) -> Frame {
         let id = self.inner.history.incarnations[0].id;
         Frame { life: id, durable: self.inner.engine.durable(), ..frame }
     }
 
-    /// Takes in which incarnation speaks on a new connection, before anything it says counts; or refuses it.
+    /// Checks and persists the incarnation in a peer's greeting. Call it before handling any message of the
+    /// connection.
     pub(crate) async fn on_greeting(
         &self,
         node: NodeId,
@@ -325,8 +330,8 @@ impl Incarnations {
         Ok(())
     }
 
-    /// Takes in which incarnation has sent a frame and how far it is durable; or refuses it, if a later one was
-    /// heard.
+    /// Records the number of durable writes in a peer's frame. Fails if a later incarnation of the peer has
+    /// connected.
     pub(crate) fn on_frame(&self, node: NodeId, frame: &Frame) -> Result<(), String> {
         let mut known = self.inner.known.lock();
         let Some(peer) = known.get_mut(&node).filter(|_| frame.life != 0) else { return Ok(()) };
@@ -352,12 +357,12 @@ impl Incarnations {
         why
     }
 
-    /// A node has let this incarnation in, as far as it remembers.
+    /// Records that a peer found no conflict with this incarnation.
     pub(crate) fn on_accepted(&self, by: NodeId) {
         self.inner.accepted_by.send_if_modified(|nodes| nodes.insert(by));
     }
 
-    /// A node has turned this one away.
+    /// Handles a peer's refusal of a connection. Ignores refusals that are not about the store.
     pub(crate) fn on_refused(&self, by: NodeId, message: &str) {
         if let Some(why) = message.strip_prefix(STORE_REFUSED) {
             self.inner.refusal.send_if_modified(|reason| {
@@ -370,13 +375,13 @@ impl Incarnations {
         }
     }
 
-    /// Resolves once another node has let this incarnation in.
+    /// Waits until any peer has accepted this incarnation.
     pub(crate) async fn wait_until_accepted(&self) {
-        // This end holds the other.
+        // Cannot fail: `self` holds the sender.
         let _ = self.inner.accepted_by.subscribe().wait_for(|nodes| !nodes.is_empty()).await;
     }
 
-    /// Why replicas are not opened yet, if they are not.
+    /// Why replicas stay closed, while a copied store is unconfirmed.
     pub(crate) fn unconfirmed_reason(&self) -> Option<&'static str> {
         self.inner.is_unconfirmed.load(Ordering::Relaxed).then_some(
             "the store's files were copied since it was last in use: its replicas neither vote nor serve \
@@ -397,7 +402,8 @@ impl Incarnations {
         }
     }
 
-    /// Every replica may be opened: from now on the store is where it is.
+    /// Confirms a copied store, so that every replica may open. The batch stores the new creation time of its
+    /// files.
     pub(crate) fn confirm(&self) -> Batch {
         self.inner.is_unconfirmed.store(false, Ordering::Relaxed);
         let mut batch = Batch::new();
@@ -405,7 +411,7 @@ impl Incarnations {
         batch
     }
 
-    /// Notes how far the others were durable, before this node stops.
+    /// Persists each peer's number of durable writes. Called before this node stops.
     pub(crate) async fn persist_all(&self) {
         let known = self.inner.known.lock().clone();
         self.persist(known).await;
@@ -422,22 +428,22 @@ impl Incarnations {
             Err(error) => Err(error),
         };
         if let Err(error) = durable {
-            // It is known in memory. A store that cannot be synced stops the node elsewhere.
+            // The state remains in memory. A failed sync stops the node elsewhere.
             tracing::warn!(error, "cannot persist the incarnations of peers");
         }
     }
 }
 
-/// How many of the `others` among a range's voters must have confirmed a node for one of them to be in each
-/// quorum that the node completed; of a learner, a quorum.
+/// How many of a range's `others` voters must accept this node to intersect every quorum that it completed. A
+/// learner needs a quorum.
 fn confirmations_needed(voters: usize, others: usize) -> usize {
     let quorum = voters / 2 + 1;
     let is_voter = others < voters;
     if is_voter { (others + 2 - quorum).min(others) } else { quorum.min(others) }
 }
 
-/// Ends this node's part in everything once another one says that its store is left behind; and opens what
-/// waits as others let it in.
+/// Quarantines the store when a peer refuses it. Wakes the reconciler whenever a peer accepts this
+/// incarnation.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut refusal = cluster.incarnations.inner.refusal.subscribe();
     let mut accepted_by = cluster.incarnations.inner.accepted_by.subscribe();
@@ -454,7 +460,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 ),
             };
             match has_left {
-                // An operator wanted that.
+                // An operator removed the node, so this is not an error.
                 true => tracing::info!("the node has left the cluster: it can be stopped"),
                 false => tracing::error!(%reason, "the store is quarantined"),
             }

@@ -1,13 +1,14 @@
-//! The node's leases: what it promises, what others have promised it, and whether it may answer by them. The
-//! rule, and why it is right, is `latitude_consistency::LeaseRule`.
+//! Leader leases: this node's promise, the promises of its peers, and reads served under a lease.
+//! `latitude_consistency::LeaseRule` has the rule and the argument for its safety.
 //!
 //! ```text
 //!   own promise ─▶ store, synced ─▶ greeting of every connection ─▶ the peer's rule
 //!   a read: grant (clocks, promises) ─▶ group (acknowledgements) ─▶ still holds? ─▶ answer; else read index
 //! ```
 //!
-//! The promise in the store is that of this incarnation or, while the node is silent, of the incarnation before if that
-//! was longer: a leader may have counted on either, and the next incarnation begins with a silence.
+//! After a start, the node is *silent* for a while: it does not vote. During that time the store keeps the
+//! longer of the current and the previous incarnation's promise, because a leader may rely on either. The
+//! next start is silent for the stored promise.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,17 +26,17 @@ use crate::host::Host;
 use crate::host::clock::Clock;
 use crate::host::config::{NodeConfig, ReadMode};
 
-/// What a node keeps of its promises over its restarts.
+/// The lease promise that a node persists across restarts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Promise {
-    /// What the node promises in this incarnation; zero: nothing.
+    /// The promise of this incarnation. Zero means none.
     own: Duration,
-    /// What it or its incarnation before promised: the longer one.
+    /// The longer of `own` and the previous incarnation's promise.
     longest: Duration,
 }
 
 impl Promise {
-    /// The promise of a node that starts on this store.
+    /// Reads the previous promise from the store, and combines it with the configured one.
     pub(crate) fn load(engine: &dyn Engine, config: &NodeConfig) -> latitude_storage::Result<Self> {
         let row = engine.get(Column::Node, &key::node::lease())?;
         let former = match row.map(|row| <[u8; 8]>::try_from(&row[..])) {
@@ -53,17 +54,17 @@ impl Promise {
         Ok(Self { own, longest: own.max(former) })
     }
 
-    /// Until when the node is silent, if it starts now.
+    /// The end of the silence for a node that starts at this moment.
     pub(crate) fn silent_until(&self) -> Option<Instant> {
         (!self.longest.is_zero()).then(|| Instant::now() + silence_after_start(self.longest))
     }
 
-    /// What must be in the store before another node hears of this incarnation.
+    /// Stages the promise, which must be durable before a peer learns of this incarnation.
     pub(crate) fn stage(&self, batch: &mut Batch) {
         stage(self.longest, batch);
     }
 
-    /// What may be in the store once the silence is over; `None`: the same.
+    /// The write that shortens the stored promise after the silence. `None` if nothing changes.
     pub(crate) fn after_silence(&self) -> Option<Batch> {
         let mut batch = Batch::new();
         stage(self.own, &mut batch);
@@ -80,7 +81,7 @@ fn stage(lease: Duration, batch: &mut Batch) {
     }
 }
 
-/// The leases of a node. Cheap to clone; all clones are the same.
+/// The leases of a node. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Leases {
     inner: Arc<Inner>,
@@ -91,7 +92,7 @@ struct Inner {
     silent_until: Option<Instant>,
     physical: Arc<dyn PhysicalClock>,
     clock: Clock,
-    /// `None`: this node does not answer by lease.
+    /// `None` if this node does not serve lease reads.
     rule: Option<Mutex<LeaseRule>>,
     /// The latest known incarnation of each peer, and whether it promises a lease.
     peers: Mutex<BTreeMap<NodeId, (u32, bool)>>,
@@ -110,17 +111,17 @@ impl Leases {
         Self { inner: Arc::new(Inner { promise, silent_until, physical, clock, rule, peers }) }
     }
 
-    /// Whether this node answers by lease where it may.
+    /// Whether this node serves lease reads.
     pub(crate) fn are_in_use(&self) -> bool {
         self.inner.rule.is_some()
     }
 
-    /// Until when this node's replicas that have ever voted are silent, if they were at its start.
+    /// The end of the silence after the start, if there is one. It applies to replicas that have ever voted.
     pub(crate) fn silent_until(&self) -> Option<Instant> {
         self.inner.silent_until
     }
 
-    /// What this node promises those it speaks to, in microseconds.
+    /// The lease that this node promises its peers, in microseconds.
     pub(crate) fn promised_us(&self) -> u64 {
         self.inner.promise.own.as_micros() as u64
     }
@@ -138,7 +139,7 @@ impl Leases {
         }
     }
 
-    /// Takes in what a peer said when a connection to it was made, before any answer of its on it.
+    /// Records the promise in a peer's greeting. Call it before handling any reply on that connection.
     pub(crate) fn on_greeting(&self, node: NodeId, starts: u32, lease_us: u64) {
         let mut peers = self.inner.peers.lock();
         let known = peers.entry(node).or_default();
@@ -157,14 +158,15 @@ impl Leases {
         self.promised_us() > 0 || others.into_iter().any(promises)
     }
 
-    /// Whether a node may have started so lately that it would refuse to take over.
+    /// Whether a peer may still be silent after its start, and so would refuse a leadership transfer.
     pub(crate) fn may_be_silent(&self, node: NodeId) -> bool {
         let rule = self.inner.rule.as_ref();
         rule.is_some_and(|rule| rule.lock().may_be_silent(node, self.read_clocks()))
     }
 
-    /// The index that a strict read which began before this call must see applied, if this replica's lease
-    /// holds; `None`: ask a quorum. `stands`: the time of a session that no commit timestamp applied here covers.
+    /// The index that must be applied for a strict read that began before this call. `None` if the lease does
+    /// not hold: the read then needs a quorum. `session_ts` is a session timestamp that no commit timestamp
+    /// applied here covers.
     pub(crate) async fn read_index(
         &self,
         group: &Group,
@@ -188,15 +190,15 @@ impl Leases {
         rule.is_some_and(|rule| rule.lock().still_holds(grant, self.read_clocks()))
     }
 
-    /// Looks at the clocks. Under the rule's lock, so that looks are taken in in their order.
+    /// Reads the clocks. Call it under the rule's lock, so that the rule receives readings in order.
     fn read_clocks(&self) -> ClockLook {
         read_clocks(&*self.inner.physical, &self.inner.clock)
     }
 }
 
-/// The hybrid clock is read first: what is noted is that it stood there *by* that monotonic time. In the other order
-/// a message could leave between the two, after the monotonic time and with a clock below the hybrid one, and a node
-/// that acknowledged it would count as having heard of that.
+/// Reads the hybrid clock first, because the reading claims that it had this value *by* the monotonic time.
+/// In the other order, a message could leave between the two reads with a lower hybrid timestamp. Its
+/// acknowledgement would then wrongly prove that the peer has received the higher one.
 fn read_clocks(physical: &dyn PhysicalClock, clock: &Clock) -> ClockLook {
     let hybrid = clock.hybrid().peek();
     ClockLook { wall_us: physical.wall_us(), monotonic_us: physical.monotonic_us(), hybrid }

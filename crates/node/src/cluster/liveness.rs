@@ -1,5 +1,4 @@
-//! Which other nodes are there: each is asked now and then, and its answer also tells the round trip and
-//! its clock.
+//! Tracks which peers are reachable. Periodic pings also measure each peer's round trip and clock offset.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,13 +10,13 @@ use tokio::time::{Instant, sleep};
 use super::Cluster;
 use crate::host::Host;
 
-/// How often each node is asked, if heartbeats are not more frequent.
+/// The ping interval, unless the heartbeat interval is shorter.
 const PING_INTERVAL_MAX: Duration = Duration::from_millis(250);
-/// A node is live if it answered within this many intervals.
+/// A node is live if it replied within this many heartbeat intervals.
 const TIMEOUT_INTERVALS: u32 = 4;
 
 impl Cluster {
-    /// Whether a node has answered lately. A node always hears itself.
+    /// Whether a node replied within the liveness timeout. This node itself is always live.
     pub(crate) fn is_live(&self, node: NodeId) -> bool {
         let last_reply = || self.peers.state(node).last_reply;
         self.node() == Ok(node)
@@ -25,19 +24,19 @@ impl Cluster {
                 .is_some_and(|last_reply| last_reply.elapsed() <= self.liveness_timeout())
     }
 
-    /// Whether a node gives no sign of life at the moment. That may pass: a request goes elsewhere, and nothing else
-    /// changes.
+    /// Whether this node suspects a peer to be down. A suspicion may be brief, so requests only prefer other
+    /// nodes.
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
         let own = self.node().unwrap_or_default();
         self.peers.silences().reports(own, node)
     }
 
-    /// Whether every other node has answered lately.
+    /// Whether every peer is live.
     pub(crate) fn all_are_live(&self) -> bool {
         self.other_nodes().into_iter().all(|node| self.is_live(node))
     }
 
-    /// How long a node has not answered; since the start of this one, if it has never.
+    /// The time since a node's last reply, or since this node's start if it has never replied.
     pub(crate) fn time_since_reply(&self, node: NodeId) -> Duration {
         match self.node() == Ok(node) {
             true => Duration::ZERO,
@@ -60,17 +59,17 @@ impl Cluster {
             .collect()
     }
 
-    /// A node that has said nothing for so long is not live.
+    /// A node that has not replied for this long is not live.
     pub(crate) fn liveness_timeout(&self) -> Duration {
         interval(&self.host) * TIMEOUT_INTERVALS
     }
 
-    /// How often every other node is asked: often enough that a lost leader is noticed within a second.
+    /// How often each peer is pinged: often enough to detect a lost leader within a second.
     pub(crate) fn ping_interval(&self) -> Duration {
         interval(&self.host).min(PING_INTERVAL_MAX)
     }
 
-    /// Reports the nodes that have given no sign of life, and drops what they have reported.
+    /// Updates the set of suspected peers, and discards the suspicions that those peers have reported.
     pub(crate) fn update_suspects(&self, awake_since: Instant) {
         let Ok(own) = self.node() else { return };
         let is_suspect = |node: &NodeId| {
@@ -78,7 +77,7 @@ impl Cluster {
             let time_limit = SUSPECT_AFTER + 3 * state.round_trip.unwrap_or_default();
             match state.last_seen() {
                 Some(seen) => seen.max(awake_since).elapsed() > time_limit,
-                // Never heard since the start, or its process has ended.
+                // The peer has sent nothing since the start, or its process has ended.
                 None => state.last_reply.is_some() || awake_since.elapsed() > time_limit,
             }
         };
@@ -106,7 +105,7 @@ impl Cluster {
     }
 }
 
-/// Asks every node, for as long as this one runs.
+/// Pings every peer until the node stops.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let every = cluster.ping_interval();
     let mut too_far = BTreeSet::new();
@@ -117,7 +116,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         for node in cluster.other_nodes() {
             let peers = cluster.peers.clone();
             cluster.host.tasks.spawn("ping", async move {
-                // A node that does not answer is seen by its silence.
+                // A failed ping shows as a missing reply.
                 let _ = tokio::time::timeout(time_limit, peers.ping(node)).await;
             });
         }
@@ -125,11 +124,11 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Says so, once for each node, when a measured round trip is longer than Raft's timing was planned for: no
-/// heartbeat to that node is answered in time, and a range that needs it for its quorum refuses writes.
+/// Warns once for each peer whose round trip exceeds the Raft timing. No heartbeat to that peer is
+/// acknowledged in time, so a range that needs it for a quorum refuses writes.
 ///
-/// The timing is a constant of the cluster, because the longest election timeout is the leader's lease, so
-/// no node may change its own by what it measures.
+/// A node cannot adapt its timing to its measurements: the longest election timeout is also the leader's
+/// lease, so all nodes must use the same.
 fn warn_of_distance(cluster: &Cluster, too_far: &mut BTreeSet<NodeId>) {
     let most = round_trip_planned(&cluster.host);
     for node in cluster.other_nodes() {
@@ -156,7 +155,7 @@ fn interval(host: &Host) -> Duration {
     host.config.settings.heartbeat_interval
 }
 
-/// The refusal of a change for which the version of every node must be known.
+/// The error for a change that needs the version of every node, when that of `node` is unknown.
 pub(crate) fn version_unknown(node: NodeId) -> Error {
     let message = format!(
         "the version of {node} is unknown because it has been unreachable: start or reconnect it, then retry"
@@ -164,5 +163,5 @@ pub(crate) fn version_unknown(node: NodeId) -> Error {
     Error::new(Reason::Unreachable, message)
 }
 
-/// A node is silent after so long without a sign of life, and three round trips. Pings leave several times as often.
+/// A peer is suspected after this time plus three round trips without a message. Several pings fit into it.
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(800);

@@ -1,12 +1,12 @@
-//! The way to other nodes: one multiplexed stream per node and class.
+//! Connections to peers: one multiplexed stream for each node and traffic class.
 //!
 //! ```text
 //!   call(replica, class, body) ─▶ queue of (node, class) ─▶ frames ─▶ Exchange stream ─▶ peer
-//!                                        calls under way ◀── frames ◀──────────────────────┘
+//!                                         calls in flight ◀── frames ◀──────────────────────┘
 //! ```
 //!
-//! [`link`] runs the streams, [`messages`] has the requests, [`addresses`] finds the peers and [`offsets`] compares
-//! their clocks. This file holds what is known about each peer.
+//! [`link`] runs the streams, [`messages`] has the requests, [`addresses`] finds the peers and [`offsets`]
+//! compares their clocks. This file holds the state of each peer.
 
 mod addresses;
 mod link;
@@ -39,29 +39,29 @@ use crate::cluster::leases::Leases;
 use crate::host::Host;
 use crate::host::log_throttle::LogThrottle;
 
-/// What is known of a peer from what it says.
+/// The state of a peer, derived from its messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PeerState {
-    /// When it last answered.
+    /// The time of its last reply.
     pub(crate) last_reply: Option<Instant>,
     /// The smallest of its recent round trips.
     pub(crate) round_trip: Option<Duration>,
-    /// The feature level it has named; 0: none yet.
+    /// The feature level in its greeting. 0 before the first greeting.
     pub(crate) level: u32,
-    /// It accepts appends that name deltas.
+    /// It accepts appends with thin entries.
     pub(crate) restores_folds: bool,
     /// It answers requests for health reports.
     pub(crate) reports_health: bool,
-    /// How often its store has started, by its greetings; 0: there was none yet.
+    /// The number of starts of its store. 0 before the first greeting.
     pub(crate) starts: u32,
-    /// When it last sent something of its own.
+    /// The time of its last request.
     last_request: Option<Instant>,
-    /// Nothing listened at its address when it was last called: its process has ended.
+    /// The last connection attempt found nothing listening, so its process has ended.
     is_refused: bool,
 }
 
 impl PeerState {
-    /// When there was last a sign of life of the node; `None`: never, or its process has ended since.
+    /// The time of its last message. `None` if there was none, or its process has ended since.
     pub(crate) fn last_seen(&self) -> Option<Instant> {
         self.last_reply.max(self.last_request).filter(|_| !self.is_refused)
     }
@@ -72,7 +72,7 @@ impl PeerState {
     }
 }
 
-/// The way to other nodes. Cheap to clone.
+/// The connections to all peers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Peers {
     inner: Arc<Inner>,
@@ -85,17 +85,17 @@ struct Inner {
     incarnations: Incarnations,
     /// Empty until the node has joined. Until then the catalog has no nodes, so no connection is opened.
     membership: Arc<SetOnce<Membership>>,
-    /// The timeout for a connection attempt, and for a connection that owes replies.
+    /// The timeout for a connection attempt, and for a connection with outstanding replies.
     connection_timeout: Duration,
     queues: Mutex<BTreeMap<(NodeId, Class), mpsc::UnboundedSender<Call>>>,
     channels: Mutex<BTreeMap<String, Channel>>,
     states: Mutex<BTreeMap<NodeId, PeerState>>,
     addresses: Mutex<BTreeMap<NodeId, ReportedAddress>>,
-    /// Why peers refuse this node, as it was said last.
+    /// Throttles the logging of refusals by peers.
     refusals: LogThrottle<(NodeId, String)>,
     silences: Mutex<Silences>,
     offsets: Mutex<OffsetQuorum>,
-    /// When most nodes were last at odds with this one's clock.
+    /// When this node's clock last disagreed with the majority.
     last_disagreement: Mutex<Option<Instant>>,
 }
 
@@ -130,17 +130,16 @@ impl Peers {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Which nodes do not hear which.
+    /// The peers that each node suspects to be down.
     pub(crate) fn silences(&self) -> MutexGuard<'_, Silences> {
         self.inner.silences.lock()
     }
 
-    /// What is known of a peer.
     pub(crate) fn state(&self, node: NodeId) -> PeerState {
         self.inner.states.lock().get(&node).copied().unwrap_or_default()
     }
 
-    /// A connection on which so long nothing is heard of what is asked is given up.
+    /// A connection with outstanding replies is closed if it receives nothing for this long.
     pub(crate) fn connection_timeout(&self) -> Duration {
         self.inner.connection_timeout
     }
@@ -151,7 +150,7 @@ impl Peers {
         states.values().filter_map(|state| state.round_trip).max().unwrap_or_default()
     }
 
-    /// This node's clocks, for a message about to leave.
+    /// Reads this node's clocks for an outgoing message.
     pub(crate) fn reading(&self) -> Reading {
         self.inner.host.clock.hybrid().reading()
     }
@@ -166,14 +165,14 @@ impl Peers {
         });
     }
 
-    /// A node has sent something of its own.
+    /// Records that a request from `node` has arrived.
     pub(crate) fn on_request(&self, node: NodeId) {
         self.update_state(node, |state| {
             (state.last_request, state.is_refused) = (Some(Instant::now()), false);
         });
     }
 
-    /// A node has said who it is, and where.
+    /// Records the features and the address in a peer's greeting.
     pub(crate) fn on_greeting(&self, node: NodeId, greeting: &Greeting) {
         self.update_state(node, |state| {
             state.level = greeting.feature_level;
@@ -192,10 +191,10 @@ impl Peers {
         }
     }
 
-    /// The lowest feature level of the cluster's nodes, and the node that has it. 0: that node was not heard yet.
+    /// The lowest feature level in the cluster, and a node that has it. 0 if that node's level is unknown.
     pub(crate) fn lowest_level(&self, own: NodeId) -> (u32, NodeId) {
         let directory = self.inner.catalog.current();
-        // Where replicas have changed before, every node knew how to read that.
+        // If replicas have changed before, every node supported such changes.
         let has_changed = directory.ranges().any(|record| record.next_generation() > Generation(2));
         let assumed = directory.level().max(if has_changed { CHANGES_LEVEL } else { 0 });
         let level = |node: NodeId| match self.state(node).level {
@@ -234,7 +233,7 @@ impl Peers {
         self.inner.membership.get().map(|membership| membership.node).unwrap_or_default()
     }
 
-    /// A frame with this node's clocks, read when it is made.
+    /// Builds a frame with the current readings of this node's clocks.
     pub(crate) fn frame(&self, messages: Vec<Message>) -> Frame {
         let Reading { physical_us, clock } = self.reading();
         let frame = Frame { physical_us, clock: clock.0, messages, ..Frame::default() };
@@ -242,5 +241,5 @@ impl Peers {
     }
 }
 
-/// How the failure of a message refused for its sender's clock begins.
+/// The prefix of the failure for a message whose sender's clock is too far ahead. Peers parse it.
 pub(crate) const CLOCK_REFUSED: &str = "clock refused: ";

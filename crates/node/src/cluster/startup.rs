@@ -9,29 +9,29 @@ use tokio::time::timeout;
 
 use super::Cluster;
 
-/// How long a request waits for a node that begins. Clients give up on a node that is silent for a second.
+/// How long a request waits for a starting node. Clients give up on a node after one second without a reply.
 const JOIN_WAIT: Duration = Duration::from_millis(600);
 
-/// When to ask again a node that is about to serve.
+/// The retry hint for requests to a starting node.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// What a node does before it serves.
+/// A step that a node goes through before it serves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum StartupPhase {
-    /// It opens what its store holds.
+    /// Opening the store.
     Opening,
-    /// Its clock must not give times yet, and why.
+    /// Waiting until the clock may issue timestamps, with the reason.
     WaitingForClock(String),
-    /// It looks for the cluster that it was told to join.
+    /// Looking for a cluster through the join list.
     Joining,
-    /// It makes a cluster of its own.
+    /// Creating a new cluster.
     Founding,
-    /// It is in a cluster, and learns what that holds.
+    /// Loading the directory after joining.
     LoadingDirectory,
 }
 
 impl StartupPhase {
-    /// What it does, for a person.
+    /// Describes the phase for an operator.
     pub(crate) fn why(&self) -> &str {
         match self {
             Self::Opening => "the node is starting: it is opening its store",
@@ -44,7 +44,7 @@ impl StartupPhase {
         }
     }
 
-    /// The error of a request that comes too early. Clients try again by themselves.
+    /// The error for a request that arrives in this phase. Clients retry automatically.
     pub(crate) fn error(&self) -> Error {
         let reason = match self {
             Self::WaitingForClock(_) => Reason::ClockUnsynced,

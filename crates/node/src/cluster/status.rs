@@ -9,7 +9,7 @@ use latitude_types::NodeId;
 
 use super::Cluster;
 
-/// Every node as this one sees it.
+/// The status of each node in the directory. Empty before this node has joined.
 pub(crate) fn node_statuses(cluster: &Cluster) -> Vec<v1::NodeStatus> {
     if cluster.membership().is_none() {
         return Vec::new();
@@ -49,7 +49,7 @@ pub(crate) fn node_status(
     }
 }
 
-/// Where a node is reached now. Its record follows once the meta range can be written.
+/// A node's current address. Its record may lag until the meta range is writable.
 pub(crate) fn current_address(
     cluster: &Cluster,
     record: &NodeRecord,

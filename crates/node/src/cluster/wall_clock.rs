@@ -1,16 +1,16 @@
-//! Whether this host's wall clock is right, and by which time the node goes: the other nodes know.
+//! Checks this host's wall clock against the peers, and decides which time the node follows.
 //!
 //! ```text
-//!   start ──▶ ask who is there ─▶ a majority has our time ─▶ near the durable bound? ─▶ serve
-//!               ▲                  │ another time: say so, and ask again      └ wait for real time
-//!               └──────────────────┘
-//!   later ──▶ the wall clock jumps, or the node is at odds with most ─▶ ask ─▶ follow it, or not
+//!   start ──▶ read peer clocks ─▶ a majority agrees ─▶ near the durable bound? ─▶ serve
+//!               ▲                   │ it disagrees: log, retry     └ wait for the wall clock
+//!               └───────────────────┘
+//!   later ──▶ the wall clock jumps, or the majority disagrees ─▶ read peer clocks ─▶ follow the jump, or not
 //! ```
 //!
-//! A node that starts gives no time before, so a clock that is wrong leaves nothing behind it. While it runs it goes by
-//! the time that has passed, and a wall clock that is an hour ahead for a moment changes nothing. A node alone has
-//! no other clock to compare: it follows a jump that has lasted for [`ALONE_AFTER`], and goes on from what it has
-//! given, however far ahead that is.
+//! A starting node issues no timestamp before this check, so a wrong clock leaves no trace. A running node
+//! follows the monotonic clock, so a brief jump of the wall clock has no effect. A single node has no clock
+//! to compare with. It follows a jump that has lasted for [`ALONE_AFTER`], and continues from its last
+//! timestamp, however far ahead that is.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,24 +27,25 @@ use crate::cluster::discovery::unary_peer;
 use crate::cluster::startup::StartupPhase;
 use crate::host::Host;
 
-/// How often a clock that is in doubt is looked at.
+/// How often the wall clock is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node that starts waits so long for a majority to speak: it must serve what it can without one.
+/// How long a starting node waits for the clocks of a majority. After that it serves as far as it can without
+/// one.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node without others follows a jump of its wall clock that has lasted for so long.
+/// A single node follows a jump of its wall clock that has lasted this long.
 const ALONE_AFTER: Duration = Duration::from_secs(60);
-/// An ordinary life leaves a clock less far ahead of real time than this.
+/// After a normal restart, the clock is less than this ahead of the wall clock.
 const AHEAD_MAX: Duration = BOUND_RESERVE.saturating_add(Duration::from_secs(2));
 
-/// Returns once this node may give times: its clock is near real time, or near that of most nodes.
+/// Waits until this node may issue timestamps: its clock is near real time, or near that of most nodes.
 pub(crate) async fn settle(cluster: &Cluster) {
     let others = others_in_store(cluster);
     let (clock, size) = (cluster.host.clock.hybrid(), others.len() + 1);
     let began = Instant::now();
     loop {
         let reported = read_peer_clocks(&cluster.host, &others).await;
-        // No time of this incarnation has been given: it begins where the wall clock is now.
+        // This incarnation has issued no timestamp yet, so it can start from the current wall clock.
         clock.go_by(clock.wall_us());
         match judge_wall(&reported, size, clock.max_offset() / 2) {
             WallVerdict::Wrong { ahead_us } => {
@@ -71,7 +72,8 @@ pub(crate) async fn settle(cluster: &Cluster) {
             );
             clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
         }
-        // A restarted clock stands at its old bound; until real time is near, peers would refuse it.
+        // A restarted clock resumes at its durable bound. Peers would refuse it until real time is close to
+        // that.
         let settles = clock.settles_in();
         if settles <= AHEAD_MAX {
             let why = "the node is starting: it is waiting for the wall clock to reach its last timestamp".to_string();
@@ -102,7 +104,7 @@ async fn wait(cluster: &Cluster, why: String, time: Duration) {
     sleep(time).await;
 }
 
-/// Has the node follow its wall clock, or not, for as long as it runs in a cluster.
+/// Watches for jumps of the wall clock until the node stops, and follows those that the majority confirms.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut jumped: Option<(i64, Instant)> = None;
     loop {
@@ -137,7 +139,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             continue;
         }
         if let Some(ahead_us) = majority_time(&reported, None, size).filter(|_| is_unsynced) {
-            // Those it is at odds with go by this time.
+            // Adopt the time of the majority that disagrees with this node.
             clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
         } else if jump.is_some() {
             tracing::info!("the jump of the wall clock is confirmed: the node follows it");
@@ -146,7 +148,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Why this node gives no times, or goes by others than its wall clock's.
+/// Describes the problem, if this node's clock disagrees with the majority.
 pub(crate) fn problem(cluster: &Cluster) -> Option<String> {
     if cluster.peers.is_unsynced() {
         return Some(match cluster.host.clock.hybrid().wall_jump_us() {
@@ -161,24 +163,24 @@ pub(crate) fn problem(cluster: &Cluster) -> Option<String> {
     None
 }
 
-/// Adds what this node's clocks show to what it says of itself.
+/// Adds this node's clock readings to its identity.
 pub(crate) fn add_clocks(host: &Host, reply: &mut IdentifyReply) {
     let clock = host.clock.hybrid();
     let wall_us = clock.wall_us();
     reply.wall_us = wall_us;
-    // One that has not begun stands where it has been, and will go on from there if most do.
+    // An unsettled clock reports its durable bound. It resumes from there if most nodes do.
     reply.time_us = match host.clock.is_settled() {
         true => clock.physical_us(),
         false => wall_us.saturating_add_signed(clock.ahead_us().max(0)),
     };
 }
 
-/// Goes by the time of a cluster that this node is about to join, if that keeps another one than the wall clocks.
+/// Adopts the time of the cluster that this node is about to join, if that is ahead of the wall clocks.
 pub(crate) fn join(host: &Host, member: &IdentifyReply) {
     let ahead_us = member.time_us.saturating_sub(member.wall_us);
     let clock = host.clock.hybrid();
     let limit_us = (clock.max_offset() / 2).as_micros() as u64;
-    // Where the wall clocks differ one of them is wrong, and that is for a majority to say.
+    // If the wall clocks differ, one of them is wrong, and only a majority can decide which.
     if ahead_us > limit_us && member.wall_us.abs_diff(clock.wall_us()) <= 2 * limit_us {
         clock.go_by(clock.wall_us().saturating_add(ahead_us));
     }
@@ -191,7 +193,7 @@ async fn read_peer_clocks(host: &Host, others: &[NodeRecord]) -> Vec<OtherClocks
 
 async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<OtherClocks> {
     let mut client = unary_peer(host, node.address.seen_from(&host.config.region)).ok()?;
-    // The first answer comes when there is a connection: only the second tells how long the way is.
+    // The first call includes the connection setup, so only the second measures the round trip.
     client.identify(IdentifyRequest {}).await.ok()?;
     let sent = Instant::now();
     let reported = client.identify(IdentifyRequest {}).await.ok()?.into_inner();
@@ -208,7 +210,7 @@ async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<OtherClocks> 
     })
 }
 
-/// The other nodes of this one's cluster, as its store knows them.
+/// The other nodes of the cluster, according to the store.
 fn others_in_store(cluster: &Cluster) -> Vec<NodeRecord> {
     let identity = cluster.identity.lock().clone();
     let Some(membership) = identity.membership else { return Vec::new() };
@@ -217,7 +219,7 @@ fn others_in_store(cluster: &Cluster) -> Vec<NodeRecord> {
     nodes
 }
 
-/// How far a clock is from something, for a person.
+/// Formats a clock offset for a message.
 fn describe_offset(ahead_us: i64) -> String {
     let by = Duration::from_millis(ahead_us.unsigned_abs() / 1_000);
     if ahead_us < 0 { format!("{by:?} behind") } else { format!("{by:?} ahead of") }

@@ -20,15 +20,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long one read waits for a leader of the meta range.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Keeps the record right for as long as the node runs.
+/// Keeps the record up to date until the node stops.
 pub(crate) async fn run(kv: Arc<Kv>) {
     let Ok(node) = kv.cluster.node() else { return };
-    // Its own record, from the meta range and not from the founding.
+    // Wait for a directory from the meta range. The initial one only lists the founders.
     kv.cluster.catalog.wait_for(|directory| (directory.version() > 0).then_some(())).await;
     let is_wrong = |directory: &Arc<Directory>| {
         directory.node(node).is_some_and(|known| moved_here(&kv.host, known).is_some())
     };
-    // One look is not enough: the node may not have heard yet of the place that it announced before its last start.
+    // One check is not enough: the directory may still lack an address that the node announced before its
+    // last start.
     let mut directories = kv.cluster.catalog.watch();
     while directories.wait_for(is_wrong).await.is_ok() {
         announce(&kv, node).await;
@@ -39,7 +40,7 @@ pub(crate) async fn run(kv: Arc<Kv>) {
 }
 
 async fn announce(kv: &Kv, node: NodeId) {
-    // A copy of the store must not lead the others away from the original.
+    // A copy of the store must not redirect peers away from the original.
     if kv.cluster.catalog.current().nodes().count() > 1 {
         kv.cluster.incarnations.wait_until_accepted().await;
     }
@@ -63,7 +64,7 @@ async fn update(kv: &Kv, node: NodeId) -> Result<(), Error> {
     }
 }
 
-/// The record with this node's present place. `None`: it has that place already.
+/// The record with this node's current address, region and zone. `None` if they are unchanged.
 fn moved_here(host: &Host, known: &NodeRecord) -> Option<NodeRecord> {
     let moved = NodeRecord {
         region: host.config.region.clone(),

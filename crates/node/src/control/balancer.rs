@@ -1,4 +1,4 @@
-//! Moves leaders to where they are wanted: the rule is `latitude-placement`'s, the doing is here.
+//! Transfers leaderships to spread them over the nodes. The rule is in `latitude_placement`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,16 +19,17 @@ use crate::control::records::node_info;
 use crate::replica::handle::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A range whose leader was moved, by us or by hand, is left alone for this many election timeouts.
+/// The cooldown of a range after this task has transferred its leadership, in election timeouts.
 const COOLDOWN_TIMEOUTS: u32 = 3;
-/// Transfers begun at once.
+/// The most concurrent transfers for balancing.
 const TRANSFERS_MAX: usize = 4;
-/// The same for a node that gives up all its ranges.
+/// The most concurrent transfers when a node gives up all its leaderships.
 const HAND_OVERS_MAX: usize = 256;
-/// While no leader moves, one look is left out for each so many replicas: a look visits the quiet ones too.
+/// While no leader moves, one check is skipped for every this many replicas, because a check also visits
+/// quiescent ones.
 const REPLICAS_PER_CHECK: usize = 256;
 
-/// Balances for as long as the node runs.
+/// Balances leaders until the node stops.
 pub(crate) async fn run(control: Arc<Control>) {
     let cooldown = control.host.config.settings.election_timeout_max * COOLDOWN_TIMEOUTS;
     let mut in_cooldown: BTreeMap<RangeId, Instant> = BTreeMap::new();
@@ -54,12 +55,12 @@ pub(crate) async fn run(control: Arc<Control>) {
             _ => {}
         }
         if fenced {
-            // Its clock is the odd one out, so it must not stamp: others can lead.
+            // This node's clock disagrees with the majority, so it must not assign timestamps.
             hand_over(&control, CHECK_INTERVAL).await;
             continue;
         }
         if control.host.is_disk_full() {
-            // As a leader it would reject every write of its ranges. Without an heir that has space it keeps them.
+            // As a leader it would reject every write. It keeps a range only if no other voter has space.
             let mut led = control.replicas.all();
             led.retain(|handle| handle.leads());
             transfer_all(led, |handle| {
@@ -91,8 +92,9 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
         if let Some(leader) = leader {
             *led.entry(leader).or_default() += 1;
         }
-        // Only the leader knows who has caught up, and only it can hand over. But what others lead counts: without
-        // it every node would think that the others lead nothing, and give them what they give back.
+        // Only the leader knows which followers have caught up, and only it can transfer. But ranges led
+        // elsewhere must be counted. Otherwise each node would see its peers as idle, and leaderships would
+        // bounce between them.
         if leader != Some(own) {
             let (id, replicas) = (handle.id(), Vec::new());
             ranges.push(RangeInfo { id, replicas, leader, is_joint: false, transferring_to: None });
@@ -100,7 +102,8 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
         }
         let record = directory.range(handle.id()).unwrap_or(&handle.record);
         let origins = Arc::clone(&handle.group.origins().borrow());
-        // One that does not know what the others have told would only hand it on.
+        // A voter that is not an origin yet lacks the others' local writes, and would only transfer the
+        // leadership again.
         let may_lead =
             |node| !handle.has_streams() || origins.iter().any(|origin| origin.node == node);
         let is_changing = record.next().is_some() || !record.leaving().is_empty();
@@ -147,17 +150,17 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
             }
         });
     }
-    // Each takes a round trip.
+    // Each transfer takes a round trip, so they run concurrently.
     join_all(transfers).await;
 }
 
-/// Whether a node answers, and would not refuse a transfer because it has just started.
+/// Whether a node is live, and would not refuse a transfer because it has just started.
 fn can_take_over(cluster: &Cluster, node: NodeId) -> bool {
     cluster.is_live(node) && !cluster.leases.may_be_silent(node)
 }
 
-/// Asks a node whether it is not stopping. A stopping node hands over its ranges, and a leadership that returned to it
-/// would end with its process.
+/// Checks with a node that it is not stopping. A stopping node hands over its ranges, and a leadership that
+/// returned to it would end with its process.
 async fn keeps_running(cluster: &Cluster, node: NodeId) -> bool {
     if !cluster.peers.state(node).reports_health {
         return true;
@@ -171,7 +174,7 @@ fn has_space(control: &Control, node: NodeId) -> bool {
     !is_short_of_disk(control, node)
 }
 
-/// Hands every leadership to another node, as far as one can take it. Returns whether that took less than `patience`.
+/// Transfers every leadership that another node can take. Returns whether that finished within `time_limit`.
 pub(crate) async fn hand_over(control: &Control, time_limit: Duration) -> bool {
     let deadline = Instant::now() + time_limit;
     loop {
@@ -180,7 +183,7 @@ pub(crate) async fn hand_over(control: &Control, time_limit: Duration) -> bool {
         if led.is_empty() || Instant::now() >= deadline {
             return led.is_empty();
         }
-        // If no voter can take over yet, that may change.
+        // Retry until the deadline: a voter may still become eligible.
         transfer_all(led, |handle| transfer_target(control, handle, |_| Instant::now() < deadline))
             .await;
         sleep(Duration::from_millis(50)).await;
@@ -200,14 +203,15 @@ async fn transfer_all(led: Vec<Replica>, choose: impl Fn(&Replica) -> Option<Rep
     stream::iter(led).for_each_concurrent(HAND_OVERS_MAX, transfer).await;
 }
 
-/// Whether a wait for an heir can succeed. The last node of a cluster that is shut down has none.
+/// Whether another voter may still be running. The last node of a cluster that shuts down has none to wait
+/// for.
 fn another_voter_runs(cluster: &Cluster, handle: &Replica) -> bool {
     let runs = |voter: &ReplicaId| !cluster.peers.state(voter.node).has_ended();
     handle.group.voters().iter().filter(|voter| **voter != handle.group.replica()).any(runs)
 }
 
-/// The best voter among those that can take a range over and are on a fit node: one with disk space, then the one
-/// with the longest log.
+/// The best target for a leadership transfer among the voters that pass `is_fit`. Prefers one with disk
+/// space, then the longest log.
 fn transfer_target(
     control: &Control,
     handle: &Replica,
@@ -221,7 +225,7 @@ fn transfer_target(
             && group.keeps_up(&status, *voter)
     };
     let voters = status.voters.iter().copied().filter(can_lead);
-    // Two targets of one leadership would compete in the election.
+    // Keep the target of a transfer in flight. Two targets would compete in the election.
     let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
     begun
         .filter(can_lead)

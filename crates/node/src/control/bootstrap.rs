@@ -1,8 +1,9 @@
 //! Gets a node into a cluster.
 //!
-//! A node without a membership in its store founds a cluster ([`found`]), is adopted by a founder, or asks the nodes of
-//! its join list to admit it ([`join`], [`admission`]). Each way ends in [`Bootstrap::become_member`]. The node waits for
-//! that with [`Bootstrap::membership`], and then builds the layers that need a node id.
+//! A node without a membership in its store founds a cluster ([`found`]), is adopted by a founder, or
+//! requests admission from the nodes of its join list ([`join`], [`admission`]). Each way ends in
+//! [`Bootstrap::become_member`]. The node waits for that with [`Bootstrap::membership`], and then builds the
+//! layers that need a node id.
 
 mod admission;
 mod found;
@@ -26,7 +27,7 @@ use crate::host::Host;
 use crate::kv::Kv;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a cluster may take to give a node its place.
+/// The timeout for the admission of a node.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The part of the control layer that runs before the node has joined.

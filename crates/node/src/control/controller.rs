@@ -1,13 +1,13 @@
-//! Changes the replicas of the ranges that this node leads into those that their records ask for.
+//! Changes the members of the ranges that this node leads to match their records.
 //!
 //! ```text
-//!   record, configuration, origins, answers of the replicas ─▶ next steps (rule) ─▶ log │ record │ snapshot │ transfer
+//!   record, configuration, origins, statuses of the replicas ▶ next steps (rule) ─▶ log │ record │ snapshot │ transfer
 //!        ▲                                                                            │
 //!        └────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! No step is remembered: what failed is taken again, by this leader or the next. A range whose replicas are as they
-//! should be costs a comparison.
+//! No step is persisted: this leader or the next one retries a failed step. A range that matches its record
+//! costs one comparison.
 
 mod progress;
 mod steps;
@@ -37,31 +37,31 @@ use crate::replica::quiescence::Visits;
 
 /// How often the ranges are compared with their records.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// A step that failed is not taken again before.
+/// The pause before a failed step is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Clients have heard by then of a node that takes local writes.
+/// Clients learn of a new origin within this time.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
-/// A replica that has not answered for so long is asked again.
+/// The timeout for a replica's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is done at most once at a time in a range.
+/// A kind of work. A range has at most one of each in flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Work {
-    /// Learn the newest record.
+    /// Refresh the directory.
     Refresh,
     /// Append to the log.
     Log,
     /// Change the record.
     Record,
-    /// Move the leader.
+    /// Transfer the leadership.
     Transfer,
-    /// Make this replica.
+    /// Create this replica.
     Create(ReplicaId),
-    /// Ask this replica how far it is.
+    /// Request this replica's status.
     Poll(ReplicaId),
 }
 
-/// What came of it.
+/// The result of a [`Work`].
 enum Outcome {
     Done,
     Status(MemberAnswer),
@@ -70,24 +70,24 @@ enum Outcome {
 
 type WorkFuture = BoxFuture<'static, (RangeId, LeaderToken, Work, Outcome)>;
 
-/// A range that this node leads, and whose replicas are not as they should be.
+/// The state of a range that this node leads, and whose members differ from its record.
 struct ChangeState {
     token: LeaderToken,
-    /// A directory that is not older than this leadership was known.
+    /// The directory was refreshed during this leadership.
     is_current: bool,
     in_flight: BTreeSet<Work>,
-    /// Not again before.
+    /// The earliest time at which each kind of work may start again.
     backoffs: BTreeMap<Work, Instant>,
     answers: BTreeMap<ReplicaId, MemberAnswer>,
-    /// The last entry of the log when it was looked at before.
+    /// The last log index at the previous check.
     last_index: u64,
-    /// The last admission, and when it was seen.
+    /// The latest admission of an origin, and when this task first saw it.
     admitted: (CommitTimestamp, Instant),
-    /// Where origins were seen to be sealed, at the latest.
+    /// For each sealed origin, by admission: a log index at or after its seal.
     sealed: BTreeMap<CommitTimestamp, u64>,
 }
 
-/// Changes what is to be changed, for as long as the node runs.
+/// Drives membership changes until the node stops.
 pub(crate) async fn run(control: Arc<Control>) {
     let mut visits = Visits::default();
     let mut ranges: BTreeMap<RangeId, ChangeState> = BTreeMap::new();
@@ -106,7 +106,7 @@ pub(crate) async fn run(control: Arc<Control>) {
         if control.host.is_draining() {
             continue;
         }
-        // First: the directory below must not be older than the one that chose them.
+        // Select the replicas first: the directory below must not be older than the one that selected them.
         let handles = visits.next(&control.replicas);
         let directory = control.cluster.catalog.current();
         let mut led = BTreeSet::new();
@@ -129,14 +129,14 @@ pub(crate) async fn run(control: Arc<Control>) {
     }
 }
 
-/// Whether the log of a range says of its replicas what the record does.
+/// Whether a range's committed members and origins match its record, with no change in progress.
 pub(crate) fn is_at_rest(record: &RangeRecord, handle: &Replica) -> bool {
     if record.next().is_some() || !record.leaving().is_empty() {
         return false;
     }
     let configuration = Arc::clone(&handle.group.configuration().borrow());
     if configuration.at() == 0 {
-        // The first replicas: the folder admits them.
+        // These are the initial replicas, which the folding task admits.
         return true;
     }
     let set = |replicas: &[ReplicaId]| replicas.iter().copied().collect::<BTreeSet<_>>();
@@ -147,8 +147,8 @@ pub(crate) fn is_at_rest(record: &RangeRecord, handle: &Replica) -> bool {
         && (!handle.has_streams() || record.replicas().all(serves))
 }
 
-/// Whether a node that has left for ever is not sealed yet. Its replica stays in the record while no node can replace
-/// it.
+/// Whether an origin has left the cluster and is not sealed yet. Its replica stays in the record while no
+/// node can replace it.
 fn has_lost_origin(directory: &Directory, handle: &Replica) -> bool {
     let origins = Arc::clone(&handle.group.origins().borrow());
     origins.iter().any(|origin| {
@@ -177,7 +177,7 @@ impl ChangeState {
                 self.answers.insert(replica, answer);
             }
             (Work::Refresh, Outcome::Done) => self.is_current = true,
-            // A transfer ends with another leader, or has failed.
+            // A successful transfer ends this leadership. If it continues, the transfer has failed.
             (Work::Transfer, Outcome::Done) => self.back_off(work, 10 * RETRY_INTERVAL),
             (_, Outcome::Done | Outcome::Status(_)) => {}
             (work, Outcome::Failed(why)) => {
@@ -193,7 +193,7 @@ impl ChangeState {
         self.backoffs.insert(work, Instant::now() + pause);
     }
 
-    /// Begins some work, unless it is under way or rests.
+    /// Starts `work`, unless it is in flight or backing off.
     fn begin(
         &mut self,
         range: RangeId,
@@ -208,7 +208,7 @@ impl ChangeState {
         Some(Box::pin(async move { (range, token, work, future.await) }))
     }
 
-    /// Begins what can be done now.
+    /// Starts every step that is possible at this point.
     fn step(
         &mut self,
         control: &Arc<Control>,
@@ -217,7 +217,7 @@ impl ChangeState {
         record: &Arc<RangeRecord>,
     ) -> Vec<WorkFuture> {
         let range = handle.id();
-        // What an earlier leader has appended is known once an entry of this one is applied.
+        // The entries of earlier leaders are known only once an entry of this term is applied.
         if handle.group.applied_position().0.term < self.token.term {
             return Vec::new();
         }
@@ -234,7 +234,8 @@ impl ChangeState {
         let configuration = Arc::clone(&handle.group.configuration().borrow());
         let origins = Arc::clone(&handle.group.origins().borrow());
         if origins.epoch > record.epoch {
-            // A node that left now would learn from the directory that the child's keys have left it too.
+            // The directory lacks the last split. A node that left before it is recorded would conclude that
+            // it has lost the child's keys too.
             return Vec::new();
         }
         let mut begun = self.poll(&control.kv, handle, record, &configuration);
@@ -244,7 +245,7 @@ impl ChangeState {
         if let Some(waits_for) = progress::describe(&desired, &actual) {
             control.progress.lock().insert(range, waits_for);
         }
-        // A first replica that never began can only be made like later ones.
+        // An initial replica that was never created needs a snapshot, like later ones.
         let missing = actual.peers.iter().filter(|(replica, peer)| {
             replica.generation == Generation(1)
                 && peer.answers
@@ -277,7 +278,7 @@ impl ChangeState {
         begun
     }
 
-    /// Asks every other replica how far it is.
+    /// Requests the status of every replica.
     fn poll(
         &mut self,
         kv: &Arc<Kv>,
@@ -310,13 +311,13 @@ impl ChangeState {
         polled.into_iter().filter_map(poll).collect()
     }
 
-    /// Every node that has answered had a clock up to there.
+    /// An upper bound for this node's clock and the clocks in all statuses.
     fn latest_clock(&self, host: &Host) -> Timestamp {
         let answered = self.answers.values().map(|answer| Timestamp(answer.clock));
         answered.fold(host.clock.hybrid().peek(), Timestamp::max)
     }
 
-    /// What the rule compares.
+    /// Builds the inputs of the rule.
     fn compare(
         &mut self,
         cluster: &Cluster,
@@ -369,7 +370,7 @@ impl ChangeState {
             latitude_range::OriginState::Active => OriginState::Active,
             latitude_range::OriginState::Sealing => OriginState::Sealing,
             latitude_range::OriginState::Sealed | latitude_range::OriginState::Lost => {
-                // Since when exactly is not known: a later entry serves as well.
+                // The exact index of the seal is unknown. A later one is also safe.
                 OriginState::Sealed(*self.sealed.entry(origin.admitted).or_insert(at))
             }
         };

@@ -1,5 +1,5 @@
-//! Logs what happens in the cluster, a line when it begins and one when it ends: nodes that fall silent, ranges without
-//! a leader, elections. However many ranges take part, there is one line.
+//! Logs cluster events: unreachable nodes, ranges without a leader, and elections. A condition gets one line
+//! when it begins and one when it ends, however many ranges it affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -14,9 +14,9 @@ use crate::cluster::Cluster;
 use crate::replica::Replicas;
 
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// An election is no news yet.
+/// A range is reported as leaderless only after this time, so that a normal election is not.
 const LEADERLESS_FOR: Duration = Duration::from_secs(5);
-/// So many ranges are named.
+/// The most ranges that one line names.
 const NAMED_MAX: usize = 8;
 
 /// The periodic job that logs cluster events.
@@ -88,7 +88,7 @@ fn rounded(since: Instant) -> Duration {
     Duration::from_secs(since.elapsed().as_secs())
 }
 
-/// The first of some things, and how many there are besides.
+/// Lists the first items, and counts the rest.
 fn names<T: Display>(all: impl ExactSizeIterator<Item = T>) -> String {
     let more = all.len().saturating_sub(NAMED_MAX);
     let first: Vec<_> = all.take(NAMED_MAX).map(|one| one.to_string()).collect();

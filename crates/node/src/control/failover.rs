@@ -1,13 +1,13 @@
-//! Replaces leaders that are lost, without waiting for their leases to end.
+//! Replaces lost leaders without waiting for their leases to end.
 //!
 //! ```text
-//!   signs of life ─▶ silent nodes ─┐ with each answer to a ping
-//!   reports of other nodes ────────┴─▶ most voters miss the leader? ─▶ the first voter that is left campaigns at once
+//!   messages ─▶ suspected peers ─┐ exchanged in ping replies
+//!   suspicions of other nodes ───┴─▶ most voters suspect the leader? ─▶ the first remaining voter campaigns at once
 //! ```
 //!
-//! Raft alone finds a dead leader twice as late: a follower campaigns only after the lease and an election timeout,
-//! which are made for the longest distance. That stays as it is, for what is not noticed here, and for ranges in which
-//! a voter promises a lease.
+//! Raft alone takes twice as long to detect a dead leader: a follower campaigns only after the lease and an
+//! election timeout, which are sized for the longest distance. Raft's timeouts still cover the failures that
+//! this task misses, and ranges in which a voter promises a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,16 +22,17 @@ use crate::host::Host;
 use crate::replica::handle::Replica;
 use crate::replica::{Replicas, quiescence};
 
-/// If this task runs so much later than it should, the whole machine may have stood still: then silence proves nothing.
+/// If this task wakes this late, the whole machine may have paused. Missing messages then prove nothing.
 const LATE: Duration = Duration::from_millis(150);
-/// The next voter in line waits for so long, and two round trips.
+/// The next voter in line waits this long, plus two round trips.
 const NEXT_AFTER: Duration = Duration::from_millis(200);
 /// It waits this much longer for each lost range: the voter before it has many elections to win.
 const NEXT_AFTER_EACH: Duration = Duration::from_millis(1);
-/// The voters of a range without a write for so long do not compare their logs: thousands may be lost at once.
+/// The voters of a range that has been idle this long do not compare logs: thousands may lose their leader at
+/// once.
 const WRITTEN_WITHIN_MS: u64 = 10_000;
 
-/// Looks for lost leaders for as long as the node runs.
+/// Detects lost leaders until the node stops.
 pub(crate) async fn run(replicas: Arc<Replicas>) {
     let every = replicas.cluster.ping_interval();
     let mut awake_since = Instant::now();
@@ -87,7 +88,7 @@ async fn campaign(host: &Host, handle: &Replica, lost: ReplicaId) {
     }
 }
 
-/// The leader of a range, if most of the voters do not hear it: of each set, while the configuration is joint.
+/// The leader of a range, if most voters suspect it. A joint configuration needs a majority of each set.
 fn lost_leader(cluster: &Cluster, handle: &Replica) -> Option<ReplicaId> {
     let leadership = handle.group.leadership();
     let leader = leadership.leader.filter(|_| leadership.token.is_none())?;
@@ -103,7 +104,7 @@ fn may_be_leased(cluster: &Cluster, handle: &Replica) -> bool {
     cluster.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
 }
 
-/// How many voters that are heard come before this node: the preferred leader is the first.
+/// The number of unsuspected voters that come before this node. The preferred leader is first.
 fn place_in_line(cluster: &Cluster, handle: &Replica) -> Option<u32> {
     let own = handle.group.replica();
     let directory = cluster.catalog.current();

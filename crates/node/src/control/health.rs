@@ -4,7 +4,7 @@
 //!   every live node ── report ──▶ survey ──▶ rule ──▶ findings ──▶ problems and advice
 //! ```
 //!
-//! The node that is asked collects the reports for that request, so the answer rests on no old observation.
+//! The node that receives a request collects reports for it, so the result never relies on old observations.
 
 mod advice;
 mod report;
@@ -29,14 +29,15 @@ use crate::replica::Replicas;
 
 /// Probes and scrapes share a result of this age, so that many of them cost the cluster no more than one.
 pub(crate) const PROBE_AGE_MAX: Duration = Duration::from_secs(1);
-/// The pauses before nodes with lagging replicas are asked again. Followers of a busy range apply every 30 ms.
+/// The pauses before nodes with lagging replicas are polled again. Followers of a busy range apply every 30
+/// ms.
 const CATCH_UP_PAUSES_MS: [u64; 3] = [50, 150, 400];
 /// How long a node may take to report, beyond two round trips.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often damage and disk space are polled for repair.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What a node remembers about the health of the cluster.
+/// The cached health result and reports.
 #[derive(Default)]
 pub(crate) struct HealthCache {
     /// The last result, and when its survey began. Locked during a survey.
@@ -89,7 +90,7 @@ async fn survey(replicas: &Replicas) -> rule::Findings {
     survey.evaluate(&replicas.cluster.catalog.current())
 }
 
-/// The reports of the wanted nodes that are live and answer in time.
+/// The reports of the wanted nodes that are live and reply in time.
 async fn collect(
     replicas: &Replicas,
     directory: &Directory,
@@ -129,7 +130,7 @@ pub(crate) async fn run(control: Arc<Control>) {
     }
 }
 
-/// The replicas that their nodes have lately reported as quarantined.
+/// The replicas that their nodes last reported as quarantined.
 pub(crate) fn damaged_replicas(control: &Control) -> BTreeSet<(RangeId, ReplicaId)> {
     let own = control
         .cluster
@@ -147,12 +148,12 @@ pub(crate) fn damaged_replicas(control: &Control) -> BTreeSet<(RangeId, ReplicaI
     replicas.collect()
 }
 
-/// Whether a node has lately reported that its whole store is quarantined for good.
+/// Whether a node last reported that its whole store is permanently quarantined.
 pub(crate) fn has_damaged_store(control: &Control, node: NodeId) -> bool {
     has_reported(control, node, |report| report.store_damaged)
 }
 
-/// Whether a node has lately reported less free space than its floor.
+/// Whether a node last reported less free space than its minimum.
 pub(crate) fn is_short_of_disk(control: &Control, node: NodeId) -> bool {
     has_reported(control, node, |report| report.disk_full)
 }
@@ -164,7 +165,7 @@ fn has_reported(control: &Control, node: NodeId, fault: fn(&HealthReport) -> boo
     }
 }
 
-/// A range with a voter on this node that has no quorum while the node is silent.
+/// A range with a voter on `node` that has no quorum without that node.
 pub(crate) fn range_that_needs(
     control: &Control,
     directory: &Directory,

@@ -1,4 +1,4 @@
-//! What nodes hold and serve.
+//! Collects the size and traffic of every range from all nodes.
 //!
 //! ```text
 //!   request ─▶ meters ─┬─▶ hot_ranges: the ranges led here split
@@ -21,28 +21,28 @@ use crate::kv::Kv;
 pub(crate) use hot_ranges::why_no_split;
 pub(crate) use report::{add_traffic, own_report};
 
-/// The reports of the nodes that answer.
+/// The load reports of the reachable nodes.
 #[derive(Default)]
 pub(crate) struct Loads {
     pub(crate) nodes: BTreeMap<NodeId, LoadAnswer>,
     pub(crate) ranges: BTreeMap<RangeId, RangeLoad>,
 }
 
-/// What the replicas of a range report together.
+/// The combined load of a range's replicas.
 #[derive(Default)]
 pub(crate) struct RangeLoad {
     pub(crate) bytes: u64,
-    /// Of the replica that is furthest.
+    /// The highest applied index.
     pub(crate) applied: u64,
-    /// The leader, after its applied index: a deposed one is behind.
+    /// The leader. Its applied index comes first, so that a deposed leader compares lower.
     pub(crate) leader: Option<(u64, NodeId, Heat)>,
     pub(crate) traffic: Traffic,
-    /// The reports before these did not know the range.
+    /// The range was missing from the previous reports.
     pub(crate) is_new: bool,
 }
 
 impl Loads {
-    /// Asks every live node.
+    /// Collects a report from every live node.
     pub(crate) async fn collect(kv: &Kv) -> Self {
         let own_id = kv.cluster.node().unwrap_or_default();
         let directory = kv.cluster.catalog.current();
@@ -77,12 +77,12 @@ impl Loads {
             .for_each(|(id, load)| load.is_new = !earlier.ranges.contains_key(id));
     }
 
-    /// The size of a replica of the range, about; 0: not known.
+    /// The approximate size of one replica of the range. 0 if unknown.
     pub(crate) fn bytes(&self, range: RangeId) -> u64 {
         self.ranges.get(&range).map_or(0, |load| load.bytes)
     }
 
-    /// What a node's disk holds, and could hold; 0: not known.
+    /// The used and total bytes of a node's disk. 0 if unknown.
     pub(crate) fn disk(&self, node: NodeId) -> (u64, u64) {
         let of_node = self.nodes.get(&node);
         let size = of_node.map_or(0, |load| load.disk_size);

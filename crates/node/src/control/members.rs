@@ -1,4 +1,4 @@
-//! What a replica tells the leader that changes the members of its range.
+//! The status that a replica reports to its leader during a membership change.
 
 use std::sync::Arc;
 
@@ -7,13 +7,14 @@ use latitude_types::{Generation, RangeId};
 
 use crate::kv::Kv;
 
-/// How far this node's replica of that generation is.
+/// The status of this node's replica of that generation.
 ///
-/// Of a node that has left for ever the leader folds what any member holds. So this one takes in no more of it from
-/// then on than others hold too.
+/// If an origin has left the cluster, the leader folds all its writes that any member holds. So after this
+/// report, the replica accepts no writes of that origin beyond those that other members hold too.
 ///
-/// Tokens omit what every member has. So the leader lets a new node serve only once each member counts it, and has all
-/// folded that was said to be everywhere before: that is below the clock of this answer.
+/// Tokens omit writes that every member has. So the leader lets a new node serve only once each member counts
+/// it, and all writes that were reported as held everywhere are folded. Those writes are below the clock in
+/// this status.
 pub(crate) async fn status(
     kv: &Kv,
     range: RangeId,
@@ -22,11 +23,11 @@ pub(crate) async fn status(
     let handle = kv.replicas.get(range);
     let handle = handle.filter(|handle| handle.group.replica().generation == generation);
     let Some(handle) = handle else { return Ok(pb::MemberAnswer::default()) };
-    // First: the members that are named up to there are known by then.
+    // Read the index first, so that the members tracked below include all that the log names up to it.
     let applied = handle.group.applied_position().0.index;
     kv.streams.track_members(&handle);
     kv.streams.conclude_applied(&kv.cluster.catalog.current());
-    // After a restart it is not less.
+    // The applied index must not go back after a restart.
     kv.host.committer.durable().await.map_err(|error| error.to_string())?;
     let clock = kv.host.clock.hybrid().peek().0;
     let directory = kv.cluster.catalog.current();

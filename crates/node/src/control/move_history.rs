@@ -1,6 +1,6 @@
-//! Notes what becomes of the changes of ranges' replicas, for operators.
+//! Records the history of replica moves for operators.
 //!
-//! The node that begins a change writes its row. The leader of the meta range notes when it has ended, and drops old
+//! The node that starts a move writes its row. The leader of the meta range records its end, and deletes old
 //! rows. Nothing else depends on them: see [`Move`].
 
 use latitude_directory::{Directory, Ending, Move, RangeRecord, Stage};
@@ -9,12 +9,12 @@ use latitude_types::{Error, Generation, NodeId};
 use crate::host::Host;
 use crate::kv::{Kv, meta};
 
-/// Moves that have ended are kept up to this number.
+/// The number of finished moves that are kept.
 const ENDED_MAX: usize = 100;
-/// A move that is not in its range's record after so long never began.
+/// A move that is not in its range's record after this time never started.
 const START_TIMEOUT_MS: u64 = 60_000;
 
-/// Why a range's replicas change, and what for.
+/// The reason for a move, its nodes and its size.
 #[derive(Clone, Debug)]
 pub(crate) struct MoveCause {
     pub(crate) reason: String,
@@ -23,12 +23,12 @@ pub(crate) struct MoveCause {
     pub(crate) bytes: u64,
 }
 
-/// The time by this node's clock, in milliseconds of the Unix epoch.
+/// This node's time, in milliseconds since the Unix epoch.
 pub(crate) fn now_ms(host: &Host) -> u64 {
     host.clock.hybrid().physical_us() / 1000
 }
 
-/// Notes a change that is about to be written into the range's record.
+/// Records a move before it is written to the range's record.
 async fn record_start(kv: &Kv, changed: &RangeRecord, cause: MoveCause) -> Result<Move, Error> {
     let MoveCause { reason, from, to, bytes } = cause;
     let generation = Generation(changed.next_generation().0 - 1);
@@ -38,7 +38,7 @@ async fn record_start(kv: &Kv, changed: &RangeRecord, cause: MoveCause) -> Resul
     Ok(begun)
 }
 
-/// Brings the notes up to date. Called by the leader of the meta range.
+/// Records the end of finished moves and deletes old rows. Called by the leader of the meta range.
 pub(crate) async fn update(kv: &Kv, directory: &Directory) -> Result<(), Error> {
     let now = now_ms(&kv.host);
     let mut ended = Vec::new();
@@ -79,7 +79,7 @@ fn name(node: Option<NodeId>) -> String {
     node.map_or_else(|| "-".into(), |node| node.to_string())
 }
 
-/// Begins a change of a range's replicas, and notes it.
+/// Starts a change of a range's replicas, and records it in the history.
 pub(crate) async fn begin(
     kv: &Kv,
     record: &RangeRecord,
@@ -93,7 +93,7 @@ pub(crate) async fn begin(
     let written = meta::replace_range(kv, record, changed).await;
     match &written {
         Ok(()) => tracing::info!(%range, from, to, reason, "started to move a replica"),
-        // If it was written after all, the note is missing, and nothing else.
+        // If the write took effect after all, only the history row is missing.
         Err(error) if !error.may_have_applied() => drop(meta::delete(kv, &entry.key()).await),
         Err(_) => {}
     }

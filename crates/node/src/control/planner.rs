@@ -1,11 +1,11 @@
-//! Plans where replicas go, while this node leads the meta range: the rule is `latitude-placement`'s.
+//! Plans replica moves while this node leads the meta range. The rule is in `latitude_placement`.
 //!
 //! ```text
 //!   directory, liveness, loads ─▶ cluster as the rule sees it ─▶ plan ─▶ records, by conditional writes ─▶ controllers
 //! ```
 //!
-//! Two planners at once, around an election, do no harm: a change begins only while there is none. Also here, because
-//! one node must do it: what the cluster's records say of its nodes follows what happens to them.
+//! Two planners may run around an election. That is harmless, because a change starts only if the range has
+//! none. This task also updates the node records, because a single node must do that.
 
 mod departures;
 pub(crate) mod view;
@@ -31,16 +31,17 @@ use crate::host::Host;
 use crate::kv::{Kv, meta};
 
 pub(crate) const PLAN_INTERVAL: Duration = Duration::from_secs(5);
-/// A silent node whose address another store has taken over is lost after so long, or earlier if every silent one is.
+/// An unreachable node is lost after this time if another store has taken its address. A shorter
+/// `replace_after` overrides it.
 const LOST_AFTER: Duration = Duration::from_secs(30);
 
-/// Plans for as long as the node runs.
+/// Plans until the node stops.
 pub(crate) async fn run(control: Arc<Control>) {
     let mut blocked = Vec::new();
     let window = control.host.config.thresholds.window;
     let mut loads = Loads::default();
     let mut departures = Departures::default();
-    // When the nodes were asked, and how many ranges there were: a split makes sizes wrong.
+    // The time of the last load reports, and the number of ranges then: a split makes their sizes wrong.
     let mut collected: Option<(Instant, usize)> = None;
     loop {
         sleep(PLAN_INTERVAL.min(window)).await;
@@ -79,8 +80,8 @@ fn log_blocked(blocked: &Blocked) {
     tracing::warn!(%range, %reason, why, "a replica cannot move");
 }
 
-/// While the rebalancer is off or paused, replicas only leave the nodes that an operator has told to leave. A
-/// pause does not stop the rebuild of a damaged replica, which stays on its node.
+/// While the rebalancer is off or paused, replicas move only off nodes that an operator is removing. A pause
+/// does not stop the rebuild of a damaged replica, which stays on its node.
 fn may_begin(host: &Host, directory: &Directory, proposal: &Proposal) -> bool {
     let is_on = host.config.rebalance && !directory.is_paused();
     let leaves = |node| directory.node(node).is_some_and(|node| node.state.is_leaving());
@@ -88,8 +89,7 @@ fn may_begin(host: &Host, directory: &Directory, proposal: &Proposal) -> bool {
     is_on || rebuilds || proposal.from.is_some_and(leaves) || proposal.action == Action::Cancel
 }
 
-/// Brings the notes of the meta range up to date: what all nodes can read, which moves have ended, which nodes have
-/// left.
+/// Updates the meta range: the cluster's feature level, finished moves, and nodes that have left.
 async fn update_records(
     kv: &Kv,
     directory: &Directory,
@@ -121,7 +121,7 @@ async fn update_records(
     Ok(())
 }
 
-/// The node that has taken a silent one's address, on another store: the old store is lost.
+/// The node with another store that has taken an unreachable node's address. The old store is then lost.
 fn replaced_by(cluster: &Cluster, directory: &Directory, node: &NodeRecord) -> Option<NodeId> {
     let lost_after = LOST_AFTER.min(cluster.host.config.replace_after);
     if cluster.is_live(node.id) || cluster.time_since_reply(node.id) < lost_after {
@@ -133,7 +133,7 @@ fn replaced_by(cluster: &Cluster, directory: &Directory, node: &NodeRecord) -> O
     directory.nodes().find(takes_over).map(|other| other.id)
 }
 
-/// Writes what was proposed into the range's record.
+/// Writes a proposal to the range's record.
 async fn begin(
     kv: &Kv,
     directory: &Directory,

@@ -1,4 +1,4 @@
-//! Makes the node's replicas what the directory says they should be.
+//! Opens and deletes this node's replicas to match the directory.
 //!
 //! ```text
 //!   directory: replicas on this node ─┐             ┌─▶ missing, of a new range: write its birth, open it
@@ -6,10 +6,10 @@
 //!   store: replicas that live here ───┘             └─▶ not wanted any more: stop it, delete its rows
 //! ```
 //!
-//! Every replica of a new range begins with the same rows, so it does not matter which comes first, nor
-//! whether one comes much later. Once the replicas of a range have changed, a new one begins with a snapshot.
-//! What an old directory may not change is told in [`replicas`](crate::replica::stored). A damaged replica is replaced in
-//! place: see [`rebuild`].
+//! All replicas of a new range begin with the same rows, so they can be created in any order and at any time.
+//! Once a range's members have changed, a new replica begins with a snapshot.
+//! [`stored`](crate::replica::stored) describes the changes that a stale directory must not cause. A damaged
+//! replica is replaced in place: see [`rebuild`].
 
 mod rebuild;
 
@@ -31,7 +31,7 @@ use crate::replica::handle::Replica;
 use crate::replica::stored::{StoredReplicas, stage_replica};
 use crate::streams;
 
-/// Reconciles whenever the directory changes, for as long as the node runs.
+/// Reconciles whenever the directory changes, until the node stops.
 pub(crate) async fn run(kv: Arc<Kv>) {
     let mut directory = kv.cluster.catalog.watch();
     loop {
@@ -52,14 +52,14 @@ pub(crate) async fn run(kv: Arc<Kv>) {
 async fn reconcile(kv: &Kv) -> Result<(), String> {
     let Ok(node) = kv.cluster.node() else { return Ok(()) };
     if kv.cluster.identity.lock().quarantine.is_some() {
-        // It may have been found while they were open.
+        // The quarantine may have begun while replicas were open.
         for handle in kv.replicas.all() {
             kv.replicas.close(handle.id()).await;
         }
         return Ok(());
     }
     let directory = kv.cluster.catalog.current();
-    // First: a replica that is being made is in the store after this.
+    // Cancel first: afterwards, a replica that was being created is in the store.
     cancel_expected(&kv.replicas, node, &directory).await;
     let mut stored =
         StoredReplicas::load(&*kv.host.engine, node).map_err(|error| error.to_string())?;
@@ -68,8 +68,8 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
     }
     let children = unrecorded(&kv.host, &stored, &directory);
     let mut all_may_open = directory.version() > 0;
-    // What the node knew when it stopped may name another replica of the meta range than its store has. Without that
-    // one it might never learn better.
+    // The persisted directory may name a different replica of the meta range than the store has. Open the
+    // stored one, or the node might never receive a newer directory.
     let own_meta = stored.of(RangeId::META).filter(|_| directory.version() == 0);
     let own_meta = own_meta.and_then(|replica| Some((replica, directory.range(RangeId::META)?)));
     let named = directory
@@ -97,7 +97,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
             continue;
         }
         if !stored.contains(record.id, replica) {
-            // An older one is to go first.
+            // An older replica must be deleted first.
             if !stored.may_create_from(&directory) || stored.has(record.id) {
                 continue;
             }
@@ -107,7 +107,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
             }
             write_birth(&kv.host, &stored, &directory, replica, record).await?;
         }
-        // A snapshot is making it at this moment, or a split has made it instead.
+        // A snapshot may be creating the replica, or a split has created it instead.
         kv.replicas.registry.expect_no_more(record.id).await;
         if replica.generation == CHILD_GENERATION && !is_synced {
             // The batch of a split is not synced, and Raft relies on the log that it opens.
@@ -122,7 +122,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
             .write(kv.cluster.incarnations.confirm())
             .map_err(|error| error.to_string())?;
     }
-    // An old directory may not know yet what is to be here.
+    // A stale directory may lack replicas that belong on this node.
     if directory.version() > 0 && stored.may_create_from(&directory) {
         rebuild::prepare(kv, &stored, &directory).await?;
         let may_open = |keyspace, span: &KeySpan| {
@@ -144,7 +144,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
             continue;
         }
         delete_replica(kv, &stored, &directory, range, replica).await?;
-        // A later replica of the range may be wanted, and its stored local writes may go.
+        // A later replica of the range may be wanted, and its stored local writes may be deleted.
         kv.replicas.reconcile.notify_one();
     }
     Ok(())
@@ -170,13 +170,13 @@ fn unrecorded(
         .collect()
 }
 
-/// Whether the replicas of a range are the first ones, which make their data themselves. Of later ones the founding
-/// configuration or span could not be told.
+/// Whether a range still has its initial replicas, which create their own data. After a change, the record
+/// does not show the initial configuration and span.
 fn is_new(record: &RangeRecord) -> bool {
     record.next().is_none() && record.next_generation() == Generation(2) && record.epoch == Epoch(1)
 }
 
-/// Expects no replica any more that is there by now, or that this directory does not name.
+/// Stops expecting replicas that were created, or that this directory does not name.
 async fn cancel_expected(replicas: &Replicas, node: NodeId, directory: &Directory) {
     for expected in replicas.registry.expected() {
         let (range, replica) = (expected.range(), expected.replica());
@@ -188,7 +188,7 @@ async fn cancel_expected(replicas: &Replicas, node: NodeId, directory: &Director
     }
 }
 
-/// Lets the leader of a range make a replica here, in the place of the stored one if there is one.
+/// Lets the range's leader create a replica here, replacing the stored one if there is one.
 pub(crate) fn expect(
     kv: &Kv,
     stored: &StoredReplicas,
@@ -201,7 +201,8 @@ pub(crate) fn expect(
     if kv.replicas.registry.expected().iter().any(is_expected) {
         return Ok(());
     }
-    // The directory is noted now, by this task as ever, and the replica when it begins to exist.
+    // Only this task persists the directory's version, so it does that here. The replica is recorded when it
+    // is created.
     let mut batch = Batch::new();
     stored.stage_version(directory, &mut batch);
     kv.host.engine.write(batch).map_err(|error| error.to_string())?;
@@ -266,13 +267,13 @@ async fn write_birth(
     host.committer.durable().await.map_err(|error| error.to_string())
 }
 
-/// Opens a replica and lets it take part.
+/// Opens a replica and registers it.
 async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<(), String> {
     let group = match Group::open(&kv.streams.group_context(&kv.replicas), record.id, replica).await
     {
         Ok(group) => group,
         Err(error) => {
-            // It may have acknowledged what it no longer has.
+            // It may have lost writes that it acknowledged.
             rebuild::quarantine(kv, record, &error.to_string());
             return Ok(());
         }
@@ -280,7 +281,8 @@ async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<
     let campaigns_first =
         replica.generation != CHILD_GENERATION && record.voters.first() == Some(&replica);
     let handle = Replica::start(&kv.replicas, &group, record, campaigns_first);
-    // Before a request can read here: a range without an overlay knows of no origin, and would wait for none.
+    // Do this before any read: a range without an overlay knows no origins, and would not wait for their
+    // writes.
     kv.streams.track_members(&handle);
     let origins = Arc::clone(&group.origins().borrow());
     let is_new = group.configuration().borrow().at() == 0;
@@ -288,14 +290,14 @@ async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<
     kv.streams.folded(record.id, &origins);
     kv.streams.open_range(record.id, &origins, is_new);
     kv.replicas.insert(handle.clone());
-    // Ends with the group it follows.
+    // The task ends with its group.
     spawn_detached(
         "follow base",
         streams::follow_base(kv.streams.clone(), Arc::clone(&kv.replicas), handle),
     );
     kv.replicas.registry.insert(group.clone());
     if record.id == RangeId::META {
-        // Here it can be read from now on.
+        // From here on, the catalog can read the local replica.
         kv.cluster.catalog.request_refresh();
     }
     if replica.generation == CHILD_GENERATION {
@@ -310,10 +312,10 @@ async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<
     Ok(())
 }
 
-/// Stops a replica that is not wanted any more and deletes its rows (INV-11).
+/// Stops an unwanted replica and deletes its rows (INV-11).
 ///
-/// Its range was dropped, or its record does not name it. A record names a replica until the committed configuration
-/// has excluded it, and all that its node took is in the log by then.
+/// Its range was dropped, or its record does not name it. A record names a replica until the committed
+/// configuration has excluded it. By then, all local writes of its node are in the log.
 async fn delete_replica(
     kv: &Kv,
     stored: &StoredReplicas,
@@ -329,7 +331,7 @@ async fn delete_replica(
     }
     // Until the space is reclaimed no other range gets these keys.
     let _changing = kv.replicas.snapshots.bases().lock().await;
-    // By the span in the base: the keys that it has given away are another replica's.
+    // Use the span in the base: keys that were split off belong to another replica.
     let base = latitude_range::Reader::new(range, &*kv.host.engine);
     let rows = base.ok().map(|base| key::base::value_span(base.meta().keyspace, &base.meta().span));
     let own = key::local::span_of(range);

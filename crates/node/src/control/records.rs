@@ -4,7 +4,7 @@ use latitude_directory::{NodeRecord, Placement};
 use latitude_placement::{NodeInfo, Replicas};
 use latitude_types::{Generation, NodeId, ReplicaId};
 
-/// A node as placement sees it, with nothing on it.
+/// A node for the placement rules, without replicas or leaders.
 pub(crate) fn node_info(record: &NodeRecord) -> NodeInfo {
     NodeInfo {
         id: record.id,

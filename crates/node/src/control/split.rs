@@ -4,8 +4,8 @@
 //!   at rest? ─▶ take an id ─▶ log: Split ─▶ each member creates the child ─▶ the child's record
 //! ```
 //!
-//! The log entry decides. A node that fails after it leaves the rest to the other members (`repair`). A range splits
-//! again only once the directory knows its last split, so the records always cover the keyspace.
+//! The log entry decides. If the leader fails after it, the other members finish the split (`repair`). A
+//! range splits again only once the directory has its last split, so the records always cover the keyspace.
 
 mod repair;
 
@@ -57,7 +57,7 @@ pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, E
     })
 }
 
-/// The split of a range as it is now, without the child's id; or why the range cannot split.
+/// Checks that a range can split at `at`, and returns the split without the child's id.
 fn check(cluster: &Cluster, handle: &Replica, at: Key) -> Result<Split, Error> {
     let range = handle.id();
     let invalid = |message: String| Err(Error::new(Reason::ArgumentInvalid, message));
@@ -68,7 +68,7 @@ fn check(cluster: &Cluster, handle: &Replica, at: Key) -> Result<Split, Error> {
         }
         _ => {}
     }
-    // First: the entry has no effect if the configuration changes after this.
+    // Read the configuration first: the entry has no effect if it changes after this.
     let configuration = Arc::clone(&handle.group.configuration().borrow());
     let origins = Arc::clone(&handle.group.origins().borrow());
     let directory = cluster.catalog.current();
@@ -81,7 +81,7 @@ fn check(cluster: &Cluster, handle: &Replica, at: Key) -> Result<Split, Error> {
     {
         return invalid(format!("{range} cannot split at this key"));
     }
-    // The child begins with the parent's members, and with no change of them under way.
+    // The child inherits the parent's members, so no membership change may be in progress.
     if !controller::is_at_rest(record, handle) {
         return Err(changing(range, "is moving a replica (see `latitude admin moves`)"));
     }

@@ -9,7 +9,7 @@ const NODE: NodeId = NodeId(3);
 const PEER: NodeId = NodeId(1);
 const STORE: StoreId = StoreId([3; 16]);
 
-/// A node's store, and how often it was started.
+/// A node's store and its number of starts.
 struct Store {
     disk: MemoryDisk,
     starts: u32,
@@ -24,7 +24,7 @@ impl Store {
         Self { disk: self.disk.copied(), starts: self.starts }
     }
 
-    /// Starts a node, in the place of the one that runs. No two seeds are the same in the world.
+    /// Restarts the node. Each start in a test needs its own seed.
     fn start(&mut self, seed: u64) -> Incarnations {
         self.starts += 1;
         self.disk.crash(|unsynced| unsynced);
@@ -54,7 +54,7 @@ async fn connect(peer: &Incarnations, sender: &Incarnations) -> Result<(), Strin
     peer.on_frame(NODE, &sender.sign(Frame::default()))
 }
 
-/// Something the node acknowledges.
+/// Makes one durable write.
 fn write(incarnations: &Incarnations) {
     let mut batch = Batch::new();
     batch.put(Column::Base, "k", "v");
@@ -99,7 +99,7 @@ async fn a_store_that_lost_durable_writes_between_starts_is_refused() {
     let peer = other.start(100);
     let first = node.start(1);
     connect(&peer, &first).await.unwrap();
-    // The disk as it is now comes back later: every incarnation that is remembered is in it.
+    // This copy is restored later. It contains every incarnation that the peer remembers.
     let mut copy = node.copied();
     write(&first);
     assert_eq!(peer.on_frame(NODE, &first.sign(Frame::default())), Ok(()), "an acknowledgement");
@@ -168,7 +168,7 @@ fn range(voters: &[u32], learners: &[u32]) -> RangeRecord {
     }
 }
 
-/// How many others must let a node in before it opens its replica.
+/// How many peers must accept the node before it opens its replica.
 fn needed(record: &RangeRecord) -> usize {
     let others = record.voters.iter().filter(|voter| voter.node != NODE).count();
     confirmations_needed(record.voters.len(), others)

@@ -1,4 +1,4 @@
-//! Where each peer is reached, and the channels for unary calls to it.
+//! The address of each peer, and the channels for unary calls to it.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use tonic::transport::Channel;
 
 use super::Peers;
 
-/// Where a node has said that it is reached. Its record in the directory follows, once the meta range can be written.
+/// The address that a peer has reported. Its directory record follows once the meta range is writable.
 pub(super) struct ReportedAddress {
-    /// The start of the node that said so.
+    /// The peer's start number at the time of the report.
     pub(super) starts: u32,
     pub(super) address: Address,
-    /// It was not reached there the last time, so the address in its record is tried, and then this one again.
+    /// The last attempt at this address failed. Attempts alternate between it and the address in the record.
     pub(super) has_failed: bool,
 }
 
@@ -35,25 +35,25 @@ impl Peers {
         Ok(channel)
     }
 
-    /// Leaves the channel for unary calls to a node to those that are under way on it: the next one opens a
-    /// new connection. What silenced one connection to the node has mostly silenced all, and on this one
-    /// nothing is asked as often as on the others.
+    /// Drops the cached channel to a node, so that the next unary call opens a new connection. Calls in
+    /// flight keep the old one. A fault that stalls one connection usually stalls all, and this one is used
+    /// too rarely to detect that.
     pub(super) fn renew_channel(&self, node: NodeId) {
         if let Some(address) = self.address_of(node) {
             self.inner.channels.lock().remove(&address);
         }
     }
 
-    /// Where a node is reached from here.
+    /// The address of a node, as seen from this region.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
         Some(self.addresses_of(node)?.seen_from(&self.inner.host.config.region).to_string())
     }
 
-    /// Where a node is reached; `None`: it is not known, or has left the cluster.
+    /// The addresses of a node for all regions. `None` if it is unknown or has left the cluster.
     pub(crate) fn addresses_of(&self, node: NodeId) -> Option<Address> {
         let directory = self.inner.catalog.current();
         let own = self.own();
-        // Nodes that have left hear nothing, and are not heard.
+        // A node that has left exchanges no messages with the cluster.
         let takes_part = !directory.is_gone(node) && !directory.is_gone(own);
         let record = directory.node(node).filter(|_| takes_part)?;
         let reported = self.inner.addresses.lock();
@@ -61,14 +61,14 @@ impl Peers {
         Some(reported.map_or(&record.address, |reported| &reported.address).clone())
     }
 
-    /// A node was found at an address of the join list. That counts while it is not heard.
+    /// Records that an unreachable node was found at an address of the join list.
     pub(crate) fn found(&self, node: NodeId, address: Address) {
         let mut addresses = self.inner.addresses.lock();
         let starts = addresses.get(&node).map_or(0, |reported| reported.starts);
         addresses.insert(node, ReportedAddress { starts, address, has_failed: false });
     }
 
-    /// No connection to a node came about: the next attempt goes to its other address, if it has two.
+    /// Records a failed connection attempt. The next one uses the node's other address, if it has two.
     pub(super) fn not_reached(&self, node: NodeId) {
         if let Some(reported) = self.inner.addresses.lock().get_mut(&node) {
             reported.has_failed = !reported.has_failed;
@@ -90,13 +90,13 @@ pub(super) fn client(channel: Channel) -> PeerClient<Channel> {
         .max_encoding_message_size(latitude_rpc::MESSAGE_LEN_MAX)
 }
 
-/// An address as nodes tell it.
+/// Decodes an address from its wire form.
 pub(crate) fn address_from(default: &str, from_region: &[pb::RegionAddress]) -> Address {
     let special = |of: &pb::RegionAddress| (of.region.clone(), of.address.clone());
     Address { default: default.into(), from_region: from_region.iter().map(special).collect() }
 }
 
-/// An address as nodes tell it, by region.
+/// Encodes the regional parts of an address.
 pub(crate) fn region_addresses(address: &Address) -> Vec<pb::RegionAddress> {
     let special = address.from_region.iter().cloned();
     special.map(|(region, address)| pb::RegionAddress { region, address }).collect()

@@ -25,11 +25,11 @@ use super::addresses::client;
 use super::{CLOCK_REFUSED, Peers};
 use crate::host::frames::{FRAME_BYTES_MAX, take_frame_messages};
 
-/// Pause before a broken connection is made again: doubles up to the last.
+/// The first and the longest pause before a reconnect. The pause doubles after each failure.
 const RECONNECT_PAUSE: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(1000));
 
-/// A call on its way.
+/// A queued call.
 pub(super) struct Call {
     kind: pb::MessageKind,
     range: RangeId,
@@ -39,7 +39,7 @@ pub(super) struct Call {
 }
 
 impl Peers {
-    /// Puts a call into the queue of its node and class, before this returns.
+    /// Queues a call for its node and class. The call is queued before the future is polled.
     pub(super) fn queue(
         &self,
         kind: pb::MessageKind,
@@ -57,7 +57,7 @@ impl Peers {
                 self.inner.host.tasks.spawn("peer link", self.clone().run(to.node, class, queue));
                 sender
             });
-            // The task ends only when the node stops; then the sender below is dropped with the call.
+            // This fails only while the node stops. Dropping the call then fails the future below.
             let _ = queue.send(call);
         }
         async move {
@@ -66,7 +66,7 @@ impl Peers {
         .boxed()
     }
 
-    /// Runs the connection of one node and class for as long as the node runs.
+    /// Runs the connection for one node and class until this node stops.
     async fn run(self, node: NodeId, class: Class, mut queue: mpsc::UnboundedReceiver<Call>) {
         let mut pause = RECONNECT_PAUSE.0;
         loop {
@@ -80,7 +80,7 @@ impl Peers {
             if connected.elapsed() > RECONNECT_PAUSE.1 {
                 pause = RECONNECT_PAUSE.0;
             }
-            // Until the next attempt nothing can be sent: messages fail at once.
+            // Calls fail immediately until the next attempt.
             let again = sleep(pause);
             tokio::pin!(again);
             loop {
@@ -97,7 +97,7 @@ impl Peers {
         }
     }
 
-    /// Connects and carries calls until the connection breaks; says why it did.
+    /// Connects, and exchanges frames until the connection breaks. Returns the cause.
     async fn run_connection(
         &self,
         node: NodeId,
@@ -110,7 +110,7 @@ impl Peers {
             TransportError(format!("{node}: {what}: {error}"))
         };
         calls.add(first);
-        // A connection of its own for each class: one class's bytes must not wait for another's.
+        // Each class has its own connection, so that one class never queues behind another.
         let Some(address) = self.address_of(node) else {
             return TransportError(format!("{node} is not in the directory"));
         };
@@ -135,7 +135,7 @@ impl Peers {
         let mut incoming = match opened {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
-                // It lives and wants nothing to do with this node: no retry mends that, a person must.
+                // The peer runs and refuses this node. Retries cannot fix that: an operator must.
                 if status.code() == tonic::Code::PermissionDenied {
                     if self.inner.refusals.should_log((node, status.message().to_string())) {
                         tracing::warn!(peer = %node, address, reason = status.message(), "refused by a peer");
@@ -166,7 +166,8 @@ impl Peers {
         loop {
             calls.gather(queue);
             let ready = !calls.unsent.is_empty();
-            // A connection that owes answers and is silent is broken, even if TCP keeps it.
+            // A connection with outstanding replies that receives nothing is broken, even if TCP keeps it
+            // open.
             let awaits_replies = !calls.is_empty();
             let connection_timeout = self.inner.connection_timeout + carry_time(calls.bytes);
             tokio::select! {
@@ -205,7 +206,7 @@ impl Peers {
         }
     }
 
-    /// A peer's frame of answers. Its clock is merged before anything it says has an effect (INV-2).
+    /// Handles a frame of replies. The peer's clock is merged before any reply has an effect (INV-2).
     async fn on_frame(
         &self,
         node: NodeId,
@@ -228,7 +229,7 @@ impl Peers {
         }
         self.inner.incarnations.on_frame(node, &frame).map_err(refused)?;
         self.on_reply(node);
-        // The first frame of a connection: before any answer of the incarnation that speaks here counts.
+        // The greeting is in the first frame, and must be recorded before any reply of this incarnation.
         if let Some(greeting) = frame.greeting.filter(|greeting| greeting.node == node.0) {
             self.on_greeting(node, &greeting);
             self.inner.leases.on_greeting(node, greeting.store_starts, greeting.lease_us);
@@ -260,18 +261,18 @@ fn class_to_wire(class: Class) -> i32 {
     }) as i32
 }
 
-/// The calls of one connection that wait for their answers.
+/// The calls of one connection that await replies.
 #[derive(Default)]
 struct CallsInFlight {
     next: u64,
-    /// Those that are in no frame yet, in their order.
+    /// Messages that are not in a frame yet, in order.
     unsent: Vec<Message>,
     waiting: BTreeMap<u64, Waiting>,
-    /// The length of all that wait.
+    /// The total body length of the calls in `waiting`.
     bytes: usize,
 }
 
-/// A call that waits for its answer.
+/// A call that awaits its reply.
 struct Waiting {
     len: usize,
     reply: oneshot::Sender<Result<Bytes, TransportError>>,
@@ -295,7 +296,7 @@ impl CallsInFlight {
         });
     }
 
-    /// Takes in what is ready, until it makes a frame. The last one may be more than fits: it begins the next frame.
+    /// Takes queued calls until they fill a frame. If the last one does not fit, it begins the next frame.
     fn gather(&mut self, queue: &mut mpsc::UnboundedReceiver<Call>) {
         let mut bytes: usize = self.unsent.iter().map(|message| message.body.len()).sum();
         while bytes < FRAME_BYTES_MAX
@@ -311,7 +312,7 @@ impl CallsInFlight {
     }
 
     fn reply(&mut self, message: Message) {
-        // An answer to no call is one to a call of which we have despaired.
+        // A reply to an unknown call is ignored.
         if let Some(Waiting { len, reply }) = self.waiting.remove(&message.call) {
             self.bytes -= len;
             let result = if message.failure.is_empty() {
@@ -337,7 +338,7 @@ mod tests {
 
     use super::*;
 
-    /// In one they would be more than a peer takes, and the connection would break on them each time they are sent.
+    /// A single frame would exceed the peer's limit, and break the connection on every retry.
     #[test]
     fn queued_calls_are_split_into_frames_within_the_size_limit() {
         const LARGE: usize = 16 << 20;

@@ -14,17 +14,17 @@ use tokio::time::Instant;
 use super::Peers;
 
 impl Peers {
-    /// Asks a node whether it is there; notes how long the answer took and what time it has.
+    /// Pings a node, and records its round trip, its clock offset and the peers that it suspects.
     pub(crate) async fn ping(&self, node: NodeId) -> Result<(), TransportError> {
         let sent = Instant::now();
         let sent_us = self.inner.host.clock.hybrid().physical_us();
         let to = ReplicaId { node, ..ReplicaId::default() };
-        // An older version does not read this, and answers without its silent nodes.
+        // The body requests the suspected peers. An older release ignores it.
         let (kind, body) = (pb::MessageKind::Ping, Bytes::from_static(&[1]));
         let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
         let round_trip = sent.elapsed();
         self.update_state(node, |state| {
-            // A recent minimum: a long answer tells of a busy machine, not of a long way.
+            // Track a recent minimum: a slow reply indicates a busy machine, not a long distance.
             let eased = state.round_trip.map(|old| old + old / 16 + Duration::from_micros(50));
             state.round_trip = Some(eased.map_or(round_trip, |old| old.min(round_trip)));
         });
@@ -45,7 +45,7 @@ impl Peers {
         Ok(())
     }
 
-    /// The answer to a ping: the physical clock and, for those that read it, the nodes that are not heard here.
+    /// The reply to a ping: the physical clock and, on request, the peers that this node suspects.
     pub(crate) fn pong(&self, with_suspects: bool) -> Bytes {
         let mut body = self.inner.host.clock.hybrid().physical_us().to_be_bytes().to_vec();
         if with_suspects {
@@ -56,7 +56,7 @@ impl Peers {
         body.into()
     }
 
-    /// Asks the node that leads a range to close a time that is not before this question.
+    /// Requests a closed timestamp from a range's leader. The timestamp is not earlier than this request.
     pub(crate) async fn close(
         &self,
         leader: NodeId,
@@ -68,8 +68,7 @@ impl Peers {
         Ok((LogPosition { term, index }, Timestamp(time)))
     }
 
-    /// Asks a node for the next stretch of a stream of local writes. In its place among the pulls before this
-    /// returns.
+    /// Requests the next stretch of a stream of local writes. Pulls are sent in the order of these calls.
     pub(crate) fn pull(
         &self,
         via: NodeId,
@@ -85,7 +84,7 @@ impl Peers {
         .boxed()
     }
 
-    /// Asks an origin to answer this node's pulls now.
+    /// Makes an origin reply to this node's pulls immediately.
     pub(crate) async fn nudge(&self, origin: NodeId, number: u64) -> Result<(), TransportError> {
         let to = ReplicaId { node: origin, ..ReplicaId::default() };
         let body = pb::Nudge { number }.encode_to_vec().into();
@@ -93,7 +92,7 @@ impl Peers {
         self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await.map(drop)
     }
 
-    /// Begins an audit of a range that a node leads, or asks what came there of one.
+    /// Starts an audit on a range's leader, or requests a node's result of one.
     pub(crate) async fn audit(
         &self,
         node: NodeId,
@@ -106,7 +105,7 @@ impl Peers {
         pb::AuditAnswer::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
     }
 
-    /// Asks a node how far its replica of a range is.
+    /// Requests the status of a replica.
     pub(crate) async fn member_status(
         &self,
         replica: ReplicaId,
@@ -119,7 +118,7 @@ impl Peers {
             .map_err(|error| TransportError(format!("{}: {error}", replica.node)))
     }
 
-    /// Asks a node what its store holds.
+    /// Requests a node's load report.
     pub(crate) async fn load(&self, node: NodeId) -> Result<pb::LoadAnswer, TransportError> {
         let body = self.send(node, pb::MessageKind::Load, RangeId(0)).await?;
         pb::LoadAnswer::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
@@ -137,7 +136,7 @@ impl Peers {
         pb::HealthReport::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
     }
 
-    /// Asks the home of a rate limit for tokens.
+    /// Requests tokens from the home node of a rate limit.
     pub(crate) async fn tokens(
         &self,
         node: NodeId,
@@ -149,7 +148,7 @@ impl Peers {
         pb::TokenGrant::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
     }
 
-    /// Sends what is small and urgent to a node.
+    /// Sends a request without a body in the heartbeat class.
     fn send(
         &self,
         to: NodeId,

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Peers;
 
-/// A clock that most nodes refused is right again once none of them has for so long.
+/// A clock counts as synchronized again after this long without a disagreement with the majority.
 const RECOVERY_TIME: Duration = Duration::from_secs(1);
 
 impl Peers {
@@ -18,8 +18,8 @@ impl Peers {
         offsets.offset(node).map_or(0, |offset| offset.ahead_us / 1000)
     }
 
-    /// Whether this node's clock differs from a majority's, or did so a moment ago: one that finds its way back is
-    /// refused and taken in turns.
+    /// Whether this node's clock disagrees with the majority, or did so recently. A clock that is drifting
+    /// back alternates between being refused and accepted.
     pub(crate) fn is_unsynced(&self) -> bool {
         let is_recent = |at: Instant| at.elapsed() < RECOVERY_TIME;
         self.disagrees_with_majority() || self.inner.last_disagreement.lock().is_some_and(is_recent)
@@ -30,8 +30,7 @@ impl Peers {
         self.inner.offsets.lock().is_unsynced(nodes)
     }
 
-    /// Notes whether a message of a peer was refused for its clock, or the peer refused one of ours, and says so
-    /// when that changes.
+    /// Records whether a message to or from a peer was refused because of its clock. Logs each change.
     pub(crate) fn observe_refusal(&self, node: NodeId, judge: Judge, refused: bool) {
         let changed = self.inner.offsets.lock().observe(node, judge, refused);
         if refused && self.disagrees_with_majority() {

@@ -13,7 +13,7 @@ use crate::cluster::identity::Membership;
 use crate::cluster::incarnations;
 use crate::kv::{Kv, meta};
 
-/// Gives a node a place in the cluster this one is in.
+/// Admits a node to this node's cluster.
 pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::JoinReply, Error> {
     let membership = kv.cluster.membership().ok_or_else(|| kv.cluster.not_joined())?;
     let identity = request.who.as_ref().ok_or_else(|| {
@@ -45,13 +45,14 @@ pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::Join
     })
 }
 
-/// Where a new node finds the meta range: as it is at rest, because a node's identity can hold no more.
+/// The meta range's record for a new node. It omits any change in progress, because an identity cannot store
+/// one.
 pub(super) fn meta_to_find(membership: &Membership, directory: &Directory) -> RangeRecord {
     let meta = directory.range(RangeId::META).map_or(&membership.meta, |meta| &**meta);
     RangeRecord { change: Change::default(), ..meta.clone() }
 }
 
-/// Where a new node finds the others.
+/// The node records that a new node starts with.
 pub(super) fn nodes_to_find<'a>(
     membership: &'a Membership,
     directory: &'a Directory,
@@ -62,10 +63,10 @@ pub(super) fn nodes_to_find<'a>(
     nodes.map(|node| NodeRecord { state: NodeState::Up, ..node.clone() })
 }
 
-/// The number of the node on a store: the one that it has been given or, if there is none, the next.
+/// Returns the node id of a store, and allocates one if it has none.
 ///
-/// A node may ask several others for a place, each of which may not have heard yet what another one has done. So the
-/// number is bound to the store by one conditional write, before the node's record exists.
+/// A node may request admission from several members that do not know of each other's work yet. So one
+/// conditional write binds the id to the store before the node's record exists.
 pub(super) async fn assign_node_id(
     kv: &Kv,
     store: StoreId,

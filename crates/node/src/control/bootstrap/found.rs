@@ -36,11 +36,11 @@ use crate::kv::{Kv, meta, probe};
 
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The longest value of a new keyspace that names no limit.
+/// The default value size limit of a keyspace.
 const VALUE_LEN_MAX: u32 = 1 << 20;
 
-/// Founds a cluster of this node and all it was told to join; or finishes a founding, or says that there
-/// is a cluster already.
+/// Founds a cluster of this node and its join list, or resumes an interrupted founding. If the cluster
+/// exists, the reply has `created` unset.
 pub(crate) async fn init(
     bootstrap: &Bootstrap,
     time_limit: Duration,
@@ -51,12 +51,12 @@ pub(crate) async fn init(
     let settled = phase.wait_for(|_| bootstrap.host.clock.is_settled());
     let _ = timeout_at(deadline, settled).await;
     check_settled(&bootstrap.cluster)?;
-    // A node that makes a cluster of itself may be told to at the same time.
+    // `latitude init` may arrive while a single node is founding its own cluster.
     let alone = timeout_at(deadline, bootstrap.founding.lock()).await;
     let _alone = alone.map_err(|_| StartupPhase::Founding.error())?;
     let planned = bootstrap.cluster.identity.lock().plan.clone();
     if let (Some(membership), None) = (bootstrap.membership.get(), &planned) {
-        // Another node may still be at it; a cluster is one once it serves.
+        // Another node may still be founding. The cluster is complete once it serves.
         wait_until_founded(bootstrap.serving().await?, deadline).await?;
         return init_reply(&bootstrap.cluster, membership, false);
     }
@@ -105,7 +105,7 @@ pub(super) async fn alone(bootstrap: Arc<Bootstrap>) {
     }
 }
 
-/// Goes on with a founding that this node began in an earlier incarnation.
+/// Resumes a founding that an earlier incarnation began.
 pub(super) async fn resume(bootstrap: Arc<Bootstrap>) {
     while let Err(error) = init(&bootstrap, RESUME_TIMEOUT).await {
         tracing::warn!(%error, "cannot finish initializing the cluster: retrying");
@@ -113,7 +113,7 @@ pub(super) async fn resume(bootstrap: Arc<Bootstrap>) {
     }
 }
 
-/// Becomes a founder, as another node has decided.
+/// Becomes a founder at the request of the founding node.
 pub(crate) async fn adopt(bootstrap: &Bootstrap, request: &pb::AdoptRequest) -> Result<(), Error> {
     check_settled(&bootstrap.cluster)?;
     if StoreId(parse_id(&request.store_id, "a store id")?) != bootstrap.host.config.store {
@@ -132,7 +132,8 @@ pub(crate) async fn adopt(bootstrap: &Bootstrap, request: &pb::AdoptRequest) -> 
     bootstrap.become_member(membership).await.map(drop)
 }
 
-/// A node takes no place before its clock gives times; it may have one, which is not told yet.
+/// A node joins no cluster before its clock has settled. Until then it does not publish a stored membership
+/// either.
 fn check_settled(cluster: &Cluster) -> Result<(), Error> {
     if cluster.host.clock.is_settled() { Ok(()) } else { Err(cluster.not_joined()) }
 }
@@ -149,16 +150,16 @@ fn init_reply(
     })
 }
 
-/// Who founds the cluster.
+/// The node that founds the cluster.
 enum Founder {
     /// This node.
     Here(Box<Plan>),
-    /// The node at this address: the first of all by address, so that several nodes told at once to found
-    /// the cluster do not found several.
+    /// The node at this address, which is the lowest. So concurrent `init` calls on different nodes found
+    /// only one cluster.
     Elsewhere(String),
 }
 
-/// Asks each node for its identity and assigns the node ids.
+/// Identifies the nodes of the join list and assigns their ids.
 async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Error> {
     let mut found: Vec<(String, pb::IdentifyReply)> = vec![(String::new(), identify(cluster))];
     for address in &cluster.host.config.join {
@@ -182,7 +183,7 @@ async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Erro
             found.push((address.clone(), identity));
         }
     }
-    // The order of the join list depends on who was asked; that of addresses does not.
+    // The order of the join list may differ between nodes. The order of addresses does not.
     found.sort_by(|(_, a), (_, b)| a.address.cmp(&b.address));
     if let Some((address, first)) = found.first()
         && first.store_id != cluster.host.config.store.0.as_slice()
@@ -216,7 +217,7 @@ async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Erro
     })))
 }
 
-/// Has another node found the cluster.
+/// Forwards `init` to the founding node.
 async fn init_elsewhere(
     host: &Host,
     address: &str,
@@ -268,7 +269,7 @@ async fn adopt_elsewhere(
     Err(Error::new(Reason::Unreachable, format!("cannot add {address} to the new cluster: {last}")))
 }
 
-/// Writes what every cluster has into its meta range: the founders and the keyspace `default`.
+/// Writes the first records of the meta range: the founders, the counters and the keyspace `default`.
 async fn write_first_records(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
     for founder in &plan.founders {
         meta::insert(kv, founder, deadline).await?;

@@ -17,14 +17,14 @@ use crate::host::log_throttle::LogThrottle;
 /// Failures to join are not logged for this long: the other nodes may be starting too.
 const QUIET_FOR: Duration = Duration::from_secs(2);
 
-/// Looks for a cluster until this node is in one.
+/// Tries the join list until this node is a member of a cluster.
 pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     let (started, failures) = (Instant::now(), LogThrottle::default());
     loop {
         let mut found_cluster = false;
         for address in &bootstrap.host.config.join {
             let tried = match identify_peer(&bootstrap.host, address).await {
-                // It waits for `init`, too. It may be this node.
+                // That node also waits for `init`. It may be this node.
                 Ok(identity) if identity.cluster_id.is_empty() => Ok(()),
                 Ok(identity) => {
                     found_cluster = true;
@@ -43,12 +43,12 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
                     "cannot join a cluster through this address: retrying"
                 );
             }
-            // Another member would not know yet that there is a place.
+            // Do not try another member: it may not know of the admission yet.
             if bootstrap.membership.initialized() {
                 return;
             }
         }
-        // Where no node is in a cluster a person must make one.
+        // If no node is in a cluster, an operator must run `latitude init`.
         bootstrap.cluster.phase.send_replace(found_cluster.then_some(StartupPhase::Joining));
         tokio::select! {
             biased;
@@ -58,7 +58,7 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     }
 }
 
-/// Asks a node for a place in its cluster, and takes it.
+/// Requests admission from the node at `address`, and persists the membership.
 async fn join_through(bootstrap: &Bootstrap, address: &str) -> Result<(), String> {
     let mut client = discovery::unary_peer(&bootstrap.host, address)?;
     let request = client.join(pb::JoinRequest { who: Some(identify(&bootstrap.cluster)) });

@@ -1,9 +1,9 @@
-//! What a change of replicas waits for, in words for an operator.
+//! Describes the progress of a membership change for an operator.
 
 use latitude_placement::{Actual, Desired, OriginState, Replicas};
 use latitude_types::{NodeId, ReplicaId};
 
-/// What the change waits for now; `None`: nothing is to change.
+/// The step that the change waits for. `None` if no change is needed.
 pub(super) fn describe(desired: &Desired, actual: &Actual) -> Option<String> {
     let target = desired.next.as_ref().unwrap_or(&desired.at_rest);
     let arrives = || target.iter().find_map(|replica| arrival(desired, actual, replica));
@@ -22,7 +22,7 @@ fn is_reachable(actual: &Actual, replica: ReplicaId) -> bool {
     replica == actual.leader || actual.peers.get(&replica).is_some_and(|peer| peer.answers)
 }
 
-/// What keeps a replica from serving.
+/// Why a new replica does not serve yet.
 fn arrival(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<String> {
     let node = replica.node;
     let peer = actual.peers.get(&replica);
@@ -40,12 +40,12 @@ fn arrival(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Str
     } else if desired.next.is_some() {
         None
     } else {
-        // Every member counts it first.
+        // Every member must know the new replica before it is admitted.
         Some(unreachable(actual, node).unwrap_or_else(|| format!("{node} is being admitted")))
     }
 }
 
-/// The members, apart from those on a node, that do not answer.
+/// Names the unreachable members, other than the one on `except`.
 fn unreachable(actual: &Actual, except: NodeId) -> Option<String> {
     let members = actual.voters.iter().flatten().chain(&actual.learners);
     let is_gone = |replica| actual.peers.get(replica).is_some_and(|peer| peer.is_gone);
@@ -76,7 +76,7 @@ fn voters(actual: &Actual, target: &Replicas) -> String {
     }
 }
 
-/// What keeps an old replica from being removed.
+/// Why an old replica is not removed yet.
 fn leave(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<String> {
     let node = replica.node;
     let stays = desired.at_rest.iter().any(|other| other.node == node);

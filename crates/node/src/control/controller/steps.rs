@@ -1,4 +1,4 @@
-//! How each step of a change of replicas is taken.
+//! Executes the steps of a membership change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,26 +19,26 @@ use crate::kv::{Kv, meta};
 use crate::replica::handle::Replica;
 use crate::streams::Streams;
 
-/// How long origins are waited for before a node is admitted. Then it is tried again.
+/// How long an admission waits for the origins to be folded. The step is then retried.
 const FOLD_TIMEOUT: Duration = Duration::from_secs(10);
-/// A fold that was proposed and not applied within this is proposed again.
+/// A proposed fold that is not applied within this time is proposed again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What steps are taken with.
+/// The inputs of a step.
 pub(super) struct Context<'a> {
     pub(super) kv: &'a Arc<Kv>,
     pub(super) handle: &'a Replica,
     pub(super) directory: &'a Directory,
     pub(super) record: &'a Arc<RangeRecord>,
     pub(super) configuration: &'a Arc<Configuration>,
-    /// What the replicas have told this leader.
+    /// The statuses that the replicas have reported to this leader.
     pub(super) answers: &'a BTreeMap<ReplicaId, MemberAnswer>,
 }
 
 impl Context<'_> {
-    /// The work of a step; `None` if it does itself: every replica is asked all the time.
+    /// The work for a step. `None` if there is nothing to start: for example, replicas are polled anyway.
     ///
-    /// `clock`: what any member has said to be everywhere is below it.
+    /// `clock` is above every timestamp that a member has reported as held by all members.
     pub(super) fn begin(
         &self,
         token: LeaderToken,
@@ -72,7 +72,7 @@ impl Context<'_> {
             Step::Seal(node) => {
                 let origin = origins.iter().find(|origin| origin.node == node)?;
                 if origin.state == OriginState::Sealing {
-                    // It has left for ever. The folder does the rest.
+                    // The origin has left the cluster. The folding task completes the seal.
                     let at = self.held_by_any(origin)?;
                     kv.streams.stop_in_place(handle.id(), origin.admission(), at);
                     return None;
@@ -90,7 +90,8 @@ impl Context<'_> {
         })
     }
 
-    /// Up to where any member holds the local writes of an origin that has left for ever, once each has said so.
+    /// The highest origin timestamp that any member holds of an origin that has left. `None` until all have
+    /// reported.
     fn held_by_any(&self, origin: &Origin) -> Option<Timestamp> {
         let members = self.configuration.members().into_iter();
         let members = members.filter(|member| !self.directory.is_gone(member.node));
@@ -102,7 +103,7 @@ impl Context<'_> {
         held.collect::<Option<Vec<_>>>()?.into_iter().max()
     }
 
-    /// Changes the record as the members allow it, which are committed.
+    /// Applies `change` to the record, given the committed members, and writes the result.
     fn write(
         &self,
         change: impl FnOnce(&RangeRecord, Members<'_>) -> Result<RangeRecord, ChangeError>,
@@ -128,7 +129,7 @@ fn outcome<T, E: std::fmt::Display>(result: Result<T, E>) -> Outcome {
     }
 }
 
-/// Has every origin folded up to `clock`, and then lets a node take local writes.
+/// Folds every origin up to `clock`, and then admits `node` as an origin.
 async fn admit(
     streams: &Streams,
     handle: &Replica,

@@ -1,4 +1,4 @@
-//! Findings in words: the problems, and what an operator can do about them.
+//! Turns findings into problems and advice for an operator.
 
 use std::fmt::Display;
 

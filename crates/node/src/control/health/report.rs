@@ -1,4 +1,4 @@
-//! The evidence that one node gives about itself.
+//! Builds this node's health report.
 
 use latitude_rpc::pb::peer::{
     DamagedReplica, HealthReport, HealthRequest, LeaderView, LoadAnswer, RunningReplica,
@@ -61,7 +61,7 @@ fn replica(host: &Host, handle: &Replica) -> RunningReplica {
     }
 }
 
-/// The evidence in the load report of a node whose version sends no health report. A rolling upgrade needs it.
+/// Derives a health report from the load report of an older release. A rolling upgrade needs it.
 pub(super) fn from_load(load: &LoadAnswer) -> HealthReport {
     let running = load.ranges.iter().filter(|range| range.applied > 0);
     let replicas = running.map(|range| RunningReplica {

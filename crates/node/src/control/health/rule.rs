@@ -14,7 +14,7 @@ use latitude_types::{NodeId, RangeId, ReplicaId};
 /// A range is unstable if its leaders were deposed this often in the last minute.
 const DEPOSED_MAX: u32 = 3;
 
-/// The reports of the nodes that answered.
+/// The reports of the nodes that replied.
 #[derive(Default)]
 pub(super) struct Survey {
     /// Without their running replicas.
@@ -26,12 +26,12 @@ pub(super) struct Survey {
     directory_version: u64,
 }
 
-/// What is wrong in a cluster.
+/// The problems of a cluster.
 #[derive(Default, PartialEq, Debug)]
 pub(super) struct Findings {
     pub(super) nodes: usize,
     pub(super) ranges: usize,
-    /// Other nodes have a newer directory, so there may be ranges and nodes that were not judged.
+    /// Other nodes have a newer directory, so some ranges and nodes may not have been evaluated.
     pub(super) is_stale: bool,
     pub(super) unreachable: Vec<NodeId>,
     /// Nodes whose whole store is quarantined, with the reason.

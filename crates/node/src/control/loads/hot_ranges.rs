@@ -1,4 +1,4 @@
-//! What the leader of a range does after each period: it splits a large or hot range, and hands a busy one over.
+//! After each metering period, splits large or hot ranges and transfers busy ones to their preferred leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ enum Cause {
     Load,
 }
 
-/// Looks at the ranges led here, one at a time and for ever.
+/// Checks the ranges that this node leads, one at a time, until the node stops.
 pub(crate) async fn run(kv: Arc<Kv>) {
     loop {
         kv.meters.period_ended.notified().await;
@@ -72,7 +72,7 @@ fn split_point(
     }
 }
 
-/// What keeps a large or hot range from splitting by itself, if anything does.
+/// Why a large or hot range cannot split automatically. `None` if it can.
 pub(crate) fn why_no_split(
     host: &Host,
     directory: &Directory,
@@ -99,7 +99,7 @@ pub(crate) fn why_no_split(
     }
 }
 
-/// Hands a range that is busy, or whose keyspace says where to lead, to its preferred leader.
+/// Transfers a range to its preferred leader, if it is busy or its keyspace has a leader preference.
 async fn hand_over(kv: &Kv, directory: &Directory, record: &RangeRecord, handle: &Replica) {
     let Some(&to) = record.voters.first().filter(|to| **to != handle.group.replica()) else {
         return;

@@ -1,4 +1,4 @@
-//! What this node tells others of its load.
+//! Builds this node's load report.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::replica::handle::Replica;
 
 const KEYS_MAX: usize = 16;
 
-/// What this node holds and serves.
+/// The sizes, traffic and hot keys of this node's ranges.
 pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
     let thresholds = &kv.host.config.thresholds;
     let replicas = kv.replicas.all().into_iter().map(|handle| {
@@ -54,7 +54,8 @@ pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
     }
 }
 
-/// The bytes of a replica on disk, about. An idle one is estimated once in a period, however often `top` asks.
+/// The approximate size of a replica on disk. An idle one is estimated once per period, however often `top`
+/// polls.
 pub(super) fn bytes(kv: &Kv, handle: &Replica) -> u64 {
     let sizes = || kv.meters.sizes.lock();
     let state = (handle.group.epoch(), handle.group.applied_position().0.index);
@@ -76,7 +77,7 @@ fn to_wire(traffic: &Traffic) -> Vec<RegionRates> {
     traffic.regions().map(of_region).collect()
 }
 
-/// Adds what a node has reported of a range.
+/// Adds the traffic in one node's report of a range to `sum`.
 pub(crate) fn add_traffic(sum: &mut Traffic, load: &RangeLoad) {
     for sent in &load.traffic {
         for ((kind, &recent), &mean) in Kind::ALL.iter().zip(&sent.recent).zip(&sent.mean) {

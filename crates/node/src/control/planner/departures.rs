@@ -1,6 +1,7 @@
-//! When a leaving node is noted as gone, once no record names it.
+//! Decides when a leaving node is marked as gone, once no range record names it.
 //!
-//! Its peers refuse it from then on. If it has not read those records by then, it never deletes its last replicas.
+//! Its peers refuse it from then on. If it has not read those records by then, it never deletes its last
+//! replicas.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use tokio::time::timeout;
 use crate::control::loads;
 use crate::kv::Kv;
 
-/// A node that keeps a replica is asked so often. Then it leaves with the replica on its disk.
+/// A node that still has a replica after this many polls leaves with the replica on its disk.
 const POLLS_MAX: u32 = 6;
 
 /// How often each leaving node has reported a replica.
@@ -19,12 +20,12 @@ const POLLS_MAX: u32 = 6;
 pub(super) struct Departures(BTreeMap<NodeId, u32>);
 
 impl Departures {
-    /// Forgets the nodes that stay after all: their next departure is waited for as long as the first.
+    /// Resets the count of nodes that stay after all, so that a later departure gets the full wait.
     pub(super) fn retain(&mut self, is_leaving: impl Fn(NodeId) -> bool) {
         self.0.retain(|node, _| is_leaving(*node));
     }
 
-    /// Asks a node that no record names whether it has closed its replicas. A silent one is not waited for.
+    /// Whether a node that no record names has closed its replicas. An unreachable node is not waited for.
     pub(super) async fn is_due(&mut self, kv: &Kv, node: NodeId) -> bool {
         let report = if kv.cluster.node().is_ok_and(|own| own == node) {
             Some(loads::own_report(kv))
@@ -37,7 +38,8 @@ impl Departures {
         self.on_report(node, report.as_ref())
     }
 
-    /// `None`: a live node has not answered.
+    /// Counts a poll, and returns whether the node may leave. `report` is `None` if a live node did not
+    /// reply.
     fn on_report(&mut self, node: NodeId, report: Option<&LoadAnswer>) -> bool {
         let polls = self.0.entry(node).or_default();
         *polls += 1;

@@ -16,7 +16,7 @@ use crate::control::loads::Loads;
 use crate::control::move_history::now_ms;
 use crate::control::records::to_replicas;
 
-/// A range is left alone for so long after its replicas have changed.
+/// The cooldown of a range after its replicas have changed.
 const COOLDOWN: Duration = Duration::from_secs(15);
 /// A larger range has many keys, so it can split.
 const DIVISIBLE_BYTES: u64 = 64 << 20;
@@ -86,9 +86,9 @@ fn is_unmeasured(record: &RangeRecord, loads: &Loads) -> bool {
     has_split_off || record.replicas().any(|replica| !loads.nodes.contains_key(&replica.node))
 }
 
-/// What the rule must know of changes that were made before.
+/// The effects of earlier moves on the plan.
 struct Moves {
-    /// Ranges that have changed a moment ago.
+    /// Ranges in their cooldown.
     recent: BTreeSet<RangeId>,
     /// Nodes that were lost, and whose replicas are being replaced.
     replaced: BTreeSet<NodeId>,
@@ -129,7 +129,7 @@ fn health(control: &Control, node: NodeId, moves: &Moves) -> Health {
 
 fn per_region(regions: &[RegionReplicas]) -> PerRegion {
     let regions = regions.iter().map(|of| (of.region.clone(), of.replicas)).collect();
-    // It was checked when the keyspace was made.
+    // This was validated when the keyspace was created.
     PerRegion::new(regions).unwrap_or_default()
 }
 

@@ -22,14 +22,14 @@ use crate::replica::quiescence::Visits;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a range may lack.
+/// A part of a split that may be missing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Missing {
     Record,
     Replica(ReplicaId),
 }
 
-/// Repairs for as long as the node runs.
+/// Repairs splits until the node stops.
 pub(crate) async fn run(kv: Arc<Kv>) {
     let mut visits = Visits::default();
     let mut suspected: BTreeSet<(RangeId, Missing)> = BTreeSet::new();
@@ -72,7 +72,7 @@ pub(crate) async fn run(kv: Arc<Kv>) {
     }
 }
 
-/// What a range may lack, as this replica sees it.
+/// The parts of a split that may be missing, as this replica sees it.
 fn find_missing(cluster: &Cluster, directory: &Directory, handle: &Replica) -> Vec<Missing> {
     if handle.group.epoch() == Epoch(1) {
         return Vec::new();
@@ -86,7 +86,7 @@ fn find_missing(cluster: &Cluster, directory: &Directory, handle: &Replica) -> V
     if leadership.leader.as_ref().is_some_and(is_other) {
         return Vec::new();
     }
-    // Also a member that is leaving: it has to report its last local write.
+    // Include leaving members: they must report their last local write.
     let unmatched = record.replicas().filter(|member| handle.group.matched(*member).is_none());
     let is_member =
         |replica: &ReplicaId| handle.group.configuration().borrow().members().contains(replica);
