@@ -71,10 +71,11 @@ pub(crate) use sending::serve as serve_pull;
 pub(crate) use sequencer::Draft;
 pub use watermarks::LocalMarks;
 
-/// For so long after the last local write streams are lifted often.
+/// A node counts as active for this long after the last local write. Senders then advance idle streams more
+/// often.
 const ACTIVE: Duration = Duration::from_secs(5);
 
-/// The local writes at this node. Cheap to clone; all clones are the same.
+/// The local writes stored on this node. Clones are cheap and share their state.
 #[derive(Clone)]
 pub(crate) struct Streams {
     inner: Arc<Inner>,
@@ -85,35 +86,35 @@ struct Inner {
     clock: Clock,
     engine: Arc<dyn Engine>,
     committer: Committer,
-    /// Unfolded deltas of one range take about this much memory at most.
+    /// The approximate memory limit for the unfolded deltas of one range, in bytes.
     quota: usize,
-    /// The same for all ranges together.
+    /// The limit for all ranges together, in bytes.
     node_quota: usize,
     /// See [`Limits::laggards_bytes_max`].
     laggards_bytes_max: usize,
-    /// Seconds from an origin timestamp given here to its fold being applied here.
+    /// Seconds from assigning an origin timestamp to applying its fold, both on this node.
     folded_after: Histogram,
     state: Mutex<State>,
-    /// Something of what is held, shown or durable has changed.
+    /// Signals a change of D, W, V or an overlay.
     changed: watch::Sender<()>,
-    /// Something was queued to be written.
+    /// Wakes the writer when a delta is queued.
     queued: Notify,
-    /// A request has begun to wait for this node's stream.
+    /// Signals that a request has started to wait for this node's stream.
     awaited: Notify,
-    /// A request has asked for the frontier at once.
+    /// Wakes the senders, so that they send the frontier immediately.
     nudges: watch::Sender<()>,
-    /// The number of each node's last nudge.
+    /// The nudges received, by sender.
     nudged: Mutex<BTreeMap<NodeId, sending::Nudges>>,
-    /// A node has reported how far it holds this node's stream.
+    /// Signals that a subscriber has reported its progress on this node's stream.
     told: watch::Sender<()>,
-    /// This node is to stop taking local writes in some range.
+    /// Wakes the seal task when this node must stop accepting local writes in a range.
     sealing: Notify,
-    /// Held while rows of another origin are noted and written, and while runs are taken and deleted: the deletion of a
-    /// span must not take along a row that arrives in between.
+    /// Held while remote rows are recorded and written, and while runs are selected and deleted. Otherwise
+    /// the deletion of a span could remove a row that arrived in between.
     storing: tokio::sync::Mutex<()>,
-    /// To the folder.
+    /// Requests to the folder.
     needs: mpsc::UnboundedSender<folding::Need>,
-    /// By subscriber and origin.
+    /// The subscriptions that this node serves, by subscriber and origin.
     subscribers: Mutex<BTreeMap<(NodeId, NodeId), Arc<sending::Subscriber>>>,
 }
 
@@ -125,57 +126,60 @@ struct State {
     overlays: Overlays,
     /// Every range whose overlay holds deltas. The folder removes the others.
     unfolded: BTreeSet<RangeId>,
-    /// The keys of each range here.
+    /// The key span of each range on this node.
     keys: BTreeMap<RangeId, (KeyspaceId, KeySpan)>,
-    /// The same by key, and the gaps.
+    /// The inverse of `keys`, including the gaps that splits leave.
     owners: Spans<Owner>,
-    /// How often a range here has shrunk.
+    /// Counts the times that a range on this node has shrunk.
     splits: u64,
-    /// What was told last of each range's base.
+    /// The latest known origins of each range's base, with their fold progress.
     folded: BTreeMap<RangeId, Arc<Origins>>,
-    /// Ranges whose replicas here take no part in streams yet: this node is to be an origin there, or to lead.
+    /// Ranges whose replicas have not joined the streams yet. They join when this node becomes an origin or
+    /// the leader.
     apart: BTreeSet<RangeId>,
-    /// Origins that ranges here had, and have not any more: what is stored of them may go.
+    /// Origins that were removed from a range. Their stored deltas can be deleted.
     removed: BTreeSet<(RangeId, NodeId)>,
-    /// Origins that have stopped in a range, as they say: until all replicas know it by the range's log.
+    /// Reports of origins that have stopped in a range. Each is kept until the range's log has sealed the
+    /// origin.
     stopped: seal::Stopped,
-    /// Origins that have left the cluster for ever: nothing more comes from themselves.
+    /// Origins that have left the cluster permanently. Their deltas are accepted only from relays.
     cut_off: BTreeSet<NodeId>,
-    /// How far this node stands with others' streams, as noted.
+    /// This node's persisted progress on remote streams.
     standing: checkpoint::Standing,
-    /// What others have told of this node's stream.
+    /// The progress that subscribers have reported on this node's stream.
     followers: Followers,
-    /// The keys of the ranges that each of them has reported on.
+    /// The key spans of the ranges that each subscriber's report covers.
     followed: BTreeMap<NodeId, Arc<Spans<RangeId>>>,
-    /// As of when others' streams are known here.
+    /// The age of this node's view of each remote stream.
     fresh: freshness::Fresh,
-    /// Of this node's own writes in a range the store has what is positioned above this.
+    /// For each range, the store has all of this node's own deltas above this origin timestamp.
     own_above: BTreeMap<RangeId, Timestamp>,
     /// Counts the changes of `owners` and `own_above`, from 1.
     ///
-    /// HAZARD: a change that is not counted lets this node send its stream with a gap.
+    /// HAZARD: an uncounted change lets this node send its stream with a gap.
     own_changes: u64,
-    /// An origin keeps of a range only what is positioned above this, it has said.
+    /// By origin and range: the origin refused a subscription, because it retains only the deltas above this
+    /// timestamp.
     refused_below: BTreeMap<(NodeId, RangeId), Timestamp>,
     unclaimed: Unclaimed,
-    /// Where the rows of streams begin in the store.
+    /// The location of each stream's rows in the store.
     kept: retention::Kept,
     tail: tail::Tail,
     /// The origin timestamp of this node's last local write.
     last_write: Timestamp,
-    /// What the store has of this node's own stream takes about this much there.
+    /// The approximate size of this node's own stream in the store.
     own_bytes: usize,
-    /// The last local write, here or from elsewhere.
+    /// The time of the last local write that this node accepted or received.
     active: Option<Instant>,
     /// When a request last waited for this node's stream.
     awaited: Option<Instant>,
 }
 
 impl Streams {
-    /// The local writes as the store has them, and the task that folds them.
+    /// Loads the stored deltas. Also returns the [`Folder`], for [`Self::start`].
     ///
     /// # Errors
-    /// The store cannot be read, or holds what this version does not know.
+    /// The store is unreadable, or has a row that this version cannot decode.
     pub(crate) fn open(
         node: NodeId,
         clock: Clock,
@@ -203,7 +207,7 @@ impl Streams {
             let own_above = Some(folded_of(&gap.origins, node));
             owners.set(gap.keyspace, &gap.span, Owner::Gap { own_above, marks: Vec::new() });
         }
-        // What a store shows when it is opened is durable, and the clock is above all of it.
+        // All rows of a newly opened store are durable, and the clock is above their timestamps.
         let (mut frontier, mut visible) = (Frontier::default(), Visible::default());
         visible.show_own(node, frontier.lift(clock.hybrid().peek()));
         let mut state = State {
@@ -284,18 +288,19 @@ impl Streams {
         tasks.spawn("stream checkpoint", checkpoint::keep(self.clone(), Arc::clone(replicas)));
     }
 
-    /// Something of what is held, shown or durable here changes.
+    /// Subscribes to changes of D, W, V and the overlays.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         let mut changes = self.inner.changed.subscribe();
         changes.mark_unchanged();
         changes
     }
 
-    /// Takes a time at or below which no origin timestamp will be given any more, and tells how far this node's own
-    /// writes are durable.
+    /// Advances D towards the current time and returns it. This node assigns no further origin timestamp at
+    /// or below D.
     pub(crate) fn lift(&self) -> Timestamp {
         let mut state = self.state();
-        // Under this lock, as origin timestamps are. Without a time (its bound is being raised) the frontier stays.
+        // Read the clock under the lock that assigns origin timestamps. If the clock is at its bound, D
+        // stays.
         if let Ok(now) = self.inner.clock.hybrid().now() {
             let durable = state.frontier.lift(now);
             state.visible.show_own(self.inner.node, durable);
@@ -311,7 +316,7 @@ impl Streams {
         self.inner.state.lock()
     }
 
-    /// Writes rows before it returns, and resolves once they are durable.
+    /// Writes the batch before returning. The future resolves once the batch is durable.
     fn store(&self, batch: Batch) -> impl Future<Output = Result<(), Error>> {
         let failed = |message: String| Error::unknown(Reason::Internal, message);
         let written = self.inner.engine.write(batch);

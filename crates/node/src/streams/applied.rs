@@ -1,14 +1,15 @@
-//! How far the replicas of the ranges here have applied their logs: noted durably, told to the nodes that share the
-//! range, and what all of them have, which tokens and dependencies need not name.
+//! Tracks how far every replica of this node's ranges has applied its log. Tokens and dependency sets omit
+//! the entries that all replicas have applied.
 //!
 //! ```text
-//!   applied here ─▶ noted: rows, synced ─▶ told with each pull ─▶ least of all replicas = applied by all ─▶ tokens drop it
-//!                      │
-//!                      └─ a node that comes again serves no session below what it has reported
+//!   applied ─▶ persisted ─▶ reported with each pull ─▶ minimum of all replicas = applied by all ─▶ tokens omit it
+//!                  │
+//!                  └─ after a restart, no session is served below the reported commit timestamp
 //! ```
 //!
-//! The rows go to the write-ahead log of what they speak of, so that a restart finds no less than was told. A replica
-//! that leaves a node and comes back may: it waits.
+//! The persisted rows share a write-ahead log with the applied state, so a restart never finds less than the
+//! node reported. A replica that leaves the node and returns can be behind its reports. Sessions then wait
+//! until it catches up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,23 +23,24 @@ use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 use super::Streams;
 use super::checkpoint::Standing;
 
-/// How far logs are applied, here and elsewhere.
+/// The applied commit timestamps of this node and its peers.
 #[derive(Default)]
 pub(super) struct Logs {
-    /// Of the ranges here, as noted; with the number of the noting.
+    /// For each range on this node: the checkpoint that last changed it, and its persisted commit timestamp.
     noted: BTreeMap<RangeId, (u64, CommitTimestamp)>,
-    /// How often something was noted.
+    /// The number of the last checkpoint.
     number: u64,
-    /// An earlier incarnation has told that these logs are applied so far, and they are not here yet.
+    /// Commit timestamps that an earlier incarnation or replica reported, and that the current replica has
+    /// not reached.
     behind: BTreeMap<RangeId, CommitTimestamp>,
-    /// What was told.
+    /// The commit timestamps that each node has reported.
     told: Applied,
     by_all: Arc<AppliedByAll>,
-    /// The version of the directory by which `by_all` was worked out; `None`: reports or members have changed since.
+    /// The directory version that `by_all` was computed for. `None`: reports or members have changed since.
     concluded: Option<u64>,
 }
 
-/// What the replicas of each range here have all applied of its log.
+/// For each range on this node, the commit timestamp that all its replicas have applied.
 #[derive(Default)]
 pub(crate) struct AppliedByAll(BTreeMap<RangeId, CommitTimestamp>);
 
@@ -60,7 +62,8 @@ impl Logs {
         Ok(logs)
     }
 
-    /// What is to be noted, when so much is applied here.
+    /// Returns the commit timestamps in `applied` that need to be persisted. Removes ranges that have caught
+    /// up from `behind`.
     pub(super) fn news(
         &mut self,
         mut applied: BTreeMap<RangeId, CommitTimestamp>,
@@ -69,13 +72,13 @@ impl Logs {
         behind.retain(|range, told| applied.get(range).is_none_or(|applied| applied < told));
         applied.retain(|range, applied| {
             let noted = noted.get(range).map(|(_, noted)| *noted).unwrap_or_default();
-            // What is behind was noted higher.
+            // For a range that is behind, the store already has a higher timestamp.
             *applied > noted && !behind.contains_key(range)
         });
         applied
     }
 
-    /// It is noted.
+    /// Records that a checkpoint has persisted `updates`.
     pub(super) fn noted(&mut self, news: BTreeMap<RangeId, CommitTimestamp>) {
         if news.is_empty() {
             return;
@@ -86,7 +89,7 @@ impl Logs {
         self.noted.extend(news.into_iter().map(|(range, at)| (range, (number, at))));
     }
 
-    /// The replica of a range has left this node. What was told of its log holds for one that comes again.
+    /// Records that a range's replica has left this node. Its last report also binds a later replica.
     pub(super) fn leave(&mut self, range: RangeId) {
         self.conclude_again();
         if let Some((_, told)) = self.noted.remove(&range) {
@@ -94,19 +97,19 @@ impl Logs {
         }
     }
 
-    /// Notes that what all replicas have may have changed.
+    /// Marks `by_all` as outdated.
     pub(super) fn conclude_again(&mut self) {
         self.concluded = None;
     }
 
-    /// Works out what all replicas have, from what was told and who they are.
+    /// Recomputes `by_all` from the reports and the members, if it is outdated.
     fn conclude(&mut self, here: NodeId, directory: &Directory, members: &Members) {
         if self.concluded.replace(directory.version()) == Some(directory.version()) {
             return;
         }
         let Self { noted, behind, told, by_all, .. } = self;
         noted.retain(|range, _| directory.range(*range).is_some());
-        // Of what is not noted here yet others tell once, too.
+        // Keep reports for ranges that are still behind, because peers send each report only once.
         told.retain(|range| noted.contains_key(&range) || behind.contains_key(&range));
         for (range, (_, noted)) in &*noted {
             told.hear(*range, here, *noted);
@@ -121,37 +124,38 @@ impl Logs {
 }
 
 impl Streams {
-    /// How far the log of a range must be applied before a session is served, because an earlier incarnation of this
-    /// node has told that it is.
+    /// Returns the commit timestamp that a replica must apply before it serves a session, because this node
+    /// reported it earlier. Zero once the replica is known to have caught up.
     pub(crate) fn log_told(&self, range: RangeId) -> CommitTimestamp {
         self.state().standing.logs.behind.get(&range).copied().unwrap_or_default()
     }
 
-    /// The same of all ranges in which it is not known to be.
+    /// Returns [`Self::reported_commit_ts`] for every range that may still be behind.
     pub(super) fn logs_told(&self) -> Vec<(RangeId, CommitTimestamp)> {
         let state = self.state();
         state.standing.logs.behind.iter().map(|(range, told)| (*range, *told)).collect()
     }
 
-    /// The nodes known to have a range's log up to here on disk, and applied. This one has.
+    /// Returns the nodes known to have synced and applied a range's log up to `at`. Always includes this
+    /// node.
     pub(crate) fn have_applied(&self, range: RangeId, at: CommitTimestamp) -> Vec<NodeId> {
         let mut nodes = BTreeSet::from([self.inner.node]);
         nodes.extend(self.state().standing.logs.told.have(range, at));
         nodes.into_iter().collect()
     }
 
-    /// What every replica has applied of the logs of the ranges here, as far as is known.
+    /// Returns the commit timestamps that all replicas are known to have applied.
     pub(crate) fn applied_by_all(&self) -> Arc<AppliedByAll> {
         Arc::clone(&self.state().standing.logs.by_all)
     }
 
-    /// Updates what every member has applied.
+    /// Recomputes [`Self::applied_by_all`].
     pub(crate) fn conclude_applied(&self, directory: &Directory) {
         let Standing { logs, members, .. } = &mut self.state().standing;
         logs.conclude(self.inner.node, directory, members);
     }
 
-    /// A node has told how far it has applied logs.
+    /// Records a peer's report of its applied commit timestamps.
     pub(super) fn hear_applied(&self, from: NodeId, logs: &[pb::AppliedLog]) {
         let mut state = self.state();
         for log in logs {
@@ -161,8 +165,8 @@ impl Streams {
         }
     }
 
-    /// What to tell of the logs of these ranges: what was noted after the noting of that number, and the number of the
-    /// last.
+    /// Returns the number of the last checkpoint, and the commit timestamps of `ranges` that were persisted
+    /// after checkpoint `after`.
     pub(super) fn logs_to_tell(
         &self,
         ranges: &BTreeSet<RangeId>,
@@ -182,14 +186,14 @@ impl Streams {
     }
 }
 
-/// Adds what is to be noted to a batch.
+/// Adds the rows for `updates` to a batch.
 pub(super) fn write(batch: &mut Batch, news: &BTreeMap<RangeId, CommitTimestamp>) {
     for (range, applied) in news {
         batch.put(Column::Node, key::node::applied(*range), encode(*applied));
     }
 }
 
-/// Its time and its node, 8 and 4 bytes, big-endian.
+/// Encodes the time (8 bytes) and the node (4 bytes), big-endian.
 fn encode(CommitTimestamp { time, node }: CommitTimestamp) -> Vec<u8> {
     time.0.to_be_bytes().into_iter().chain(node.0.to_be_bytes()).collect()
 }

@@ -1,11 +1,11 @@
-//! How long the next stretch or fold gathers deltas, by the size of the last one.
+//! Chooses the batching delay of the next stretch or fold from the size of the last one.
 //!
-//! Each stretch costs a message and a sync, and each fold a log entry. Large batches also keep the processor's caches
-//! warm. A node with few writes has CPU time to spare, so it passes them on early.
+//! Each stretch costs a message and a sync, and each fold a log entry. Large batches also keep the CPU caches
+//! warm. A node with few writes has CPU time to spare, so it sends them early.
 
 use std::time::Duration;
 
-/// Steps in ascending order: after a batch of at least so many deltas, the next one gathers for so long.
+/// Ascending steps of (minimum number of deltas in the last batch, delay of the next batch).
 #[derive(Clone, Copy)]
 pub(super) struct Batching([(usize, Duration); 2]);
 
@@ -17,17 +17,17 @@ pub(super) const FOLDS: Batching =
     Batching([(4, Duration::from_millis(20)), (128, Duration::from_millis(60))]);
 
 impl Batching {
-    /// The time to gather after a batch of so many deltas. `None`: they were few.
+    /// Returns the delay after a batch of this many deltas, or `None` after a small batch.
     pub(super) fn after(self, deltas: usize) -> Option<Duration> {
         self.0.into_iter().rfind(|(least, _)| deltas >= *least).map(|(_, time)| time)
     }
 
-    /// The shortest time that [`Self::after`] returns.
+    /// The shortest delay that [`Self::after`] returns.
     pub(super) const fn least(self) -> Duration {
         self.0[0].1
     }
 
-    /// The longest.
+    /// The longest delay that [`Self::after`] returns.
     pub(super) const fn most(self) -> Duration {
         self.0[1].1
     }

@@ -1,18 +1,19 @@
-//! How far this node stands with the streams it follows, noted durably and told to their origins; and what of each
-//! stream every node shows.
+//! Persists this node's progress on remote streams, reports it to their origins, and tracks the stable
+//! timestamps.
 //!
 //! ```text
-//!   W, V ─▶ noted: rows, synced ─▶ told with each pull ─▶ origin: least of all followers = Stable ─▶ with each stretch
-//!              │                                                                                       │
-//!              └─ after a restart: W is there again, and no session             tokens and pasts drop ◀─┘
-//!                 is served below V as it was told                              what is at or below it
+//!   W, V ─▶ persisted ─▶ reported with each pull ─▶ origin: minimum of all peers = stable ─▶ sent with each stretch
+//!               │                                                                               │
+//!               └─ after a restart: W is restored, and no             tokens and dependency  ◀──┘
+//!                  session is served below the reported V             sets omit stable deltas
 //! ```
 //!
-//! How far logs are applied is noted with it, and told in the same way (`logs`).
+//! The same checkpoint persists the applied commit timestamps ([`applied`]).
 //!
-//! A token that does not name what is stable relies on every node: so what was told of V holds over restarts. That
-//! is kept by refusing, or letting wait, causal requests of sessions until streams are there again as far as noted.
-//! W is noted beside it, so that this needs no other node. What is told lags behind by a second; nothing waits for it.
+//! A token that omits stable deltas relies on every node, so a reported V must hold across restarts. A
+//! restarted node therefore delays or refuses the causal requests of sessions until V has reached the
+//! checkpoint. W is persisted with V, so this needs no other node. The reported V lags by about a second, but
+//! no request waits for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,28 +33,30 @@ use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 
-/// How often it is looked whether there is something new to note.
+/// The interval between checkpoints. A checkpoint without changes writes nothing.
 const NOTE_EVERY: Duration = Duration::from_secs(1);
 
-/// How far a node stands, as its store says, and what it knows of others.
+/// This node's persisted progress, and the peers whose progress decides the stable timestamps.
 pub(super) struct Standing {
-    /// V of each origin, as noted. No session is served below it.
+    /// The persisted V of each origin. No session is served below it.
     noted: OriginTimestamps,
-    /// The highest origin timestamp of a delta of each origin that came, by the stream or by the log.
+    /// The highest origin timestamp of a delta received from each origin, through its stream or the log.
     heard: BTreeMap<NodeId, Timestamp>,
-    /// The ranges whose marks have risen over a delta since they were noted.
+    /// The ranges whose watermarks have passed a delta since the last checkpoint.
     risen: BTreeSet<RangeId>,
-    /// W as the store had it at the start, of ranges that are not open yet.
+    /// The watermarks of ranges that have not joined the streams yet, loaded from the store or inherited from
+    /// a parent.
     former: BTreeMap<RangeId, Vec<(NodeId, Timestamp)>>,
-    /// Every node shows each of these streams up to there.
+    /// For each origin, the timestamp up to which its stream is visible on every node.
     stable: OriginTimestamps,
-    /// The members of the ranges here in which there can be local writes.
+    /// The members of this node's ranges that allow local writes.
     pub(super) members: Members,
-    /// The other nodes among them; `None` while those of some range are unknown.
+    /// The other nodes among `members`. `None` while the members of some range are unknown.
     sharers: Option<BTreeSet<NodeId>>,
-    /// Nodes that have left for ever. They serve no session, so they do not count even while they are members.
+    /// Nodes that have left permanently. They serve no session, so they do not count even while they are
+    /// members.
     gone: BTreeSet<NodeId>,
-    /// How far logs are applied, here and elsewhere.
+    /// The applied commit timestamps of this node and its peers.
     pub(super) logs: Logs,
 }
 
@@ -92,12 +95,12 @@ impl Standing {
         Ok(standing)
     }
 
-    /// The nodes whose reports decide what is stable; `None` while some are unknown.
+    /// Returns the nodes whose reports decide the stable timestamp, or `None` while some are unknown.
     fn counted(&self) -> Option<impl Iterator<Item = NodeId>> {
         Some(self.sharers.as_ref()?.difference(&self.gone).copied())
     }
 
-    /// A delta of another node came.
+    /// Records that a delta has arrived, so that the next checkpoint covers it.
     pub(super) fn hear(&mut self, range: RangeId, origin: NodeId, position: Timestamp) {
         let heard = self.heard.entry(origin).or_default();
         if position > *heard {
@@ -106,39 +109,39 @@ impl Standing {
         self.risen.insert(range);
     }
 
-    /// The members of a range are not known here.
+    /// Marks the members of a range as unknown.
     pub(super) fn expect(&mut self, range: RangeId) {
         self.members.expect(range);
         self.logs.conclude_again();
         self.sharers = None;
     }
 
-    /// A child begins with the marks that its parent had for its keys.
+    /// Starts a child with the watermarks that its parent had for its keys.
     pub(super) fn inherit(&mut self, child: RangeId, marks: &[(NodeId, Timestamp)]) {
         self.former.entry(child).or_default().extend(marks);
         self.risen.insert(child);
     }
 
-    /// The replica of a range has left this node.
+    /// Stops counting the members of a range.
     pub(super) fn leave(&mut self, range: RangeId) {
         self.members.forget(range);
         self.logs.conclude_again();
         self.sharers = self.members.sharers(|_| true);
     }
 
-    /// Only these share a range with this node.
+    /// Overrides the set of nodes that share a range with this node.
     #[cfg(test)]
     pub(super) fn share_with(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         self.sharers = Some(nodes.into_iter().collect());
     }
 
-    /// W of a range, as noted by an earlier incarnation of this node.
+    /// Removes and returns the restored watermarks of a range.
     pub(super) fn take_former(&mut self, range: RangeId) -> Vec<(NodeId, Timestamp)> {
         self.former.remove(&range).unwrap_or_default()
     }
 }
 
-/// Notes and tells how far this node stands, for as long as it runs.
+/// Writes a checkpoint every [`PERSIST_INTERVAL`] until the node stops.
 pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
     let mut visits = Visits::default();
     loop {
@@ -148,7 +151,7 @@ pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
         let shares = |handle: &Replica| handle.has_streams() && handle.replica_count() > 1;
         let here = visits.next(&replicas).into_iter().filter(shares);
         let logs = here.map(|handle| (handle.id(), handle.group.applied_position().1)).collect();
-        // What cannot be noted now is not told yet.
+        // Progress is reported only after it is persisted, so a failure only delays the reports.
         if let Err(error) = streams.note(logs).await {
             tracing::warn!(%error, "how far local writes of other nodes are held cannot be noted");
             visits = Visits::default();
@@ -158,8 +161,8 @@ pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
 }
 
 impl Streams {
-    /// The log of a range, as applied here up to this index at least, names these members: they count from now on in
-    /// what is said to be everywhere. Only for ranges in which there can be local writes.
+    /// Sets the members of a range, according to its log at index `at` or later. Their reports then count
+    /// towards the stable timestamps. Only for ranges that allow local writes.
     pub(crate) fn know_members(
         &self,
         range: RangeId,
@@ -173,7 +176,7 @@ impl Streams {
         }
     }
 
-    /// Who the members of a range are is not known here yet.
+    /// Marks the members of a range as unknown, unless they are already set.
     pub(crate) fn expect_members(&self, range: RangeId) {
         let standing = &mut self.state().standing;
         if standing.members.of(range).is_none() {
@@ -181,12 +184,12 @@ impl Streams {
         }
     }
 
-    /// There are no local writes in a range: its members share nothing.
+    /// Ignores the members of a range that allows no local writes.
     pub(crate) fn expect_no_streams(&self, range: RangeId) {
         self.state().standing.leave(range);
     }
 
-    /// Notes what is new, and tells it from then on.
+    /// Persists the progress since the last checkpoint. Later pulls report it.
     async fn note(&self, logs: BTreeMap<RangeId, CommitTimestamp>) -> Result<(), Error> {
         let (shown, risen, logs, batch) = {
             let mut state = self.state();
@@ -200,7 +203,8 @@ impl Streams {
                 .filter(|(origin, shown)| *shown > noted.of(*origin))
                 .collect();
             let mut risen = std::mem::take(risen);
-            // Every range of these origins, also those without news: after a restart each must reach what is told.
+            // Include all ranges of these origins, even unchanged ones: after a restart each must reach the
+            // reported V.
             let is_told = |origin: NodeId| shown.iter().any(|(told, _)| *told == origin);
             let of_told =
                 |range: &&RangeId| state.marks.of_range(**range).any(|(origin, _)| is_told(origin));
@@ -229,7 +233,7 @@ impl Streams {
             state.standing.noted.raise(origin, shown);
         }
         state.standing.logs.noted(logs);
-        // A node that has left must not be found again with its earlier marks.
+        // A range may have left during the write. A later replica must not find its old watermarks.
         let gone: Vec<_> =
             risen.into_iter().filter(|range| !state.overlays.contains_key(range)).collect();
         drop(state);
@@ -237,7 +241,8 @@ impl Streams {
         Ok(())
     }
 
-    /// A range has left this node, and what was noted of it goes before any of its deltas does.
+    /// Deletes the persisted watermarks of a range that has left this node. This must precede the deletion of
+    /// its deltas.
     pub(super) fn forget_marks(&self, range: RangeId) {
         let mut batch = Batch::new();
         batch.delete(Column::Node, key::node::marks(range));
@@ -246,8 +251,8 @@ impl Streams {
         }
     }
 
-    /// What a session follows here of other nodes: what it says, and what it need not say because this node has told
-    /// that it shows it.
+    /// Returns `seen` plus the dependencies that a token may omit: this node's reported V and the stable
+    /// timestamps.
     pub(super) fn with_unsaid(&self, seen: &OriginTimestamps) -> OriginTimestamps {
         let mut all = seen.clone();
         let state = self.state();
@@ -256,21 +261,21 @@ impl Streams {
         all
     }
 
-    /// The same and, of this node's own stream, everything. For what ends all that its session has seen: shown
-    /// everywhere is not folded.
+    /// Like [`Self::with_implied`], plus all of this node's own writes. A log write that removes everything
+    /// its session has seen needs this, because a stable delta may still be unfolded.
     pub(crate) fn all_it_may_have_seen(&self, seen: &OriginTimestamps) -> OriginTimestamps {
         let mut all = self.with_unsaid(seen);
         all.raise(self.inner.node, self.state().frontier_of_writes());
         all
     }
 
-    /// A node reports how far it holds this node's stream.
+    /// Subscribes to the progress reports that peers send about this node's stream.
     pub(crate) fn told(&self) -> watch::Receiver<()> {
         self.inner.told.subscribe()
     }
 
-    /// The nodes known to have a local write on disk: of another origin's, it and this node; of this node's own, it
-    /// and those who have told so.
+    /// Returns the nodes known to have a local write on disk: its origin and this node. For this node's own
+    /// writes, also the subscribers that have reported it.
     pub(crate) fn holders(
         &self,
         keyspace: KeyspaceId,
@@ -293,7 +298,7 @@ impl Streams {
         holders.into_iter().collect()
     }
 
-    /// A node has told how far it stands with this node's stream.
+    /// Records a subscriber's progress on this node's stream.
     pub(super) fn hear(&self, from: NodeId, told: Told, keys: Arc<Spans<RangeId>>) {
         let mut state = self.state();
         state.followers.hear(from, told);
@@ -302,7 +307,7 @@ impl Streams {
         self.inner.told.send_replace(());
     }
 
-    /// How far every node shows a stream, as far as is known here.
+    /// Returns the timestamp up to which a stream is known to be visible on every node.
     pub(crate) fn stable(&self, origin: NodeId) -> Timestamp {
         let state = self.state();
         if origin != self.inner.node {
@@ -312,19 +317,19 @@ impl Streams {
         shown.unwrap_or_default().min(state.visible.of(origin))
     }
 
-    /// The same of all streams.
+    /// Returns [`Self::stable`] for all origins.
     pub(crate) fn all_stable(&self) -> OriginTimestamps {
         let mut stable = self.state().standing.stable.clone();
         stable.raise(self.inner.node, self.stable(self.inner.node));
         stable
     }
 
-    /// An origin says, or a relay of its stream, that every node shows it up to here.
+    /// Records a stable timestamp received from the origin or a relay.
     pub(super) fn learn_stable(&self, origin: NodeId, up_to: Timestamp) {
         self.state().standing.stable.raise(origin, up_to);
     }
 
-    /// What to tell an origin: how far its stream is held in these ranges, and shown as noted.
+    /// Returns the progress to report to an origin: the minimum W of `ranges`, and the persisted V.
     pub(super) fn to_tell(
         &self,
         origin: NodeId,
@@ -336,7 +341,7 @@ impl Streams {
 }
 
 impl State {
-    /// How far all followers of this node's stream hold it.
+    /// Returns the timestamp up to which all peers have stored this node's stream.
     pub(super) fn held_by_all(&self) -> Timestamp {
         match self.standing.counted() {
             Some(nodes) => self.followers.held_by_all(nodes),
@@ -352,7 +357,7 @@ fn position(row: &[u8]) -> Result<Timestamp, String> {
 
 const MARK_LEN: usize = 4 + 8;
 
-/// Each origin and its mark, 4 and 8 bytes, big-endian.
+/// Encodes each origin (4 bytes) and its watermark (8 bytes), big-endian.
 fn encode_marks(marks: impl Iterator<Item = (NodeId, Timestamp)>) -> Vec<u8> {
     let mark = |(origin, up_to): (NodeId, Timestamp)| {
         origin.0.to_be_bytes().into_iter().chain(up_to.0.to_be_bytes())
@@ -379,7 +384,7 @@ mod tests {
     use super::super::testing::{HERE, origins, streams};
     use super::*;
 
-    /// A keyspace is created, and written to at once.
+    /// A client creates a keyspace and writes to it immediately.
     #[tokio::test]
     async fn a_node_counts_from_when_a_range_that_names_it_opens() {
         let (known, new) = (NodeId(2), NodeId(3));

@@ -1,5 +1,5 @@
-//! Whether what a dependency set follows is here: the causes of a delta before it is shown, of a session before it
-//! reads or writes.
+//! Checks dependencies on Raft logs: those of a delta before it becomes visible, and those of a session
+//! before it reads or writes.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::Streams;
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 
-/// The replicas here that do not have yet what `past` follows of the logs.
+/// Returns the replicas on this node whose logs do not meet the dependencies yet.
 pub(crate) fn unmet_logs(replicas: &Replicas, past: &Dependencies) -> Vec<Replica> {
     if past.log.is_empty() && past.log_floor == CommitTimestamp::ZERO {
         return Vec::new();
@@ -20,7 +20,7 @@ pub(crate) fn unmet_logs(replicas: &Replicas, past: &Dependencies) -> Vec<Replic
     Logs::here(replicas).unmet(past).collect()
 }
 
-/// What `past` requires of a replica's log.
+/// Returns the entries that the dependencies require of one replica's log.
 pub(crate) fn demand_of(replicas: &Replicas, handle: &Replica, past: &Dependencies) -> Demand {
     Logs::here(replicas).demand(handle, past)
 }
@@ -30,11 +30,11 @@ fn has_start(handle: &Replica, record: &RangeRecord) -> bool {
     handle.record.keyspace == record.keyspace && handle.group.span().contains(record.span.start())
 }
 
-/// The logs of the replicas here, for questions about many dependencies.
+/// The logs of this node's replicas, for checking many dependency sets against one directory.
 struct Logs<'a> {
     replicas: &'a Replicas,
     directory: Arc<Directory>,
-    /// Looked up once the first dependency set asks for all of them.
+    /// All replicas on this node, loaded when a dependency set first needs them.
     all: OnceCell<Vec<Replica>>,
 }
 
@@ -50,7 +50,8 @@ impl<'a> Logs<'a> {
     fn unmet<'b>(&'b self, past: &'b Dependencies) -> Box<dyn Iterator<Item = Replica> + 'b> {
         let replicas = self.replicas;
         let is_placed = |range: RangeId| match self.directory.range(range) {
-            // No other replica here has the keys of a range that was never a child, or of one that is here.
+            // No other replica on this node has the keys of a range that was never a child, or of a range
+            // that is on this node.
             Some(record) if record.epoch == Epoch(1) => true,
             _ if replicas.get(range).is_some() => true,
             Some(record) => !self.is_in_parent(record),
@@ -72,7 +73,8 @@ impl<'a> Logs<'a> {
         Box::new(all.filter(move |handle| !has_logs(handle, self.demand(handle, past))).cloned())
     }
 
-    /// Whether the nearest replica here below a range still has its keys.
+    /// Whether the nearest preceding replica on this node still has the range's keys, because it has not
+    /// applied the split.
     fn is_in_parent(&self, record: &RangeRecord) -> bool {
         let Some(below) = KeySpan::new(&[], Some(record.span.start())) else { return false };
         let mut below = self.directory.ranges_in(record.keyspace, &below).rev();
@@ -89,8 +91,8 @@ impl<'a> Logs<'a> {
     }
 }
 
-/// The replicas here that do not have yet what an earlier incarnation of this node has told of their logs, so that no
-/// dependency set need say it.
+/// Returns the replicas that are behind the commit timestamp that this node reported earlier. Dependency sets
+/// may omit the entries up to that timestamp.
 pub(crate) fn behind_told(streams: &Streams, replicas: &Replicas) -> Vec<Replica> {
     let told = streams.logs_told().into_iter();
     let told = told.filter_map(|(range, told)| Some((replicas.get(range)?, told)));
@@ -101,7 +103,8 @@ pub(crate) fn behind_told(streams: &Streams, replicas: &Replicas) -> Vec<Replica
     .collect()
 }
 
-/// Whether a replica has what is demanded of its log and knows that nothing else can come below.
+/// Whether a replica has applied every entry up to the required commit timestamps. A closed timestamp can
+/// prove that no further entry precedes them.
 pub(crate) fn has_logs(handle: &Replica, Demand { own, floor }: Demand) -> bool {
     let needed = own.max(floor);
     let (at, applied) = handle.group.applied_position();
@@ -127,13 +130,16 @@ impl Streams {
     }
 }
 
-/// Follows what happens to a replica's base: what is folded leaves the overlay, and may let others be shown.
-/// [`Streams::open_range`](super::Streams::open_range) was called before a request could reach the replica.
+/// Follows a replica's base and members until the replica stops. A fold prunes the overlay, and may make
+/// other deltas visible.
+///
+/// [`Streams::open_range`](super::Streams::open_range) must be called before a request can reach the replica.
 pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handle: Replica) {
     let mut origins = handle.group.origins();
     let mut configuration = handle.group.configuration();
     let mut epoch = handle.record.epoch;
-    // What an earlier incarnation held, which nothing else may announce: the others may be out of reach.
+    // Expose the deltas that an earlier incarnation stored. If all peers are unreachable, nothing else
+    // triggers this.
     streams.show_what_may_be(&replicas);
     loop {
         let next = handle.group.applied_position().0.index + 1;
@@ -151,7 +157,7 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
                 let now = Arc::clone(&origins.borrow_and_update());
                 streams.folded(handle.id(), &now);
                 if std::mem::replace(&mut epoch, now.epoch) != now.epoch {
-                    // The keys that it gave away may belong elsewhere by now.
+                    // The range has split, and the child may already belong on other nodes.
                     replicas.reconcile.notify_one();
                 }
                 streams.show_what_may_be(&replicas);
@@ -172,7 +178,8 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
     }
 }
 
-/// The periodic job that requests the closed timestamps which hidden deltas depend on. No log entry may bring them.
+/// Returns the periodic job that requests the closed timestamps on which hidden deltas depend. An idle range
+/// may never apply an entry that unblocks them.
 pub(super) fn unblocker(streams: Streams, replicas: Arc<Replicas>) -> impl FnMut() {
     move || {
         let blocked = streams.blocked();
@@ -188,5 +195,5 @@ pub(super) fn unblocker(streams: Streams, replicas: Arc<Replicas>) -> impl FnMut
     }
 }
 
-/// How often a node looks whether a delta that waits for a closed timestamp may be shown.
+/// How often [`unblocker`] runs.
 pub(super) const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);

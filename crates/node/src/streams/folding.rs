@@ -1,12 +1,12 @@
-//! Folding: while this node leads a range, what its overlay holds goes into the range's log.
+//! Folding: proposes the deltas in an overlay to the Raft log, for each range that this node leads.
 //!
 //! ```text
 //!   overlay, W ─▶ cursor (rule) ─▶ segments ─▶ proposer ─▶ log ─▶ every base ─▶ F ─▶ overlays pruned
 //! ```
 //!
-//! One task for all ranges of the node, so that a range without writes costs nothing. It also proposes to admit the
-//! range's replicas as origins, and writes to the log that one has left once all of it is folded: the next leader finds
-//! the origin sealing and goes on.
+//! One task serves all ranges of the node, so an idle range costs nothing. The task also admits a range's
+//! first replicas as origins, and proposes `Sealed` once a stopped origin's deltas are all folded. After a
+//! leader change, the new leader finds the origin in the state `Sealing` and continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,44 +30,46 @@ use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 use crate::replica::quiescence::Visits;
 
-/// How long deltas gather before they are folded, and a new fold is looked for.
+/// The batching delay between a change of the streams and the next fold.
 const GATHER: Duration = Duration::from_millis(5);
-/// How often to look for what nothing announces: a new leadership, a replica that is no origin yet.
+/// How often to check for changes that send no notification: a new leadership, or a replica that is not an
+/// origin yet.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// While more ranges have deltas, these gather until the next look: otherwise each would get an entry of its own.
+/// If more ranges than this have deltas, folds wait for the next poll. Otherwise each delta would get its own
+/// entry.
 const PROMPT_MAX: usize = 32;
-/// Pause after a proposal that failed: a node that cannot propose learns so at once.
+/// The pause after a failed proposal. A node that cannot propose fails immediately, and would otherwise spin.
 const PAUSE: Duration = Duration::from_millis(50);
-/// For so long after a fold of many deltas, the next ones wait until their streams have reached the followers, so that
-/// folds can name them. It outlasts that wait and a batch.
+/// For this long after a large fold, deltas are folded only once their streams have reached the followers, so
+/// that the leader can send thin entries. The period covers that wait plus one batching delay.
 const BUSY_FOR: Duration = STREAMED_WITHIN.saturating_add(FOLDS.most());
-/// Deltas of one proposal, about. Two fit into an entry.
+/// The approximate size limit of one proposal. Two proposals fit into an entry.
 const BYTES_MAX: usize = 500 << 10;
-/// Proposals of one range under way at once.
+/// The maximum number of proposals in flight per range.
 const UNDER_WAY: usize = 4;
 
-/// A request wants the range's local writes up to these origin timestamps to be folded.
+/// A request to fold a range's deltas up to the given origin timestamps.
 pub(super) struct Need {
     range: RangeId,
     positions: OriginTimestamps,
     queued: oneshot::Sender<Result<(), Error>>,
 }
 
-/// What is under way of a range that is led here.
+/// The folding state of a range that this node leads.
 #[derive(Default)]
 struct Folds {
     token: Option<LeaderToken>,
     cursor: FoldCursor,
     under_way: usize,
-    /// Something was not applied: nothing more is proposed until nothing is under way, and it is later than this.
+    /// Set when a proposal fails. Proposals resume once none is in flight and this instant has passed.
     failed: Option<Instant>,
-    /// A change of the range's origins is under way.
+    /// A change of the range's origins is in flight.
     changing: bool,
-    /// The last proposal was large, so more deltas may wait.
+    /// The last proposal reached the size limit, so more deltas may be waiting.
     is_behind: bool,
     /// The number of deltas in the large proposals since the last small one. They count as one batch.
     batched: usize,
-    /// The range is busy: its deltas gather until then.
+    /// The end of a busy range's batching delay.
     gathers_until: Option<Instant>,
     /// When the last fold with many deltas was proposed.
     was_busy: Option<Instant>,
@@ -75,15 +77,16 @@ struct Folds {
 }
 
 enum Settled {
-    /// The deltas of a busy range have gathered long enough.
+    /// The batching delay of a busy range has ended.
     Gathered,
     Fold(RangeId, Result<LogPosition, Error>),
     Origins(RangeId, Result<LogPosition, Error>),
 }
 
 impl Streams {
-    /// Has local writes up to these origin timestamps proposed for folding by this node, which leads the range. When it
-    /// resolves the fold is ahead of all that is proposed after, and may still fail.
+    /// Proposes to fold the deltas up to the given origin timestamps. This node must lead the range.
+    ///
+    /// Resolves once the fold is queued ahead of all later proposals. The fold may still fail.
     pub(crate) async fn propose_fold(
         &self,
         range: RangeId,
@@ -96,7 +99,7 @@ impl Streams {
     }
 }
 
-/// Folds what this node's ranges have to fold.
+/// The task that folds the deltas of all ranges that this node leads.
 pub(crate) struct Folder {
     needs: mpsc::UnboundedReceiver<Need>,
 }
@@ -106,7 +109,7 @@ impl Folder {
         Self { needs }
     }
 
-    /// Folds for as long as the node runs.
+    /// Folds until the node stops.
     pub(crate) async fn run(mut self, streams: Streams, replicas: Arc<Replicas>) {
         let mut ranges: BTreeMap<RangeId, Folds> = BTreeMap::new();
         let mut settling = FuturesUnordered::new();
@@ -185,7 +188,7 @@ impl Folds {
         self.is_behind || !self.needs.is_empty()
     }
 
-    /// Proposes what there is to propose.
+    /// Proposes the origin changes and folds that are due, and answers the requests that they satisfy.
     fn step(&mut self, streams: &Streams, cluster: &Cluster, handle: &Replica) -> Vec<Settling> {
         let range = handle.id();
         let leadership = handle.group.leadership();
@@ -202,7 +205,7 @@ impl Folds {
         }
         let origins = Arc::clone(&handle.group.origins().borrow());
         let mut settling = Vec::new();
-        // What was applied and skipped, behind a gap say, is proposed again too.
+        // Resetting the cursor also retries segments that apply skipped, for example after a gap.
         if self.under_way == 0 {
             if !InjectedBug::FoldGap.is_on() {
                 self.cursor.reset();
@@ -213,7 +216,7 @@ impl Folds {
         let mut need = OriginTimestamps::default();
         let mut change = missing_origin(handle, &origins).map(Body::Admit);
         for origin in origins.iter().filter(|origin| origin.state == OriginState::Sealing) {
-            // An origin that is to stop reports by its stream when it has.
+            // A sealing origin reports through its stream where it stopped.
             let of = origin.admission();
             handle.group.wake();
             match streams.stopped_at(range, of) {
@@ -275,8 +278,8 @@ impl Folds {
     }
 }
 
-/// A first replica of the range that takes no local writes yet. Later ones are admitted by the controller, once every
-/// member counts them.
+/// Returns one of the range's first replicas that is not an origin yet. The controller admits later replicas,
+/// once every member counts them.
 fn missing_origin(handle: &Replica, origins: &[Origin]) -> Option<NodeId> {
     let configuration = Arc::clone(&handle.group.configuration().borrow());
     if !handle.has_streams() || configuration.at() > 0 {
@@ -289,7 +292,7 @@ fn missing_origin(handle: &Replica, origins: &[Origin]) -> Option<NodeId> {
 }
 
 impl Streams {
-    /// The ranges with deltas here that their bases do not have; none if there may be more than `most`.
+    /// Returns the ranges with unfolded deltas, or an empty set if there may be more than `most`.
     fn unfolded(&self, most: usize) -> BTreeSet<RangeId> {
         let State { overlays, unfolded, .. } = &mut *self.state();
         if unfolded.len() > most {
@@ -309,7 +312,7 @@ impl Streams {
     ) -> Vec<Segment> {
         let range = handle.id();
         if need.highest() > Timestamp::ZERO {
-            // This node's own stream stands still while nothing is written here.
+            // D does not advance by itself while this node accepts no writes.
             self.lift();
         }
         let mut state = self.state();

@@ -1,12 +1,12 @@
-//! As of when this node knows the streams of others, on its own monotonic clock.
+//! Sends nudges, and uses their replies to bound the staleness of this node's view of remote streams.
 //!
 //! ```text
-//!   nudge n sent ────────▶ origin: D                                  all it has acknowledged when n came
-//!        │                        │                                   is at or below D
-//!        └── age counts from here ┴─▶ stretch (.., D], answers n ──▶ held, shown
+//!   nudge n sent ────────▶ origin: D                                  every write acknowledged before n
+//!        │                        │                                   arrived is at or below D
+//!        └── age counts from here ┴─▶ stretch (.., D], answers n ──▶ stored, visible
 //! ```
 //!
-//! No clock but this node's own is in the argument, as with closed timestamps.
+//! As with closed timestamps, the bound depends only on this node's monotonic clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,28 +18,28 @@ use super::Streams;
 use crate::cluster::Cluster;
 use crate::host::tasks::spawn_detached;
 
-/// Nudges on their way, and what the last answer said.
+/// The nudges in flight to each origin, and its last reply.
 pub(super) struct Fresh {
-    /// Of the last nudge. They begin at the clock, which no earlier incarnation of this node has reached: an origin
-    /// that remembers a nudge of that incarnation answers none of these.
+    /// The number of the last nudge. Numbers start at the hybrid clock, above those of earlier incarnations.
+    /// So a reply to an earlier incarnation's nudge answers none of the current ones.
     number: u64,
-    /// When the last nudge of each origin left, or will.
+    /// When the last nudge to each origin was sent, or is scheduled.
     last: BTreeMap<NodeId, Instant>,
     sent: BTreeMap<NodeId, BTreeMap<u64, Instant>>,
     answers: BTreeMap<NodeId, Answered>,
 }
 
-/// All that an origin had acknowledged by then is positioned up to there.
+/// Every write that the origin had acknowledged at `as_of` is at or below `up_to`.
 #[derive(Clone, Copy)]
 struct Answered {
     as_of: Instant,
     up_to: Timestamp,
 }
 
-/// Nudges to one origin leave this far from each other at least; requests in between share the next one. So fewer
-/// are under way than are remembered, unless a round trip takes [`PACE`] times [`UNANSWERED_MAX`].
+/// The minimum interval between nudges to one origin. Requests in between share the next nudge. So all nudges
+/// in flight are tracked, unless a round trip takes [`PACE`] times [`UNANSWERED_MAX`].
 const PACE: Duration = Duration::from_millis(5);
-/// Unanswered nudges to one origin that are remembered.
+/// The maximum number of unanswered nudges that are tracked per origin.
 const UNANSWERED_MAX: usize = 64;
 
 impl Fresh {
@@ -52,7 +52,8 @@ impl Fresh {
         }
     }
 
-    /// When a nudge is to be sent for a request that comes now. `None`: one is about to be, for another request.
+    /// Schedules a nudge for a new request, and returns its send time. `None`: the request shares a scheduled
+    /// nudge.
     fn next(&mut self, origin: NodeId, now: Instant) -> Option<Instant> {
         let last = self.last.get(&origin).copied();
         if last.is_some_and(|last| last > now) {
@@ -66,7 +67,7 @@ impl Fresh {
     fn begin(&mut self, origin: NodeId, now: Instant) -> u64 {
         self.number += 1;
         let sent = self.sent.entry(origin).or_default();
-        // Never instead of an older one: the next answer may be to the oldest, and to no other.
+        // Never evict an older nudge: the next reply may answer only the oldest.
         if sent.len() < UNANSWERED_MAX {
             sent.insert(self.number, now);
         }
@@ -90,7 +91,7 @@ impl Fresh {
 }
 
 impl Streams {
-    /// Requests an origin's frontier, at once or together with other requests in a moment.
+    /// Requests an origin's frontier, immediately or within [`PACE`].
     pub(crate) fn nudge(&self, cluster: &Cluster, origin: NodeId) {
         if origin == self.inner.node {
             return;
@@ -109,12 +110,12 @@ impl Streams {
         });
     }
 
-    /// Numbers a nudge that is about to be sent.
+    /// Assigns a number to a nudge that is about to be sent.
     pub(super) fn begin_nudge(&self, origin: NodeId) -> u64 {
         self.state().fresh.begin(origin, Instant::now())
     }
 
-    /// A stretch that was taken in without a gap answers every nudge up to this number.
+    /// Records that a stretch, received without a gap, answers every nudge up to `number`.
     pub(super) fn answered(&self, origin: NodeId, number: u64, up_to: Timestamp) {
         let is_news = self.state().fresh.answered(origin, number, up_to);
         if is_news {
@@ -123,9 +124,11 @@ impl Streams {
         }
     }
 
-    /// As of when a read of the range misses nothing that another origin of it has acknowledged: of what is shown
-    /// if `shown`, else of what is held. The origin that is the oldest, and `None` for one that never answered, or
-    /// whose answer is not met here yet.
+    /// Returns the remote origin of `range` with the stalest view, and the instant of that view. A read
+    /// misses no write that a remote origin had acknowledged by then.
+    ///
+    /// The flag selects the visible deltas (V) over the stored ones (W). The instant is `None` if the origin
+    /// has never replied, or if this node has not reached the timestamp in its reply.
     pub(crate) fn as_of(&self, range: RangeId, shown: bool) -> Option<(NodeId, Option<Instant>)> {
         let state = self.state();
         let others = state.marks.taking_in(range).filter(|(origin, _)| *origin != self.inner.node);
@@ -155,7 +158,7 @@ mod tests {
         Fresh::new(Timestamp(1_000))
     }
 
-    /// As many readers as you like wait for one origin over a long round trip, and each answer is to an early one.
+    /// Many readers wait for one origin over a long round trip, so each reply answers an early nudge.
     #[test]
     fn an_answer_to_an_early_nudge_counts_however_many_have_left_since() {
         let (mut fresh, began) = (fresh(), Instant::now());
@@ -166,13 +169,13 @@ mod tests {
         }
         fresh.answered(ORIGIN, first + 10, Timestamp(70));
         assert_eq!(fresh.answers[&ORIGIN].as_of, at(10));
-        // What was forgotten is answered with what is remembered: older, never fresher than it was.
+        // The reply to an untracked nudge counts for the last tracked one, which can only overstate the age.
         fresh.answered(ORIGIN, first + 99, Timestamp(80));
         assert_eq!(fresh.answers[&ORIGIN].as_of, at(63));
         let next = fresh.begin(ORIGIN, at(200));
         fresh.answered(ORIGIN, next, Timestamp(90));
         assert_eq!(fresh.answers[&ORIGIN].as_of, at(200));
-        // A node in disorder may answer the last number there is.
+        // A faulty node may reply with the highest possible number.
         fresh.begin(ORIGIN, at(300));
         fresh.answered(ORIGIN, u64::MAX, Timestamp(95));
         assert_eq!(fresh.answers[&ORIGIN].as_of, at(300));
@@ -199,7 +202,7 @@ mod tests {
         assert_eq!(fresh.next(ORIGIN, at(2)), None);
         assert_eq!(fresh.next(NodeId(3), at(2)), Some(at(2)), "another origin");
         assert_eq!(fresh.next(ORIGIN, at(4)), None);
-        // That one has left, or is leaving.
+        // The scheduled nudge is due, so this request needs another.
         assert_eq!(fresh.next(ORIGIN, at(5)), Some(at(10)));
         assert_eq!(fresh.next(ORIGIN, at(30)), Some(at(30)));
     }

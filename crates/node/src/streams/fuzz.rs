@@ -1,4 +1,4 @@
-//! What other nodes say of streams of local writes.
+//! Fuzzes the pulls and stretches that peers send.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::{Streams, serve_pull};
 const OTHER: NodeId = NodeId(2);
 const RANGE: RangeId = RangeId(4);
 
-/// The local writes of a node that has taken some, of a range that another node is an origin of as well.
+/// A node with three writes of its own, in a range that has a second origin.
 fn node() -> Streams {
     let engine = MemoryEngine::open(&MemoryDisk::new()).expect("it is new");
     for position in [10, 20, 30] {
@@ -33,7 +33,7 @@ fn node() -> Streams {
     streams
 }
 
-/// In paused time, so that what waits for something to say takes none.
+/// Runs a future with paused time, so that idle timeouts expire immediately.
 fn wait<T>(future: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_time().start_paused(true).build().expect("it needs no system").block_on(future)
@@ -93,7 +93,7 @@ fn stretches() {
     fuzz([stretch(), refused].map(|stretch| stretch.encode_to_vec()), |bytes| {
         let Ok(mut stretch) = pb::Stretch::decode(bytes) else { return false };
         for delta in &mut stretch.deltas {
-            // With its checksum, which any node can compute.
+            // Fix up the checksum, as any peer could.
             let body = &delta[..delta.len().saturating_sub(8)];
             *delta = [body, &xxh3_64(body).to_le_bytes()].concat().into();
         }
@@ -107,7 +107,7 @@ fn stretches() {
             streams.hear_stopped(OTHER, &stretch.stopped);
             streams.answered(OTHER, stretch.nudge, Timestamp(stretch.to));
             let _ = (streams.stable(OTHER), streams.to_tell(OTHER, &ranges));
-            // Another node has it relayed.
+            // Relay the stream to a third node.
             serve_pull(&streams, NodeId(3), pull(OTHER)).await;
             taken.is_ok()
         })

@@ -17,7 +17,7 @@ pub(super) struct Overlays {
 }
 
 impl Overlays {
-    /// The memory that all deltas take.
+    /// Returns the memory that all deltas use.
     pub(super) fn bytes(&self) -> usize {
         self.other_bytes + self.borrowed.map_or(0, |range| self.bytes_of(range))
     }
@@ -27,7 +27,7 @@ impl Overlays {
         self.by_range.get_mut(range)
     }
 
-    /// The overlay of a range, which is created if necessary.
+    /// Returns the overlay of a range, and creates it if necessary.
     pub(super) fn open(&mut self, range: RangeId) -> &mut Overlay {
         self.switch_to(range);
         self.by_range.entry(range).or_default()

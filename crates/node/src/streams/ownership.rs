@@ -1,12 +1,12 @@
-//! Which replica here holds the local writes of which keys.
+//! Maps each key to the replica on this node that holds its deltas.
 //!
 //! ```text
 //!   parent [a, z) ── split at m ──▶ parent [a, m), gap [m, z) ── the child opens ──▶ parent, child
 //! ```
 //!
-//! A gap lasts a moment if the parent applied the split, and until the child's snapshot arrives if it did not. Its
-//! unfolded deltas are unclaimed, and stay in the store. The node still sends its own, and calls nothing stable,
-//! because it does not know the child's members.
+//! A gap is brief if the parent applied the split. Otherwise it lasts until the child's snapshot arrives. The
+//! unfolded deltas in a gap are unclaimed, and stay in the store. The node still sends its own deltas, but
+//! reports nothing as stable, because it does not know the child's members.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -17,17 +17,17 @@ use latitude_types::{Key, KeySpan, KeyspaceId, NodeId, RangeId, RoutingKey, Time
 
 use super::{State, Streams};
 
-/// Stands for the range of keys without a replica here.
+/// A placeholder range for keys that have no replica on this node.
 pub(super) const NOWHERE: RangeId = RangeId(u64::MAX);
 
-/// The owner of some keys at this node.
+/// The owner of a key span on this node.
 #[derive(Clone, Debug)]
 pub(super) enum Owner {
     Range(RangeId),
     Gap {
-        /// The store has this node's own deltas above this.
+        /// The store has all of this node's own deltas above this origin timestamp.
         own_above: Option<Timestamp>,
-        /// The parent's watermarks when it gave the keys away.
+        /// The parent's watermarks at the time of the split.
         marks: Vec<(NodeId, Timestamp)>,
     },
 }
@@ -41,7 +41,7 @@ impl Owner {
     }
 }
 
-/// Stored deltas that are in no overlay, because no replica with their keys takes part in the streams yet.
+/// Stored deltas that are in no overlay, because no replica with their keys has joined the streams yet.
 #[derive(Default)]
 pub(super) struct Unclaimed(BTreeMap<KeyspaceId, BTreeMap<Key, Vec<Arc<Delta>>>>);
 
@@ -64,12 +64,12 @@ impl Unclaimed {
 }
 
 impl Streams {
-    /// The range here in which a request would begin.
+    /// Returns the range on this node in which a request starts.
     pub(crate) fn range_at(&self, keyspace: KeyspaceId, at: RoutingKey<'_>) -> Option<RangeId> {
         self.state().owner(keyspace, at)?.range()
     }
 
-    /// Gives up gaps and unclaimed deltas, except where a replica with their keys may still open.
+    /// Discards gaps and unclaimed deltas, except where `may_open` expects a replica for their keys.
     pub(crate) fn give_up_all_but(&self, may_open: impl Fn(KeyspaceId, &KeySpan) -> bool) {
         let mut state = self.state();
         let State { owners, unclaimed, kept, .. } = &mut *state;
@@ -106,12 +106,12 @@ impl State {
         }
     }
 
-    /// The range here that has a key now, or [`NOWHERE`].
+    /// Returns the range that currently owns a key on this node, or [`NOWHERE`].
     pub(super) fn range_of(&self, keyspace: KeyspaceId, key: &[u8]) -> RangeId {
         self.owners.at(keyspace, key).and_then(Owner::range).unwrap_or(NOWHERE)
     }
 
-    /// A replica here has these keys.
+    /// Makes `range` the owner of `span`.
     pub(super) fn claim(&mut self, range: RangeId, keyspace: KeyspaceId, span: &KeySpan) {
         // A child may open before its parent has reported the split.
         if let Some(Owner::Range(parent)) = self.owners.at(keyspace, span.start()) {
@@ -130,7 +130,8 @@ impl State {
         }
     }
 
-    /// A range has no keys from `end` on. This precedes every later fold of it, which says nothing about those keys.
+    /// Moves a range's keys from `end` onwards into a gap. This must precede the range's later folds, which
+    /// do not cover those keys.
     pub(super) fn shrink(&mut self, range: RangeId, end: &[u8]) {
         let Some((keyspace, span)) =
             self.keys.get_mut(&range).filter(|(_, span)| span.contains(end))
@@ -149,14 +150,15 @@ impl State {
         let moved = self.overlays.get_mut(&range).map(|overlay| overlay.split_off(end));
         moved.into_iter().flatten().for_each(|delta| self.unclaimed.insert(delta));
         self.kept.share(range, NOWHERE);
-        // A refusal may have been about the other keys, and then no fold of this range would end it.
+        // A refusal may have concerned the child's keys. No fold of this range would then clear it.
         self.refused_below.retain(|(_, refused), _| *refused != range);
         self.splits += 1;
         self.own_changes += 1;
         self.count_gaps();
     }
 
-    /// The replica of a range has left. If it never opened, its deltas stay unclaimed: a later replica may need them.
+    /// Releases the keys of a replica that has left. If it never opened, its deltas stay unclaimed, because a
+    /// later replica may need them.
     pub(super) fn release(&mut self, range: RangeId) {
         let Some((keyspace, span)) = self.keys.remove(&range) else { return };
         self.owners.clear(keyspace, &span);
@@ -167,7 +169,7 @@ impl State {
         self.owners.iter().any(|(.., owner)| owner.range().is_none())
     }
 
-    /// Nothing is stable while there is a gap.
+    /// Treats the gaps as one range with unknown members, so that nothing is stable while a gap exists.
     pub(super) fn count_gaps(&mut self) {
         match self.has_gaps() {
             true => self.standing.expect(NOWHERE),
@@ -191,7 +193,7 @@ mod tests {
     const PARENT: RangeId = RangeId(3);
     const CHILD: RangeId = RangeId(4);
 
-    /// A node with an unfolded write of the key `k` at 10.
+    /// A node with an unfolded write of the key `k` at origin timestamp 10.
     fn node() -> Streams {
         let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
         engine.write(row(HERE, PARENT, 10)).unwrap();
@@ -231,7 +233,7 @@ mod tests {
         assert_eq!(unfolded(&streams), [0, 1]);
     }
 
-    /// The origin may have acknowledged the write as being on this disk, and be lost.
+    /// The origin may have counted this node's copy when it acknowledged the write, and then been lost.
     #[tokio::test]
     async fn after_a_restart_a_stored_delta_is_held_and_relayed_without_a_noted_mark() {
         let other = NodeId(2);

@@ -10,11 +10,13 @@ use super::{Inner, State, Streams, folded_of, receiving};
 use crate::replica::handle::Replica;
 
 impl Streams {
-    /// A replica of the range is open here, with such a base. It takes part in the streams of local writes if this node
-    /// is an origin of the range, or if the range is new (`is_new`); else from when it is one, or
-    /// [leads](Streams::lead). Before that its old base would hold up what this node shows of all ranges.
+    /// Registers a replica that has opened with the base `origins`.
     ///
-    /// [`Streams::track_members`] was called for it, and no client can write to it yet.
+    /// The replica joins the streams immediately if this node is an origin of the range, or if `is_new`.
+    /// Otherwise it joins when this node becomes an origin or [the leader](Streams::on_leader). Until then
+    /// its outdated base would hold back V for all ranges.
+    ///
+    /// The caller has called [`Streams::track_members`], and clients cannot write to the replica yet.
     pub(crate) fn open_range(&self, range: RangeId, origins: &Arc<Origins>, is_new: bool) {
         let mut state = self.state();
         state.claim(range, origins.keyspace, &origins.span);
@@ -24,14 +26,14 @@ impl Streams {
         }
     }
 
-    /// Records the range's members, as the replica's log has them.
+    /// Records the range's members according to the replica's log.
     pub(crate) fn track_members(&self, handle: &Replica) {
         let configuration = Arc::clone(&handle.group.configuration().borrow());
         let members = configuration.members();
         if !handle.has_streams() {
             self.expect_no_streams(handle.id());
         } else if members.is_empty() {
-            // Not even the range's first entry is applied.
+            // The replica has not applied the range's first entry yet.
             self.expect_members(handle.id());
         } else {
             let nodes = members.into_iter().map(|member| member.node);
@@ -43,17 +45,17 @@ impl Streams {
         origins.iter().any(|origin| origin.node == self.inner.node)
     }
 
-    /// Whether the replica of a range here takes no part in streams yet.
+    /// Whether the range's replica has yet to join the streams.
     pub(crate) fn is_apart(&self, range: RangeId) -> bool {
         self.state().apart.contains(&range)
     }
 
-    /// This node leads the range, and is to fold what its origins take.
+    /// Joins the streams because this node leads the range, and must fold the deltas of its origins.
     pub(crate) fn lead(&self, range: RangeId, origins: &Arc<Origins>) {
         self.take_part(&mut self.state(), range, origins);
     }
 
-    /// Begins to hold and to show the local writes of a range.
+    /// Starts to store and expose the deltas of a range. Does nothing if the range has already joined.
     fn take_part(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {
         let here = self.inner.node;
         if !state.apart.remove(&range) {
@@ -69,7 +71,7 @@ impl Streams {
             kept.stored(delta.origin, range, delta.position);
             let is_known = origins.iter().any(|origin| origin.node == delta.origin);
             if !is_known && delta.admitted <= origins.stamp {
-                // Its origin was removed: the base has it.
+                // The origin was removed, so the base already includes this delta.
                 removed.insert((range, delta.origin));
                 continue;
             }
@@ -84,16 +86,18 @@ impl Streams {
             }
             overlay.insert(delta);
         }
-        // What this node takes in it comes after all that it has taken so far.
+        // This node's future writes in the range are above its last write in any range.
         kept.expect(here, range, last_write.next());
         folded.remove(&range);
         state.unfolded.insert(range);
         self.fold(state, range, origins);
-        // Every delta up to these marks was synced before the mark was noted, and those that have gone since are
-        // folded: a delta is dropped after the batch that folds it was written to the same write-ahead log.
+        // Every delta up to a restored watermark was synced before the watermark was persisted. Deltas
+        // deleted since then are in the base, because a deletion follows its fold in the same write-ahead
+        // log.
         let State { marks, standing, .. } = state;
-        // A node reports a delta as held before it notes the mark. Stretches are stored in order and only folded rows
-        // go, so the last row proves the mark. Rows of an earlier replica are below the fold of this node's admission.
+        // A node reports a delta as held before it persists the watermark, so the last stored row also counts
+        // as a watermark. This is safe because stretches are stored in order and only folded rows are
+        // deleted. Rows of an earlier replica are below the fold of this node's admission.
         let proving =
             origins.iter().filter(|of| of.state < OriginState::Sealed && self.is_among(origins));
         let proved = proving.map(|of| (of.node, stored.of(of.node)));
@@ -101,14 +105,15 @@ impl Streams {
             let folded = marks.of(range, origin).unwrap_or_default();
             marks.lift(range, origin, folded, noted);
         }
-        // What an earlier incarnation has dropped is folded.
+        // An earlier incarnation may have deleted any folded delta.
         state.keep_own_above(range, folded_of(origins, here));
         self.tell();
     }
 
-    /// The replica of a range cannot be opened here. This node takes nothing in it, but what it took goes on to the
-    /// others: the store has all of that that the base does not. Unless they are told so, they wait for it, and
-    /// show nothing of this node in any range (B13).
+    /// Keeps this node's stream available for a range whose replica failed to open.
+    ///
+    /// The node accepts no writes in the range, but the store has all its earlier writes that the base lacks.
+    /// If it stopped sending them, its V would stall on all peers, for all ranges (B13).
     pub(crate) fn cannot_open(&self, range: RangeId) {
         match Reader::new(range, &*self.inner.engine) {
             Ok(base) => {
@@ -124,7 +129,7 @@ impl Streams {
         }
     }
 
-    /// The replica has left this node.
+    /// Discards the state of a replica that has left this node.
     pub(crate) fn close_range(&self, range: RangeId) {
         let mut state = self.state();
         state.overlays.close(range);
@@ -148,10 +153,10 @@ impl Streams {
         self.tell();
     }
 
-    /// The base of a range has folded so far; every later snapshot shows it.
+    /// Records the fold progress of a range's base. Every later snapshot includes those folds.
     ///
-    /// Called by the task that follows the base, and before anything is concluded from which origins there are: an
-    /// answer that follows an origin's admission must not be given without it (pitfall 12).
+    /// [`follow_base`](super::follow_base) calls this. So does any request that relies on the set of origins:
+    /// a reply that depends on an origin's admission must account for that origin (pitfall 12).
     pub(crate) fn folded(&self, range: RangeId, origins: &Arc<Origins>) {
         let mut state = self.state();
         match state.apart.contains(&range) && self.is_among(origins) {
@@ -166,7 +171,7 @@ impl Streams {
         }
         let State { overlays, marks, visible, folded, standing, stopped, removed, .. } = state;
         let Some(overlay) = overlays.get_mut(&range) else { return };
-        // A late report brings nothing new; and an origin that has stopped must not seem to go on.
+        // Ignore an outdated base, which could make a sealed origin appear active.
         if folded.get(&range).is_some_and(|known| known.at >= origins.at) {
             return;
         }
@@ -197,7 +202,7 @@ impl Streams {
         self.tell();
     }
 
-    /// Counts how long the writes taken here that are folded now were on their way into the log.
+    /// Records the fold latency of this node's own deltas that `origins` has folded.
     fn observe_folded(&self, overlay: &Overlay, origins: &[Origin]) {
         let Inner { node, clock, folded_after, .. } = &*self.inner;
         let Some(own) = origins.iter().find(|origin| origin.node == *node) else { return };

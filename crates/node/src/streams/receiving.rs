@@ -1,14 +1,14 @@
-//! Following the streams of local writes of other nodes.
+//! Subscribes to the streams of other origins, and stores their deltas.
 //!
 //! ```text
-//!   subscriber                                              origin, or a relay while the origin is not heard
-//!   pull, pull, pull … (several under way) ───────────────▶ waits until there is something to say
+//!   subscriber                                              origin, or a relay while the origin is unreachable
+//!   pull, pull, pull … (several in flight) ───────────────▶ waits for deltas, a nudge or the idle timeout
 //!   stored, synced ─▶ W, then V            ◀─────────────── stretch (from, to], up to D or the relay's W
 //! ```
 //!
-//! A stretch says where it begins, so nothing rests on a connection or on who sends it: a stretch behind a gap
-//! lifts nothing, and a node in doubt subscribes again from what it holds (INV-6). That several pulls are
-//! under way keeps a stretch from waiting for the round trip of the one before.
+//! Each stretch names its start, so safety depends on neither the connection nor the sender. A stretch that
+//! follows a gap does not advance W, and the node subscribes again from its watermark (INV-6). Several pulls
+//! are in flight, so that a stretch need not wait for the round trip of the previous one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,28 +30,28 @@ use super::{State, Streams};
 use crate::cluster::Cluster;
 use crate::replica::Replicas;
 
-/// Pulls under way to one origin.
+/// The number of pulls in flight per subscription.
 const PULLS: u32 = 8;
-/// The least and the longest time for which a sender gathers.
+/// The minimum and maximum batching delay that a subscriber requests.
 const GATHER_MS: (u32, u32) = (2, 100);
-/// Pause after a failure, and between looks for something to subscribe to.
+/// The pause between subscription attempts.
 const PAUSE: Duration = Duration::from_millis(50);
-/// For so long a subscription does without what the origin has refused.
+/// A subscription omits the ranges that the origin refused for this long.
 const SKIPPED_FOR: Duration = Duration::from_secs(1);
-/// A relay that brings nothing for so long is left.
+/// A subscriber leaves a relay that makes no progress for this long.
 const RELAY_SILENT_MAX: Duration = Duration::from_secs(1);
-/// For so long a relay is followed that brings some of the ranges only. The others have their turns after it, and that
-/// of the origin takes a while if it is not heard.
+/// A subscriber stays this long with a relay that serves only some of the ranges. It then tries the other
+/// senders in turn, and the attempt at an unreachable origin is slow.
 const RELAY_OF_SOME_FOR: Duration = Duration::from_secs(3);
 
-/// Follows the streams of all other nodes, for as long as the node runs.
+/// Starts a subscription task for every other node, until this node stops.
 pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
     let mut changes = replicas.cluster.catalog.watch();
     let mut followed = BTreeSet::new();
     loop {
         let here = replicas.cluster.node().ok();
         let directory = replicas.cluster.catalog.current();
-        // What those that have left took may still be on its way, from others.
+        // Include nodes that have left, because relays may still have their deltas.
         for node in directory.nodes().chain(directory.gone_nodes()).map(|node| node.id) {
             if Some(node) != here && followed.insert(node) {
                 let follow = follow(streams.clone(), Arc::clone(&replicas), node);
@@ -64,10 +64,10 @@ pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
     }
 }
 
-/// Follows the stream of one node: as it sends it itself or, while it is not heard, as others hold it.
+/// Follows one origin's stream: directly, or through relays while the origin is unreachable.
 async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
     let mut turn = 0;
-    // What each node has refused the last time: it is not asked for that the next time.
+    // The ranges that each sender last refused. The next subscription at that sender omits them.
     let mut refusals: BTreeMap<NodeId, BTreeSet<RangeId>> = BTreeMap::new();
     loop {
         let ranges = wanted(&streams, origin);
@@ -75,7 +75,7 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
             true => Vec::new(),
             false => relays(&replicas, origin, &ranges),
         };
-        // The origin has its turn too: whether it lives is known late.
+        // The origin stays in the rotation, because liveness information lags.
         let (via, mut ranges) = match turn % (relays.len() + 1) {
             0 => (origin, ranges),
             relay => relays[relay - 1].clone(),
@@ -89,14 +89,15 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
                 subscribe(&streams, &replicas, Stream { origin, via, ranges, skipped }).await;
             let mut state = streams.state();
             if state.splits != splits {
-                // Readers of the child wait for its stream, and a refusal may have been about other keys.
+                // Subscribe again immediately: readers of the child wait for its stream. A refusal may have
+                // concerned other keys.
                 state.refused_below.retain(|(of, _), _| *of != origin);
                 turn -= 1;
                 continue;
             }
             match ended {
                 Ok(Some(mut refused)) => {
-                    // The rest can be had there, at once.
+                    // Retry the same sender with the remaining ranges.
                     refused.extend(left_out);
                     refusals.insert(via, refused);
                     turn -= 1;
@@ -109,13 +110,13 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
     }
 }
 
-/// The ranges here of which the node is an origin, as far as their bases say, and whose stream it can send from
-/// where they are: below what it still has the base must come first, by the log.
+/// Returns the ranges to subscribe to at `origin`. Omits a range whose watermark is below the deltas that the
+/// origin retains: its base must catch up from the log first.
 fn wanted(streams: &Streams, origin: NodeId) -> BTreeSet<RangeId> {
     streams.state().followable(origin).collect()
 }
 
-/// The other nodes that are heard and have some of these ranges, with those ranges; the nearest first.
+/// Returns the reachable nodes that can relay some of `ranges`, each with those ranges, nearest first.
 fn relays(
     replicas: &Replicas,
     origin: NodeId,
@@ -129,7 +130,7 @@ fn relays(
         .filter(|node| *node != origin && Some(*node) != here && replicas.cluster.is_live(*node))
         .map(|node| {
             let has = |range: &RangeId| {
-                // A child without a record has the members that it was opened with.
+                // A child that is not in the directory yet has the members that it was opened with.
                 let record = directory
                     .range(*range)
                     .cloned()
@@ -144,20 +145,17 @@ fn relays(
     relays
 }
 
-/// What to subscribe to.
+/// A subscription to the stream of `origin`, served by `via`.
 struct Stream {
     origin: NodeId,
     via: NodeId,
     ranges: BTreeSet<RangeId>,
-    /// Wanted too, and refused there a moment ago.
+    /// Ranges that are omitted because the sender recently refused them.
     skipped: BTreeSet<RangeId>,
 }
 
 impl Stream {
-    /// Whether this is still what to ask that node for.
-    ///
-    /// - `since`: the subscription began.
-    /// - `risen`: the stream last came further.
+    /// Whether the subscription should continue. It started at `since`, and last advanced at `progressed`.
     fn is_wanted(
         &self,
         streams: &Streams,
@@ -168,7 +166,7 @@ impl Stream {
         let Self { origin, via, ranges, skipped } = self;
         if via != origin {
             let wanted = wanted(streams, *origin);
-            // Others have their turns too: a relay may be in need of one itself, or lack some of the ranges.
+            // Rotate to other senders: this relay may depend on a relay itself, or lack some of the ranges.
             return ranges.is_subset(&wanted)
                 && !cluster.is_live(*origin)
                 && risen.elapsed() < RELAY_SILENT_MAX
@@ -185,8 +183,8 @@ impl Stream {
     }
 }
 
-/// One subscription to a stream, until it breaks, or something else is wanted, or some of it is refused: then the
-/// ranges that are not to be asked for again.
+/// Runs one subscription until it fails, becomes outdated or is refused. After a refusal, returns the ranges
+/// to omit from the next attempt.
 async fn subscribe(
     streams: &Streams,
     replicas: &Replicas,
@@ -198,7 +196,7 @@ async fn subscribe(
     streams.leave_out_what_is_gone(origin, ranges);
     let mut subscribed = streams.subscribed(origin, ranges);
     if subscribed.len() < ranges.len() {
-        // A replica has just left.
+        // A replica has just left this node.
         return Ok(None);
     }
     let subscription = replicas.host.random.lock().next_u64();
@@ -251,7 +249,7 @@ async fn subscribe(
 }
 
 impl Streams {
-    /// What is folded here is not asked for if the origin has refused it, or if it is too old to be relayed.
+    /// Skips the folded part of the stream if the origin has refused it, or if it is too old to be relayed.
     fn leave_out_what_is_gone(&self, origin: NodeId, ranges: &BTreeSet<RangeId>) {
         let old = self.inner.clock.hybrid().peek().ms().saturating_sub(RELAYED_MS);
         let mut state = self.state();
@@ -263,12 +261,13 @@ impl Streams {
         }
     }
 
-    /// What to subscribe to, and from where.
+    /// Returns the ranges of a first pull, each with its key span and starting timestamp.
     fn subscribed(&self, origin: NodeId, ranges: &BTreeSet<RangeId>) -> Vec<pb::SubscribedRange> {
         let state = self.state();
         let held = |range: &RangeId| state.marks.of(*range, origin).unwrap_or_default().0;
         let furthest = ranges.iter().map(held).max().filter(|_| InjectedBug::LiftOverGap.is_on());
-        // Also where the base is further: what is stored without a gap can be relayed.
+        // Start where the stream ended, even if the base is ahead: only an interval without gaps can be
+        // relayed.
         let streamed = |range| state.marks.kept(range, origin).unwrap_or_default().1.0;
         let after = |range| furthest.unwrap_or_else(|| streamed(range));
         let subscribed = |range: &RangeId| {
@@ -284,8 +283,9 @@ impl Streams {
         ranges.iter().filter_map(subscribed).collect()
     }
 
-    /// A node does not have a stream from where it ends here, in some ranges. Those that it is not to be asked for
-    /// again: the others are followed from where it has them, because the base here has what is before.
+    /// Handles a sender's refusal of ranges whose next deltas it does not have. A range resumes at the
+    /// sender's first delta if its base covers the gap. Returns the other ranges, which the next subscription
+    /// must omit.
     pub(super) fn refused(
         &self,
         origin: NodeId,
@@ -308,7 +308,7 @@ impl Streams {
         skipped
     }
 
-    /// Stores the rows of a stretch that are news, durably, and returns their deltas.
+    /// Stores and syncs the new rows of a stretch, and returns their deltas.
     async fn store_wanted(
         &self,
         ranges: &BTreeSet<RangeId>,
@@ -329,8 +329,8 @@ impl Streams {
         Ok(rows.into_iter().map(|(delta, _)| delta).collect())
     }
 
-    /// Takes in a stretch of another node's stream: stored and synced first, then held, then it counts. `false`
-    /// if there is a gap before it.
+    /// Syncs the deltas of a stretch, adds them to the overlays, and then advances W. Returns `false` if a
+    /// gap precedes the stretch.
     pub(super) async fn take_in(
         &self,
         origin: NodeId,
@@ -354,10 +354,10 @@ impl Streams {
         let deltas = self.store_wanted(ranges, from, rows).await?;
         let mut state = self.state();
         if via == origin && state.cut_off.contains(&origin) {
-            // The leader has been told how much of it is held here.
+            // This node has reported its final watermark for the origin to the leader.
             return Err(damaged(format!("{origin} has left the cluster")));
         }
-        // By key, and only now: a range may have split during the sync.
+        // Look up the ranges by key after the sync, because a range may have split during it.
         let placed =
             |delta: Arc<Delta>| (state.range_of(delta.keyspace, delta.key.as_bytes()), delta);
         let deltas: Vec<_> = deltas.into_iter().map(placed).collect();
@@ -370,7 +370,7 @@ impl Streams {
             kept.stored(origin, range, delta.position);
             standing.hear(range, origin, delta.position);
             let is_folded = |mark: Timestamp| delta.position <= mark;
-            // The base may be past it, or the replica have gone.
+            // The base may have folded the delta, or the replica may have left.
             let mark = marks.of(range, origin);
             if mark.is_some_and(is_folded) {
                 Mark::StreamBehindLog.hit();
@@ -399,25 +399,25 @@ impl Streams {
     }
 }
 
-/// What must be here before a delta is shown. An origin may have been admitted again by an entry that is not applied
-/// here yet: then that as well.
+/// Returns the dependencies that must be met before a delta is visible. They include the origin's
+/// readmission, if this replica has not applied that entry yet.
 pub(super) fn causes(delta: &Delta, origins: &[Origin]) -> Dependencies {
     let mut past = delta.past.clone();
     let is_news = |origin: &Origin| origin.node == delta.origin && origin.admitted < delta.admitted;
     if origins.iter().any(is_news) {
-        // A range that is served here is known by its number alone.
+        // The epoch does not matter: a range on this node is identified by its id alone.
         past.add_log(delta.range, Epoch(1), delta.admitted);
     }
     past
 }
 
 impl State {
-    /// Whether the base of a range knows an origin, and is not behind what the origin has said that it keeps.
+    /// Whether the range knows `origin`, and its watermark is not below the deltas that the origin retains.
     pub(super) fn can_follow(&self, origin: NodeId, range: RangeId) -> bool {
         self.marks.of(range, origin).is_some_and(|mark| self.is_offered(origin, range, mark))
     }
 
-    /// The ranges that can follow an origin, in order.
+    /// Returns the ranges that can follow `origin`, in ascending order.
     fn followable(&self, origin: NodeId) -> impl Iterator<Item = RangeId> {
         let marks = self.marks.of_origin(origin);
         marks
@@ -429,12 +429,12 @@ impl State {
         self.refused_below.get(&(origin, range)).is_none_or(|least| from >= *least)
     }
 
-    /// Whether a delta of another node is news to the store: its range is here, knows the origin, and its stream has
-    /// not come so far. If the base has it already, it is stored to be relayed.
+    /// Whether a remote delta should be stored: its range is subscribed, knows the origin, and has not
+    /// received the stream this far. A delta that is already folded is still stored, for relaying.
     fn wants(&self, subscribed: &BTreeSet<RangeId>, from: Timestamp, delta: &Delta) -> bool {
         let range = self.range_of(delta.keyspace, delta.key.as_bytes());
         let kept = self.marks.kept(range, delta.origin).filter(|_| subscribed.contains(&range));
-        // After a restart a stored row counts as proof of all before it.
+        // Store nothing after a gap: a restart treats a stored row as proof that all earlier deltas arrived.
         let follows = self.marks.of(range, delta.origin).is_some_and(|mark| from <= mark);
         follows && kept.is_some_and(|(_, streamed)| delta.position > streamed)
     }

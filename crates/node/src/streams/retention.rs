@@ -1,22 +1,24 @@
-//! Dropping deltas that are folded, from the store.
+//! Deletes folded deltas from the store.
 //!
 //! ```text
 //!   stream of an origin, r1:  ──●────●──●─────────●──●──▶
 //!                       r2:  ────●─────────●─●─────────▶
-//!                               folded here │ not folded: stays, and holds back nothing of another range
-//!                   dropped │ kept for those who lag behind
+//!                               folded here │ unfolded: stays, but retains no row of another range
+//!                   deleted │ retained for lagging subscribers
 //! ```
 //!
-//! This node's own deltas are kept until every node that follows its stream holds them, or there are too many;
-//! those of others for a while, to be relayed. Of a range that has left this node nothing is kept.
+//! This node retains its own deltas until every subscriber has stored them, or until they exceed a size
+//! limit. It retains remote deltas for [`RELAYED_MS`], to relay them. It retains nothing for a range that has
+//! left the node.
 //!
-//! Rows are dropped as a span where every row in it is known (`runs`). The others are read and dropped one by one: a
-//! span would take along what a range that lags behind stores in it at the same time. Deletions leave marks that scans
-//! step over, so it is known of each range where its rows begin, and no scan looks below.
+//! A span is deleted at once only if every row in it is known ([`runs`](super::runs)). Other rows are read
+//! and deleted one by one, because a lagging range may concurrently store a row inside the span. Deletions
+//! leave tombstones that slow down scans, so [`RowIndex`] tracks where each range's rows begin, and scans
+//! start there.
 //!
-//! A node that asks for a stream from below what is kept gets an error, and waits until its base has it by the log
-//! (pitfall B16). How far that goes is noted by range, because a range's log brings nothing of another's; after a
-//! restart nothing is kept that is folded, as far as this node says.
+//! A subscriber that requests deleted deltas is refused, and waits until its base has caught up from the log
+//! (pitfall B16). That limit is tracked per range, because one range's log does not advance another range.
+//! After a restart, all folded deltas count as deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
@@ -34,15 +36,15 @@ use super::ownership::NOWHERE;
 use super::runs::Runs;
 use super::{State, Streams};
 
-/// How often the keeper looks.
+/// The interval between retention passes.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Folded deltas of others are kept for so long after they were taken.
+/// Folded remote deltas are retained until their origin timestamp is this old.
 pub(super) const RELAYED_MS: u64 = 10_000;
-/// Rows that are read before those among them that may go do.
+/// The number of rows that a pass reads before it writes their deletions and yields.
 const ROWS_MAX: usize = 1_000;
 
-/// Drops what need not be kept, for as long as the node runs. What cannot be dropped now, because the disk is full
-/// say, is tried again: nothing rests on it.
+/// Deletes expired deltas until the node stops. A failed deletion, for example on a full disk, is harmless,
+/// and the next pass retries it.
 pub(crate) async fn keep(streams: Streams) {
     loop {
         sleep(LOOK_EVERY).await;
@@ -55,40 +57,40 @@ pub(crate) async fn keep(streams: Streams) {
     }
 }
 
-/// What is known of the rows of streams in the store.
+/// The location of each stream's rows in the store.
 #[derive(Default)]
 pub(super) struct Kept {
-    /// Where the rows of each origin in each range begin, of those that may have any.
+    /// Where the rows begin, for each origin and range that may have any.
     rows: BTreeMap<(NodeId, RangeId), Rows>,
     runs: BTreeMap<NodeId, Runs>,
 }
 
-/// Rows of one origin in one range.
+/// The rows of one origin in one range.
 #[derive(Default)]
 struct Rows {
-    /// None is positioned below this.
+    /// No row is below this origin timestamp.
     from: Timestamp,
-    /// The lowest that was stored since the last look began, which may have missed it.
+    /// The lowest row stored since the last pass began. That pass may have missed it.
     stored: Option<Timestamp>,
-    /// Of a range that has left this node: its own writes may still be written up to here.
+    /// For a range that has left this node: the writer may still store queued deltas up to this timestamp.
     last: Timestamp,
 }
 
-/// Up to where the rows of an origin in a range may go.
+/// The origin timestamp up to which an origin's rows in a range can be deleted.
 #[derive(Clone, Copy)]
 struct MayGo {
     up_to: Timestamp,
-    /// The range has left this node, or the origin the range: all of them may.
+    /// The range has left this node, or the origin has left the range. So even unfolded rows can be deleted.
     left: bool,
 }
 
-/// A look over an origin's stream, for what may go.
+/// One scan of an origin's stream for rows to delete.
 struct Look {
     origin: NodeId,
     may_go: BTreeMap<RangeId, MayGo>,
-    /// Not looked at yet: from here ...
+    /// The start of the interval that remains to be scanned.
     from: Timestamp,
-    /// ... up to here.
+    /// The inclusive end of that interval.
     to: Timestamp,
 }
 
@@ -97,13 +99,13 @@ impl Kept {
         self.runs.entry(origin).or_default()
     }
 
-    /// There may be rows from there on; below there are those only that are known.
+    /// Records that rows may appear from `from` onwards. Does nothing if the range already has rows.
     pub(super) fn expect(&mut self, origin: NodeId, range: RangeId, from: Timestamp) {
         let new = Rows { from, ..Rows::default() };
         self.rows.entry((origin, range)).or_insert(new);
     }
 
-    /// Such a row can be read from now on.
+    /// Records a row that is readable in the store.
     pub(super) fn stored(&mut self, origin: NodeId, range: RangeId, position: Timestamp) {
         self.expect(origin, range, position);
         if let Some(rows) = self.rows.get_mut(&(origin, range)) {
@@ -112,7 +114,8 @@ impl Kept {
         }
     }
 
-    /// A range has left this node, which may have given origin timestamps in it up to `last`.
+    /// Moves the rows of a range that has left this node to [`NOWHERE`]. This node may have assigned origin
+    /// timestamps in it up to `last`.
     pub(super) fn leave(&mut self, own: NodeId, range: RangeId, last: Timestamp) {
         self.share(range, NOWHERE);
         self.rows.retain(|(_, of), _| *of != range);
@@ -121,7 +124,7 @@ impl Kept {
         }
     }
 
-    /// Rows of one range may be rows of another from now on.
+    /// Records that rows of `from` may belong to `to`, and discards all runs.
     pub(super) fn share(&mut self, from: RangeId, to: RangeId) {
         self.runs.values_mut().for_each(Runs::forget);
         let mut next = self.rows.keys().next().map(|(origin, _)| *origin);
@@ -143,7 +146,7 @@ impl Kept {
         self.rows.range(ranges).map(|((_, range), _)| *range)
     }
 
-    /// Begins a look at an origin's rows. `None`: there are none that may go.
+    /// Begins a pass over an origin's rows. `None`: no row can be deleted.
     fn begin(&mut self, origin: NodeId, mut may_go: BTreeMap<RangeId, MayGo>) -> Option<Look> {
         let (mut from, mut to) = (None::<Timestamp>, Timestamp::ZERO);
         may_go.retain(|range, MayGo { up_to, .. }| {
@@ -159,7 +162,7 @@ impl Kept {
         Some(Look { origin, may_go, from: from?, to })
     }
 
-    /// Everything has gone that a look had to find.
+    /// Completes a pass, and advances the start of each range's rows.
     fn end(&mut self, Look { origin, may_go, .. }: &Look) {
         for (range, MayGo { up_to, left }) in may_go {
             let Some(rows) = self.rows.get_mut(&(*origin, *range)) else { continue };
@@ -175,14 +178,15 @@ impl Kept {
 }
 
 impl Streams {
-    /// Drops what may go of an origin's.
+    /// Deletes an origin's rows that need not be retained.
     async fn drop_folded(&self, origin: NodeId) -> Result<(), String> {
-        // In this order: the look must learn of a row that is stored later in a span that it skips.
+        // Begin the pass before deleting runs, so that it detects a row that is stored later in a span that
+        // it skips.
         let Some(mut look) = self.begin_look(origin) else { return Ok(()) };
         let dropped = self.drop_runs(origin).await?;
         let end = look.to;
         for span in dropped.into_iter().chain([end.next()..=end.next()]) {
-            // Up to the next span that is gone.
+            // Scan up to the next deleted span.
             look.to = end.min(Timestamp(span.start().0 - 1));
             while look.from <= look.to && self.drop_some(&mut look)? {
                 yield_now().await;
@@ -193,7 +197,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Drops the runs that may go, and returns their spans.
+    /// Deletes the expired runs, and returns their spans.
     async fn drop_runs(&self, origin: NodeId) -> Result<Vec<RangeInclusive<Timestamp>>, String> {
         let _storing = self.inner.storing.lock().await;
         let mut state = self.state();
@@ -223,7 +227,7 @@ impl Streams {
 
     fn may_go(&self, state: &State, origin: NodeId) -> BTreeMap<RangeId, MayGo> {
         let now = self.inner.clock.hybrid().peek();
-        // What this node is still to write is above.
+        // The deltas that this node has yet to store are above D.
         let durable = state.frontier.durable();
         let (all, until) = match origin == self.inner.node {
             true if state.own_bytes > self.inner.laggards_bytes_max => (durable, durable),
@@ -241,7 +245,7 @@ impl Streams {
         state.kept.ranges_of(origin).filter_map(may_go).collect()
     }
 
-    /// Drops what may go of the next rows. `false`: there are no more.
+    /// Scans up to [`ROWS_MAX`] rows and deletes the expired ones. Returns whether more rows may follow.
     fn drop_some(&self, look: &mut Look) -> Result<bool, String> {
         let Look { origin, may_go, from, to } = look;
         let (mut seen, mut bytes, mut batch) = (0, 0, Batch::new());
@@ -255,7 +259,7 @@ impl Streams {
             let mut state = self.state();
             let Some(range) = state.keeper_of(keyspace, key) else { continue };
             if may_go.get(&range).is_some_and(|may_go| position <= may_go.up_to) {
-                // First: a stretch from below must not be read while rows go.
+                // Raise the limit before deleting, so that no sender builds a stretch with missing rows.
                 state.no_longer_keep(self.inner.node, *origin, range, position);
                 state.kept.runs(*origin).dropped(position, row.len());
                 bytes += row.len();
@@ -265,7 +269,7 @@ impl Streams {
         self.delete(*origin, batch, bytes).map(|()| seen == ROWS_MAX)
     }
 
-    /// Writes the deletions of so many bytes of an origin's rows.
+    /// Writes a batch that deletes `bytes` of an origin's rows.
     fn delete(&self, origin: NodeId, batch: Batch, bytes: usize) -> Result<(), String> {
         if !batch.is_empty() {
             self.inner.engine.write(batch).map_err(|error| error.to_string())?;
@@ -286,14 +290,14 @@ impl State {
         batch.put(Column::Stream, key::stream::delta(delta.origin, delta.position), row);
     }
 
-    /// Of this node's own writes in a range, some up to there may be in the log alone.
+    /// Records that this node's own deltas in a range may be missing from the stream up to `up_to`.
     pub(super) fn keep_own_above(&mut self, range: RangeId, up_to: Timestamp) {
         let above = self.own_above.entry(range).or_default();
         *above = up_to.max(*above);
         self.own_changes += 1;
     }
 
-    /// An origin's rows in a range up to there are about to go.
+    /// Records that an origin's rows in a range are about to be deleted up to `up_to`.
     fn no_longer_keep(&mut self, own: NodeId, origin: NodeId, range: RangeId, up_to: Timestamp) {
         if origin != own {
             self.marks.dropped(range, origin, up_to);
@@ -302,7 +306,8 @@ impl State {
         }
     }
 
-    /// The range that decides when the rows of a key may go. `None`: they wait for a replica.
+    /// Returns the range that controls the retention of a key's rows. `None`: the rows wait for a replica to
+    /// claim them.
     fn keeper_of(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<RangeId> {
         match self.owners.at(keyspace, key) {
             _ if self.unclaimed.has(keyspace, key) => None,
@@ -311,7 +316,8 @@ impl State {
         }
     }
 
-    /// Whether a range has a replica here, even one that cannot open. Gaps count as one of [`NOWHERE`].
+    /// Whether a range has a replica on this node, even one that failed to open. Gaps count as a replica of
+    /// [`NOWHERE`].
     fn is_here(&self, range: RangeId) -> bool {
         match range {
             NOWHERE => self.has_gaps(),
@@ -319,9 +325,9 @@ impl State {
         }
     }
 
-    /// Up to where every delta of an origin is in the base of a range that is here, as far as is known.
+    /// Returns the timestamp up to which the range's base is known to include every delta of `origin`.
     fn done_with(&self, range: RangeId, origin: NodeId) -> Option<Timestamp> {
-        // What is folded has left the overlay; what is not is in it before it counts as held.
+        // A folded delta has left the overlay, and an unfolded one enters the overlay before W passes it.
         let held = self.overlays.get(&range)?.first_of(origin);
         let mark = self.marks.of(range, origin)?;
         Some(held.map_or(mark, |held| mark.min(Timestamp(held.0 - 1))))
@@ -349,7 +355,7 @@ mod tests {
         MemoryEngine::open(&MemoryDisk::new()).expect("it is new")
     }
 
-    /// An engine, with these rows of local writes.
+    /// An engine with a delta for each (origin, range, origin timestamp).
     fn engine(of: &[(NodeId, RangeId, u64)]) -> Arc<dyn Engine> {
         let engine = memory();
         for (origin, range, position) in of {
@@ -358,7 +364,7 @@ mod tests {
         Arc::new(engine)
     }
 
-    /// Opens a range that has folded so far.
+    /// Opens a range with this fold progress.
     fn open(streams: &Streams, range: RangeId, folded: &[(NodeId, u64)]) {
         streams.know_members(range, 0, [HERE, OTHER]);
         streams.open_range(range, &origins(range, folded), true);
@@ -368,8 +374,8 @@ mod tests {
         Timestamp(position)
     }
 
-    /// While a scan of streams is at its end another task writes: between what is seen and what is dropped there is
-    /// time.
+    /// An engine that writes a batch at the end of a scan, like a task that runs between the scan and its
+    /// deletions.
     struct WrittenBetween {
         memory: MemoryEngine,
         write: Mutex<Option<Batch>>,
@@ -437,8 +443,8 @@ mod tests {
         }
     }
 
-    /// A range that lags behind is sent a write positioned below what the keeper is dropping of another. Dropped with
-    /// it, a restart would lose it: acknowledged, and said to be held.
+    /// A lagging range receives a delta inside the interval that retention is deleting for another range. If
+    /// it were deleted too, a restart would lose a write that was acknowledged and reported as stored.
     #[tokio::test]
     async fn what_is_stored_of_a_range_that_lags_while_rows_of_another_are_dropped_stays() {
         let engine = Arc::new(WrittenBetween { memory: memory(), write: Mutex::default() });
@@ -464,12 +470,12 @@ mod tests {
             let streams = streams(&store);
             open(&streams, A, &[(HERE, 5), (OTHER, 5)]);
             open(&streams, B, &[(HERE, 50), (OTHER, 50)]);
-            // The others hold everything, and share no other range.
+            // No peer shares a range, so no row is retained for subscribers.
             streams.state().standing.share_with([]);
             streams.drop_folded(origin).await.expect("it can be written");
             assert_eq!(rows(&store, origin), [10, 30, 60], "{origin}");
             let kept_above = |range| streams.state().kept_above(HERE, origin, range);
-            // In B as before: what it had folded when it opened.
+            // B's limit is still its fold progress at the time it opened.
             assert_eq!((kept_above(A), kept_above(B)), (Some(at(5)), Some(at(50))), "{origin}");
             streams.folded(A, &origins(A, &[(HERE, 20), (OTHER, 20)]));
             streams.drop_folded(origin).await.expect("it can be written");
@@ -478,7 +484,7 @@ mod tests {
         }
     }
 
-    /// Stores rows as a running node does. `is_readable`: otherwise the keeper fails if it reads one.
+    /// Stores rows as a running node does. Unless `is_readable`, a retention pass fails if it reads one.
     fn stream(
         streams: &Streams,
         origin: NodeId,
@@ -517,7 +523,7 @@ mod tests {
         }
     }
 
-    /// The row of B is there from before a restart, comes in its order, or comes late.
+    /// The row of B was stored before a restart, arrives in order, or arrives late.
     #[tokio::test]
     async fn a_run_takes_along_no_unfolded_row_of_another_range() {
         for arrival in ["before", "in order", "late"] {
@@ -546,7 +552,7 @@ mod tests {
         assert_eq!(rows(&store, OTHER).len(), ROWS);
     }
 
-    /// A node restarts before all of a dropped keyspace has gone.
+    /// A node restarts before it has deleted all rows of a dropped keyspace.
     #[tokio::test]
     async fn of_a_range_that_has_left_nothing_stays() {
         let (gone, not_yet) = (RangeId(7), RangeId(8));
@@ -562,7 +568,7 @@ mod tests {
             assert_eq!(drop_folded().await, [10, 20, 30, 40], "what has left is not known yet");
             streams.give_up_all_but(|of, _| of != keyspace(gone));
             assert_eq!(drop_folded().await, [20, 30, 40]);
-            // One never opened, and another one did.
+            // B never opened, and A did.
             streams.close_range(B);
             streams.give_up_all_but(|of, _| [keyspace(A), keyspace(not_yet)].contains(&of));
             streams.close_range(A);
@@ -574,7 +580,7 @@ mod tests {
         }
     }
 
-    /// A row that a look was too early to see, because it was read before it was stored.
+    /// A row is stored after the pass has scanned its timestamp.
     #[test]
     fn what_a_look_has_missed_is_found_by_the_next() {
         let may_go = |up_to| BTreeMap::from([(A, MayGo { up_to: at(up_to), left: false })]);
@@ -590,7 +596,7 @@ mod tests {
         assert!(kept.begin(OTHER, may_go(40)).is_none(), "all of it was seen");
         assert_eq!(kept.begin(OTHER, may_go(50)).map(|look| look.from), Some(at(41)));
         assert!(kept.begin(OTHER, BTreeMap::new()).is_none());
-        // What comes later than the end of a look lies below where the next one would begin.
+        // A row stored between passes may be below the start of the next pass.
         kept.stored(OTHER, A, at(35));
         assert_eq!(kept.begin(OTHER, may_go(40)).map(|look| look.from), Some(at(35)));
     }

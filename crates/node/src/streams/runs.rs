@@ -1,22 +1,24 @@
-//! Summaries of adjacent rows of a stream, with which the keeper drops them as one span, without reading them.
+//! Runs: summaries of adjacent rows of a stream. Retention deletes a run as one span, without reading its
+//! rows.
 //!
-//! HAZARD: a run must know every row in its span, and the range of each. So a row is noted before it is written, and
-//! all runs are forgotten when keys change their range. A row that is in no run is read before it is dropped.
+//! HAZARD: a run must know every row in its span, and the range of each. So a row is recorded before it is
+//! written, and all runs are discarded when keys move to another range. A row outside every run is read
+//! before it is deleted.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use latitude_types::{RangeId, Timestamp};
 
-/// The rows of a run. Fewer are better deleted one by one.
+/// The number of rows in a full run. Fewer rows are cheaper to delete one by one.
 pub(super) const ROWS: usize = 64;
 
 /// The runs of one origin's stream.
 #[derive(Default)]
 pub(super) struct Runs {
-    /// In order. They do not overlap.
+    /// Sorted and disjoint.
     runs: Vec<Run>,
-    /// The store has no row above this.
+    /// The store has no row above this origin timestamp.
     highest: Timestamp,
 }
 
@@ -25,24 +27,25 @@ struct Run {
     from: Timestamp,
     to: Timestamp,
     rows: usize,
-    /// The length of the rows that are left.
+    /// The total size of the rows that are not deleted yet.
     bytes: usize,
-    /// The last row of each range.
+    /// The origin timestamp of each range's last row.
     last: BTreeMap<RangeId, Timestamp>,
 }
 
-/// Runs that are to be dropped.
+/// Runs that were selected for deletion.
 #[derive(Default)]
 pub(super) struct Taken {
-    /// In order.
+    /// Sorted.
     pub(super) spans: Vec<RangeInclusive<Timestamp>>,
     pub(super) bytes: usize,
-    /// The last row of each range.
+    /// The origin timestamp of each range's last row.
     pub(super) last: BTreeMap<RangeId, Timestamp>,
 }
 
 impl Runs {
-    /// Notes a row, with the range that decides when it may go, if that is known.
+    /// Records a row, and the range that controls its retention if that is known. A row that arrives out of
+    /// order discards the run that covers it.
     pub(super) fn note(&mut self, position: Timestamp, range: Option<RangeId>, len: usize) {
         if position <= self.highest {
             if let Some(at) = self.find(position) {
@@ -59,7 +62,7 @@ impl Runs {
         self.runs.push(run);
     }
 
-    /// Notes that a single row is dropped.
+    /// Records the deletion of a single row.
     pub(super) fn dropped(&mut self, position: Timestamp, len: usize) {
         let Some(at) = self.find(position) else { return };
         self.runs[at].bytes = self.runs[at].bytes.saturating_sub(len);
@@ -72,7 +75,8 @@ impl Runs {
         self.runs.clear();
     }
 
-    /// Removes the full runs of which every row may go. `may_go` says whether a range's rows may, up to one of them.
+    /// Removes and returns the full runs whose rows can all be deleted. `can_drop` decides that for a range's
+    /// rows up to an origin timestamp.
     pub(super) fn take(&mut self, may_go: impl Fn(RangeId, Timestamp) -> bool) -> Taken {
         let mut taken = Taken::default();
         let goes = |run: &mut Run| {

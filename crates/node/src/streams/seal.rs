@@ -1,16 +1,16 @@
-//! How an origin takes leave of a range: it stops, and says up to where it took local writes.
+//! Sealing: an origin stops accepting local writes in a range, and reports where it stopped.
 //!
 //! ```text
-//!   log: Seal ─▶ applied here: no position is given any more ─▶ D reaches the last one given ─▶ the seal is on the disk
-//!                                                                                                      │
-//!   log: Sealed(at) ◀── everything up to `at` folded ◀── leader ◀──── with every stretch: stopped at D ─┘
+//!   log: Seal ─▶ origin applies it, accepts no more writes ─▶ D reaches its last write ─▶ the seal is synced
+//!                                                                                                 │
+//!   log: Sealed(at) ◀── folded up to `at` ◀── leader ◀── with every stretch: stopped at D ────────┘
 //! ```
 //!
-//! Every node that hears the word keeps it and passes it on, so that every later leader has it too. It names the
-//! admission that it is about, because the node may be admitted again.
+//! Every node that receives the report keeps and relays it, so that later leaders have it too. The report
+//! names its admission, because the node may be admitted again.
 //!
-//! The seal is on the disk before the word is given: after a loss of power the node does not come back as an origin
-//! that goes on, even if it has to find the seal in the log again.
+//! The origin syncs the seal before it sends the report. So it cannot resume accepting writes after a power
+//! loss, even if it must apply the seal from the log again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,16 +22,16 @@ use tokio::time::sleep;
 
 use super::Streams;
 
-/// Pause after a failure.
+/// The pause after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Origins that have stopped, by range and node: under which admission, and above which origin timestamp they took
-/// nothing.
+/// The origins that have stopped, by range and node. Each has its admission, and an upper bound on the origin
+/// timestamps that it assigned.
 #[derive(Default)]
 pub(super) struct Stopped(BTreeMap<(RangeId, NodeId), (CommitTimestamp, Timestamp)>);
 
 impl Stopped {
-    /// A range's origins stand like this: what was said of them may be of no more use.
+    /// Discards a range's reports whose origin is sealed or readmitted according to `origins`.
     pub(super) fn retain(&mut self, range: RangeId, origins: &[Origin]) {
         let is_over = |node: NodeId, admitted: CommitTimestamp| {
             origins.iter().any(|origin| {
@@ -42,7 +42,7 @@ impl Stopped {
         self.0.retain(|(of, node), (admitted, _)| *of != range || !is_over(*node, *admitted));
     }
 
-    /// The range has left this node.
+    /// Discards the reports of a range that has left this node.
     pub(super) fn forget(&mut self, range: RangeId) {
         self.0.retain(|(of, _), _| *of != range);
     }
@@ -60,7 +60,7 @@ impl Stopped {
     }
 }
 
-/// Stops where this node is sealed, for as long as it runs.
+/// Stops this node as an origin in each range that seals it, until the node stops.
 pub(crate) async fn keep(streams: Streams) {
     loop {
         streams.inner.sealing.notified().await;
@@ -75,7 +75,7 @@ pub(crate) async fn keep(streams: Streams) {
 }
 
 impl Streams {
-    /// A range in which this node is sealed and has not said where it stopped.
+    /// Returns a range that is sealing this node, and for which this node has no report yet.
     fn to_stop(&self) -> Option<(RangeId, Admission)> {
         let state = self.state();
         let own = state.folded.iter().filter_map(|(range, origins)| {
@@ -86,10 +86,10 @@ impl Streams {
         unsaid.next()
     }
 
-    /// Finds out up to where this node took local writes in a range in which it takes none any more, and says it.
+    /// Waits until this node's writes in a sealing range and the seal are durable, then publishes the report.
     async fn stop(&self, range: RangeId, of: Admission) -> Result<(), Error> {
         let mut changes = self.changes();
-        // Every origin timestamp in the range was given before this.
+        // This is at or above every origin timestamp that this node assigned in the range.
         let given = self.state().frontier.last();
         let at = loop {
             let durable = self.lift();
@@ -99,37 +99,38 @@ impl Streams {
             let stopped = |_| Error::new(Reason::ShuttingDown, "the node is stopping");
             changes.changed().await.map_err(stopped)?;
         };
-        // That the base has applied the seal was written before it was told.
+        // The base wrote the applied seal before it published its origins, so this sync covers the seal.
         let durable = self.inner.committer.durable().await;
         durable.map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
         self.state().stopped.learn(range, of, at);
         tracing::debug!(%range, %at, "this node takes no local writes any more");
-        // Nodes that wait for its stream get an answer now.
+        // Answer the waiting pulls immediately.
         self.inner.nudges.send_replace(());
         self.tell();
         Ok(())
     }
 
-    /// How far the local writes are held here that an origin took in a range before it left the cluster for ever. From
-    /// now on only what other replicas hold is taken in: the origin may still run, and send more.
+    /// Rejects further stretches from an origin that has left the cluster, and returns its watermark in
+    /// `range`. The origin may still run and send deltas, but only relays are accepted.
     pub(crate) fn hold_no_more(&self, range: RangeId, of: &Origin) -> Timestamp {
         let mut state = self.state();
         state.cut_off.insert(of.node);
         state.marks.of(range, of.node).unwrap_or_default().max(of.folded)
     }
 
-    /// Says in the place of an origin that has left for ever where it stopped: no replica holds more of it.
+    /// Records the report on behalf of an origin that has left permanently. No replica has any of its deltas
+    /// above `at`.
     pub(crate) fn stop_in_place(&self, range: RangeId, of: Admission, at: Timestamp) {
         self.state().stopped.learn(range, of, at);
         self.tell();
     }
 
-    /// Above which origin timestamp an origin took nothing in a range, if it has said so.
+    /// Returns the origin timestamp at which an origin stopped in a range, if it has reported one.
     pub(crate) fn stopped_at(&self, range: RangeId, of: Admission) -> Option<Timestamp> {
         self.state().stopped.at(range, of)
     }
 
-    /// What an origin has reported of where it stopped, for nodes that follow its stream.
+    /// Returns an origin's reports, for the subscribers of its stream.
     pub(super) fn said_by(&self, origin: NodeId) -> Vec<pb::Stopped> {
         let state = self.state();
         let said = state.stopped.0.iter().filter(|((_, node), _)| *node == origin);
@@ -142,7 +143,7 @@ impl Streams {
         .collect()
     }
 
-    /// An origin has said where it stopped.
+    /// Records the reports that arrived with a stretch of `origin`.
     pub(super) fn hear_stopped(&self, origin: NodeId, said: &[pb::Stopped]) {
         if said.is_empty() {
             return;
@@ -155,7 +156,7 @@ impl Streams {
             let (time, node) = (Timestamp(word.admitted), NodeId(word.admitted_by));
             let of = Admission { node: origin, stamp: CommitTimestamp { time, node } };
             stopped.learn(range, of, Timestamp(word.at));
-            // It may be over already.
+            // The origin may already be sealed or readmitted.
             stopped.retain(range, origins);
         }
     }

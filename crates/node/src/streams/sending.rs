@@ -1,11 +1,11 @@
-//! Sending streams of local writes: this node's own, and those of others as far as they are held here.
+//! Serves pulls: sends this node's own stream, and relays the stored parts of other streams.
 //!
 //! ```text
-//!   own:    column Stream ──── above what was dropped, up to D ───▶ stretch (from, to]
-//!   relay:  column Stream ──── above what came by the log or was dropped, up to where the stream is ───▶ stretch
+//!   own:    column Stream ── above the deleted rows, up to D ──▶ stretch (from, to]
+//!   relay:  column Stream ── above the deleted or skipped rows, up to the last stretch received ──▶ stretch
 //! ```
 //!
-//! A node that asks for what is not kept here any more gets an error: its base must get it by the log (pitfall B16).
+//! A subscriber that requests deleted deltas is refused. Its base must catch up from the log (pitfall B16).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,23 +26,26 @@ use super::batching::STRETCHES;
 use super::ownership::Owner;
 use super::{State, Streams};
 
-/// How long a sender waits for something to send before it says how far the stream is: while there are local
-/// writes, and while there are none. A subscriber in need nudges.
+/// How long a sender waits for a delta before it sends an empty stretch: on an active node, and on an idle
+/// one. A subscriber that cannot wait sends a nudge.
 const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(400));
-/// For so long after a request has waited for the stream, it gathers only as long as its subscribers ask.
+/// For this long after a request has waited for the stream, senders use only the batching delay that
+/// subscribers request.
 const AWAITED_FOR: Duration = Duration::from_secs(5);
-/// A stretch is closed at this size; one delta is always in it.
+/// A stretch ends once it reaches this size, so at least one delta always fits.
 const STRETCH_BYTES_MAX: usize = 512 << 10;
 
-/// A subscription of another node, here.
+/// A subscription that this node serves.
 pub(super) struct Subscriber {
     subscription: u64,
     ranges: Arc<BTreeSet<RangeId>>,
     wanted: Vec<Wanted>,
     by_key: Arc<Spans<RangeId>>,
-    /// Sent up to here. The holder of the lock answers the next pull: pulls are answered in their order.
+    /// The end of the last stretch. The lock is held while a pull is answered, so pulls are answered in
+    /// order.
     sent: Mutex<Timestamp>,
-    /// [`State::own_changes`] when all that it wants of this node's own stream was last found kept; 0: never.
+    /// The value of [`State::own_changes`] when this node last verified that it retains its own stream for
+    /// all wanted ranges. 0: never verified.
     checked: AtomicU64,
     /// The number of deltas in the last stretch; 0 if it left a backlog.
     batched: AtomicUsize,
@@ -51,9 +54,9 @@ pub(super) struct Subscriber {
 /// A range as its subscriber knows it. This node may have its keys in several ranges, or in a larger one.
 struct Wanted {
     range: RangeId,
-    /// `None`: the subscriber named only the range, and it is not here.
+    /// `None`: the subscriber sent only the range id, and this node does not have that range.
     keys: Option<(KeyspaceId, KeySpan)>,
-    /// How far the subscriber held it when it began.
+    /// The origin timestamp at which the subscription starts for this range.
     after: Timestamp,
 }
 
@@ -63,16 +66,16 @@ impl Wanted {
     }
 }
 
-/// The nudges of another node.
+/// The nudges received from one node.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Nudges {
-    /// The number of the last one; 0: none had a number.
+    /// The highest nudge number, or 0 if no nudge had a number.
     last: u64,
-    /// It came after the last answer to a pull was made.
+    /// A nudge has arrived since the last stretch was built.
     waits: bool,
 }
 
-/// Answers a pull, when there is something to say.
+/// Answers a pull once there are deltas to send, a nudge arrives or the idle timeout expires.
 pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb::Stretch {
     let own = streams.inner.node;
     let origin = if pull.origin == 0 { own } else { NodeId(pull.origin) };
@@ -93,7 +96,7 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
             pb::Stretch { nudge: if is_whole { nudge } else { 0 }, ..stretch }
         })
     } else {
-        // Of ranges that are not here nothing is waited for: they are refused.
+        // A range that is not on this node causes no wait. It is refused below.
         let to = streams.something_streamed_after(origin, &subscriber.wanted, *sent, gather).await;
         let refused = match to {
             Some(to) if to <= *sent => streams.standing_still(origin, &subscriber.wanted, *sent),
@@ -112,7 +115,7 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
             if stretch.refused.is_empty() {
                 *sent = Timestamp(stretch.to);
             }
-            // A stretch that was cut off has a backlog behind it.
+            // A stretch that reached the size limit leaves a backlog, which is sent without a batching delay.
             let bytes: usize = stretch.deltas.iter().map(|delta| delta.len()).sum();
             let batched = if bytes < STRETCH_BYTES_MAX { stretch.deltas.len() } else { 0 };
             subscriber.batched.store(batched, Ordering::Relaxed);
@@ -126,7 +129,7 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
     }
 }
 
-/// The rows of a stream in (`from`, `to`], with their origin timestamps.
+/// Scans the rows of a stream in (`from`, `to`], with their origin timestamps.
 fn stored(
     view: &dyn View,
     origin: NodeId,
@@ -145,7 +148,8 @@ fn unknown() -> pb::Stretch {
 }
 
 impl Streams {
-    /// The subscription a pull goes on with, or begins.
+    /// Returns the subscription that a pull continues or starts. `None`: it is unknown, and the pull names no
+    /// ranges.
     fn subscriber(&self, from: NodeId, origin: NodeId, pull: &pb::Pull) -> Option<Arc<Subscriber>> {
         let mut subscribers = self.inner.subscribers.lock();
         let known = subscribers.get(&(from, origin));
@@ -155,7 +159,7 @@ impl Streams {
         let wanted = pull.ranges.iter().map(|asked| {
             let range = RangeId(asked.range_id);
             let keys = match asked.keyspace_id {
-                // A version without splits.
+                // The subscriber runs a version without splits, which sends no key span.
                 0 => self.state().keys.get(&range).cloned(),
                 keyspace => KeySpan::new(&asked.start, asked.end.as_deref())
                     .map(|span| (KeyspaceId(keyspace), span)),
@@ -180,8 +184,8 @@ impl Streams {
         Some(new)
     }
 
-    /// Waits until there is something to say to a subscriber that has been sent everything up to `sent`: local
-    /// writes, or that there are none. How far it may be said, and up to which of its nudges it says all.
+    /// Waits for a durable write above `sent`, a nudge or the idle timeout. Returns the end of the next
+    /// stretch, and the number of the last nudge that it answers.
     async fn something_after(
         &self,
         from: NodeId,
@@ -199,7 +203,8 @@ impl Streams {
                 let nudge = self.answer_nudge(from);
                 return (self.state().frontier.durable(), nudge);
             }
-            // One may have come when no pull waited here: after the last answer was made, and before this pull's turn.
+            // A nudge may have arrived while no pull was waiting: after the last stretch, and before this
+            // pull's turn.
             if !self.is_nudged(from) {
                 tokio::select! {
                     biased;
@@ -208,18 +213,18 @@ impl Streams {
                     () = sleep_until(patience) => {}
                 }
             }
-            // The nudge first: what is durable after it was when the nudge came, or later.
+            // Read the nudge before D, so that D covers every write that was durable when the nudge arrived.
             let nudge = self.answer_nudge(from);
             return (self.lift(), nudge);
         }
     }
 
-    /// Waits for `least`, and up to `batch` while no request waits for the stream.
+    /// Waits for at least `least`, and for up to `batch` while no request waits for the stream.
     async fn gather(&self, least: Duration, batch: Option<Duration>) {
         let (earliest, awaited) = (Instant::now() + least, self.inner.awaited.notified());
         let is_awaited = self.state().awaited.is_some_and(|at| at.elapsed() < AWAITED_FOR);
         if let Some(batch) = batch.filter(|_| !is_awaited) {
-            // The end of the batch is no error.
+            // A timeout is the normal end of a batch.
             let _ = timeout(batch, awaited).await;
         }
         if Instant::now() < earliest {
@@ -227,8 +232,8 @@ impl Streams {
         }
     }
 
-    /// Like [`Self::something_after`] for another origin's stream, as far as it has come here. `None` if it has not, in
-    /// one of the ranges.
+    /// Like [`Self::wait_for_own`] for a relayed stream. Returns how far it has arrived, or `None` if this
+    /// node does not receive it for one of the ranges.
     async fn something_streamed_after(
         &self,
         origin: NodeId,
@@ -252,17 +257,17 @@ impl Streams {
         }
     }
 
-    /// How far all of a stream in these ranges has come here. Where the log is further, that does not count: it is
-    /// not stored what it brought.
+    /// Returns how far a stream has arrived in all of `ranges`. Folds do not count, because they store no
+    /// rows to relay.
     fn streamed(&self, origin: NodeId, ranges: &[Wanted]) -> Option<Timestamp> {
         let state = self.state();
         let streamed = |wanted| Some(state.relayed(origin, wanted)?.1);
-        // `None` is the least of all.
+        // `None` sorts first, so one unknown range makes the result `None`.
         ranges.iter().map(streamed).min().flatten()
     }
 
-    /// The ranges of which a relay has no more of a stream than it has sent, while it has more of others: they would
-    /// hold those up.
+    /// Returns refusals for the ranges in which this relay has nothing above `sent`, if other ranges have
+    /// more. The stalled ranges would block the others.
     fn standing_still(
         &self,
         origin: NodeId,
@@ -280,7 +285,8 @@ impl Streams {
         }
     }
 
-    /// The deltas of a stream in the ranges, positioned in (`from`, `to`], or as many as fit.
+    /// Builds the stretch with the subscriber's deltas in (`from`, `to`]. It ends earlier if it reaches the
+    /// size limit.
     fn stretch(
         &self,
         origin: NodeId,
@@ -290,16 +296,17 @@ impl Streams {
     ) -> Result<pb::Stretch, String> {
         let to = to.max(from);
         let mut stretch = pb::Stretch { from: from.0, to: to.0, ..pb::Stretch::default() };
-        // In this order: rows that are dropped now are in the snapshot, or it is known that they are gone.
+        // Take the snapshot before the check. A concurrently deleted row is then in the snapshot, or the
+        // check detects its deletion.
         let view = self.inner.engine.snapshot();
         let mut refused = Vec::new();
         let state = self.state();
-        // `from` never falls, so a check holds until less is kept.
+        // `from` never decreases, so a check stays valid until `own_changes` changes.
         let is_checked = origin == self.inner.node
             && subscriber.checked.load(Ordering::Relaxed) == state.own_changes;
         let unchecked = if is_checked { &[] } else { &subscriber.wanted[..] };
         for wanted in unchecked {
-            // A range that is not here, or not yet, is refused for the moment.
+            // A range that is not on this node is refused. The subscriber retries later.
             let above = state.sends_above(self.inner.node, origin, wanted);
             let is_kept =
                 |above| from.max(wanted.after) >= above || InjectedBug::RelayForgets.is_on();
@@ -324,7 +331,7 @@ impl Streams {
         for row in tail.into_iter().flatten().map(Ok).chain(stored.into_iter().flatten()) {
             let (position, row) = row?;
             if bytes >= STRETCH_BYTES_MAX {
-                // Everything before this one is in.
+                // The stretch has every delta below this row.
                 stretch.to = position.0 - 1;
                 break;
             }
@@ -340,13 +347,14 @@ impl Streams {
         Ok(stretch)
     }
 
-    /// A request waits until this node's stream has reached other nodes.
+    /// Records that a request waits for this node's stream to reach other nodes, and ends the current
+    /// batching delays.
     pub(crate) fn note_awaited(&self) {
         self.state().awaited = Some(Instant::now());
         self.inner.awaited.notify_waiters();
     }
 
-    /// Another node waits for what this one has not said yet.
+    /// Handles a nudge: `from` requests a stretch immediately.
     pub(crate) fn nudged(&self, from: NodeId, number: u64) {
         self.note_awaited();
         let mut nudged = self.inner.nudged.lock();
@@ -356,12 +364,12 @@ impl Streams {
         self.inner.nudges.send_replace(());
     }
 
-    /// Whether a nudge of that node has come since one was last answered.
+    /// Whether `from` has an unanswered nudge.
     fn is_nudged(&self, from: NodeId) -> bool {
         self.inner.nudged.lock().get(&from).is_some_and(|nudges| nudges.waits)
     }
 
-    /// The last nudge of that node, which is about to be answered.
+    /// Marks the nudges of `from` as answered, and returns the highest number.
     fn answer_nudge(&self, from: NodeId) -> u64 {
         let mut nudged = self.inner.nudged.lock();
         let nudges = nudged.entry(from).or_default();
@@ -371,8 +379,10 @@ impl Streams {
 }
 
 impl State {
-    /// Above which origin timestamp all of a stream in a range is kept here. `None` if it is not known here; or stands
-    /// still, because the base is behind what the origin keeps: it would hold up the other ranges.
+    /// Returns the origin timestamp above which this node retains a stream in `range`.
+    ///
+    /// `None`: the stream is unknown, or is stalled because the base is behind the deltas that the origin
+    /// retains. A stalled range would block the subscriber's other ranges.
     pub(super) fn kept_above(
         &self,
         here: NodeId,
@@ -386,7 +396,7 @@ impl State {
         }
     }
 
-    /// The same for all wanted keys.
+    /// Returns the maximum of [`Self::kept_above`] over the wanted keys.
     fn sends_above(&self, here: NodeId, origin: NodeId, wanted: &Wanted) -> Option<Timestamp> {
         let (keyspace, span) = wanted.keys.as_ref()?;
         self.owners.covering(*keyspace, span)?.into_iter().try_fold(
@@ -401,7 +411,7 @@ impl State {
         )
     }
 
-    /// The part of another origin's stream that is stored for all wanted keys.
+    /// Returns the interval of a remote stream that is stored for all wanted keys.
     fn relayed(&self, origin: NodeId, wanted: &Wanted) -> Option<(Timestamp, Timestamp)> {
         let (keyspace, span) = wanted.keys.as_ref()?;
         let all = (Timestamp::ZERO, Timestamp(u64::MAX));
@@ -411,7 +421,7 @@ impl State {
         })
     }
 
-    /// How far this node's own local writes are durable; not above the last of them.
+    /// Returns D, capped at this node's last write.
     pub(super) fn frontier_of_writes(&self) -> Timestamp {
         self.last_write.min(self.frontier.durable())
     }

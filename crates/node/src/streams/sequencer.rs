@@ -1,4 +1,4 @@
-//! Giving origin timestamps to local writes, and writing them in that order (INV-5).
+//! Assigns origin timestamps to local writes, and stores the writes in that order (INV-5).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use tokio::time::Instant;
 
 use super::{State, Streams};
 
-/// Writes under way to the disk at once: while one is synced the next are written.
+/// The maximum number of batches that await a sync. Later batches are written while an earlier one syncs.
 const IN_FLIGHT: usize = 4;
-/// How long a write waits at most because the quota is nearly used up.
+/// The longest delay of a write when the quota is nearly exhausted.
 const SLOWED_MAX: Duration = Duration::from_millis(100);
 
 /// A local write before it has an origin timestamp.
@@ -37,18 +37,18 @@ pub(crate) struct Draft {
     pub(crate) past: Dependencies,
 }
 
-/// A local write that was taken, durably.
+/// A local write that is accepted and durable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Taken {
-    /// The origin that took it first, as far as is known here, and its origin timestamp there.
+    /// The first origin known to have accepted the write, and the origin timestamp that it assigned.
     pub(crate) delta: (latitude_types::NodeId, Timestamp),
-    /// The entry that admitted that origin.
+    /// The commit timestamp of the entry that admitted that origin.
     pub(crate) admitted: CommitTimestamp,
-    /// The id was known: nothing was written.
+    /// The write is a retry of a known id, so nothing was stored.
     pub(crate) duplicate: bool,
 }
 
-/// A delta that waits to be written.
+/// A delta that is queued for the writer.
 pub(super) struct Queued {
     delta: Arc<Delta>,
     answer: oneshot::Sender<Result<(), Error>>,
@@ -57,16 +57,16 @@ pub(super) struct Queued {
 enum Attempt {
     Queued(Timestamp, oneshot::Receiver<Result<(), Error>>),
     Known(Arc<Delta>),
-    /// The clock's bound must be raised first.
+    /// The clock's persisted bound must be raised first.
     AtBound,
 }
 
 impl Streams {
-    /// Takes a local write: it is durable when this resolves.
+    /// Accepts a local write, and resolves once it is durable.
     ///
     /// # Errors
-    /// [`Reason::UnfoldedQuota`] if the range or the node has as much unfolded as it may; outcomes are unknown only if the
-    /// disk failed.
+    /// [`Reason::UnfoldedQuota`] if the range or the node has reached its quota of unfolded deltas. The
+    /// outcome is unknown only if the disk failed or the node stopped.
     pub(crate) async fn write(&self, draft: Draft) -> Result<Taken, Error> {
         if let Some(pause) = self.slowed(draft.range) {
             tokio::time::sleep(pause).await;
@@ -89,8 +89,8 @@ impl Streams {
         }
     }
 
-    /// How long a write waits because its range or this node has used more than half of its quota. The wait grows with
-    /// the use, so that folding can catch up before writes are refused.
+    /// Returns the delay for a write whose range or node has used more than half of its quota. The delay
+    /// grows with the usage, so that folding can catch up before writes are refused.
     fn slowed(&self, range: RangeId) -> Option<Duration> {
         let excess = |unfolded: usize, quota: usize| {
             unfolded.saturating_sub(quota / 2) as f64 / (quota / 2).max(1) as f64
@@ -100,14 +100,15 @@ impl Streams {
             let of_range = excess(overlays.get(&range)?.bytes(), self.inner.quota);
             of_range.max(excess(overlays.bytes(), self.inner.node_quota))
         };
-        // At the limit the write is refused at once, so that the reason reaches the client before its deadline.
+        // At the limit the write is refused immediately, so that the error reaches the client before its
+        // deadline.
         (share > 0.0 && share < 1.0).then(|| {
             Mark::QuotaSlowed.hit();
             SLOWED_MAX.mul_f64(share)
         })
     }
 
-    /// One critical section: the look for an earlier copy, the origin timestamp, the place in the queue.
+    /// Checks for a retry, assigns the origin timestamp and queues the delta, all in one critical section.
     fn attempt(&self, draft: &Draft) -> Result<Attempt, Error> {
         let mut state = self.state();
         if state
@@ -124,7 +125,7 @@ impl Streams {
         if let Some(known) = overlay.of_id(&draft.id) {
             return Ok(Attempt::Known(Arc::clone(known)));
         }
-        // Under the lock under which it is said up to where this node took any (INV-5).
+        // Check for a seal under the lock that also fixes the timestamp at which this node stopped (INV-5).
         let own = folded.get(&draft.range).and_then(|origins| {
             origins.iter().find(|origin| origin.node == self.inner.node).map(Origin::stands)
         });
@@ -150,12 +151,13 @@ impl Streams {
             )));
         }
         let position = match self.inner.clock.hybrid().now() {
-            // Later a copy elsewhere may be folded and forgotten, and this one would count again.
+            // After the id expires, another copy may already be folded and its id swept. This copy would then
+            // apply twice.
             Ok(position) if position > draft.id.expires_at() => {
                 return Err(Refusal::IdExpired.into_error());
             }
             Ok(position) if frontier.give(position) => position,
-            // A clock gives each time once. Even if it did not, no origin timestamp would be given twice.
+            // The clock never repeats a timestamp. Even if it did, the frontier would not assign one twice.
             Ok(_) | Err(ClockError::BeyondBound { .. }) => return Ok(Attempt::AtBound),
             Err(error) => return Err(Error::new(Reason::ClockUnsynced, error.to_string())),
         };
@@ -171,7 +173,7 @@ impl Streams {
         Ok(Attempt::Queued(position, written))
     }
 
-    /// Waits until a delta in an overlay is durable. Those of others are before they get there.
+    /// Waits until a delta in an overlay is durable. Remote deltas are synced before they enter an overlay.
     async fn durable(&self, delta: &Delta) -> Result<(), Error> {
         if delta.origin != self.inner.node {
             return Ok(());
@@ -183,7 +185,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Writes what is queued, in order, for as long as the node runs. An error is the disk's.
+    /// Stores the queued deltas in order until the node stops. Fails only on a disk error.
     pub(crate) async fn run_writer(&self) -> Result<(), String> {
         let mut under_way = FuturesOrdered::new();
         loop {
@@ -198,8 +200,8 @@ impl Streams {
                     let up_to = last.delta.position;
                     let batch = self.rows_of(&queue);
                     let answers = queue.into_iter().map(|queued| queued.answer).collect();
-                    // Written in the order of the origin timestamps, before anything else is: so a sync covers a
-                    // prefix.
+                    // Batches are written in origin timestamp order, without an await in between. So a sync
+                    // covers a prefix of the stream.
                     self.inner.engine.write(batch).map_err(|error| error.to_string())?;
                     let committer = self.inner.committer.clone();
                     under_way.push_back(async move { (up_to, answers, committer.durable().await) });

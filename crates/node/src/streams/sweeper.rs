@@ -1,12 +1,12 @@
-//! Sweeping: while this node leads a range, what its base keeps against latecomers alone goes, once none can come.
+//! Sweeping: removes the ids and tombstones that a base keeps for late writes, once no such write can arrive.
 //!
 //! ```text
-//!   cursor (rule) ─▶ a look at some thousand rows ─▶ an entry, if anything may go ─▶ log ─▶ every base
-//!        └─────────▶ idle origins, where only they are waited for ─▶ folder
+//!   cursor (rule) ─▶ scan a few thousand rows ─▶ an entry, if any can be removed ─▶ log ─▶ every base
+//!        └─────────▶ request a fold, if only idle origins block the sweep ─▶ folder
 //! ```
 //!
-//! One task for all ranges of the node. Of a range without writes it compares two numbers now and then; nothing is
-//! read.
+//! One task serves all ranges that this node leads. For an idle range it periodically compares two
+//! timestamps, and reads no rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 
-/// How often to see whether there is something to sweep.
+/// How often to check whether a range needs a sweep.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Pause between two looks of a pass: requests must not notice the reads.
+/// The pause between two scans of a pass, so that the reads do not slow down requests.
 const PACE: Duration = Duration::from_millis(10);
-/// How long a proposal, or an idle origin, is waited for before it counts as failed.
+/// The timeout for a proposal, or for the fold of an idle origin.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What is under way of a range that is led here.
+/// The sweeping state of a range that this node leads.
 #[derive(Default)]
 struct Sweeps {
     token: Option<LeaderToken>,
@@ -40,7 +40,7 @@ struct Sweeps {
     waiting: bool,
 }
 
-/// What was under way and is not any more.
+/// The result of a step that was in flight.
 enum Settled {
     Swept(Box<Looked>),
     Failed,
@@ -65,7 +65,8 @@ pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
         }
         let stable = streams.all_stable();
         let mut handles = visits.next(&replicas);
-        // A pass only reads until it finds something, so its range may stay quiet.
+        // A pass only reads until it finds a row to remove, so its range may be quiescent and absent from
+        // `visits`.
         let passing = ranges.iter().filter(|(_, sweeps)| in_pass(sweeps)).map(|(range, _)| *range);
         handles.extend(passing.filter_map(|range| replicas.get(range)));
         handles.sort_by_key(Replica::id);
@@ -110,7 +111,7 @@ fn settle(
 }
 
 impl Sweeps {
-    /// Does what there is to do, or begins it.
+    /// Runs the cursor's next step. Returns a future if the step waits for a fold or a proposal.
     fn step(
         &mut self,
         streams: &Streams,
@@ -126,7 +127,7 @@ impl Sweeps {
             Sweeping::Lift(need) => {
                 let (streams, range) = (streams.clone(), handle.id());
                 Some(Box::pin(async move {
-                    // Whom it cannot reach it gives up on, for now.
+                    // If an origin is unreachable, the request times out and a later step retries it.
                     drop(timeout(PATIENCE, streams.propose_fold(range, need)).await);
                     Settled::Lifted
                 }))
@@ -161,7 +162,8 @@ impl Sweeps {
     }
 }
 
-/// What an entry proposed now would find at least.
+/// Scans the base for the rows that a sweep would remove. The entry itself applies later, and may remove
+/// more.
 fn look(
     host: &Host,
     handle: &Replica,
@@ -172,7 +174,8 @@ fn look(
     Reader::new(handle.id(), &*snapshot)?.look(now, sweep)
 }
 
-/// A time that is below every later commit timestamp. A node at rest gives none, so its clock alone would stand still.
+/// Returns a lower bound on future commit timestamps. Includes the physical time, because the hybrid clock of
+/// an idle node does not advance.
 fn now(host: &Host) -> Timestamp {
     let clock = host.clock.hybrid();
     clock.peek().max(Timestamp::from_unix_ms(clock.physical_us() / 1000))

@@ -1,4 +1,5 @@
-//! The last rows of this node's own stream, so that subscribers that keep up are served without a read of the store.
+//! Caches the latest rows of this node's own stream, so that up-to-date subscribers are served without
+//! reading the store.
 
 use std::collections::VecDeque;
 
@@ -7,7 +8,7 @@ use latitude_types::Timestamp;
 
 const BYTES_MAX: usize = 1 << 20;
 
-/// Every row of the stream from some origin timestamp on.
+/// A suffix of the stream, without gaps.
 #[derive(Default)]
 pub(super) struct Tail {
     rows: VecDeque<(Timestamp, Bytes)>,
@@ -24,7 +25,7 @@ impl Tail {
         }
     }
 
-    /// The rows in (`from`, `to`]. `None`: some may be only in the store.
+    /// Returns the rows in (`from`, `to`], or `None` if some may be only in the store.
     pub(super) fn between(
         &self,
         from: Timestamp,

@@ -1,4 +1,4 @@
-//! Local writes of a node that has only a store and a clock.
+//! Test fixtures: the streams of a node that has only a store and a clock.
 
 use std::sync::Arc;
 
@@ -17,18 +17,18 @@ use super::Streams;
 use crate::host::clock::Clock;
 use crate::host::config::Limits;
 
-/// The node.
+/// The node under test.
 pub(super) const HERE: NodeId = NodeId(1);
-/// Its clock: all origin timestamps in the tests are far below.
+/// The node's clock, far above all origin timestamps in the tests.
 const NOW: Timestamp = Timestamp::from_ms(1_000_000);
 
-/// The local writes that a store has.
+/// Opens the streams of a store.
 pub(super) fn streams(engine: &Arc<dyn Engine>) -> Streams {
-    // No sync is needed: what a test stores is stored at once.
+    // The committer does not run, because these tests wait for no sync.
     streams_with(engine, Committer::new(FlushInline(Arc::clone(engine))).0)
 }
 
-/// The same, with a committer that may run.
+/// Like [`streams`], with a committer that the caller can run.
 pub(super) fn streams_with(engine: &Arc<dyn Engine>, committer: Committer) -> Streams {
     let physical = Arc::new(ManualClock::new(NOW.unix_ms() * 1_000));
     let hybrid = HybridClock::start(physical, NOW, MAX_CLOCK_OFFSET_DEFAULT);
@@ -39,12 +39,12 @@ pub(super) fn streams_with(engine: &Arc<dyn Engine>, committer: Committer) -> St
     opened.expect("it can be read").0
 }
 
-/// Each range has a keyspace of its own.
+/// Returns a separate keyspace for each range.
 pub(super) fn keyspace(range: RangeId) -> KeyspaceId {
     KeyspaceId(KeyspaceId::FIRST_USER.0 + range.0 as u32)
 }
 
-/// Origins, folded so far. What is folded further is newer.
+/// Builds active origins with this fold progress. A base that has folded further counts as newer.
 pub(super) fn origins(range: RangeId, folded: &[(NodeId, u64)]) -> Arc<Origins> {
     let origin = |(node, folded): &(NodeId, u64)| Origin {
         node: *node,
@@ -64,7 +64,7 @@ pub(super) fn origins(range: RangeId, folded: &[(NodeId, u64)]) -> Arc<Origins> 
     })
 }
 
-/// A local write.
+/// Builds a causal put of the key `k`.
 pub(super) fn delta(origin: NodeId, range: RangeId, position: u64) -> Delta {
     Delta {
         origin,
@@ -87,7 +87,7 @@ pub(super) fn delta(origin: NodeId, range: RangeId, position: u64) -> Delta {
     }
 }
 
-/// The row of a local write.
+/// Builds a batch that stores [`delta`].
 pub(super) fn row(origin: NodeId, range: RangeId, position: u64) -> Batch {
     let delta = delta(origin, range, position);
     let mut batch = Batch::new();
@@ -95,7 +95,7 @@ pub(super) fn row(origin: NodeId, range: RangeId, position: u64) -> Batch {
     batch
 }
 
-/// The origin timestamps of an origin's rows.
+/// Returns the origin timestamps of an origin's rows.
 pub(super) fn rows(engine: &Arc<dyn Engine>, origin: NodeId) -> Vec<u64> {
     let rows = engine.scan(Column::Stream, key::stream::span(origin, ..).into());
     let position = |row: latitude_storage::Result<(Bytes, Bytes)>| {

@@ -1,6 +1,8 @@
-//! Which deltas a fold names for a follower, and where the follower finds them: in its overlay.
+//! Thin entries: the leader omits a fold's deltas from its message, and the follower restores them from its
+//! overlay.
 //!
-//! A follower holds its own deltas, and is expected to hold those that their streams had time to bring.
+//! A follower has its own deltas. The leader assumes that it also has those that are old enough to have
+//! arrived by stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use crate::cluster::peers::Peers;
 use crate::host::Host;
 use crate::replica::Replicas;
 
-/// The time that a stream takes beside the distance: the sender's gathering, and two syncs.
+/// The latency of a stream without the network delay: the sender's batching delay and two syncs.
 pub(super) const STREAMED_WITHIN: Duration =
     STRETCHES.most().saturating_add(Duration::from_millis(40));
 
@@ -42,8 +44,8 @@ impl Streams {
         }
     }
 
-    /// Up to where an origin's stream is expected to reach any node before a message that leaves here now. The direct
-    /// way is no longer than the way through this node.
+    /// Returns the timestamp up to which an origin's stream should reach any node before a message that this
+    /// node sends now. Assumes that the direct route is no slower than the route through this node.
     pub(super) fn delivered(&self, peers: &Peers, origin: NodeId) -> Timestamp {
         let age = STREAMED_WITHIN + peers.state(origin).round_trip.unwrap_or_default() / 2;
         Timestamp::from_ms(
@@ -52,7 +54,7 @@ impl Streams {
     }
 }
 
-/// The transport of this node's replicas.
+/// The Raft transport of this node's replicas.
 struct WithStreams {
     peers: Peers,
     streams: Streams,

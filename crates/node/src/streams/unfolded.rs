@@ -5,16 +5,16 @@ use latitude_types::{NodeId, RangeId, Timestamp};
 
 use super::Streams;
 
-/// All that is held here.
+/// The totals over all ranges on this node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Unfolded {
     pub(crate) count: usize,
     pub(crate) bytes: usize,
-    /// How long ago the oldest was taken; 0: there is none.
+    /// The age of the oldest delta, or 0 if there is none.
     pub(crate) oldest_ms: u64,
 }
 
-/// Of one origin in one range, here.
+/// The totals for one origin in one range on this node.
 pub(crate) struct OfOrigin {
     pub(crate) origin: NodeId,
     pub(crate) count: usize,
@@ -23,7 +23,7 @@ pub(crate) struct OfOrigin {
 }
 
 impl Streams {
-    /// The unfolded local writes at this node, counted.
+    /// Counts the unfolded deltas on this node.
     pub(crate) fn unfolded_in_all(&self) -> Unfolded {
         let now_ms = self.now_ms();
         let state = self.state();
@@ -36,7 +36,7 @@ impl Streams {
         }
     }
 
-    /// The hybrid clock of a node at rest stands still; its physical clock does not.
+    /// Returns the physical time, because the hybrid clock of an idle node does not advance.
     pub(crate) fn now_ms(&self) -> u64 {
         Timestamp::from_unix_ms(self.inner.clock.hybrid().physical_us() / 1000).ms()
     }

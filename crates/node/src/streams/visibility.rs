@@ -12,7 +12,8 @@ use super::ownership::Owner;
 use super::{State, Streams};
 
 impl Streams {
-    /// Shows what may be shown by now.
+    /// Advances V over the deltas whose dependencies are met. `logs_met` checks their dependencies on Raft
+    /// logs.
     pub(crate) fn advance(&self, logs_met: impl FnMut(&Dependencies) -> bool) {
         let mut state = self.state();
         let State { marks, visible, .. } = &mut *state;
@@ -23,18 +24,18 @@ impl Streams {
         }
     }
 
-    /// Whether a delta is held and not shown.
+    /// Whether a stored delta is hidden because of unmet dependencies.
     pub(crate) fn is_blocked(&self) -> bool {
         self.state().visible.blocked().next().is_some()
     }
 
-    /// The dependencies that keep the first hidden delta of each origin from being shown.
+    /// Returns the dependencies of each origin's first hidden delta.
     pub(crate) fn blocked(&self) -> Vec<Dependencies> {
         self.state().visible.blocked().map(|(_, _, past)| past.clone()).collect()
     }
 
-    /// What of these origin timestamps, and of what tokens need not say, cannot be read here yet: in one range or,
-    /// without one, in every range here.
+    /// Returns a dependency that is not readable yet in `range`, or in some range on this node if `range` is
+    /// `None`. Checks `seen` and the dependencies that tokens omit.
     pub(crate) fn unreadable(
         &self,
         range: Option<RangeId>,
@@ -45,7 +46,7 @@ impl Streams {
         state.visible.unreadable(self.inner.node, range, &seen, &state.marks)
     }
 
-    /// Of which other origin of a range local writes up to such an origin timestamp are not held here.
+    /// Returns a remote origin whose watermark in `range` is below the required timestamp.
     pub(crate) fn lacked(&self, range: RangeId, positions: &OriginTimestamps) -> Option<NodeId> {
         let state = self.state();
         let is_lacked = |(origin, held): &(NodeId, Timestamp)| {
@@ -54,7 +55,8 @@ impl Streams {
         state.marks.taking_in(range).find(is_lacked).map(|(origin, _)| origin)
     }
 
-    /// How far the streams of a range's origins are held and shown here, at least.
+    /// Returns the timestamp up to which each unsealed origin's deltas are both stored and visible in
+    /// `range`.
     pub(crate) fn readable(&self, range: RangeId) -> OriginTimestamps {
         let state = self.state();
         let own = self.inner.node;
@@ -66,25 +68,26 @@ impl Streams {
         readable
     }
 
-    /// Whether a copy of the write is held here and not folded yet.
+    /// Whether the range's overlay has an unfolded copy of the write.
     pub(crate) fn holds(&self, range: RangeId, id: &OperationId) -> bool {
         self.state().overlays.get(&range).is_some_and(|overlay| overlay.of_id(id).is_some())
     }
 
-    /// The other origins of a range that may take more.
+    /// Returns the remote origins of a range that are not sealed.
     pub(crate) fn origins_of(&self, range: RangeId) -> Vec<NodeId> {
         let state = self.state();
         let origins = state.marks.taking_in(range).map(|(origin, _)| origin);
         origins.filter(|origin| *origin != self.inner.node).collect()
     }
 
-    /// The deltas that a causal read of these keys shows: of each origin those whose causes are met here. To be
-    /// asked before the read takes its snapshot of the base.
+    /// Returns the deltas in `span` that a causal read sees: those up to each origin's V. Call this before
+    /// taking the snapshot of the base.
     pub(crate) fn causal_look(&self, range: RangeId, span: &KeySpan) -> Shown {
         self.state().shown(range, span, |state, origin| state.visible.of(origin))
     }
 
-    /// The same for an eventual read: everything that is durable here.
+    /// Like [`Self::causal_deltas`] for an eventual read, which sees every delta that is durable on this
+    /// node.
     pub(crate) fn eventual_look(&self, range: RangeId, span: &KeySpan) -> Shown {
         self.state().shown(range, span, |state, origin| match origin == self.inner.node {
             true => state.frontier.durable(),
@@ -92,9 +95,12 @@ impl Streams {
         })
     }
 
-    /// Whether a base that has folded so far, or this node's overlay beside it, shows that none of the session's
-    /// own writes in the range is missing from the base (contract 1.2 rule 4). If not: of which origin
-    /// something is, or may be.
+    /// Returns an origin at which the session may have a write that is missing from the base (contract 1.2
+    /// rule 4).
+    ///
+    /// `span` and `origins` describe the reader's snapshot of the base, and `own` the session's writes. No
+    /// write of an origin is missing if the base has folded up to `own`, or if the overlay proves that the
+    /// interval in between has no delta.
     pub(crate) fn own_unfolded(
         &self,
         range: RangeId,
@@ -112,7 +118,8 @@ impl Streams {
         behind.peek().filter(|_| !InjectedBug::OwnIgnored.is_on())?;
         let state = self.state();
         let first = behind.peek().map(|origin| origin.node);
-        // After a later split the overlay lacks deltas of that base's keys.
+        // If the range has split since the snapshot, the overlay lacks deltas for some of the snapshot's
+        // keys.
         let is_same = state.keys.get(&range).is_some_and(|(_, now)| now == span);
         let Some(overlay) = state.overlays.get(&range).filter(|_| is_same) else { return first };
         let here = self.inner.node;
@@ -129,8 +136,8 @@ impl Streams {
             .map(|origin| origin.node)
     }
 
-    /// Up to where this node has taken local writes of these keys that the base may lack: of those that are durable,
-    /// and may be acknowledged.
+    /// Returns an upper bound on the origin timestamps of this node's own writes in `span` that the base may
+    /// lack. Only durable writes count, since no others are acknowledged.
     pub(crate) fn own_beside(
         &self,
         keyspace: KeyspaceId,
@@ -142,7 +149,7 @@ impl Streams {
         let Owner::Range(range) = *state.owner(keyspace, at)? else {
             return Some(state.frontier_of_writes()).filter(|last| *last > Timestamp::ZERO);
         };
-        // Nearly always there is none.
+        // Fast path: the overlay rarely has any of this node's own deltas.
         state.overlays.get(&range)?.first_of(own)?;
         let durable = |state: &State, origin| match origin == own {
             true => state.frontier.durable(),
@@ -154,7 +161,7 @@ impl Streams {
 }
 
 impl State {
-    /// The deltas of these keys, of each origin up to the origin timestamp that `limit` returns.
+    /// Returns the deltas in `span`, for each origin up to the timestamp that `limit` returns.
     fn shown(
         &mut self,
         range: RangeId,

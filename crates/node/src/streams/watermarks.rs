@@ -1,22 +1,22 @@
-//! What a node holds true of local writes at a moment, for the checks of invariants.
+//! Exposes a node's watermarks to the invariant checks of the simulation.
 
 use latitude_types::{NodeId, RangeId, Timestamp};
 
 use super::Streams;
 
-/// How far a node takes local writes to be durable, held and shown: the numbers that INV-5 to INV-7 are about.
+/// A node's D, W and V at one instant: the timestamps that INV-5 to INV-7 constrain.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LocalMarks {
-    /// D: the node's own are durable up to here.
+    /// D: the node's own writes are durable up to this timestamp.
     pub durable: Timestamp,
-    /// W: those of an origin are held in a range up to here; by range and origin, ascending.
+    /// W: an origin's deltas in a range are stored up to this timestamp. Sorted by range and origin.
     pub held: Vec<(RangeId, NodeId, Timestamp)>,
-    /// V: those of an origin are shown to causal reads up to here; by origin, ascending.
+    /// V: an origin's deltas are visible to causal reads up to this timestamp. Sorted by origin.
     pub shown: Vec<(NodeId, Timestamp)>,
 }
 
 impl Streams {
-    /// All of them, of one moment.
+    /// Reads all watermarks under one lock.
     pub(crate) fn marks(&self) -> LocalMarks {
         let state = self.state();
         let of = |range: &RangeId| {
