@@ -272,7 +272,7 @@ impl Streams {
         let (streams, host) = (self.clone(), Arc::clone(&replicas.host));
         tasks.spawn("stream writer", async move {
             if let Err(error) = streams.run_writer().await {
-                host.tasks.fail(format!("local writes cannot be written: {error}"));
+                host.tasks.fail(format!("cannot store causal and eventual writes: {error}"));
             }
         });
         tasks.spawn("folding", folder.run(self.clone(), Arc::clone(replicas)));

@@ -56,7 +56,8 @@ impl Logs {
         let mut logs = Self::default();
         for row in engine.scan(Column::Node, key::node::all_applied().into()) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
-            let range = key::node::decode_applied(&row_key).ok_or("a damaged key of a log")?;
+            let range = key::node::decode_applied(&row_key)
+                .ok_or("the store has a corrupt key of an applied commit timestamp")?;
             logs.behind.insert(range, decode(&row)?);
         }
         Ok(logs)
@@ -204,7 +205,7 @@ fn decode(row: &[u8]) -> Result<CommitTimestamp, String> {
         let time = Timestamp(u64::from_be_bytes(*time));
         Some(CommitTimestamp { time, node: NodeId(u32::from_be_bytes(node)) })
     });
-    stamp.ok_or_else(|| "a stamp of the wrong length".into())
+    stamp.ok_or_else(|| "a stored commit timestamp has the wrong length".into())
 }
 
 #[cfg(test)]
@@ -233,12 +234,12 @@ mod tests {
         let news = logs.news(applied(7));
         assert_eq!(news, applied(7));
         logs.noted(news);
-        assert_eq!(logs.news(applied(7)), BTreeMap::new(), "noted already");
+        assert_eq!(logs.news(applied(7)), BTreeMap::new(), "already persisted");
         logs.leave(RANGE);
         assert_eq!(logs.behind, applied(7));
         assert_eq!(logs.news(BTreeMap::new()), BTreeMap::new());
-        assert_eq!(logs.behind, applied(7), "it is not here");
-        assert_eq!(logs.news(applied(5)), BTreeMap::new(), "told higher");
+        assert_eq!(logs.behind, applied(7), "the replica is absent");
+        assert_eq!(logs.news(applied(5)), BTreeMap::new(), "a higher timestamp was reported");
         assert_eq!(logs.behind, applied(7), "sessions wait");
         assert_eq!(logs.news(applied(8)), applied(8));
         assert_eq!(logs.behind, BTreeMap::new());

@@ -76,17 +76,20 @@ impl Standing {
         let rows = |span: key::Span| engine.scan(Column::Node, span.into());
         for row in rows(key::node::visibles()) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
-            let origin = key::node::decode_visible(&row_key).ok_or("a damaged key of an origin")?;
+            let origin = key::node::decode_visible(&row_key)
+                .ok_or("the store has a corrupt key of a visible timestamp")?;
             standing.noted.raise(origin, position(&row)?);
         }
         for row in rows(key::node::all_marks()) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
-            let range = key::node::decode_marks(&row_key).ok_or("a damaged key of watermarks")?;
+            let range = key::node::decode_marks(&row_key)
+                .ok_or("the store has a corrupt key of a range's watermarks")?;
             standing.former.insert(range, decode_marks(&row)?);
         }
         for row in rows(key::node::replicas()) {
             let (row_key, _) = row.map_err(|error| error.to_string())?;
-            let range = key::node::decode_replica(&row_key).ok_or("a damaged key of a replica")?;
+            let range = key::node::decode_replica(&row_key)
+                .ok_or("the store has a corrupt key of a replica")?;
             if range != RangeId::META {
                 standing.members.expect(range);
             }
@@ -153,7 +156,7 @@ pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
         let logs = here.map(|handle| (handle.id(), handle.group.applied_position().1)).collect();
         // Progress is reported only after it is persisted, so a failure only delays the reports.
         if let Err(error) = streams.note(logs).await {
-            tracing::warn!(%error, "how far local writes of other nodes are held cannot be noted");
+            tracing::warn!(%error, "cannot persist the stream checkpoint; will retry");
             visits = Visits::default();
         }
         streams.conclude_applied(&directory);
@@ -247,7 +250,7 @@ impl Streams {
         let mut batch = Batch::new();
         batch.delete(Column::Node, key::node::marks(range));
         if let Err(error) = self.inner.engine.write(batch) {
-            tracing::warn!(%range, %error, "noted watermarks of a range cannot be dropped");
+            tracing::warn!(%range, %error, "cannot delete the watermarks of a range that left this node");
         }
     }
 
@@ -351,7 +354,8 @@ impl State {
 }
 
 fn position(row: &[u8]) -> Result<Timestamp, String> {
-    let bytes = <[u8; 8]>::try_from(row).map_err(|_| "a position of the wrong length")?;
+    let bytes =
+        <[u8; 8]>::try_from(row).map_err(|_| "a stored origin timestamp has the wrong length")?;
     Ok(Timestamp(u64::from_be_bytes(bytes)))
 }
 
@@ -367,7 +371,7 @@ fn encode_marks(marks: impl Iterator<Item = (NodeId, Timestamp)>) -> Vec<u8> {
 
 fn decode_marks(row: &[u8]) -> Result<Vec<(NodeId, Timestamp)>, String> {
     if !row.len().is_multiple_of(MARK_LEN) {
-        return Err("watermarks of the wrong length".into());
+        return Err("the stored watermarks of a range have the wrong length".into());
     }
     let mark = |bytes: &[u8]| {
         let (origin, up_to) = bytes.split_first_chunk::<4>()?;
@@ -388,10 +392,10 @@ mod tests {
     #[tokio::test]
     async fn a_node_counts_from_when_a_range_that_names_it_opens() {
         let (known, new) = (NodeId(2), NodeId(3));
-        let engine = MemoryEngine::open(&MemoryDisk::new()).expect("it is new");
+        let engine = MemoryEngine::open(&MemoryDisk::new()).expect("a new store opens");
         let mut batch = Batch::new();
         batch.put(Column::Node, key::node::replica(RangeId(3)), vec![0, 0, 0, 1]);
-        engine.write(batch).expect("there is room");
+        engine.write(batch).expect("the disk has space");
         let streams = streams(&(Arc::new(engine) as Arc<dyn Engine>));
         let open = |range, nodes: &[NodeId]| {
             streams.know_members(range, 0, nodes.iter().copied());
@@ -411,7 +415,7 @@ mod tests {
         hear(new, 30);
         assert_eq!(streams.stable(HERE), Timestamp(30));
         streams.know_members(RangeId(5), 9, [HERE]);
-        assert_eq!(streams.stable(HERE), Timestamp(70), "it is no member any more");
+        assert_eq!(streams.stable(HERE), Timestamp(70), "a removed member does not count");
     }
 
     #[test]

@@ -197,8 +197,8 @@ mod tests {
     fn whoever_asks_soon_after_another_shares_the_next_nudge() {
         let (mut fresh, began) = (fresh(), Instant::now());
         let at = |ms| began + Duration::from_millis(ms);
-        assert_eq!(fresh.next(ORIGIN, at(0)), Some(at(0)), "no request has asked: at once");
-        assert_eq!(fresh.next(ORIGIN, at(1)), Some(at(5)), "the first has left");
+        assert_eq!(fresh.next(ORIGIN, at(0)), Some(at(0)), "the first nudge is immediate");
+        assert_eq!(fresh.next(ORIGIN, at(1)), Some(at(5)), "the first nudge is already sent");
         assert_eq!(fresh.next(ORIGIN, at(2)), None);
         assert_eq!(fresh.next(NodeId(3), at(2)), Some(at(2)), "another origin");
         assert_eq!(fresh.next(ORIGIN, at(4)), None);

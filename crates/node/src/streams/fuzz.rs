@@ -20,9 +20,9 @@ const RANGE: RangeId = RangeId(4);
 
 /// A node with three writes of its own, in a range that has a second origin.
 fn node() -> Streams {
-    let engine = MemoryEngine::open(&MemoryDisk::new()).expect("it is new");
+    let engine = MemoryEngine::open(&MemoryDisk::new()).expect("a new store opens");
     for position in [10, 20, 30] {
-        engine.write(row(HERE, RANGE, position)).expect("there is room");
+        engine.write(row(HERE, RANGE, position)).expect("the disk has space");
     }
     let engine: Arc<dyn Engine> = Arc::new(engine);
     let (committer, run) = Committer::new(FlushInline(Arc::clone(&engine)));
@@ -36,7 +36,12 @@ fn node() -> Streams {
 /// Runs a future with paused time, so that idle timeouts expire immediately.
 fn wait<T>(future: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_time().start_paused(true).build().expect("it needs no system").block_on(future)
+    runtime
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("the runtime needs no I/O")
+        .block_on(future)
 }
 
 fn pull(origin: NodeId) -> pb::Pull {

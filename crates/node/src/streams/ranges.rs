@@ -124,7 +124,7 @@ impl Streams {
                 self.tell();
             }
             Err(error) => {
-                tracing::error!(%range, %error, "what this node took in a range cannot be sent");
+                tracing::error!(%range, %error, "cannot read the range's metadata, so peers will not receive this node's local writes in it");
             }
         }
     }

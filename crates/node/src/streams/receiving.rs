@@ -229,7 +229,7 @@ async fn subscribe(
             return Ok(Some(streams.refused(origin, via, &stretch.refused)));
         }
         if stretch.unknown {
-            return Err(Error::new(Reason::Internal, "it does not know the subscription"));
+            return Err(Error::new(Reason::Internal, "the sender does not know the subscription"));
         }
         if stretch.to > stretch.from {
             risen = Instant::now();
@@ -345,7 +345,7 @@ impl Streams {
             let delta = Delta::decode(bytes).map_err(|error| damaged(error.to_string()))?;
             if delta.origin != origin || delta.position <= from || delta.position > to {
                 return Err(damaged(format!(
-                    "a delta of {} in a stretch of {origin}",
+                    "invalid stretch of {origin}: a delta of {} has the wrong origin or timestamp",
                     delta.origin
                 )));
             }

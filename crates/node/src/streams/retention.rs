@@ -51,7 +51,7 @@ pub(crate) async fn keep(streams: Streams) {
         let origins = streams.state().kept.origins();
         for origin in origins {
             if let Err(error) = streams.drop_folded(origin).await {
-                tracing::warn!(%origin, %error, "folded local writes cannot be dropped");
+                tracing::warn!(%origin, %error, "cannot delete folded deltas; will retry");
             }
         }
     }
@@ -253,7 +253,8 @@ impl Streams {
         let span = key::stream::span(*origin, *from..=*to);
         for row in self.inner.engine.scan(Column::Stream, span.into()).take(ROWS_MAX) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
-            let (_, position) = key::stream::decode(&row_key).ok_or("a damaged key of a delta")?;
+            let (_, position) =
+                key::stream::decode(&row_key).ok_or("the store has a corrupt key of a delta")?;
             let (keyspace, key) = Delta::key_of(&row).map_err(|error| error.to_string())?;
             (seen, *from) = (seen + 1, position.next());
             let mut state = self.state();
@@ -352,14 +353,14 @@ mod tests {
     const B: RangeId = RangeId(4);
 
     fn memory() -> MemoryEngine {
-        MemoryEngine::open(&MemoryDisk::new()).expect("it is new")
+        MemoryEngine::open(&MemoryDisk::new()).expect("a new store opens")
     }
 
     /// An engine with a delta for each (origin, range, origin timestamp).
     fn engine(of: &[(NodeId, RangeId, u64)]) -> Arc<dyn Engine> {
         let engine = memory();
         for (origin, range, position) in of {
-            engine.write(row(*origin, *range, *position)).expect("there is room");
+            engine.write(row(*origin, *range, *position)).expect("the disk has space");
         }
         Arc::new(engine)
     }
@@ -389,7 +390,7 @@ mod tests {
         fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
             let rows: Vec<_> = self.memory.scan(column, scan).collect();
             if let Some(batch) = self.write.lock().take() {
-                self.memory.write(batch).expect("there is room");
+                self.memory.write(batch).expect("the disk has space");
             }
             Box::new(rows.into_iter())
         }
@@ -449,14 +450,14 @@ mod tests {
     async fn what_is_stored_of_a_range_that_lags_while_rows_of_another_are_dropped_stays() {
         let engine = Arc::new(WrittenBetween { memory: memory(), write: Mutex::default() });
         for position in [30, 50] {
-            engine.write(row(OTHER, A, position)).expect("there is room");
+            engine.write(row(OTHER, A, position)).expect("the disk has space");
         }
         let store = Arc::clone(&engine) as Arc<dyn Engine>;
         let streams = streams(&store);
         open(&streams, A, &[(HERE, 0), (OTHER, 60)]);
         open(&streams, B, &[(HERE, 0), (OTHER, 20)]);
         *engine.write.lock() = Some(row(OTHER, B, 40));
-        streams.drop_folded(OTHER).await.expect("it can be written");
+        streams.drop_folded(OTHER).await.expect("the store is writable");
         assert_eq!(rows(&store, OTHER), [40]);
         assert_eq!(streams.state().marks.kept(A, OTHER), Some((at(60), at(60))));
         assert_eq!(streams.state().marks.kept(B, OTHER), Some((at(20), at(20))));
@@ -472,15 +473,15 @@ mod tests {
             open(&streams, B, &[(HERE, 50), (OTHER, 50)]);
             // No peer shares a range, so no row is retained for subscribers.
             streams.state().standing.share_with([]);
-            streams.drop_folded(origin).await.expect("it can be written");
+            streams.drop_folded(origin).await.expect("the store is writable");
             assert_eq!(rows(&store, origin), [10, 30, 60], "{origin}");
             let kept_above = |range| streams.state().kept_above(HERE, origin, range);
             // B's limit is still its fold progress at the time it opened.
             assert_eq!((kept_above(A), kept_above(B)), (Some(at(5)), Some(at(50))), "{origin}");
             streams.folded(A, &origins(A, &[(HERE, 20), (OTHER, 20)]));
-            streams.drop_folded(origin).await.expect("it can be written");
+            streams.drop_folded(origin).await.expect("the store is writable");
             assert_eq!(rows(&store, origin), [30, 60], "{origin}");
-            assert_eq!(kept_above(A), Some(at(10)), "{origin}: as far as it has dropped");
+            assert_eq!(kept_above(A), Some(at(10)), "{origin}: the last deleted row");
         }
     }
 
@@ -562,10 +563,10 @@ mod tests {
             let streams = streams(&store);
             open(&streams, A, &[(HERE, 5), (OTHER, 5)]);
             let drop_folded = async || {
-                streams.drop_folded(origin).await.expect("it can be written");
+                streams.drop_folded(origin).await.expect("the store is writable");
                 rows(&store, origin)
             };
-            assert_eq!(drop_folded().await, [10, 20, 30, 40], "what has left is not known yet");
+            assert_eq!(drop_folded().await, [10, 20, 30, 40], "any range may still open");
             streams.give_up_all_but(|of, _| of != keyspace(gone));
             assert_eq!(drop_folded().await, [20, 30, 40]);
             // B never opened, and A did.
@@ -593,7 +594,7 @@ mod tests {
         let look = kept.begin(OTHER, may_go(40)).expect("there is a row");
         assert_eq!((look.from, look.to), (at(25), at(40)));
         kept.end(&look);
-        assert!(kept.begin(OTHER, may_go(40)).is_none(), "all of it was seen");
+        assert!(kept.begin(OTHER, may_go(40)).is_none(), "all rows were scanned");
         assert_eq!(kept.begin(OTHER, may_go(50)).map(|look| look.from), Some(at(41)));
         assert!(kept.begin(OTHER, BTreeMap::new()).is_none());
         // A row stored between passes may be below the start of the next pass.

@@ -66,7 +66,7 @@ pub(crate) async fn keep(streams: Streams) {
         streams.inner.sealing.notified().await;
         while let Some((range, of)) = streams.to_stop() {
             if let Err(error) = streams.stop(range, of).await {
-                tracing::warn!(%range, %error, "it cannot be said up to where local writes were taken");
+                tracing::warn!(%range, %error, "cannot complete the seal of this node as an origin; will retry");
 
                 sleep(PAUSE).await;
             }
@@ -103,7 +103,7 @@ impl Streams {
         let durable = self.inner.committer.durable().await;
         durable.map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
         self.state().stopped.learn(range, of, at);
-        tracing::debug!(%range, %at, "this node takes no local writes any more");
+        tracing::debug!(%range, %at, "this node stopped accepting local writes in the range");
         // Answer the waiting pulls immediately.
         self.inner.nudges.send_replace(());
         self.tell();

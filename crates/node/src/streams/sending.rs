@@ -123,7 +123,7 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
             pb::Stretch { stable, stopped: streams.said_by(origin), ..stretch }
         }
         Err(error) => {
-            tracing::error!(%origin, %error, "local writes cannot be read back");
+            tracing::error!(%origin, %error, "cannot read stored deltas for a subscriber");
             unknown()
         }
     }
@@ -138,7 +138,8 @@ fn stored(
 ) -> impl Iterator<Item = Result<(Timestamp, Bytes), String>> {
     view.scan(Column::Stream, key::stream::span(origin, from.next()..=to).into()).map(|row| {
         let (row_key, row) = row.map_err(|error| error.to_string())?;
-        let (_, position) = key::stream::decode(&row_key).ok_or("a damaged key of a delta")?;
+        let (_, position) =
+            key::stream::decode(&row_key).ok_or("the store has a corrupt key of a delta")?;
         Ok((position, row))
     })
 }

@@ -132,13 +132,16 @@ impl Streams {
         if own != Some((draft.admitted, OriginState::Active)) && !InjectedBug::SealIgnored.is_on() {
             return Err(Error::new(
                 Reason::NotOrigin,
-                format!("this node has just stopped taking local writes in range {}", draft.range),
+                format!(
+                    "this node has stopped accepting causal and eventual writes in range {}: retry at another replica",
+                    draft.range
+                ),
             ));
         }
         if overlay.bytes() >= self.inner.quota {
             let message = format!(
-                "range {} has {} bytes of local writes that are not in its log yet, as much as it takes: wait until \
-                 it has a leader that this node reaches, or write at level strict",
+                "range {} has {} bytes of causal and eventual writes that are not in its Raft log yet, which is \
+                 its limit: retry when this node can reach the range's leader, or write at level strict",
                 draft.range,
                 overlay.bytes()
             );

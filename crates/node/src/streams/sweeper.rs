@@ -136,7 +136,7 @@ impl Sweeps {
                 let looked = match look(host, handle, now, &sweep) {
                     Ok(looked) => looked,
                     Err(error) => {
-                        tracing::error!(range = %handle.id(), %error, "a base cannot be swept");
+                        tracing::error!(range = %handle.id(), %error, "cannot scan the range for expired ids and tombstones");
                         self.cursor.failed();
                         return None;
                     }
@@ -153,7 +153,7 @@ impl Sweeps {
                         Ok(Err(error)) => {
                             tracing::debug!(%range, %error, "a sweep was not applied")
                         }
-                        Err(_) => tracing::debug!(%range, "a sweep is not applied yet"),
+                        Err(_) => tracing::debug!(%range, "a sweep timed out"),
                     }
                     Settled::Failed
                 }))

@@ -36,7 +36,7 @@ pub(super) fn streams_with(engine: &Arc<dyn Engine>, committer: Committer) -> St
     let folded_after = Histogram::new([]);
     let limits = Limits { unfolded_bytes_max: 1 << 20, ..Limits::default() };
     let opened = Streams::open(HERE, clock, Arc::clone(engine), committer, &limits, folded_after);
-    opened.expect("it can be read").0
+    opened.expect("the store is readable").0
 }
 
 /// Returns a separate keyspace for each range.
@@ -72,7 +72,7 @@ pub(super) fn delta(origin: NodeId, range: RangeId, position: u64) -> Delta {
         range,
         admitted: CommitTimestamp::ZERO,
         keyspace: keyspace(range),
-        key: Key::new(b"k").expect("it is short"),
+        key: Key::new(b"k").expect("the key is short"),
         op: Op::Put { value: Bytes::from_static(b"v") },
         id: OperationId {
             birth: Timestamp(position - 1),
@@ -99,8 +99,8 @@ pub(super) fn row(origin: NodeId, range: RangeId, position: u64) -> Batch {
 pub(super) fn rows(engine: &Arc<dyn Engine>, origin: NodeId) -> Vec<u64> {
     let rows = engine.scan(Column::Stream, key::stream::span(origin, ..).into());
     let position = |row: latitude_storage::Result<(Bytes, Bytes)>| {
-        let (row_key, _) = row.expect("it can be read");
-        key::stream::decode(&row_key).expect("it is the key of a delta").1.0
+        let (row_key, _) = row.expect("the store is readable");
+        key::stream::decode(&row_key).expect("the key is valid").1.0
     };
     rows.map(position).collect()
 }
