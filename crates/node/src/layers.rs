@@ -213,7 +213,7 @@ fn each_way_to_reach_a_higher_layer_is_found() {
         ("kv.rs", "use self::super::api;", "uses crate::api"),
         ("kv.rs", "mod tests { use super::super::api; }", "uses crate::api"),
         ("kv.rs", "mod tests { fn f() {} } use super::api;", "uses crate::api"),
-        ("host.rs", "use crate::LocalMarks;", "uses crate::LocalMarks"),
+        ("host.rs", "use crate::LocalWatermarks;", "uses crate::LocalWatermarks"),
         ("api.rs", "use crate::node::Node;", "uses crate::node"),
         ("kv.rs", "use crate::*;", "uses crate::*"),
         ("kv.rs", "use crate as root;", "uses crate::self"),

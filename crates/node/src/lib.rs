@@ -44,4 +44,4 @@ pub use host::ports::{Ports, Secrets};
 pub use host::tasks::current_task_name;
 pub use latitude_placement::load::Thresholds;
 pub use node::{Node, StartError};
-pub use streams::LocalMarks;
+pub use streams::LocalWatermarks;

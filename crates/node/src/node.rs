@@ -43,7 +43,7 @@ use crate::host::ports::Ports;
 use crate::host::tasks::{Tasks, spawn_detached};
 use crate::kv::Kv;
 use crate::replica::Replicas;
-use crate::streams::{LocalMarks, Streams};
+use crate::streams::{LocalWatermarks, Streams};
 
 /// How long a stopping node waits for its leadership transfers.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -182,8 +182,8 @@ impl Node {
     }
 
     /// The node's current watermarks of local writes. `None` until it has joined a cluster.
-    pub fn local_marks(&self) -> Option<LocalMarks> {
-        self.services.control.get().ok().map(|control| control.streams.marks())
+    pub fn local_marks(&self) -> Option<LocalWatermarks> {
+        self.services.control.get().ok().map(|control| control.streams.watermarks())
     }
 
     /// How many of the node's replicas are quiet.

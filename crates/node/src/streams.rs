@@ -66,10 +66,10 @@ use self::ownership::{Owner, Unclaimed};
 use crate::host::clock::Clock;
 use crate::host::config::Limits;
 use crate::replica::Replicas;
-pub(crate) use dependencies::{behind_told, demand_of, follow_base, has_logs, unmet_logs};
+pub(crate) use dependencies::{behind_reported, demand_of, follow_base, has_logs, unmet_logs};
 pub(crate) use sending::serve as serve_pull;
 pub(crate) use sequencer::Draft;
-pub use watermarks::LocalMarks;
+pub use watermarks::LocalWatermarks;
 
 /// A node counts as active for this long after the last local write. Senders then advance idle streams more
 /// often.
@@ -106,14 +106,14 @@ struct Inner {
     /// The nudges received, by sender.
     nudged: Mutex<BTreeMap<NodeId, sending::Nudges>>,
     /// Signals that a subscriber has reported its progress on this node's stream.
-    told: watch::Sender<()>,
+    reports: watch::Sender<()>,
     /// Wakes the seal task when this node must stop accepting local writes in a range.
     sealing: Notify,
     /// Held while remote rows are recorded and written, and while runs are selected and deleted. Otherwise
     /// the deletion of a span could remove a row that arrived in between.
     storing: tokio::sync::Mutex<()>,
     /// Requests to the folder.
-    needs: mpsc::UnboundedSender<folding::Need>,
+    fold_requests: mpsc::UnboundedSender<folding::FoldRequest>,
     /// The subscriptions that this node serves, by subscriber and origin.
     subscribers: Mutex<BTreeMap<(NodeId, NodeId), Arc<sending::Subscriber>>>,
 }
@@ -121,7 +121,7 @@ struct Inner {
 struct State {
     frontier: Frontier,
     queue: Vec<sequencer::Queued>,
-    marks: Watermarks,
+    watermarks: Watermarks,
     visible: Visible,
     overlays: Overlays,
     /// Every range whose overlay holds deltas. The folder removes the others.
@@ -136,7 +136,7 @@ struct State {
     folded: BTreeMap<RangeId, Arc<Origins>>,
     /// Ranges whose replicas have not joined the streams yet. They join when this node becomes an origin or
     /// the leader.
-    apart: BTreeSet<RangeId>,
+    passive: BTreeSet<RangeId>,
     /// Origins that were removed from a range. Their stored deltas can be deleted.
     removed: BTreeSet<(RangeId, NodeId)>,
     /// Reports of origins that have stopped in a range. Each is kept until the range's log has sealed the
@@ -145,13 +145,13 @@ struct State {
     /// Origins that have left the cluster permanently. Their deltas are accepted only from relays.
     cut_off: BTreeSet<NodeId>,
     /// This node's persisted progress on remote streams.
-    standing: checkpoint::Standing,
+    checkpoint: checkpoint::Checkpoint,
     /// The progress that subscribers have reported on this node's stream.
     followers: Followers,
     /// The key spans of the ranges that each subscriber's report covers.
     followed: BTreeMap<NodeId, Arc<Spans<RangeId>>>,
     /// The age of this node's view of each remote stream.
-    fresh: freshness::Fresh,
+    freshness: freshness::Freshness,
     /// For each range, the store has all of this node's own deltas above this origin timestamp.
     own_above: BTreeMap<RangeId, Timestamp>,
     /// Counts the changes of `owners` and `own_above`, from 1.
@@ -163,7 +163,7 @@ struct State {
     refused_below: BTreeMap<(NodeId, RangeId), Timestamp>,
     unclaimed: Unclaimed,
     /// The location of each stream's rows in the store.
-    kept: retention::Kept,
+    row_index: retention::RowIndex,
     tail: tail::Tail,
     /// The origin timestamp of this node's last local write.
     last_write: Timestamp,
@@ -188,7 +188,7 @@ impl Streams {
         limits: &Limits,
         folded_after: Histogram,
     ) -> Result<(Self, Folder), String> {
-        let (mut unclaimed, mut kept) = (Unclaimed::default(), retention::Kept::default());
+        let (mut unclaimed, mut row_index) = (Unclaimed::default(), retention::RowIndex::default());
         let (mut last_write, mut own_bytes) = (Timestamp::ZERO, 0);
 
         let everything = key::stream::everything();
@@ -199,13 +199,13 @@ impl Streams {
                 last_write = last_write.max(delta.position);
                 own_bytes += row.len();
             }
-            kept.runs(delta.origin).note(delta.position, None, row.len());
+            row_index.runs(delta.origin).record(delta.position, None, row.len());
             unclaimed.insert(Arc::new(delta));
         }
         let mut owners = Spans::default();
         for gap in Bases::gaps(&*engine).map_err(|error| error.to_string())? {
             let own_above = Some(folded_of(&gap.origins, node));
-            owners.set(gap.keyspace, &gap.span, Owner::Gap { own_above, marks: Vec::new() });
+            owners.set(gap.keyspace, &gap.span, Owner::Gap { own_above, watermarks: Vec::new() });
         }
         // All rows of a newly opened store are durable, and the clock is above their timestamps.
         let (mut frontier, mut visible) = (Frontier::default(), Visible::default());
@@ -213,7 +213,7 @@ impl Streams {
         let mut state = State {
             frontier,
             queue: Vec::new(),
-            marks: Watermarks::default(),
+            watermarks: Watermarks::default(),
             visible,
             overlays: Overlays::default(),
             unfolded: BTreeSet::new(),
@@ -221,19 +221,19 @@ impl Streams {
             owners,
             splits: 0,
             folded: BTreeMap::new(),
-            apart: BTreeSet::new(),
+            passive: BTreeSet::new(),
             removed: BTreeSet::new(),
             stopped: seal::Stopped::default(),
             cut_off: BTreeSet::new(),
-            standing: checkpoint::Standing::load(&*engine, node)?,
+            checkpoint: checkpoint::Checkpoint::load(&*engine, node)?,
             followers: Followers::default(),
             followed: BTreeMap::new(),
-            fresh: freshness::Fresh::new(clock.hybrid().peek()),
+            freshness: freshness::Freshness::new(clock.hybrid().peek()),
             own_above: BTreeMap::new(),
             own_changes: 1,
             refused_below: BTreeMap::new(),
             unclaimed,
-            kept,
+            row_index,
             tail: tail::Tail::default(),
             last_write,
             own_bytes,
@@ -241,7 +241,7 @@ impl Streams {
             awaited: None,
         };
         state.count_gaps();
-        let (needs, folder) = mpsc::unbounded_channel();
+        let (fold_requests, folder) = mpsc::unbounded_channel();
         let inner = Inner {
             node,
             clock,
@@ -257,10 +257,10 @@ impl Streams {
             awaited: Notify::new(),
             nudges: watch::Sender::new(()),
             nudged: Mutex::default(),
-            told: watch::Sender::new(()),
+            reports: watch::Sender::new(()),
             sealing: Notify::new(),
             storing: tokio::sync::Mutex::default(),
-            needs,
+            fold_requests,
             subscribers: Mutex::default(),
         };
         Ok((Self { inner: Arc::new(inner) }, Folder::new(folder)))
@@ -276,16 +276,16 @@ impl Streams {
             }
         });
         tasks.spawn("folding", folder.run(self.clone(), Arc::clone(replicas)));
-        tasks.spawn("stream retention", retention::keep(self.clone()));
-        tasks.spawn("sweeper", sweeper::keep(self.clone(), Arc::clone(replicas)));
-        tasks.spawn("stream subscriptions", receiving::keep(self.clone(), Arc::clone(replicas)));
-        tasks.spawn("seal", seal::keep(self.clone()));
+        tasks.spawn("stream retention", retention::run(self.clone()));
+        tasks.spawn("sweeper", sweeper::run(self.clone(), Arc::clone(replicas)));
+        tasks.spawn("stream subscriptions", receiving::run(self.clone(), Arc::clone(replicas)));
+        tasks.spawn("seal", seal::run(self.clone()));
         tasks.every(
             "blocked deltas",
-            dependencies::LOOK_EVERY,
+            dependencies::POLL_INTERVAL,
             dependencies::unblocker(self.clone(), Arc::clone(replicas)),
         );
-        tasks.spawn("stream checkpoint", checkpoint::keep(self.clone(), Arc::clone(replicas)));
+        tasks.spawn("stream checkpoint", checkpoint::run(self.clone(), Arc::clone(replicas)));
     }
 
     /// Subscribes to changes of D, W, V and the overlays.
@@ -297,7 +297,7 @@ impl Streams {
 
     /// Advances D towards the current time and returns it. This node assigns no further origin timestamp at
     /// or below D.
-    pub(crate) fn lift(&self) -> Timestamp {
+    pub(crate) fn advance_frontier(&self) -> Timestamp {
         let mut state = self.state();
         // Read the clock under the lock that assigns origin timestamps. If the clock is at its bound, D
         // stays.
@@ -308,7 +308,7 @@ impl Streams {
         state.frontier.durable()
     }
 
-    fn tell(&self) {
+    fn notify(&self) {
         self.inner.changed.send_replace(());
     }
 

@@ -50,7 +50,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use applied::{EntryKind, FirstApplied};
 use deltas::Event;
 use latitude_consensus::inspect::{self, EntryId};
-use latitude_node::LocalMarks;
+use latitude_node::LocalWatermarks;
 use latitude_range::{Content, RangeMeta};
 use latitude_storage::{Batch, Column, View, Write, key};
 use latitude_types::{CommitTimestamp, Key, NodeId, RangeId, Timestamp, WriteTime};
@@ -284,7 +284,7 @@ impl Invariants {
     }
 
     /// Checks a host's watermarks at the end of a step.
-    pub(crate) fn check_watermarks(&self, host: &Arc<str>, marks: &LocalMarks) {
+    pub(crate) fn check_watermarks(&self, host: &Arc<str>, marks: &LocalWatermarks) {
         let mut inner = self.lock();
         let inner = &mut *inner;
         if inner.deltas.is_empty() {

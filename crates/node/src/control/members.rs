@@ -26,7 +26,7 @@ pub(crate) async fn status(
     // Read the index first, so that the members tracked below include all that the log names up to it.
     let applied = handle.group.applied_position().0.index;
     kv.streams.track_members(&handle);
-    kv.streams.conclude_applied(&kv.cluster.catalog.current());
+    kv.streams.update_applied_by_all(&kv.cluster.catalog.current());
     // The applied index must not go back after a restart.
     kv.host.committer.durable().await.map_err(|error| error.to_string())?;
     let clock = kv.host.clock.hybrid().peek().0;
@@ -35,7 +35,7 @@ pub(crate) async fn status(
     let gone = origins.iter().filter(|origin| directory.is_gone(origin.node));
     let held = gone.map(|origin| pb::HeldStream {
         origin: origin.node.0,
-        up_to: kv.streams.hold_no_more(range, origin).0,
+        up_to: kv.streams.cut_off_origin(range, origin).0,
     });
     Ok(pb::MemberAnswer { exists: true, applied, clock, held: held.collect() })
 }

@@ -287,7 +287,7 @@ async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<
     let origins = Arc::clone(&group.origins().borrow());
     let is_new = group.configuration().borrow().at() == 0;
     // The range may have split since a replica that this one replaces claimed its keys.
-    kv.streams.folded(record.id, &origins);
+    kv.streams.on_folded(record.id, &origins);
     kv.streams.open_range(record.id, &origins, is_new);
     kv.replicas.insert(handle.clone());
     // The task ends with its group.

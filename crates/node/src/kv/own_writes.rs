@@ -36,7 +36,8 @@ pub(crate) fn session_of_own_writes(
         return None;
     }
 
-    let last = kv.streams.own_beside(keyspace.id, request.routing_key(), || request.span())?;
+    let last =
+        kv.streams.last_own_unfolded(keyspace.id, request.routing_key(), || request.span())?;
     let mut session = Token::new(kv.cluster.id()?);
     session.ask_folded(kv.cluster.node().ok()?, last);
     Some(session)

@@ -21,23 +21,23 @@ use latitude_streams::{Applied, Members};
 use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
 use super::Streams;
-use super::checkpoint::Standing;
+use super::checkpoint::Checkpoint;
 
 /// The applied commit timestamps of this node and its peers.
 #[derive(Default)]
 pub(super) struct Logs {
     /// For each range on this node: the checkpoint that last changed it, and its persisted commit timestamp.
-    noted: BTreeMap<RangeId, (u64, CommitTimestamp)>,
+    persisted: BTreeMap<RangeId, (u64, CommitTimestamp)>,
     /// The number of the last checkpoint.
     number: u64,
     /// Commit timestamps that an earlier incarnation or replica reported, and that the current replica has
     /// not reached.
     behind: BTreeMap<RangeId, CommitTimestamp>,
     /// The commit timestamps that each node has reported.
-    told: Applied,
+    reported: Applied,
     by_all: Arc<AppliedByAll>,
     /// The directory version that `by_all` was computed for. `None`: reports or members have changed since.
-    concluded: Option<u64>,
+    computed_for: Option<u64>,
 }
 
 /// For each range on this node, the commit timestamp that all its replicas have applied.
@@ -65,131 +65,133 @@ impl Logs {
 
     /// Returns the commit timestamps in `applied` that need to be persisted. Removes ranges that have caught
     /// up from `behind`.
-    pub(super) fn news(
+    pub(super) fn unpersisted(
         &mut self,
         mut applied: BTreeMap<RangeId, CommitTimestamp>,
     ) -> BTreeMap<RangeId, CommitTimestamp> {
-        let Self { noted, behind, .. } = self;
-        behind.retain(|range, told| applied.get(range).is_none_or(|applied| applied < told));
+        let Self { persisted, behind, .. } = self;
+        behind
+            .retain(|range, reported| applied.get(range).is_none_or(|applied| applied < reported));
         applied.retain(|range, applied| {
-            let noted = noted.get(range).map(|(_, noted)| *noted).unwrap_or_default();
+            let persisted =
+                persisted.get(range).map(|(_, persisted)| *persisted).unwrap_or_default();
             // For a range that is behind, the store already has a higher timestamp.
-            *applied > noted && !behind.contains_key(range)
+            *applied > persisted && !behind.contains_key(range)
         });
         applied
     }
 
     /// Records that a checkpoint has persisted `updates`.
-    pub(super) fn noted(&mut self, news: BTreeMap<RangeId, CommitTimestamp>) {
-        if news.is_empty() {
+    pub(super) fn on_persisted(&mut self, updates: BTreeMap<RangeId, CommitTimestamp>) {
+        if updates.is_empty() {
             return;
         }
-        self.conclude_again();
+        self.invalidate();
         self.number += 1;
         let number = self.number;
-        self.noted.extend(news.into_iter().map(|(range, at)| (range, (number, at))));
+        self.persisted.extend(updates.into_iter().map(|(range, at)| (range, (number, at))));
     }
 
     /// Records that a range's replica has left this node. Its last report also binds a later replica.
     pub(super) fn leave(&mut self, range: RangeId) {
-        self.conclude_again();
-        if let Some((_, told)) = self.noted.remove(&range) {
-            self.behind.insert(range, told);
+        self.invalidate();
+        if let Some((_, reported)) = self.persisted.remove(&range) {
+            self.behind.insert(range, reported);
         }
     }
 
     /// Marks `by_all` as outdated.
-    pub(super) fn conclude_again(&mut self) {
-        self.concluded = None;
+    pub(super) fn invalidate(&mut self) {
+        self.computed_for = None;
     }
 
     /// Recomputes `by_all` from the reports and the members, if it is outdated.
-    fn conclude(&mut self, here: NodeId, directory: &Directory, members: &Members) {
-        if self.concluded.replace(directory.version()) == Some(directory.version()) {
+    fn recompute(&mut self, here: NodeId, directory: &Directory, members: &Members) {
+        if self.computed_for.replace(directory.version()) == Some(directory.version()) {
             return;
         }
-        let Self { noted, behind, told, by_all, .. } = self;
-        noted.retain(|range, _| directory.range(*range).is_some());
+        let Self { persisted, behind, reported, by_all, .. } = self;
+        persisted.retain(|range, _| directory.range(*range).is_some());
         // Keep reports for ranges that are still behind, because peers send each report only once.
-        told.retain(|range| noted.contains_key(&range) || behind.contains_key(&range));
-        for (range, (_, noted)) in &*noted {
-            told.hear(*range, here, *noted);
+        reported.retain(|range| persisted.contains_key(&range) || behind.contains_key(&range));
+        for (range, (_, persisted)) in &*persisted {
+            reported.hear(*range, here, *persisted);
         }
         let of = |range: &RangeId| {
             let replicas =
                 members.of(*range)?.iter().copied().filter(|node| !directory.is_gone(*node));
-            Some((*range, told.by_all(*range, replicas)))
+            Some((*range, reported.by_all(*range, replicas)))
         };
-        *by_all = Arc::new(AppliedByAll(noted.keys().filter_map(of).collect()));
+        *by_all = Arc::new(AppliedByAll(persisted.keys().filter_map(of).collect()));
     }
 }
 
 impl Streams {
     /// Returns the commit timestamp that a replica must apply before it serves a session, because this node
     /// reported it earlier. Zero once the replica is known to have caught up.
-    pub(crate) fn log_told(&self, range: RangeId) -> CommitTimestamp {
-        self.state().standing.logs.behind.get(&range).copied().unwrap_or_default()
+    pub(crate) fn reported_commit_ts(&self, range: RangeId) -> CommitTimestamp {
+        self.state().checkpoint.logs.behind.get(&range).copied().unwrap_or_default()
     }
 
     /// Returns [`Self::reported_commit_ts`] for every range that may still be behind.
-    pub(super) fn logs_told(&self) -> Vec<(RangeId, CommitTimestamp)> {
+    pub(super) fn reported_commit_timestamps(&self) -> Vec<(RangeId, CommitTimestamp)> {
         let state = self.state();
-        state.standing.logs.behind.iter().map(|(range, told)| (*range, *told)).collect()
+        state.checkpoint.logs.behind.iter().map(|(range, reported)| (*range, *reported)).collect()
     }
 
     /// Returns the nodes known to have synced and applied a range's log up to `at`. Always includes this
     /// node.
-    pub(crate) fn have_applied(&self, range: RangeId, at: CommitTimestamp) -> Vec<NodeId> {
+    pub(crate) fn nodes_applied(&self, range: RangeId, at: CommitTimestamp) -> Vec<NodeId> {
         let mut nodes = BTreeSet::from([self.inner.node]);
-        nodes.extend(self.state().standing.logs.told.have(range, at));
+        nodes.extend(self.state().checkpoint.logs.reported.have(range, at));
         nodes.into_iter().collect()
     }
 
     /// Returns the commit timestamps that all replicas are known to have applied.
     pub(crate) fn applied_by_all(&self) -> Arc<AppliedByAll> {
-        Arc::clone(&self.state().standing.logs.by_all)
+        Arc::clone(&self.state().checkpoint.logs.by_all)
     }
 
     /// Recomputes [`Self::applied_by_all`].
-    pub(crate) fn conclude_applied(&self, directory: &Directory) {
-        let Standing { logs, members, .. } = &mut self.state().standing;
-        logs.conclude(self.inner.node, directory, members);
+    pub(crate) fn update_applied_by_all(&self, directory: &Directory) {
+        let Checkpoint { logs, members, .. } = &mut self.state().checkpoint;
+        logs.recompute(self.inner.node, directory, members);
     }
 
     /// Records a peer's report of its applied commit timestamps.
-    pub(super) fn hear_applied(&self, from: NodeId, logs: &[pb::AppliedLog]) {
+    pub(super) fn on_applied_report(&self, from: NodeId, logs: &[pb::AppliedLog]) {
         let mut state = self.state();
         for log in logs {
             let stamp = CommitTimestamp { time: Timestamp(log.time), node: NodeId(log.node) };
-            state.standing.logs.told.hear(RangeId(log.range_id), from, stamp);
-            state.standing.logs.conclude_again();
+            state.checkpoint.logs.reported.hear(RangeId(log.range_id), from, stamp);
+            state.checkpoint.logs.invalidate();
         }
     }
 
     /// Returns the number of the last checkpoint, and the commit timestamps of `ranges` that were persisted
     /// after checkpoint `after`.
-    pub(super) fn logs_to_tell(
+    pub(super) fn applied_to_report(
         &self,
         ranges: &BTreeSet<RangeId>,
         after: u64,
     ) -> (u64, Vec<pb::AppliedLog>) {
         let state = self.state();
-        let Logs { noted, number: last, .. } = &state.standing.logs;
+        let Logs { persisted, number: last, .. } = &state.checkpoint.logs;
         if *last == after {
             return (after, Vec::new());
         }
-        let news = ranges.iter().filter_map(|range| {
-            let (number, CommitTimestamp { time, node }) = *noted.get(range)?;
+        let updates = ranges.iter().filter_map(|range| {
+            let (number, CommitTimestamp { time, node }) = *persisted.get(range)?;
             let log = pb::AppliedLog { range_id: range.0, time: time.0, node: node.0 };
             (number > after).then_some(log)
         });
-        (*last, news.collect())
+        (*last, updates.collect())
     }
 }
 
 /// Adds the rows for `updates` to a batch.
-pub(super) fn write(batch: &mut Batch, news: &BTreeMap<RangeId, CommitTimestamp>) {
-    for (range, applied) in news {
+pub(super) fn write(batch: &mut Batch, updates: &BTreeMap<RangeId, CommitTimestamp>) {
+    for (range, applied) in updates {
         batch.put(Column::Node, key::node::applied(*range), encode(*applied));
     }
 }
@@ -223,25 +225,29 @@ mod tests {
     }
 
     #[test]
-    fn stamps_are_read_back() {
+    fn commit_timestamps_round_trip() {
         assert_eq!(decode(&encode(stamp(u64::MAX - 7))), Ok(stamp(u64::MAX - 7)));
         assert!(decode(&encode(stamp(1))[1..]).is_err());
     }
 
     #[test]
-    fn a_replica_that_comes_again_notes_nothing_until_it_is_where_it_was() {
+    fn a_returning_replica_persists_nothing_until_it_has_caught_up() {
         let mut logs = Logs::default();
-        let news = logs.news(applied(7));
-        assert_eq!(news, applied(7));
-        logs.noted(news);
-        assert_eq!(logs.news(applied(7)), BTreeMap::new(), "already persisted");
+        let updates = logs.unpersisted(applied(7));
+        assert_eq!(updates, applied(7));
+        logs.on_persisted(updates);
+        assert_eq!(logs.unpersisted(applied(7)), BTreeMap::new(), "already persisted");
         logs.leave(RANGE);
         assert_eq!(logs.behind, applied(7));
-        assert_eq!(logs.news(BTreeMap::new()), BTreeMap::new());
+        assert_eq!(logs.unpersisted(BTreeMap::new()), BTreeMap::new());
         assert_eq!(logs.behind, applied(7), "the replica is absent");
-        assert_eq!(logs.news(applied(5)), BTreeMap::new(), "a higher timestamp was reported");
+        assert_eq!(
+            logs.unpersisted(applied(5)),
+            BTreeMap::new(),
+            "a higher timestamp was reported"
+        );
         assert_eq!(logs.behind, applied(7), "sessions wait");
-        assert_eq!(logs.news(applied(8)), applied(8));
+        assert_eq!(logs.unpersisted(applied(8)), applied(8));
         assert_eq!(logs.behind, BTreeMap::new());
     }
 }

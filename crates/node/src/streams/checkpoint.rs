@@ -34,25 +34,25 @@ use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 
 /// The interval between checkpoints. A checkpoint without changes writes nothing.
-const NOTE_EVERY: Duration = Duration::from_secs(1);
+const PERSIST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's persisted progress, and the peers whose progress decides the stable timestamps.
-pub(super) struct Standing {
+pub(super) struct Checkpoint {
     /// The persisted V of each origin. No session is served below it.
-    noted: OriginTimestamps,
+    persisted: OriginTimestamps,
     /// The highest origin timestamp of a delta received from each origin, through its stream or the log.
-    heard: BTreeMap<NodeId, Timestamp>,
+    received: BTreeMap<NodeId, Timestamp>,
     /// The ranges whose watermarks have passed a delta since the last checkpoint.
-    risen: BTreeSet<RangeId>,
+    dirty: BTreeSet<RangeId>,
     /// The watermarks of ranges that have not joined the streams yet, loaded from the store or inherited from
     /// a parent.
-    former: BTreeMap<RangeId, Vec<(NodeId, Timestamp)>>,
+    restored: BTreeMap<RangeId, Vec<(NodeId, Timestamp)>>,
     /// For each origin, the timestamp up to which its stream is visible on every node.
     stable: OriginTimestamps,
     /// The members of this node's ranges that allow local writes.
     pub(super) members: Members,
     /// The other nodes among `members`. `None` while the members of some range are unknown.
-    sharers: Option<BTreeSet<NodeId>>,
+    peers: Option<BTreeSet<NodeId>>,
     /// Nodes that have left permanently. They serve no session, so they do not count even while they are
     /// members.
     gone: BTreeSet<NodeId>,
@@ -60,16 +60,16 @@ pub(super) struct Standing {
     pub(super) logs: Logs,
 }
 
-impl Standing {
+impl Checkpoint {
     pub(super) fn load(engine: &dyn Engine, here: NodeId) -> Result<Self, String> {
-        let mut standing = Self {
-            noted: OriginTimestamps::default(),
-            heard: BTreeMap::new(),
-            risen: BTreeSet::new(),
-            former: BTreeMap::new(),
+        let mut checkpoint = Self {
+            persisted: OriginTimestamps::default(),
+            received: BTreeMap::new(),
+            dirty: BTreeSet::new(),
+            restored: BTreeMap::new(),
             stable: OriginTimestamps::default(),
             members: Members::new(here),
-            sharers: None,
+            peers: None,
             gone: BTreeSet::new(),
             logs: Logs::load(engine)?,
         };
@@ -78,144 +78,145 @@ impl Standing {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
             let origin = key::node::decode_visible(&row_key)
                 .ok_or("the store has a corrupt key of a visible timestamp")?;
-            standing.noted.raise(origin, position(&row)?);
+            checkpoint.persisted.raise(origin, position(&row)?);
         }
         for row in rows(key::node::all_marks()) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
             let range = key::node::decode_marks(&row_key)
                 .ok_or("the store has a corrupt key of a range's watermarks")?;
-            standing.former.insert(range, decode_marks(&row)?);
+            checkpoint.restored.insert(range, decode_watermarks(&row)?);
         }
         for row in rows(key::node::replicas()) {
             let (row_key, _) = row.map_err(|error| error.to_string())?;
             let range = key::node::decode_replica(&row_key)
                 .ok_or("the store has a corrupt key of a replica")?;
             if range != RangeId::META {
-                standing.members.expect(range);
+                checkpoint.members.expect(range);
             }
         }
-        standing.sharers = standing.members.sharers(|_| true);
-        Ok(standing)
+        checkpoint.peers = checkpoint.members.sharers(|_| true);
+        Ok(checkpoint)
     }
 
     /// Returns the nodes whose reports decide the stable timestamp, or `None` while some are unknown.
     fn counted(&self) -> Option<impl Iterator<Item = NodeId>> {
-        Some(self.sharers.as_ref()?.difference(&self.gone).copied())
+        Some(self.peers.as_ref()?.difference(&self.gone).copied())
     }
 
     /// Records that a delta has arrived, so that the next checkpoint covers it.
-    pub(super) fn hear(&mut self, range: RangeId, origin: NodeId, position: Timestamp) {
-        let heard = self.heard.entry(origin).or_default();
-        if position > *heard {
-            *heard = position;
+    pub(super) fn on_delta(&mut self, range: RangeId, origin: NodeId, position: Timestamp) {
+        let received = self.received.entry(origin).or_default();
+        if position > *received {
+            *received = position;
         }
-        self.risen.insert(range);
+        self.dirty.insert(range);
     }
 
     /// Marks the members of a range as unknown.
-    pub(super) fn expect(&mut self, range: RangeId) {
+    pub(super) fn set_unknown(&mut self, range: RangeId) {
         self.members.expect(range);
-        self.logs.conclude_again();
-        self.sharers = None;
+        self.logs.invalidate();
+        self.peers = None;
     }
 
     /// Starts a child with the watermarks that its parent had for its keys.
-    pub(super) fn inherit(&mut self, child: RangeId, marks: &[(NodeId, Timestamp)]) {
-        self.former.entry(child).or_default().extend(marks);
-        self.risen.insert(child);
+    pub(super) fn inherit(&mut self, child: RangeId, watermarks: &[(NodeId, Timestamp)]) {
+        self.restored.entry(child).or_default().extend(watermarks);
+        self.dirty.insert(child);
     }
 
     /// Stops counting the members of a range.
     pub(super) fn leave(&mut self, range: RangeId) {
         self.members.forget(range);
-        self.logs.conclude_again();
-        self.sharers = self.members.sharers(|_| true);
+        self.logs.invalidate();
+        self.peers = self.members.sharers(|_| true);
     }
 
     /// Overrides the set of nodes that share a range with this node.
     #[cfg(test)]
     pub(super) fn share_with(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
-        self.sharers = Some(nodes.into_iter().collect());
+        self.peers = Some(nodes.into_iter().collect());
     }
 
     /// Removes and returns the restored watermarks of a range.
-    pub(super) fn take_former(&mut self, range: RangeId) -> Vec<(NodeId, Timestamp)> {
-        self.former.remove(&range).unwrap_or_default()
+    pub(super) fn take_restored(&mut self, range: RangeId) -> Vec<(NodeId, Timestamp)> {
+        self.restored.remove(&range).unwrap_or_default()
     }
 }
 
 /// Writes a checkpoint every [`PERSIST_INTERVAL`] until the node stops.
-pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
+pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
     let mut visits = Visits::default();
     loop {
-        sleep(NOTE_EVERY).await;
+        sleep(PERSIST_INTERVAL).await;
         let directory = replicas.cluster.catalog.current();
-        streams.state().standing.gone.extend(directory.gone_nodes().map(|node| node.id));
+        streams.state().checkpoint.gone.extend(directory.gone_nodes().map(|node| node.id));
         let shares = |handle: &Replica| handle.has_streams() && handle.replica_count() > 1;
         let here = visits.next(&replicas).into_iter().filter(shares);
         let logs = here.map(|handle| (handle.id(), handle.group.applied_position().1)).collect();
         // Progress is reported only after it is persisted, so a failure only delays the reports.
-        if let Err(error) = streams.note(logs).await {
+        if let Err(error) = streams.persist(logs).await {
             tracing::warn!(%error, "cannot persist the stream checkpoint; will retry");
             visits = Visits::default();
         }
-        streams.conclude_applied(&directory);
+        streams.update_applied_by_all(&directory);
     }
 }
 
 impl Streams {
     /// Sets the members of a range, according to its log at index `at` or later. Their reports then count
     /// towards the stable timestamps. Only for ranges that allow local writes.
-    pub(crate) fn know_members(
+    pub(crate) fn set_members(
         &self,
         range: RangeId,
         at: u64,
         nodes: impl IntoIterator<Item = NodeId>,
     ) {
-        let Standing { members, sharers, logs, .. } = &mut self.state().standing;
-        logs.conclude_again();
+        let Checkpoint { members, peers, logs, .. } = &mut self.state().checkpoint;
+        logs.invalidate();
         if members.applied(range, at, nodes) {
-            *sharers = members.sharers(|_| true);
+            *peers = members.sharers(|_| true);
         }
     }
 
     /// Marks the members of a range as unknown, unless they are already set.
-    pub(crate) fn expect_members(&self, range: RangeId) {
-        let standing = &mut self.state().standing;
-        if standing.members.of(range).is_none() {
-            standing.expect(range);
+    pub(crate) fn set_members_unknown(&self, range: RangeId) {
+        let checkpoint = &mut self.state().checkpoint;
+        if checkpoint.members.of(range).is_none() {
+            checkpoint.set_unknown(range);
         }
     }
 
     /// Ignores the members of a range that allows no local writes.
-    pub(crate) fn expect_no_streams(&self, range: RangeId) {
-        self.state().standing.leave(range);
+    pub(crate) fn ignore_members(&self, range: RangeId) {
+        self.state().checkpoint.leave(range);
     }
 
     /// Persists the progress since the last checkpoint. Later pulls report it.
-    async fn note(&self, logs: BTreeMap<RangeId, CommitTimestamp>) -> Result<(), Error> {
-        let (shown, risen, logs, batch) = {
+    async fn persist(&self, logs: BTreeMap<RangeId, CommitTimestamp>) -> Result<(), Error> {
+        let (shown, dirty, logs, batch) = {
             let mut state = self.state();
             let state = &mut *state;
-            let Standing { noted, heard, risen, .. } = &mut state.standing;
+            let Checkpoint { persisted, received, dirty, .. } = &mut state.checkpoint;
             let visible = &state.visible;
-            heard.retain(|origin, position| *position > noted.of(*origin));
-            let shown: Vec<_> = heard
+            received.retain(|origin, position| *position > persisted.of(*origin));
+            let shown: Vec<_> = received
                 .keys()
                 .map(|origin| (*origin, visible.of(*origin)))
-                .filter(|(origin, shown)| *shown > noted.of(*origin))
+                .filter(|(origin, shown)| *shown > persisted.of(*origin))
                 .collect();
-            let mut risen = std::mem::take(risen);
+            let mut dirty = std::mem::take(dirty);
             // Include all ranges of these origins, even unchanged ones: after a restart each must reach the
             // reported V.
-            let is_told = |origin: NodeId| shown.iter().any(|(told, _)| *told == origin);
-            let of_told =
-                |range: &&RangeId| state.marks.of_range(**range).any(|(origin, _)| is_told(origin));
+            let is_reported = |origin: NodeId| shown.iter().any(|(node, _)| *node == origin);
+            let has_reported = |range: &&RangeId| {
+                state.watermarks.of_range(**range).any(|(origin, _)| is_reported(origin))
+            };
             if !shown.is_empty() {
-                risen.extend(state.overlays.keys().filter(of_told).copied());
+                dirty.extend(state.overlays.keys().filter(has_reported).copied());
             }
-            let logs = state.standing.logs.news(logs);
-            if shown.is_empty() && risen.is_empty() && logs.is_empty() {
+            let logs = state.checkpoint.logs.unpersisted(logs);
+            if shown.is_empty() && dirty.is_empty() && logs.is_empty() {
                 return Ok(());
             }
             let mut batch = Batch::new();
@@ -224,29 +225,29 @@ impl Streams {
                 let row = shown.0.to_be_bytes().to_vec();
                 batch.put(Column::Node, key::node::visible(*origin), row);
             }
-            for range in &risen {
-                let marks = encode_marks(state.marks.of_range(*range));
-                batch.put(Column::Node, key::node::marks(*range), marks);
+            for range in &dirty {
+                let watermarks = encode_watermarks(state.watermarks.of_range(*range));
+                batch.put(Column::Node, key::node::marks(*range), watermarks);
             }
-            (shown, risen, logs, batch)
+            (shown, dirty, logs, batch)
         };
         self.store(batch).await?;
         let mut state = self.state();
         for (origin, shown) in shown {
-            state.standing.noted.raise(origin, shown);
+            state.checkpoint.persisted.raise(origin, shown);
         }
-        state.standing.logs.noted(logs);
+        state.checkpoint.logs.on_persisted(logs);
         // A range may have left during the write. A later replica must not find its old watermarks.
         let gone: Vec<_> =
-            risen.into_iter().filter(|range| !state.overlays.contains_key(range)).collect();
+            dirty.into_iter().filter(|range| !state.overlays.contains_key(range)).collect();
         drop(state);
-        gone.into_iter().for_each(|range| self.forget_marks(range));
+        gone.into_iter().for_each(|range| self.delete_watermarks(range));
         Ok(())
     }
 
     /// Deletes the persisted watermarks of a range that has left this node. This must precede the deletion of
     /// its deltas.
-    pub(super) fn forget_marks(&self, range: RangeId) {
+    pub(super) fn delete_watermarks(&self, range: RangeId) {
         let mut batch = Batch::new();
         batch.delete(Column::Node, key::node::marks(range));
         if let Err(error) = self.inner.engine.write(batch) {
@@ -256,25 +257,25 @@ impl Streams {
 
     /// Returns `seen` plus the dependencies that a token may omit: this node's reported V and the stable
     /// timestamps.
-    pub(super) fn with_unsaid(&self, seen: &OriginTimestamps) -> OriginTimestamps {
+    pub(super) fn with_implied(&self, seen: &OriginTimestamps) -> OriginTimestamps {
         let mut all = seen.clone();
         let state = self.state();
-        all.join(&state.standing.noted);
-        all.join(&state.standing.stable);
+        all.join(&state.checkpoint.persisted);
+        all.join(&state.checkpoint.stable);
         all
     }
 
     /// Like [`Self::with_implied`], plus all of this node's own writes. A log write that removes everything
     /// its session has seen needs this, because a stable delta may still be unfolded.
     pub(crate) fn all_it_may_have_seen(&self, seen: &OriginTimestamps) -> OriginTimestamps {
-        let mut all = self.with_unsaid(seen);
+        let mut all = self.with_implied(seen);
         all.raise(self.inner.node, self.state().frontier_of_writes());
         all
     }
 
     /// Subscribes to the progress reports that peers send about this node's stream.
-    pub(crate) fn told(&self) -> watch::Receiver<()> {
-        self.inner.told.subscribe()
+    pub(crate) fn reports(&self) -> watch::Receiver<()> {
+        self.inner.reports.subscribe()
     }
 
     /// Returns the nodes known to have a local write on disk: its origin and this node. For this node's own
@@ -302,51 +303,54 @@ impl Streams {
     }
 
     /// Records a subscriber's progress on this node's stream.
-    pub(super) fn hear(&self, from: NodeId, told: Told, keys: Arc<Spans<RangeId>>) {
+    pub(super) fn on_report(&self, from: NodeId, told: Told, keys: Arc<Spans<RangeId>>) {
         let mut state = self.state();
         state.followers.hear(from, told);
         state.followed.insert(from, keys);
         drop(state);
-        self.inner.told.send_replace(());
+        self.inner.reports.send_replace(());
     }
 
     /// Returns the timestamp up to which a stream is known to be visible on every node.
     pub(crate) fn stable(&self, origin: NodeId) -> Timestamp {
         let state = self.state();
         if origin != self.inner.node {
-            return state.standing.stable.of(origin);
+            return state.checkpoint.stable.of(origin);
         }
-        let shown = state.standing.counted().map(|nodes| state.followers.stable(nodes));
+        let shown = state.checkpoint.counted().map(|nodes| state.followers.stable(nodes));
         shown.unwrap_or_default().min(state.visible.of(origin))
     }
 
     /// Returns [`Self::stable`] for all origins.
     pub(crate) fn all_stable(&self) -> OriginTimestamps {
-        let mut stable = self.state().standing.stable.clone();
+        let mut stable = self.state().checkpoint.stable.clone();
         stable.raise(self.inner.node, self.stable(self.inner.node));
         stable
     }
 
     /// Records a stable timestamp received from the origin or a relay.
     pub(super) fn learn_stable(&self, origin: NodeId, up_to: Timestamp) {
-        self.state().standing.stable.raise(origin, up_to);
+        self.state().checkpoint.stable.raise(origin, up_to);
     }
 
     /// Returns the progress to report to an origin: the minimum W of `ranges`, and the persisted V.
-    pub(super) fn to_tell(
+    pub(super) fn progress_to_report(
         &self,
         origin: NodeId,
         ranges: &BTreeSet<RangeId>,
     ) -> (Timestamp, Timestamp) {
         let state = self.state();
-        (state.marks.least_in(ranges, origin).unwrap_or_default(), state.standing.noted.of(origin))
+        (
+            state.watermarks.least_in(ranges, origin).unwrap_or_default(),
+            state.checkpoint.persisted.of(origin),
+        )
     }
 }
 
 impl State {
     /// Returns the timestamp up to which all peers have stored this node's stream.
     pub(super) fn held_by_all(&self) -> Timestamp {
-        match self.standing.counted() {
+        match self.checkpoint.counted() {
             Some(nodes) => self.followers.held_by_all(nodes),
             None => Timestamp::ZERO,
         }
@@ -359,18 +363,18 @@ fn position(row: &[u8]) -> Result<Timestamp, String> {
     Ok(Timestamp(u64::from_be_bytes(bytes)))
 }
 
-const MARK_LEN: usize = 4 + 8;
+const WATERMARK_LEN: usize = 4 + 8;
 
 /// Encodes each origin (4 bytes) and its watermark (8 bytes), big-endian.
-fn encode_marks(marks: impl Iterator<Item = (NodeId, Timestamp)>) -> Vec<u8> {
+fn encode_watermarks(watermarks: impl Iterator<Item = (NodeId, Timestamp)>) -> Vec<u8> {
     let mark = |(origin, up_to): (NodeId, Timestamp)| {
         origin.0.to_be_bytes().into_iter().chain(up_to.0.to_be_bytes())
     };
-    marks.flat_map(mark).collect()
+    watermarks.flat_map(mark).collect()
 }
 
-fn decode_marks(row: &[u8]) -> Result<Vec<(NodeId, Timestamp)>, String> {
-    if !row.len().is_multiple_of(MARK_LEN) {
+fn decode_watermarks(row: &[u8]) -> Result<Vec<(NodeId, Timestamp)>, String> {
+    if !row.len().is_multiple_of(WATERMARK_LEN) {
         return Err("the stored watermarks of a range have the wrong length".into());
     }
     let mark = |bytes: &[u8]| {
@@ -378,7 +382,7 @@ fn decode_marks(row: &[u8]) -> Result<Vec<(NodeId, Timestamp)>, String> {
         let up_to = <[u8; 8]>::try_from(up_to).ok()?;
         Some((NodeId(u32::from_be_bytes(*origin)), Timestamp(u64::from_be_bytes(up_to))))
     };
-    Ok(row.chunks(MARK_LEN).filter_map(mark).collect())
+    Ok(row.chunks(WATERMARK_LEN).filter_map(mark).collect())
 }
 
 #[cfg(test)]
@@ -390,7 +394,7 @@ mod tests {
 
     /// A client creates a keyspace and writes to it immediately.
     #[tokio::test]
-    async fn a_node_counts_from_when_a_range_that_names_it_opens() {
+    async fn a_member_counts_towards_stability_once_its_range_opens() {
         let (known, new) = (NodeId(2), NodeId(3));
         let engine = MemoryEngine::open(&MemoryDisk::new()).expect("a new store opens");
         let mut batch = Batch::new();
@@ -398,32 +402,32 @@ mod tests {
         engine.write(batch).expect("the disk has space");
         let streams = streams(&(Arc::new(engine) as Arc<dyn Engine>));
         let open = |range, nodes: &[NodeId]| {
-            streams.know_members(range, 0, nodes.iter().copied());
+            streams.set_members(range, 0, nodes.iter().copied());
             streams.open_range(range, &origins(range, &[]), true);
         };
-        let hear = |node, shown| {
+        let report = |node, shown| {
             let told = Told { shown: Timestamp(shown), held: Timestamp(shown), ..Told::default() };
-            streams.hear(node, told, Arc::default());
+            streams.on_report(node, told, Arc::default());
         };
-        hear(known, 70);
+        report(known, 70);
         assert_eq!(streams.stable(HERE), Timestamp::ZERO, "a replica is not open yet");
         open(RangeId(3), &[HERE, known]);
         assert_eq!(streams.stable(HERE), Timestamp(70));
         open(RangeId(5), &[new, HERE]);
         let nothing = (Timestamp::ZERO, Timestamp::ZERO);
         assert_eq!((streams.stable(HERE), streams.state().held_by_all()), nothing);
-        hear(new, 30);
+        report(new, 30);
         assert_eq!(streams.stable(HERE), Timestamp(30));
-        streams.know_members(RangeId(5), 9, [HERE]);
+        streams.set_members(RangeId(5), 9, [HERE]);
         assert_eq!(streams.stable(HERE), Timestamp(70), "a removed member does not count");
     }
 
     #[test]
-    fn watermarks_are_read_back() {
-        let marks = vec![(NodeId(1), Timestamp(7)), (NodeId(u32::MAX), Timestamp(u64::MAX))];
-        let row = encode_marks(marks.iter().copied());
-        assert_eq!(decode_marks(&row), Ok(marks));
-        assert!(decode_marks(&row[1..]).is_err());
-        assert_eq!(decode_marks(&[]), Ok(vec![]));
+    fn watermarks_round_trip() {
+        let watermarks = vec![(NodeId(1), Timestamp(7)), (NodeId(u32::MAX), Timestamp(u64::MAX))];
+        let row = encode_watermarks(watermarks.iter().copied());
+        assert_eq!(decode_watermarks(&row), Ok(watermarks));
+        assert!(decode_watermarks(&row[1..]).is_err());
+        assert_eq!(decode_watermarks(&[]), Ok(vec![]));
     }
 }

@@ -93,14 +93,15 @@ impl<'a> Logs<'a> {
 
 /// Returns the replicas that are behind the commit timestamp that this node reported earlier. Dependency sets
 /// may omit the entries up to that timestamp.
-pub(crate) fn behind_told(streams: &Streams, replicas: &Replicas) -> Vec<Replica> {
-    let told = streams.logs_told().into_iter();
-    let told = told.filter_map(|(range, told)| Some((replicas.get(range)?, told)));
-    told.filter(|(handle, told)| {
-        !has_logs(handle, Demand { own: *told, floor: CommitTimestamp::ZERO })
-    })
-    .map(|(handle, _)| handle)
-    .collect()
+pub(crate) fn behind_reported(streams: &Streams, replicas: &Replicas) -> Vec<Replica> {
+    let reported = streams.reported_commit_timestamps().into_iter();
+    let reported = reported.filter_map(|(range, reported)| Some((replicas.get(range)?, reported)));
+    reported
+        .filter(|(handle, reported)| {
+            !has_logs(handle, Demand { own: *reported, floor: CommitTimestamp::ZERO })
+        })
+        .map(|(handle, _)| handle)
+        .collect()
 }
 
 /// Whether a replica has applied every entry up to the required commit timestamps. A closed timestamp can
@@ -121,8 +122,8 @@ pub(crate) fn has_logs(handle: &Replica, Demand { own, floor }: Demand) -> bool 
 
 impl Streams {
     /// Makes the remote deltas visible whose dependencies are met.
-    pub(crate) fn show_what_may_be(&self, replicas: &Replicas) {
-        if !behind_told(self, replicas).is_empty() {
+    pub(crate) fn advance_visible(&self, replicas: &Replicas) {
+        if !behind_reported(self, replicas).is_empty() {
             return;
         }
         let logs = Logs::here(replicas);
@@ -140,7 +141,7 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
     let mut epoch = handle.record.epoch;
     // Expose the deltas that an earlier incarnation stored. If all peers are unreachable, nothing else
     // triggers this.
-    streams.show_what_may_be(&replicas);
+    streams.advance_visible(&replicas);
     loop {
         let next = handle.group.applied_position().0.index + 1;
         tokio::select! {
@@ -155,23 +156,23 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
                     return;
                 }
                 let now = Arc::clone(&origins.borrow_and_update());
-                streams.folded(handle.id(), &now);
+                streams.on_folded(handle.id(), &now);
                 if std::mem::replace(&mut epoch, now.epoch) != now.epoch {
                     // The range has split, and the child may already belong on other nodes.
                     replicas.reconcile.notify_one();
                 }
-                streams.show_what_may_be(&replicas);
+                streams.advance_visible(&replicas);
             }
             applied = handle.group.applied(next) => {
                 if applied.is_err() {
                     return;
                 }
-                if streams.is_apart(handle.id()) && handle.leads() {
+                if streams.is_passive(handle.id()) && handle.leads() {
                     let now = Arc::clone(&origins.borrow());
-                    streams.lead(handle.id(), &now);
+                    streams.on_leader(handle.id(), &now);
                 }
                 if streams.is_blocked() {
-                    streams.show_what_may_be(&replicas);
+                    streams.advance_visible(&replicas);
                 }
             }
         }
@@ -189,11 +190,11 @@ pub(super) fn unblocker(streams: Streams, replicas: Arc<Replicas>) -> impl FnMut
         let logs = Logs::here(&replicas);
         let unmet = blocked.iter().flat_map(|past| logs.unmet(past));
         unmet
-            .chain(behind_told(&streams, &replicas))
+            .chain(behind_reported(&streams, &replicas))
             .for_each(|handle| handle.closed_timestamps.nudge());
-        streams.show_what_may_be(&replicas);
+        streams.advance_visible(&replicas);
     }
 }
 
 /// How often [`unblocker`] runs.
-pub(super) const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);

@@ -34,7 +34,7 @@ use crate::replica::quiescence::Visits;
 const GATHER: Duration = Duration::from_millis(5);
 /// How often to check for changes that send no notification: a new leadership, or a replica that is not an
 /// origin yet.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// If more ranges than this have deltas, folds wait for the next poll. Otherwise each delta would get its own
 /// entry.
 const PROMPT_MAX: usize = 32;
@@ -46,10 +46,10 @@ const BUSY_FOR: Duration = STREAMED_WITHIN.saturating_add(FOLDS.most());
 /// The approximate size limit of one proposal. Two proposals fit into an entry.
 const BYTES_MAX: usize = 500 << 10;
 /// The maximum number of proposals in flight per range.
-const UNDER_WAY: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 
 /// A request to fold a range's deltas up to the given origin timestamps.
-pub(super) struct Need {
+pub(super) struct FoldRequest {
     range: RangeId,
     positions: OriginTimestamps,
     queued: oneshot::Sender<Result<(), Error>>,
@@ -57,10 +57,10 @@ pub(super) struct Need {
 
 /// The folding state of a range that this node leads.
 #[derive(Default)]
-struct Folds {
+struct FoldState {
     token: Option<LeaderToken>,
     cursor: FoldCursor,
-    under_way: usize,
+    in_flight: usize,
     /// Set when a proposal fails. Proposals resume once none is in flight and this instant has passed.
     failed: Option<Instant>,
     /// A change of the range's origins is in flight.
@@ -73,10 +73,10 @@ struct Folds {
     gathers_until: Option<Instant>,
     /// When the last fold with many deltas was proposed.
     was_busy: Option<Instant>,
-    needs: Vec<Need>,
+    requests: Vec<FoldRequest>,
 }
 
-enum Settled {
+enum Outcome {
     /// The batching delay of a busy range has ended.
     Gathered,
     Fold(RangeId, Result<LogPosition, Error>),
@@ -94,60 +94,63 @@ impl Streams {
     ) -> Result<(), Error> {
         let (queued, answer) = oneshot::channel();
         let gone = || Error::new(Reason::ShuttingDown, "the node is stopping");
-        self.inner.needs.send(Need { range, positions, queued }).map_err(|_| gone())?;
+        self.inner
+            .fold_requests
+            .send(FoldRequest { range, positions, queued })
+            .map_err(|_| gone())?;
         answer.await.unwrap_or_else(|_| Err(gone()))
     }
 }
 
 /// The task that folds the deltas of all ranges that this node leads.
 pub(crate) struct Folder {
-    needs: mpsc::UnboundedReceiver<Need>,
+    requests: mpsc::UnboundedReceiver<FoldRequest>,
 }
 
 impl Folder {
-    pub(super) fn new(needs: mpsc::UnboundedReceiver<Need>) -> Self {
-        Self { needs }
+    pub(super) fn new(requests: mpsc::UnboundedReceiver<FoldRequest>) -> Self {
+        Self { requests }
     }
 
     /// Folds until the node stops.
     pub(crate) async fn run(mut self, streams: Streams, replicas: Arc<Replicas>) {
-        let mut ranges: BTreeMap<RangeId, Folds> = BTreeMap::new();
-        let mut settling = FuturesUnordered::new();
+        let mut ranges: BTreeMap<RangeId, FoldState> = BTreeMap::new();
+        let mut pending = FuturesUnordered::new();
         let mut changes = streams.changes();
         let mut visits = Visits::default();
-        let mut looked = Instant::now();
+        let mut polled = Instant::now();
         loop {
             tokio::select! {
                 biased;
-                Some(settled) = settling.next(), if !settling.is_empty() => settle(&mut ranges, settled),
-                Some(need) = self.needs.recv() => ranges.entry(need.range).or_default().needs.push(need),
+                Some(outcome) = pending.next(), if !pending.is_empty() => settle(&mut ranges, outcome),
+                Some(need) = self.requests.recv() => ranges.entry(need.range).or_default().requests.push(need),
                 _ = changes.changed() => sleep(GATHER).await,
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
-            while let Ok(need) = self.needs.try_recv() {
-                ranges.entry(need.range).or_default().needs.push(need);
+            while let Ok(need) = self.requests.try_recv() {
+                ranges.entry(need.range).or_default().requests.push(need);
             }
-            while let Some(Some(settled)) = settling.next().now_or_never() {
-                settle(&mut ranges, settled);
+            while let Some(Some(outcome)) = pending.next().now_or_never() {
+                settle(&mut ranges, outcome);
             }
             changes.mark_unchanged();
-            let look_at_all = looked.elapsed() >= LOOK_EVERY;
-            let mut due = streams.unfolded(if look_at_all { usize::MAX } else { PROMPT_MAX });
+            let is_poll = polled.elapsed() >= POLL_INTERVAL;
+            let mut due = streams.unfolded(if is_poll { usize::MAX } else { PROMPT_MAX });
             due.extend(
                 ranges.iter().filter(|(_, folds)| folds.is_urgent()).map(|(range, _)| *range),
             );
-            if look_at_all {
-                looked = Instant::now();
+            if is_poll {
+                polled = Instant::now();
                 due.extend(visits.next(&replicas).iter().map(Replica::id));
             }
             for handle in due.iter().filter_map(|range| replicas.get(*range)) {
-                settling.extend(ranges.entry(handle.id()).or_default().step(
+                pending.extend(ranges.entry(handle.id()).or_default().step(
                     &streams,
                     &replicas.cluster,
                     &handle,
                 ));
             }
-            let is_quiet = |range: &RangeId| look_at_all && !due.contains(range);
+            let is_quiet = |range: &RangeId| is_poll && !due.contains(range);
             ranges.retain(|range, folds| {
                 folds.is_in_use() || folds.token.is_some() && !is_quiet(range)
             });
@@ -155,18 +158,18 @@ impl Folder {
     }
 }
 
-fn settle(ranges: &mut BTreeMap<RangeId, Folds>, settled: Settled) {
-    match settled {
-        Settled::Gathered => {}
-        Settled::Fold(range, result) => {
+fn settle(ranges: &mut BTreeMap<RangeId, FoldState>, outcome: Outcome) {
+    match outcome {
+        Outcome::Gathered => {}
+        Outcome::Fold(range, result) => {
             let folds = ranges.entry(range).or_default();
-            folds.under_way = folds.under_way.saturating_sub(1);
+            folds.in_flight = folds.in_flight.saturating_sub(1);
             if let Err(error) = result {
                 tracing::debug!(%range, %error, "a fold was not applied");
                 folds.failed = Some(Instant::now() + PAUSE);
             }
         }
-        Settled::Origins(range, result) => {
+        Outcome::Origins(range, result) => {
             let folds = ranges.entry(range).or_default();
             folds.changing = false;
             if let Err(error) = result {
@@ -177,19 +180,24 @@ fn settle(ranges: &mut BTreeMap<RangeId, Folds>, settled: Settled) {
     }
 }
 
-type Settling = futures::future::BoxFuture<'static, Settled>;
+type PendingOutcome = futures::future::BoxFuture<'static, Outcome>;
 
-impl Folds {
+impl FoldState {
     fn is_in_use(&self) -> bool {
-        self.under_way > 0 || self.changing || !self.needs.is_empty()
+        self.in_flight > 0 || self.changing || !self.requests.is_empty()
     }
 
     fn is_urgent(&self) -> bool {
-        self.is_behind || !self.needs.is_empty()
+        self.is_behind || !self.requests.is_empty()
     }
 
     /// Proposes the origin changes and folds that are due, and answers the requests that they satisfy.
-    fn step(&mut self, streams: &Streams, cluster: &Cluster, handle: &Replica) -> Vec<Settling> {
+    fn step(
+        &mut self,
+        streams: &Streams,
+        cluster: &Cluster,
+        handle: &Replica,
+    ) -> Vec<PendingOutcome> {
         let range = handle.id();
         let leadership = handle.group.leadership();
         if leadership.token != self.token {
@@ -198,15 +206,15 @@ impl Folds {
         }
         if self.token.is_none() {
             let error = not_leader(range, leadership.leader);
-            for need in self.needs.drain(..) {
+            for need in self.requests.drain(..) {
                 drop(need.queued.send(Err(error.clone())));
             }
             return Vec::new();
         }
         let origins = Arc::clone(&handle.group.origins().borrow());
-        let mut settling = Vec::new();
+        let mut pending = Vec::new();
         // Resetting the cursor also retries segments that apply skipped, for example after a gap.
-        if self.under_way == 0 {
+        if self.in_flight == 0 {
             if !InjectedBug::FoldGap.is_on() {
                 self.cursor.reset();
             }
@@ -228,13 +236,13 @@ impl Folds {
         if let Some(change) = change.filter(|_| may_propose && !self.changing) {
             self.changing = true;
             let changed = handle.proposer.propose_entry(change);
-            settling.push(async move { Settled::Origins(range, changed.await) }.boxed());
+            pending.push(async move { Outcome::Origins(range, changed.await) }.boxed());
         }
-        self.needs.retain(|need| !need.queued.is_closed());
-        self.needs.iter().for_each(|wanted| need.join(&wanted.positions));
+        self.requests.retain(|need| !need.queued.is_closed());
+        self.requests.iter().for_each(|wanted| need.join(&wanted.positions));
         self.gathers_until.take_if(|until| *until <= Instant::now());
         let is_due = self.gathers_until.is_none() || self.is_urgent();
-        if may_propose && is_due && self.under_way < UNDER_WAY {
+        if may_propose && is_due && self.in_flight < IN_FLIGHT_MAX {
             let may_wait = need == OriginTimestamps::default()
                 && self.was_busy.is_some_and(|at| at.elapsed() < BUSY_FOR);
             let up_to = |origin| match may_wait {
@@ -254,17 +262,17 @@ impl Folds {
             if let Some(batch) = batch.or(may_wait.then_some(FOLDS.least())) {
                 let until = Instant::now() + batch;
                 self.gathers_until = Some(until);
-                settling.push(sleep_until(until).map(|()| Settled::Gathered).boxed());
+                pending.push(sleep_until(until).map(|()| Outcome::Gathered).boxed());
             }
             if !segments.is_empty() {
-                self.under_way += 1;
+                self.in_flight += 1;
                 let folded = handle.proposer.fold(segments);
-                settling.push(async move { Settled::Fold(range, folded.await) }.boxed());
+                pending.push(async move { Outcome::Fold(range, folded.await) }.boxed());
             }
         }
         let cursor = &self.cursor;
         let mut waiting = Vec::new();
-        for need in self.needs.drain(..) {
+        for need in self.requests.drain(..) {
             match cursor.behind(&origins, &need.positions) {
                 None => drop(need.queued.send(Ok(()))),
                 Some(origin) => {
@@ -273,8 +281,8 @@ impl Folds {
                 }
             }
         }
-        self.needs = waiting;
-        settling
+        self.requests = waiting;
+        pending
     }
 }
 
@@ -313,19 +321,19 @@ impl Streams {
         let range = handle.id();
         if need.highest() > Timestamp::ZERO {
             // D does not advance by itself while this node accepts no writes.
-            self.lift();
+            self.advance_frontier();
         }
         let mut state = self.state();
-        let State { overlays, marks, frontier, keys, .. } = &mut *state;
+        let State { overlays, watermarks, frontier, keys, .. } = &mut *state;
         let Some((overlay, (_, span))) = overlays.get_mut(&range).zip(keys.get(&range)) else {
             return Vec::new();
         };
-        let marks = |origin| match origin == self.inner.node {
+        let watermarks = |origin| match origin == self.inner.node {
             true => Some(frontier.durable()),
-            false => marks.of(range, origin),
+            false => watermarks.of(range, origin),
         };
-        let marks = |origin| Some(up_to(origin).min(marks(origin)?));
-        let segments = cursor.next(origins, span, overlay, marks, need, BYTES_MAX);
+        let watermarks = |origin| Some(up_to(origin).min(watermarks(origin)?));
+        let segments = cursor.next(origins, span, overlay, watermarks, need, BYTES_MAX);
         if InjectedBug::OverlayDropped.is_on() {
             for segment in &segments {
                 let dropped = origins.iter().find(|origin| origin.node == segment.origin);

@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::host::tasks::spawn_detached;
 
 /// The nudges in flight to each origin, and its last reply.
-pub(super) struct Fresh {
+pub(super) struct Freshness {
     /// The number of the last nudge. Numbers start at the hybrid clock, above those of earlier incarnations.
     /// So a reply to an earlier incarnation's nudge answers none of the current ones.
     number: u64,
@@ -42,7 +42,7 @@ const PACE: Duration = Duration::from_millis(5);
 /// The maximum number of unanswered nudges that are tracked per origin.
 const UNANSWERED_MAX: usize = 64;
 
-impl Fresh {
+impl Freshness {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
             number: now.0,
@@ -96,7 +96,7 @@ impl Streams {
         if origin == self.inner.node {
             return;
         }
-        let Some(at) = self.state().fresh.next(origin, Instant::now()) else { return };
+        let Some(at) = self.state().freshness.next(origin, Instant::now()) else { return };
         let (streams, peers) = (self.clone(), cluster.peers.clone());
         spawn_detached("nudge", async move {
             // A timer would cost a tick even for an instant that has passed.
@@ -105,22 +105,22 @@ impl Streams {
             }
             let number = streams.begin_nudge(origin);
             if peers.nudge(origin, number).await.is_err() {
-                streams.state().fresh.forget(origin, number);
+                streams.state().freshness.forget(origin, number);
             }
         });
     }
 
     /// Assigns a number to a nudge that is about to be sent.
     pub(super) fn begin_nudge(&self, origin: NodeId) -> u64 {
-        self.state().fresh.begin(origin, Instant::now())
+        self.state().freshness.begin(origin, Instant::now())
     }
 
     /// Records that a stretch, received without a gap, answers every nudge up to `number`.
-    pub(super) fn answered(&self, origin: NodeId, number: u64, up_to: Timestamp) {
-        let is_news = self.state().fresh.answered(origin, number, up_to);
-        if is_news {
+    pub(super) fn on_nudge_reply(&self, origin: NodeId, number: u64, up_to: Timestamp) {
+        let is_new = self.state().freshness.answered(origin, number, up_to);
+        if is_new {
             // A read that the stretch itself woke may have checked before this call.
-            self.tell();
+            self.notify();
         }
     }
 
@@ -131,11 +131,12 @@ impl Streams {
     /// has never replied, or if this node has not reached the timestamp in its reply.
     pub(crate) fn as_of(&self, range: RangeId, shown: bool) -> Option<(NodeId, Option<Instant>)> {
         let state = self.state();
-        let others = state.marks.taking_in(range).filter(|(origin, _)| *origin != self.inner.node);
+        let others =
+            state.watermarks.taking_in(range).filter(|(origin, _)| *origin != self.inner.node);
         others
             .map(|(origin, held)| {
                 let known = if shown { held.min(state.visible.of(origin)) } else { held };
-                let answer = state.fresh.answers.get(&origin);
+                let answer = state.freshness.answers.get(&origin);
                 (origin, answer.filter(|answer| answer.up_to <= known).map(|answer| answer.as_of))
             })
             .min_by_key(|(_, as_of)| *as_of)
@@ -154,31 +155,31 @@ mod tests {
 
     const ORIGIN: NodeId = NodeId(2);
 
-    fn fresh() -> Fresh {
-        Fresh::new(Timestamp(1_000))
+    fn freshness() -> Freshness {
+        Freshness::new(Timestamp(1_000))
     }
 
     /// Many readers wait for one origin over a long round trip, so each reply answers an early nudge.
     #[test]
-    fn an_answer_to_an_early_nudge_counts_however_many_have_left_since() {
-        let (mut fresh, began) = (fresh(), Instant::now());
+    fn a_reply_to_an_early_nudge_counts_despite_many_later_nudges() {
+        let (mut freshness, began) = (freshness(), Instant::now());
         let at = |ms| began + Duration::from_millis(ms);
-        let first = fresh.begin(ORIGIN, at(0));
+        let first = freshness.begin(ORIGIN, at(0));
         for ms in 1..100 {
-            fresh.begin(ORIGIN, at(ms));
+            freshness.begin(ORIGIN, at(ms));
         }
-        fresh.answered(ORIGIN, first + 10, Timestamp(70));
-        assert_eq!(fresh.answers[&ORIGIN].as_of, at(10));
+        freshness.answered(ORIGIN, first + 10, Timestamp(70));
+        assert_eq!(freshness.answers[&ORIGIN].as_of, at(10));
         // The reply to an untracked nudge counts for the last tracked one, which can only overstate the age.
-        fresh.answered(ORIGIN, first + 99, Timestamp(80));
-        assert_eq!(fresh.answers[&ORIGIN].as_of, at(63));
-        let next = fresh.begin(ORIGIN, at(200));
-        fresh.answered(ORIGIN, next, Timestamp(90));
-        assert_eq!(fresh.answers[&ORIGIN].as_of, at(200));
+        freshness.answered(ORIGIN, first + 99, Timestamp(80));
+        assert_eq!(freshness.answers[&ORIGIN].as_of, at(63));
+        let next = freshness.begin(ORIGIN, at(200));
+        freshness.answered(ORIGIN, next, Timestamp(90));
+        assert_eq!(freshness.answers[&ORIGIN].as_of, at(200));
         // A faulty node may reply with the highest possible number.
-        fresh.begin(ORIGIN, at(300));
-        fresh.answered(ORIGIN, u64::MAX, Timestamp(95));
-        assert_eq!(fresh.answers[&ORIGIN].as_of, at(300));
+        freshness.begin(ORIGIN, at(300));
+        freshness.answered(ORIGIN, u64::MAX, Timestamp(95));
+        assert_eq!(freshness.answers[&ORIGIN].as_of, at(300));
     }
 
     #[tokio::test]
@@ -187,23 +188,23 @@ mod tests {
         let streams = streams(&engine);
         let number = streams.begin_nudge(ORIGIN);
         let changes = streams.changes();
-        streams.answered(ORIGIN, number - 1, Timestamp(60));
+        streams.on_nudge_reply(ORIGIN, number - 1, Timestamp(60));
         assert!(!changes.has_changed().unwrap(), "it answers no nudge");
-        streams.answered(ORIGIN, number, Timestamp(70));
+        streams.on_nudge_reply(ORIGIN, number, Timestamp(70));
         assert!(changes.has_changed().unwrap());
     }
 
     #[test]
-    fn whoever_asks_soon_after_another_shares_the_next_nudge() {
-        let (mut fresh, began) = (fresh(), Instant::now());
+    fn requests_in_quick_succession_share_a_nudge() {
+        let (mut freshness, began) = (freshness(), Instant::now());
         let at = |ms| began + Duration::from_millis(ms);
-        assert_eq!(fresh.next(ORIGIN, at(0)), Some(at(0)), "the first nudge is immediate");
-        assert_eq!(fresh.next(ORIGIN, at(1)), Some(at(5)), "the first nudge is already sent");
-        assert_eq!(fresh.next(ORIGIN, at(2)), None);
-        assert_eq!(fresh.next(NodeId(3), at(2)), Some(at(2)), "another origin");
-        assert_eq!(fresh.next(ORIGIN, at(4)), None);
+        assert_eq!(freshness.next(ORIGIN, at(0)), Some(at(0)), "the first nudge is immediate");
+        assert_eq!(freshness.next(ORIGIN, at(1)), Some(at(5)), "the first nudge is already sent");
+        assert_eq!(freshness.next(ORIGIN, at(2)), None);
+        assert_eq!(freshness.next(NodeId(3), at(2)), Some(at(2)), "another origin");
+        assert_eq!(freshness.next(ORIGIN, at(4)), None);
         // The scheduled nudge is due, so this request needs another.
-        assert_eq!(fresh.next(ORIGIN, at(5)), Some(at(10)));
-        assert_eq!(fresh.next(ORIGIN, at(30)), Some(at(30)));
+        assert_eq!(freshness.next(ORIGIN, at(5)), Some(at(10)));
+        assert_eq!(freshness.next(ORIGIN, at(30)), Some(at(30)));
     }
 }

@@ -28,7 +28,7 @@ fn node() -> Streams {
     let (committer, run) = Committer::new(FlushInline(Arc::clone(&engine)));
     tokio::spawn(run);
     let streams = streams_with(&engine, committer);
-    streams.know_members(RANGE, 0, [HERE, OTHER]);
+    streams.set_members(RANGE, 0, [HERE, OTHER]);
     streams.open_range(RANGE, &origins(RANGE, &[(HERE, 0), (OTHER, 5)]), true);
     streams
 }
@@ -106,12 +106,12 @@ fn stretches() {
         wait(async {
             let streams = node();
             streams.begin_nudge(OTHER);
-            streams.refused(OTHER, OTHER, &stretch.refused);
-            let taken = streams.take_in(OTHER, OTHER, &ranges, &stretch).await;
+            streams.on_refused(OTHER, OTHER, &stretch.refused);
+            let taken = streams.receive_stretch(OTHER, OTHER, &ranges, &stretch).await;
             streams.learn_stable(OTHER, Timestamp(stretch.stable));
-            streams.hear_stopped(OTHER, &stretch.stopped);
-            streams.answered(OTHER, stretch.nudge, Timestamp(stretch.to));
-            let _ = (streams.stable(OTHER), streams.to_tell(OTHER, &ranges));
+            streams.on_stopped_report(OTHER, &stretch.stopped);
+            streams.on_nudge_reply(OTHER, stretch.nudge, Timestamp(stretch.to));
+            let _ = (streams.stable(OTHER), streams.progress_to_report(OTHER, &ranges));
             // Relay the stream to a third node.
             serve_pull(&streams, NodeId(3), pull(OTHER)).await;
             taken.is_ok()

@@ -28,7 +28,7 @@ pub(super) enum Owner {
         /// The store has all of this node's own deltas above this origin timestamp.
         own_above: Option<Timestamp>,
         /// The parent's watermarks at the time of the split.
-        marks: Vec<(NodeId, Timestamp)>,
+        watermarks: Vec<(NodeId, Timestamp)>,
     },
 }
 
@@ -72,7 +72,7 @@ impl Streams {
     /// Discards gaps and unclaimed deltas, except where `may_open` expects a replica for their keys.
     pub(crate) fn give_up_all_but(&self, may_open: impl Fn(KeyspaceId, &KeySpan) -> bool) {
         let mut state = self.state();
-        let State { owners, unclaimed, kept, .. } = &mut *state;
+        let State { owners, unclaimed, row_index, .. } = &mut *state;
         let over = owners.iter().filter(|(keyspace, span, owner)| {
             owner.range().is_none() && !may_open(*keyspace, span)
         });
@@ -85,7 +85,7 @@ impl Streams {
                 if !stays {
                     deltas
                         .iter()
-                        .for_each(|delta| kept.stored(delta.origin, NOWHERE, delta.position));
+                        .for_each(|delta| row_index.stored(delta.origin, NOWHERE, delta.position));
                 }
                 stays
             });
@@ -117,14 +117,16 @@ impl State {
         if let Some(Owner::Range(parent)) = self.owners.at(keyspace, span.start()) {
             self.shrink(*parent, span.start());
         }
-        if let Some([Owner::Gap { marks, .. }]) = self.owners.covering(keyspace, span).as_deref() {
-            self.standing.inherit(range, marks);
+        if let Some([Owner::Gap { watermarks, .. }]) =
+            self.owners.covering(keyspace, span).as_deref()
+        {
+            self.checkpoint.inherit(range, watermarks);
         }
         let fills_gap = self.owners.overlapping(keyspace, span).next().is_some();
         self.owners.set(keyspace, span, Owner::Range(range));
         self.own_changes += 1;
         self.keys.insert(range, (keyspace, span.clone()));
-        self.kept.share(NOWHERE, range);
+        self.row_index.share(NOWHERE, range);
         if fills_gap {
             self.count_gaps();
         }
@@ -139,17 +141,17 @@ impl State {
             return;
         };
         let halves = KeySpan::new(span.start(), Some(end)).zip(KeySpan::new(end, span.end()));
-        let Some((kept, given)) = halves else { return };
-        *span = kept;
+        let Some((parent, child)) = halves else { return };
+        *span = parent;
         let own_above = self.own_above.get(&range).copied();
         self.owners.set(
             *keyspace,
-            &given,
-            Owner::Gap { own_above, marks: self.marks.of_range(range).collect() },
+            &child,
+            Owner::Gap { own_above, watermarks: self.watermarks.of_range(range).collect() },
         );
         let moved = self.overlays.get_mut(&range).map(|overlay| overlay.split_off(end));
         moved.into_iter().flatten().for_each(|delta| self.unclaimed.insert(delta));
-        self.kept.share(range, NOWHERE);
+        self.row_index.share(range, NOWHERE);
         // A refusal may have concerned the child's keys. No fold of this range would then clear it.
         self.refused_below.retain(|(_, refused), _| *refused != range);
         self.splits += 1;
@@ -172,8 +174,8 @@ impl State {
     /// Treats the gaps as one range with unknown members, so that nothing is stable while a gap exists.
     pub(super) fn count_gaps(&mut self) {
         match self.has_gaps() {
-            true => self.standing.expect(NOWHERE),
-            false => self.standing.leave(NOWHERE),
+            true => self.checkpoint.set_unknown(NOWHERE),
+            false => self.checkpoint.leave(NOWHERE),
         }
     }
 }
@@ -215,7 +217,7 @@ mod tests {
             let streams = node();
             streams.open_range(PARENT, &base("", None, 5), true);
             let mut steps: [&dyn Fn(); 2] =
-                [&|| streams.folded(PARENT, &base("", Some("g"), 20)), &|| {
+                [&|| streams.on_folded(PARENT, &base("", Some("g"), 20)), &|| {
                     streams.open_range(CHILD, &base("g", None, 5), true)
                 }];
             steps.rotate_left(child_opens_first.into());
@@ -235,24 +237,27 @@ mod tests {
 
     /// The origin may have counted this node's copy when it acknowledged the write, and then been lost.
     #[tokio::test]
-    async fn after_a_restart_a_stored_delta_is_held_and_relayed_without_a_noted_mark() {
+    async fn after_a_restart_a_stored_delta_is_held_and_relayed_without_a_checkpoint() {
         let other = NodeId(2);
         let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
         engine.write(row(other, PARENT, 10)).unwrap();
         let streams = streams(&(Arc::new(engine) as Arc<dyn Engine>));
         let origins = origins(PARENT, &[(HERE, 5), (other, 5)]);
         streams.open_range(CHILD, &origins, true);
-        assert_eq!(streams.hold_no_more(CHILD, &origins[1]), Timestamp(10));
-        assert_eq!(streams.state().marks.kept(CHILD, other), Some((Timestamp(5), Timestamp(10))));
+        assert_eq!(streams.cut_off_origin(CHILD, &origins[1]), Timestamp(10));
+        assert_eq!(
+            streams.state().watermarks.kept(CHILD, other),
+            Some((Timestamp(5), Timestamp(10)))
+        );
     }
 
     #[tokio::test]
-    async fn a_node_sends_its_writes_in_a_gap_and_calls_nothing_stable() {
+    async fn a_node_with_a_gap_sends_its_writes_and_reports_nothing_stable() {
         let (streams, whole) = (node(), base("", None, 5));
-        streams.know_members(PARENT, 0, [HERE]);
+        streams.set_members(PARENT, 0, [HERE]);
         streams.open_range(PARENT, &whole, true);
         assert!(streams.stable(HERE) > Timestamp::ZERO);
-        streams.folded(PARENT, &base("", Some("g"), 5));
+        streams.on_folded(PARENT, &base("", Some("g"), 5));
         assert_eq!(streams.stable(HERE), Timestamp::ZERO);
         for (subscription, range, start, end, sent) in
             [(1, PARENT, "", None, 1), (2, CHILD, "g", None, 1), (3, PARENT, "", Some("g"), 0)]

@@ -20,9 +20,9 @@ impl Streams {
     pub(crate) fn open_range(&self, range: RangeId, origins: &Arc<Origins>, is_new: bool) {
         let mut state = self.state();
         state.claim(range, origins.keyspace, &origins.span);
-        state.apart.insert(range);
-        if is_new || self.is_among(origins) {
-            self.take_part(&mut state, range, origins);
+        state.passive.insert(range);
+        if is_new || self.is_origin(origins) {
+            self.join_streams(&mut state, range, origins);
         }
     }
 
@@ -31,44 +31,53 @@ impl Streams {
         let configuration = Arc::clone(&handle.group.configuration().borrow());
         let members = configuration.members();
         if !handle.has_streams() {
-            self.expect_no_streams(handle.id());
+            self.ignore_members(handle.id());
         } else if members.is_empty() {
             // The replica has not applied the range's first entry yet.
-            self.expect_members(handle.id());
+            self.set_members_unknown(handle.id());
         } else {
             let nodes = members.into_iter().map(|member| member.node);
-            self.know_members(handle.id(), configuration.at(), nodes);
+            self.set_members(handle.id(), configuration.at(), nodes);
         }
     }
 
-    fn is_among(&self, origins: &[Origin]) -> bool {
+    fn is_origin(&self, origins: &[Origin]) -> bool {
         origins.iter().any(|origin| origin.node == self.inner.node)
     }
 
     /// Whether the range's replica has yet to join the streams.
-    pub(crate) fn is_apart(&self, range: RangeId) -> bool {
-        self.state().apart.contains(&range)
+    pub(crate) fn is_passive(&self, range: RangeId) -> bool {
+        self.state().passive.contains(&range)
     }
 
     /// Joins the streams because this node leads the range, and must fold the deltas of its origins.
-    pub(crate) fn lead(&self, range: RangeId, origins: &Arc<Origins>) {
-        self.take_part(&mut self.state(), range, origins);
+    pub(crate) fn on_leader(&self, range: RangeId, origins: &Arc<Origins>) {
+        self.join_streams(&mut self.state(), range, origins);
     }
 
     /// Starts to store and expose the deltas of a range. Does nothing if the range has already joined.
-    fn take_part(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {
+    fn join_streams(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {
         let here = self.inner.node;
-        if !state.apart.remove(&range) {
+        if !state.passive.remove(&range) {
             return;
         }
         origins.span.end().into_iter().for_each(|end| state.shrink(range, end));
-        let State { overlays, visible, unclaimed, folded, kept, last_write, removed, keys, .. } =
-            state;
+        let State {
+            overlays,
+            visible,
+            unclaimed,
+            folded,
+            row_index,
+            last_write,
+            removed,
+            keys,
+            ..
+        } = state;
         let overlay = overlays.open(range);
         let claimed = keys.get(&range).map(|(keyspace, span)| unclaimed.take(*keyspace, span));
         let mut stored = OriginTimestamps::default();
         for delta in claimed.unwrap_or_default() {
-            kept.stored(delta.origin, range, delta.position);
+            row_index.stored(delta.origin, range, delta.position);
             let is_known = origins.iter().any(|origin| origin.node == delta.origin);
             if !is_known && delta.admitted <= origins.stamp {
                 // The origin was removed, so the base already includes this delta.
@@ -81,47 +90,47 @@ impl Streams {
                     range,
                     delta.origin,
                     delta.position,
-                    receiving::causes(&delta, origins),
+                    receiving::deps_of(&delta, origins),
                 );
             }
             overlay.insert(delta);
         }
         // This node's future writes in the range are above its last write in any range.
-        kept.expect(here, range, last_write.next());
+        row_index.expect(here, range, last_write.next());
         folded.remove(&range);
         state.unfolded.insert(range);
         self.fold(state, range, origins);
         // Every delta up to a restored watermark was synced before the watermark was persisted. Deltas
         // deleted since then are in the base, because a deletion follows its fold in the same write-ahead
         // log.
-        let State { marks, standing, .. } = state;
+        let State { watermarks, checkpoint, .. } = state;
         // A node reports a delta as held before it persists the watermark, so the last stored row also counts
         // as a watermark. This is safe because stretches are stored in order and only folded rows are
         // deleted. Rows of an earlier replica are below the fold of this node's admission.
         let proving =
-            origins.iter().filter(|of| of.state < OriginState::Sealed && self.is_among(origins));
+            origins.iter().filter(|of| of.state < OriginState::Sealed && self.is_origin(origins));
         let proved = proving.map(|of| (of.node, stored.of(of.node)));
-        for (origin, noted) in standing.take_former(range).into_iter().chain(proved) {
-            let folded = marks.of(range, origin).unwrap_or_default();
-            marks.lift(range, origin, folded, noted);
+        for (origin, persisted) in checkpoint.take_restored(range).into_iter().chain(proved) {
+            let folded = watermarks.of(range, origin).unwrap_or_default();
+            watermarks.lift(range, origin, folded, persisted);
         }
         // An earlier incarnation may have deleted any folded delta.
         state.keep_own_above(range, folded_of(origins, here));
-        self.tell();
+        self.notify();
     }
 
     /// Keeps this node's stream available for a range whose replica failed to open.
     ///
     /// The node accepts no writes in the range, but the store has all its earlier writes that the base lacks.
     /// If it stopped sending them, its V would stall on all peers, for all ranges (B13).
-    pub(crate) fn cannot_open(&self, range: RangeId) {
+    pub(crate) fn on_open_failed(&self, range: RangeId) {
         match Reader::new(range, &*self.inner.engine) {
             Ok(base) => {
                 let folded = folded_of(&base.meta().origins, self.inner.node);
                 let mut state = self.state();
                 state.claim(range, base.meta().keyspace, &base.meta().span);
                 state.keep_own_above(range, folded);
-                self.tell();
+                self.notify();
             }
             Err(error) => {
                 tracing::error!(%range, %error, "cannot read the range's metadata, so peers will not receive this node's local writes in it");
@@ -133,34 +142,34 @@ impl Streams {
     pub(crate) fn close_range(&self, range: RangeId) {
         let mut state = self.state();
         state.overlays.close(range);
-        state.apart.remove(&range);
+        state.passive.remove(&range);
         state.removed.retain(|(of, _)| *of != range);
         state.release(range);
         state.folded.remove(&range);
-        state.marks.forget(range);
+        state.watermarks.forget(range);
         state.visible.forget(range);
         state.own_above.remove(&range);
         state.own_changes += 1;
         state.stopped.forget(range);
         state.refused_below.retain(|(_, refused), _| *refused != range);
-        state.standing.take_former(range);
-        state.standing.logs.leave(range);
-        state.standing.leave(range);
+        state.checkpoint.take_restored(range);
+        state.checkpoint.logs.leave(range);
+        state.checkpoint.leave(range);
         let last = state.frontier.last();
-        state.kept.leave(self.inner.node, range, last);
+        state.row_index.leave(self.inner.node, range, last);
         drop(state);
-        self.forget_marks(range);
-        self.tell();
+        self.delete_watermarks(range);
+        self.notify();
     }
 
     /// Records the fold progress of a range's base. Every later snapshot includes those folds.
     ///
     /// [`follow_base`](super::follow_base) calls this. So does any request that relies on the set of origins:
     /// a reply that depends on an origin's admission must account for that origin (pitfall 12).
-    pub(crate) fn folded(&self, range: RangeId, origins: &Arc<Origins>) {
+    pub(crate) fn on_folded(&self, range: RangeId, origins: &Arc<Origins>) {
         let mut state = self.state();
-        match state.apart.contains(&range) && self.is_among(origins) {
-            true => self.take_part(&mut state, range, origins),
+        match state.passive.contains(&range) && self.is_origin(origins) {
+            true => self.join_streams(&mut state, range, origins),
             false => self.fold(&mut state, range, origins),
         }
     }
@@ -169,7 +178,8 @@ impl Streams {
         if let Some(end) = origins.span.end() {
             state.shrink(range, end);
         }
-        let State { overlays, marks, visible, folded, standing, stopped, removed, .. } = state;
+        let State { overlays, watermarks, visible, folded, checkpoint, stopped, removed, .. } =
+            state;
         let Some(overlay) = overlays.get_mut(&range) else { return };
         // Ignore an outdated base, which could make a sealed origin appear active.
         if folded.get(&range).is_some_and(|known| known.at >= origins.at) {
@@ -184,22 +194,22 @@ impl Streams {
         let before = before.iter().flat_map(|before| before.iter());
         for gone in before.map(|origin| origin.node).filter(|node| !is_origin(*node)) {
             overlay.remove_origin(gone);
-            marks.retain_origins(range, |origin| origin != gone);
+            watermarks.retain_origins(range, |origin| origin != gone);
             visible.retain_origins(range, |origin| origin != gone);
             removed.insert((range, gone));
         }
         for origin in origins.iter() {
-            if marks.of(range, origin.node).is_some_and(|mark| mark < origin.folded) {
-                standing.hear(range, origin.node, origin.folded);
+            if watermarks.of(range, origin.node).is_some_and(|mark| mark < origin.folded) {
+                checkpoint.on_delta(range, origin.node, origin.folded);
             }
-            marks.folded(range, origin.node, origin.folded);
+            watermarks.folded(range, origin.node, origin.folded);
             visible.folded(range, origin.node, origin.folded);
-            marks.seal(range, origin.node, origin.state == OriginState::Sealed);
+            watermarks.seal(range, origin.node, origin.state == OriginState::Sealed);
             if origin.node == self.inner.node && origin.state == OriginState::Sealing {
                 self.inner.sealing.notify_one();
             }
         }
-        self.tell();
+        self.notify();
     }
 
     /// Records the fold latency of this node's own deltas that `origins` has folded.

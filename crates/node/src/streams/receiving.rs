@@ -39,13 +39,13 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A subscription omits the ranges that the origin refused for this long.
 const SKIPPED_FOR: Duration = Duration::from_secs(1);
 /// A subscriber leaves a relay that makes no progress for this long.
-const RELAY_SILENT_MAX: Duration = Duration::from_secs(1);
+const RELAY_STALL_MAX: Duration = Duration::from_secs(1);
 /// A subscriber stays this long with a relay that serves only some of the ranges. It then tries the other
 /// senders in turn, and the attempt at an unreachable origin is slow.
-const RELAY_OF_SOME_FOR: Duration = Duration::from_secs(3);
+const PARTIAL_RELAY_FOR: Duration = Duration::from_secs(3);
 
 /// Starts a subscription task for every other node, until this node stops.
-pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
+pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
     let mut changes = replicas.cluster.catalog.watch();
     let mut followed = BTreeSet::new();
     loop {
@@ -86,7 +86,7 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
         if !ranges.is_empty() {
             let (left_out, splits) = (skipped.clone(), streams.state().splits);
             let ended =
-                subscribe(&streams, &replicas, Stream { origin, via, ranges, skipped }).await;
+                subscribe(&streams, &replicas, Subscription { origin, via, ranges, skipped }).await;
             let mut state = streams.state();
             if state.splits != splits {
                 // Subscribe again immediately: readers of the child wait for its stream. A refusal may have
@@ -146,7 +146,7 @@ fn relays(
 }
 
 /// A subscription to the stream of `origin`, served by `via`.
-struct Stream {
+struct Subscription {
     origin: NodeId,
     via: NodeId,
     ranges: BTreeSet<RangeId>,
@@ -154,14 +154,14 @@ struct Stream {
     skipped: BTreeSet<RangeId>,
 }
 
-impl Stream {
+impl Subscription {
     /// Whether the subscription should continue. It started at `since`, and last advanced at `progressed`.
     fn is_wanted(
         &self,
         streams: &Streams,
         cluster: &Cluster,
         since: Instant,
-        risen: Instant,
+        progressed: Instant,
     ) -> bool {
         let Self { origin, via, ranges, skipped } = self;
         if via != origin {
@@ -169,8 +169,8 @@ impl Stream {
             // Rotate to other senders: this relay may depend on a relay itself, or lack some of the ranges.
             return ranges.is_subset(&wanted)
                 && !cluster.is_live(*origin)
-                && risen.elapsed() < RELAY_SILENT_MAX
-                && (*ranges == wanted || since.elapsed() < RELAY_OF_SOME_FOR);
+                && progressed.elapsed() < RELAY_STALL_MAX
+                && (*ranges == wanted || since.elapsed() < PARTIAL_RELAY_FOR);
         }
         if !skipped.is_empty() && since.elapsed() > SKIPPED_FOR {
             return false;
@@ -188,12 +188,12 @@ impl Stream {
 async fn subscribe(
     streams: &Streams,
     replicas: &Replicas,
-    stream: Stream,
+    stream: Subscription,
 ) -> Result<Option<BTreeSet<RangeId>>, Error> {
     let began = Instant::now();
-    let mut risen = began;
-    let Stream { origin, via, ref ranges, .. } = stream;
-    streams.leave_out_what_is_gone(origin, ranges);
+    let mut progressed = began;
+    let Subscription { origin, via, ref ranges, .. } = stream;
+    streams.skip_unavailable(origin, ranges);
     let mut subscribed = streams.subscribed(origin, ranges);
     if subscribed.len() < ranges.len() {
         // A replica has just left this node.
@@ -201,17 +201,17 @@ async fn subscribe(
     }
     let subscription = replicas.host.random.lock().next_u64();
     let mut pulls = FuturesOrdered::new();
-    let mut told = 0;
+    let mut reported = 0;
     loop {
-        let (held, shown) = streams.to_tell(origin, ranges);
+        let (held, shown) = streams.progress_to_report(origin, ranges);
         while pulls.len() < PULLS as usize {
             let round_trip = replicas.cluster.peers.state(via).round_trip.unwrap_or_default();
             let gather = (round_trip / PULLS).as_millis() as u32;
-            let (noted, applied) = match via == origin {
-                true => streams.logs_to_tell(ranges, told),
+            let (persisted, applied) = match via == origin {
+                true => streams.applied_to_report(ranges, reported),
                 false => Default::default(),
             };
-            told = noted;
+            reported = persisted;
             let pull = pb::Pull {
                 subscription,
                 ranges: std::mem::take(&mut subscribed),
@@ -226,23 +226,23 @@ async fn subscribe(
         let Some(answer) = pulls.next().await else { return Ok(None) };
         let stretch = answer.map_err(|error| Error::new(Reason::Unreachable, error.0))?;
         if !stretch.refused.is_empty() {
-            return Ok(Some(streams.refused(origin, via, &stretch.refused)));
+            return Ok(Some(streams.on_refused(origin, via, &stretch.refused)));
         }
         if stretch.unknown {
             return Err(Error::new(Reason::Internal, "the sender does not know the subscription"));
         }
         if stretch.to > stretch.from {
-            risen = Instant::now();
+            progressed = Instant::now();
             replicas.host.withhold().await;
         }
-        let whole = streams.take_in(origin, via, ranges, &stretch).await?;
-        streams.show_what_may_be(replicas);
+        let is_contiguous = streams.receive_stretch(origin, via, ranges, &stretch).await?;
+        streams.advance_visible(replicas);
         streams.learn_stable(origin, Timestamp(stretch.stable));
-        streams.hear_stopped(origin, &stretch.stopped);
-        if whole && via == origin {
-            streams.answered(origin, stretch.nudge, Timestamp(stretch.to));
+        streams.on_stopped_report(origin, &stretch.stopped);
+        if is_contiguous && via == origin {
+            streams.on_nudge_reply(origin, stretch.nudge, Timestamp(stretch.to));
         }
-        if !whole || !stream.is_wanted(streams, &replicas.cluster, began, risen) {
+        if !is_contiguous || !stream.is_wanted(streams, &replicas.cluster, began, progressed) {
             return Ok(None);
         }
     }
@@ -250,25 +250,25 @@ async fn subscribe(
 
 impl Streams {
     /// Skips the folded part of the stream if the origin has refused it, or if it is too old to be relayed.
-    fn leave_out_what_is_gone(&self, origin: NodeId, ranges: &BTreeSet<RangeId>) {
+    fn skip_unavailable(&self, origin: NodeId, ranges: &BTreeSet<RangeId>) {
         let old = self.inner.clock.hybrid().peek().ms().saturating_sub(RELAYED_MS);
         let mut state = self.state();
-        let State { marks, refused_below, .. } = &mut *state;
+        let State { watermarks, refused_below, .. } = &mut *state;
         for range in ranges {
             let refused = refused_below.get(&(origin, *range)).copied().unwrap_or_default();
-            let held = marks.of(*range, origin).unwrap_or_default();
-            marks.go_on_from(*range, origin, refused.max(Timestamp::from_ms(old)).min(held));
+            let held = watermarks.of(*range, origin).unwrap_or_default();
+            watermarks.go_on_from(*range, origin, refused.max(Timestamp::from_ms(old)).min(held));
         }
     }
 
     /// Returns the ranges of a first pull, each with its key span and starting timestamp.
     fn subscribed(&self, origin: NodeId, ranges: &BTreeSet<RangeId>) -> Vec<pb::SubscribedRange> {
         let state = self.state();
-        let held = |range: &RangeId| state.marks.of(*range, origin).unwrap_or_default().0;
+        let held = |range: &RangeId| state.watermarks.of(*range, origin).unwrap_or_default().0;
         let furthest = ranges.iter().map(held).max().filter(|_| InjectedBug::LiftOverGap.is_on());
         // Start where the stream ended, even if the base is ahead: only an interval without gaps can be
         // relayed.
-        let streamed = |range| state.marks.kept(range, origin).unwrap_or_default().1.0;
+        let streamed = |range| state.watermarks.kept(range, origin).unwrap_or_default().1.0;
         let after = |range| furthest.unwrap_or_else(|| streamed(range));
         let subscribed = |range: &RangeId| {
             let (keyspace, span) = state.keys.get(range)?;
@@ -286,7 +286,7 @@ impl Streams {
     /// Handles a sender's refusal of ranges whose next deltas it does not have. A range resumes at the
     /// sender's first delta if its base covers the gap. Returns the other ranges, which the next subscription
     /// must omit.
-    pub(super) fn refused(
+    pub(super) fn on_refused(
         &self,
         origin: NodeId,
         via: NodeId,
@@ -296,7 +296,7 @@ impl Streams {
         let mut skipped = BTreeSet::new();
         for of in refused {
             let (range, above) = (RangeId(of.range_id), Timestamp(of.after));
-            if state.marks.go_on_from(range, origin, above) {
+            if state.watermarks.go_on_from(range, origin, above) {
                 Mark::StreamGoesOnFurther.hit();
                 continue;
             }
@@ -331,7 +331,7 @@ impl Streams {
 
     /// Syncs the deltas of a stretch, adds them to the overlays, and then advances W. Returns `false` if a
     /// gap precedes the stretch.
-    pub(super) async fn take_in(
+    pub(super) async fn receive_stretch(
         &self,
         origin: NodeId,
         via: NodeId,
@@ -361,17 +361,26 @@ impl Streams {
         let placed =
             |delta: Arc<Delta>| (state.range_of(delta.keyspace, delta.key.as_bytes()), delta);
         let deltas: Vec<_> = deltas.into_iter().map(placed).collect();
-        let State { overlays, marks, visible, active, standing, folded, kept, unfolded, .. } =
-            &mut *state;
+        let State {
+            overlays,
+            watermarks,
+            visible,
+            active,
+            checkpoint,
+            folded,
+            row_index,
+            unfolded,
+            ..
+        } = &mut *state;
         if !deltas.is_empty() {
             *active = Some(Instant::now());
         }
         for (range, delta) in deltas {
-            kept.stored(origin, range, delta.position);
-            standing.hear(range, origin, delta.position);
+            row_index.stored(origin, range, delta.position);
+            checkpoint.on_delta(range, origin, delta.position);
             let is_folded = |mark: Timestamp| delta.position <= mark;
             // The base may have folded the delta, or the replica may have left.
-            let mark = marks.of(range, origin);
+            let mark = watermarks.of(range, origin);
             if mark.is_some_and(is_folded) {
                 Mark::StreamBehindLog.hit();
             }
@@ -381,7 +390,7 @@ impl Streams {
             if let Some(overlay) = overlays.get_mut(&range) {
                 let past = match InjectedBug::CausesIgnored.is_on() {
                     true => Dependencies::default(),
-                    false => causes(&delta, folded.get(&range).map_or(&[], |known| known)),
+                    false => deps_of(&delta, folded.get(&range).map_or(&[], |known| known)),
                 };
                 visible.hold(range, origin, delta.position, past);
                 overlay.insert(delta);
@@ -389,22 +398,23 @@ impl Streams {
             }
         }
         let from = if InjectedBug::LiftOverGap.is_on() { Timestamp::ZERO } else { from };
-        let whole = marks.lift_all(ranges, origin, from, to);
+        let is_contiguous = watermarks.lift_all(ranges, origin, from, to);
         if visible.of(origin) < to {
             Mark::HeldAndNotShown.hit();
         }
         drop(state);
-        self.tell();
-        Ok(whole)
+        self.notify();
+        Ok(is_contiguous)
     }
 }
 
 /// Returns the dependencies that must be met before a delta is visible. They include the origin's
 /// readmission, if this replica has not applied that entry yet.
-pub(super) fn causes(delta: &Delta, origins: &[Origin]) -> Dependencies {
+pub(super) fn deps_of(delta: &Delta, origins: &[Origin]) -> Dependencies {
     let mut past = delta.past.clone();
-    let is_news = |origin: &Origin| origin.node == delta.origin && origin.admitted < delta.admitted;
-    if origins.iter().any(is_news) {
+    let is_readmitted =
+        |origin: &Origin| origin.node == delta.origin && origin.admitted < delta.admitted;
+    if origins.iter().any(is_readmitted) {
         // The epoch does not matter: a range on this node is identified by its id alone.
         past.add_log(delta.range, Epoch(1), delta.admitted);
     }
@@ -414,13 +424,13 @@ pub(super) fn causes(delta: &Delta, origins: &[Origin]) -> Dependencies {
 impl State {
     /// Whether the range knows `origin`, and its watermark is not below the deltas that the origin retains.
     pub(super) fn can_follow(&self, origin: NodeId, range: RangeId) -> bool {
-        self.marks.of(range, origin).is_some_and(|mark| self.is_offered(origin, range, mark))
+        self.watermarks.of(range, origin).is_some_and(|mark| self.is_offered(origin, range, mark))
     }
 
     /// Returns the ranges that can follow `origin`, in ascending order.
     fn followable(&self, origin: NodeId) -> impl Iterator<Item = RangeId> {
-        let marks = self.marks.of_origin(origin);
-        marks
+        let watermarks = self.watermarks.of_origin(origin);
+        watermarks
             .filter(move |(range, mark)| self.is_offered(origin, *range, *mark))
             .map(|(range, _)| range)
     }
@@ -433,9 +443,10 @@ impl State {
     /// received the stream this far. A delta that is already folded is still stored, for relaying.
     fn wants(&self, subscribed: &BTreeSet<RangeId>, from: Timestamp, delta: &Delta) -> bool {
         let range = self.range_of(delta.keyspace, delta.key.as_bytes());
-        let kept = self.marks.kept(range, delta.origin).filter(|_| subscribed.contains(&range));
+        let interval =
+            self.watermarks.kept(range, delta.origin).filter(|_| subscribed.contains(&range));
         // Store nothing after a gap: a restart treats a stored row as proof that all earlier deltas arrived.
-        let follows = self.marks.of(range, delta.origin).is_some_and(|mark| from <= mark);
-        follows && kept.is_some_and(|(_, streamed)| delta.position > streamed)
+        let follows = self.watermarks.of(range, delta.origin).is_some_and(|mark| from <= mark);
+        follows && interval.is_some_and(|(_, streamed)| delta.position > streamed)
     }
 }

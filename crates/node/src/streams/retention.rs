@@ -37,7 +37,7 @@ use super::runs::Runs;
 use super::{State, Streams};
 
 /// The interval between retention passes.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Folded remote deltas are retained until their origin timestamp is this old.
 pub(super) const RELAYED_MS: u64 = 10_000;
 /// The number of rows that a pass reads before it writes their deletions and yields.
@@ -45,10 +45,10 @@ const ROWS_MAX: usize = 1_000;
 
 /// Deletes expired deltas until the node stops. A failed deletion, for example on a full disk, is harmless,
 /// and the next pass retries it.
-pub(crate) async fn keep(streams: Streams) {
+pub(crate) async fn run(streams: Streams) {
     loop {
-        sleep(LOOK_EVERY).await;
-        let origins = streams.state().kept.origins();
+        sleep(POLL_INTERVAL).await;
+        let origins = streams.state().row_index.origins();
         for origin in origins {
             if let Err(error) = streams.drop_folded(origin).await {
                 tracing::warn!(%origin, %error, "cannot delete folded deltas; will retry");
@@ -59,7 +59,7 @@ pub(crate) async fn keep(streams: Streams) {
 
 /// The location of each stream's rows in the store.
 #[derive(Default)]
-pub(super) struct Kept {
+pub(super) struct RowIndex {
     /// Where the rows begin, for each origin and range that may have any.
     rows: BTreeMap<(NodeId, RangeId), Rows>,
     runs: BTreeMap<NodeId, Runs>,
@@ -78,23 +78,23 @@ struct Rows {
 
 /// The origin timestamp up to which an origin's rows in a range can be deleted.
 #[derive(Clone, Copy)]
-struct MayGo {
+struct DropLimit {
     up_to: Timestamp,
     /// The range has left this node, or the origin has left the range. So even unfolded rows can be deleted.
     left: bool,
 }
 
 /// One scan of an origin's stream for rows to delete.
-struct Look {
+struct Pass {
     origin: NodeId,
-    may_go: BTreeMap<RangeId, MayGo>,
+    limits: BTreeMap<RangeId, DropLimit>,
     /// The start of the interval that remains to be scanned.
     from: Timestamp,
     /// The inclusive end of that interval.
     to: Timestamp,
 }
 
-impl Kept {
+impl RowIndex {
     pub(super) fn runs(&mut self, origin: NodeId) -> &mut Runs {
         self.runs.entry(origin).or_default()
     }
@@ -147,9 +147,9 @@ impl Kept {
     }
 
     /// Begins a pass over an origin's rows. `None`: no row can be deleted.
-    fn begin(&mut self, origin: NodeId, mut may_go: BTreeMap<RangeId, MayGo>) -> Option<Look> {
+    fn begin(&mut self, origin: NodeId, mut limits: BTreeMap<RangeId, DropLimit>) -> Option<Pass> {
         let (mut from, mut to) = (None::<Timestamp>, Timestamp::ZERO);
-        may_go.retain(|range, MayGo { up_to, .. }| {
+        limits.retain(|range, DropLimit { up_to, .. }| {
             let Some(rows) = self.rows.get_mut(&(origin, *range)) else { return false };
             rows.stored = None;
             if *up_to < rows.from {
@@ -159,12 +159,12 @@ impl Kept {
             to = to.max(*up_to);
             true
         });
-        Some(Look { origin, may_go, from: from?, to })
+        Some(Pass { origin, limits, from: from?, to })
     }
 
     /// Completes a pass, and advances the start of each range's rows.
-    fn end(&mut self, Look { origin, may_go, .. }: &Look) {
-        for (range, MayGo { up_to, left }) in may_go {
+    fn end(&mut self, Pass { origin, limits, .. }: &Pass) {
+        for (range, DropLimit { up_to, left }) in limits {
             let Some(rows) = self.rows.get_mut(&(*origin, *range)) else { continue };
             match rows.stored {
                 Some(missed) => rows.from = missed.min(up_to.next()),
@@ -182,18 +182,18 @@ impl Streams {
     async fn drop_folded(&self, origin: NodeId) -> Result<(), String> {
         // Begin the pass before deleting runs, so that it detects a row that is stored later in a span that
         // it skips.
-        let Some(mut look) = self.begin_look(origin) else { return Ok(()) };
+        let Some(mut pass) = self.begin_pass(origin) else { return Ok(()) };
         let dropped = self.drop_runs(origin).await?;
-        let end = look.to;
+        let end = pass.to;
         for span in dropped.into_iter().chain([end.next()..=end.next()]) {
             // Scan up to the next deleted span.
-            look.to = end.min(Timestamp(span.start().0 - 1));
-            while look.from <= look.to && self.drop_some(&mut look)? {
+            pass.to = end.min(Timestamp(span.start().0 - 1));
+            while pass.from <= pass.to && self.drop_some(&mut pass)? {
                 yield_now().await;
             }
-            look.from = look.from.max(span.end().next());
+            pass.from = pass.from.max(span.end().next());
         }
-        self.state().kept.end(&look);
+        self.state().row_index.end(&pass);
         Ok(())
     }
 
@@ -201,13 +201,13 @@ impl Streams {
     async fn drop_runs(&self, origin: NodeId) -> Result<Vec<RangeInclusive<Timestamp>>, String> {
         let _storing = self.inner.storing.lock().await;
         let mut state = self.state();
-        let may_go = self.may_go(&state, origin);
+        let limits = self.drop_limits(&state, origin);
         let taken = state
-            .kept
+            .row_index
             .runs(origin)
-            .take(|range, last| may_go.get(&range).is_some_and(|may_go| last <= may_go.up_to));
+            .take(|range, last| limits.get(&range).is_some_and(|limit| last <= limit.up_to));
         for (range, last) in taken.last {
-            state.no_longer_keep(self.inner.node, origin, range, last);
+            state.mark_dropped(self.inner.node, origin, range, last);
         }
         drop(state);
         let mut batch = Batch::new();
@@ -219,13 +219,13 @@ impl Streams {
         self.delete(origin, batch, taken.bytes).map(|()| taken.spans)
     }
 
-    fn begin_look(&self, origin: NodeId) -> Option<Look> {
+    fn begin_pass(&self, origin: NodeId) -> Option<Pass> {
         let mut state = self.state();
-        let may_go = self.may_go(&state, origin);
-        state.kept.begin(origin, may_go)
+        let limits = self.drop_limits(&state, origin);
+        state.row_index.begin(origin, limits)
     }
 
-    fn may_go(&self, state: &State, origin: NodeId) -> BTreeMap<RangeId, MayGo> {
+    fn drop_limits(&self, state: &State, origin: NodeId) -> BTreeMap<RangeId, DropLimit> {
         let now = self.inner.clock.hybrid().peek();
         // The deltas that this node has yet to store are above D.
         let durable = state.frontier.durable();
@@ -234,20 +234,20 @@ impl Streams {
             true => (durable, state.held_by_all().min(durable)),
             false => (now, Timestamp::from_ms(now.ms().saturating_sub(RELAYED_MS))),
         };
-        let may_go = |range| {
+        let limit = |range| {
             let left = !state.is_here(range) || state.removed.contains(&(range, origin));
             let up_to = match left {
                 true => all,
-                false => state.done_with(range, origin)?.min(until),
+                false => state.folded_up_to(range, origin)?.min(until),
             };
-            Some((range, MayGo { up_to, left }))
+            Some((range, DropLimit { up_to, left }))
         };
-        state.kept.ranges_of(origin).filter_map(may_go).collect()
+        state.row_index.ranges_of(origin).filter_map(limit).collect()
     }
 
     /// Scans up to [`ROWS_MAX`] rows and deletes the expired ones. Returns whether more rows may follow.
-    fn drop_some(&self, look: &mut Look) -> Result<bool, String> {
-        let Look { origin, may_go, from, to } = look;
+    fn drop_some(&self, pass: &mut Pass) -> Result<bool, String> {
+        let Pass { origin, limits, from, to } = pass;
         let (mut seen, mut bytes, mut batch) = (0, 0, Batch::new());
 
         let span = key::stream::span(*origin, *from..=*to);
@@ -258,11 +258,11 @@ impl Streams {
             let (keyspace, key) = Delta::key_of(&row).map_err(|error| error.to_string())?;
             (seen, *from) = (seen + 1, position.next());
             let mut state = self.state();
-            let Some(range) = state.keeper_of(keyspace, key) else { continue };
-            if may_go.get(&range).is_some_and(|may_go| position <= may_go.up_to) {
+            let Some(range) = state.retaining_range(keyspace, key) else { continue };
+            if limits.get(&range).is_some_and(|limit| position <= limit.up_to) {
                 // Raise the limit before deleting, so that no sender builds a stretch with missing rows.
-                state.no_longer_keep(self.inner.node, *origin, range, position);
-                state.kept.runs(*origin).dropped(position, row.len());
+                state.mark_dropped(self.inner.node, *origin, range, position);
+                state.row_index.runs(*origin).dropped(position, row.len());
                 bytes += row.len();
                 batch.delete(Column::Stream, row_key);
             }
@@ -286,8 +286,8 @@ impl Streams {
 impl State {
     /// Adds the row of a delta to a batch that is about to be written.
     pub(super) fn stage(&mut self, delta: &Delta, row: Bytes, batch: &mut Batch) {
-        let range = self.keeper_of(delta.keyspace, delta.key.as_bytes());
-        self.kept.runs(delta.origin).note(delta.position, range, row.len());
+        let range = self.retaining_range(delta.keyspace, delta.key.as_bytes());
+        self.row_index.runs(delta.origin).record(delta.position, range, row.len());
         batch.put(Column::Stream, key::stream::delta(delta.origin, delta.position), row);
     }
 
@@ -299,9 +299,9 @@ impl State {
     }
 
     /// Records that an origin's rows in a range are about to be deleted up to `up_to`.
-    fn no_longer_keep(&mut self, own: NodeId, origin: NodeId, range: RangeId, up_to: Timestamp) {
+    fn mark_dropped(&mut self, own: NodeId, origin: NodeId, range: RangeId, up_to: Timestamp) {
         if origin != own {
-            self.marks.dropped(range, origin, up_to);
+            self.watermarks.dropped(range, origin, up_to);
         } else if range != NOWHERE {
             self.keep_own_above(range, up_to);
         }
@@ -309,7 +309,7 @@ impl State {
 
     /// Returns the range that controls the retention of a key's rows. `None`: the rows wait for a replica to
     /// claim them.
-    fn keeper_of(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<RangeId> {
+    fn retaining_range(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<RangeId> {
         match self.owners.at(keyspace, key) {
             _ if self.unclaimed.has(keyspace, key) => None,
             Some(owner) => owner.range(),
@@ -327,10 +327,10 @@ impl State {
     }
 
     /// Returns the timestamp up to which the range's base is known to include every delta of `origin`.
-    fn done_with(&self, range: RangeId, origin: NodeId) -> Option<Timestamp> {
+    fn folded_up_to(&self, range: RangeId, origin: NodeId) -> Option<Timestamp> {
         // A folded delta has left the overlay, and an unfolded one enters the overlay before W passes it.
         let held = self.overlays.get(&range)?.first_of(origin);
-        let mark = self.marks.of(range, origin)?;
+        let mark = self.watermarks.of(range, origin)?;
         Some(held.map_or(mark, |held| mark.min(Timestamp(held.0 - 1))))
     }
 }
@@ -367,7 +367,7 @@ mod tests {
 
     /// Opens a range with this fold progress.
     fn open(streams: &Streams, range: RangeId, folded: &[(NodeId, u64)]) {
-        streams.know_members(range, 0, [HERE, OTHER]);
+        streams.set_members(range, 0, [HERE, OTHER]);
         streams.open_range(range, &origins(range, folded), true);
     }
 
@@ -447,7 +447,7 @@ mod tests {
     /// A lagging range receives a delta inside the interval that retention is deleting for another range. If
     /// it were deleted too, a restart would lose a write that was acknowledged and reported as stored.
     #[tokio::test]
-    async fn what_is_stored_of_a_range_that_lags_while_rows_of_another_are_dropped_stays() {
+    async fn a_row_of_a_lagging_range_survives_a_concurrent_pass() {
         let engine = Arc::new(WrittenBetween { memory: memory(), write: Mutex::default() });
         for position in [30, 50] {
             engine.write(row(OTHER, A, position)).expect("the disk has space");
@@ -459,12 +459,12 @@ mod tests {
         *engine.write.lock() = Some(row(OTHER, B, 40));
         streams.drop_folded(OTHER).await.expect("the store is writable");
         assert_eq!(rows(&store, OTHER), [40]);
-        assert_eq!(streams.state().marks.kept(A, OTHER), Some((at(60), at(60))));
-        assert_eq!(streams.state().marks.kept(B, OTHER), Some((at(20), at(20))));
+        assert_eq!(streams.state().watermarks.kept(A, OTHER), Some((at(60), at(60))));
+        assert_eq!(streams.state().watermarks.kept(B, OTHER), Some((at(20), at(20))));
     }
 
     #[tokio::test]
-    async fn a_write_that_is_not_folded_holds_back_nothing_of_another_range() {
+    async fn an_unfolded_delta_retains_no_row_of_another_range() {
         for origin in [OTHER, HERE] {
             let of = |range, position| (origin, range, position);
             let store = engine(&[of(A, 10), of(B, 20), of(A, 30), of(B, 40), of(B, 60)]);
@@ -472,13 +472,13 @@ mod tests {
             open(&streams, A, &[(HERE, 5), (OTHER, 5)]);
             open(&streams, B, &[(HERE, 50), (OTHER, 50)]);
             // No peer shares a range, so no row is retained for subscribers.
-            streams.state().standing.share_with([]);
+            streams.state().checkpoint.share_with([]);
             streams.drop_folded(origin).await.expect("the store is writable");
             assert_eq!(rows(&store, origin), [10, 30, 60], "{origin}");
             let kept_above = |range| streams.state().kept_above(HERE, origin, range);
             // B's limit is still its fold progress at the time it opened.
             assert_eq!((kept_above(A), kept_above(B)), (Some(at(5)), Some(at(50))), "{origin}");
-            streams.folded(A, &origins(A, &[(HERE, 20), (OTHER, 20)]));
+            streams.on_folded(A, &origins(A, &[(HERE, 20), (OTHER, 20)]));
             streams.drop_folded(origin).await.expect("the store is writable");
             assert_eq!(rows(&store, origin), [30, 60], "{origin}");
             assert_eq!(kept_above(A), Some(at(10)), "{origin}: the last deleted row");
@@ -498,7 +498,7 @@ mod tests {
             let row = if is_readable { delta.encode() } else { "unreadable".into() };
             state.own_bytes += if origin == HERE { row.len() } else { 0 };
             state.stage(&delta, row, &mut batch);
-            state.kept.stored(origin, range, delta.position);
+            state.row_index.stored(origin, range, delta.position);
         }
         streams.inner.engine.write(batch).unwrap();
     }
@@ -511,11 +511,11 @@ mod tests {
             let store = engine(&[]);
             let streams = streams(&store);
             open(&streams, A, &[(origin, 0)]);
-            streams.state().standing.share_with([]);
+            streams.state().checkpoint.share_with([]);
             stream(&streams, origin, A, 1..=2 * RUN, false);
             stream(&streams, origin, A, 2 * RUN + 1..=3 * RUN, true);
             for folded in [2 * RUN, 3 * RUN - 1, 3 * RUN] {
-                streams.folded(A, &origins(A, &[(origin, folded)]));
+                streams.on_folded(A, &origins(A, &[(origin, folded)]));
                 streams.drop_folded(origin).await.unwrap();
                 assert_eq!(rows(&store, origin), Vec::from_iter(folded + 1..=3 * RUN));
                 assert_eq!(streams.state().kept_above(HERE, origin, A), Some(at(folded)));
@@ -526,7 +526,7 @@ mod tests {
 
     /// The row of B was stored before a restart, arrives in order, or arrives late.
     #[tokio::test]
-    async fn a_run_takes_along_no_unfolded_row_of_another_range() {
+    async fn dropping_a_run_keeps_unfolded_rows_of_other_ranges() {
         for arrival in ["before", "in order", "late"] {
             let store = engine(if arrival == "before" { &[(OTHER, B, 9)] } else { &[] });
             let streams = streams(&store);
@@ -548,14 +548,14 @@ mod tests {
         open(&streams, A, &[(OTHER, 0)]);
         stream(&streams, OTHER, A, 1..=RUN, true);
         streams.state().shrink(A, b"k");
-        streams.folded(A, &origins(A, &[(OTHER, RUN)]));
+        streams.on_folded(A, &origins(A, &[(OTHER, RUN)]));
         streams.drop_folded(OTHER).await.unwrap();
         assert_eq!(rows(&store, OTHER).len(), ROWS);
     }
 
     /// A node restarts before it has deleted all rows of a dropped keyspace.
     #[tokio::test]
-    async fn of_a_range_that_has_left_nothing_stays() {
+    async fn all_rows_of_a_range_that_has_left_are_dropped() {
         let (gone, not_yet) = (RangeId(7), RangeId(8));
         for origin in [OTHER, HERE] {
             let of = |range, position| (origin, range, position);
@@ -575,7 +575,7 @@ mod tests {
             streams.close_range(A);
             assert_eq!(drop_folded().await, [40]);
             assert_eq!(streams.state().own_above, BTreeMap::new());
-            let known: Vec<_> = streams.state().kept.ranges_of(origin).collect();
+            let known: Vec<_> = streams.state().row_index.ranges_of(origin).collect();
             assert_eq!(known, []);
             assert!(streams.state().unclaimed.has(keyspace(not_yet), b"k"));
         }
@@ -583,22 +583,22 @@ mod tests {
 
     /// A row is stored after the pass has scanned its timestamp.
     #[test]
-    fn what_a_look_has_missed_is_found_by_the_next() {
-        let may_go = |up_to| BTreeMap::from([(A, MayGo { up_to: at(up_to), left: false })]);
-        let mut kept = Kept::default();
-        kept.stored(OTHER, A, at(10));
-        let look = kept.begin(OTHER, may_go(30)).expect("there is a row");
-        assert_eq!((look.from, look.to), (at(10), at(30)));
-        kept.stored(OTHER, A, at(25));
-        kept.end(&look);
-        let look = kept.begin(OTHER, may_go(40)).expect("there is a row");
-        assert_eq!((look.from, look.to), (at(25), at(40)));
-        kept.end(&look);
-        assert!(kept.begin(OTHER, may_go(40)).is_none(), "all rows were scanned");
-        assert_eq!(kept.begin(OTHER, may_go(50)).map(|look| look.from), Some(at(41)));
-        assert!(kept.begin(OTHER, BTreeMap::new()).is_none());
+    fn the_next_pass_finds_a_missed_row() {
+        let limits = |up_to| BTreeMap::from([(A, DropLimit { up_to: at(up_to), left: false })]);
+        let mut row_index = RowIndex::default();
+        row_index.stored(OTHER, A, at(10));
+        let pass = row_index.begin(OTHER, limits(30)).expect("there is a row");
+        assert_eq!((pass.from, pass.to), (at(10), at(30)));
+        row_index.stored(OTHER, A, at(25));
+        row_index.end(&pass);
+        let pass = row_index.begin(OTHER, limits(40)).expect("there is a row");
+        assert_eq!((pass.from, pass.to), (at(25), at(40)));
+        row_index.end(&pass);
+        assert!(row_index.begin(OTHER, limits(40)).is_none(), "all rows were scanned");
+        assert_eq!(row_index.begin(OTHER, limits(50)).map(|pass| pass.from), Some(at(41)));
+        assert!(row_index.begin(OTHER, BTreeMap::new()).is_none());
         // A row stored between passes may be below the start of the next pass.
-        kept.stored(OTHER, A, at(35));
-        assert_eq!(kept.begin(OTHER, may_go(40)).map(|look| look.from), Some(at(35)));
+        row_index.stored(OTHER, A, at(35));
+        assert_eq!(row_index.begin(OTHER, limits(40)).map(|pass| pass.from), Some(at(35)));
     }
 }

@@ -46,7 +46,7 @@ pub(super) struct Taken {
 impl Runs {
     /// Records a row, and the range that controls its retention if that is known. A row that arrives out of
     /// order discards the run that covers it.
-    pub(super) fn note(&mut self, position: Timestamp, range: Option<RangeId>, len: usize) {
+    pub(super) fn record(&mut self, position: Timestamp, range: Option<RangeId>, len: usize) {
         if position <= self.highest {
             if let Some(at) = self.find(position) {
                 self.runs.remove(at);
@@ -77,12 +77,12 @@ impl Runs {
 
     /// Removes and returns the full runs whose rows can all be deleted. `can_drop` decides that for a range's
     /// rows up to an origin timestamp.
-    pub(super) fn take(&mut self, may_go: impl Fn(RangeId, Timestamp) -> bool) -> Taken {
+    pub(super) fn take(&mut self, can_drop: impl Fn(RangeId, Timestamp) -> bool) -> Taken {
         let mut taken = Taken::default();
-        let goes = |run: &mut Run| {
-            run.rows == ROWS && run.last.iter().all(|(range, last)| may_go(*range, *last))
+        let is_droppable = |run: &mut Run| {
+            run.rows == ROWS && run.last.iter().all(|(range, last)| can_drop(*range, *last))
         };
-        for run in self.runs.extract_if(.., goes) {
+        for run in self.runs.extract_if(.., is_droppable) {
             let adjacent = taken.spans.pop_if(|span| span.end().next() == run.from);
             taken.spans.push(adjacent.map_or(run.from, |span| *span.start())..=run.to);
             taken.bytes += run.bytes;

@@ -55,16 +55,17 @@ impl Stopped {
     }
 
     fn at(&self, range: RangeId, of: Admission) -> Option<Timestamp> {
-        let said = self.0.get(&(range, of.node)).filter(|(admitted, _)| *admitted == of.stamp)?;
-        Some(said.1)
+        let reported =
+            self.0.get(&(range, of.node)).filter(|(admitted, _)| *admitted == of.stamp)?;
+        Some(reported.1)
     }
 }
 
 /// Stops this node as an origin in each range that seals it, until the node stops.
-pub(crate) async fn keep(streams: Streams) {
+pub(crate) async fn run(streams: Streams) {
     loop {
         streams.inner.sealing.notified().await;
-        while let Some((range, of)) = streams.to_stop() {
+        while let Some((range, of)) = streams.next_to_stop() {
             if let Err(error) = streams.stop(range, of).await {
                 tracing::warn!(%range, %error, "cannot complete the seal of this node as an origin; will retry");
 
@@ -76,14 +77,14 @@ pub(crate) async fn keep(streams: Streams) {
 
 impl Streams {
     /// Returns a range that is sealing this node, and for which this node has no report yet.
-    fn to_stop(&self) -> Option<(RangeId, Admission)> {
+    fn next_to_stop(&self) -> Option<(RangeId, Admission)> {
         let state = self.state();
         let own = state.folded.iter().filter_map(|(range, origins)| {
             let own = origins.iter().find(|origin| origin.node == self.inner.node)?;
             (own.state == OriginState::Sealing).then(|| (*range, own.admission()))
         });
-        let mut unsaid = own.filter(|(range, of)| state.stopped.at(*range, *of).is_none());
-        unsaid.next()
+        let mut unreported = own.filter(|(range, of)| state.stopped.at(*range, *of).is_none());
+        unreported.next()
     }
 
     /// Waits until this node's writes in a sealing range and the seal are durable, then publishes the report.
@@ -92,7 +93,7 @@ impl Streams {
         // This is at or above every origin timestamp that this node assigned in the range.
         let given = self.state().frontier.last();
         let at = loop {
-            let durable = self.lift();
+            let durable = self.advance_frontier();
             if durable >= given {
                 break durable;
             }
@@ -106,23 +107,23 @@ impl Streams {
         tracing::debug!(%range, %at, "this node stopped accepting local writes in the range");
         // Answer the waiting pulls immediately.
         self.inner.nudges.send_replace(());
-        self.tell();
+        self.notify();
         Ok(())
     }
 
     /// Rejects further stretches from an origin that has left the cluster, and returns its watermark in
     /// `range`. The origin may still run and send deltas, but only relays are accepted.
-    pub(crate) fn hold_no_more(&self, range: RangeId, of: &Origin) -> Timestamp {
+    pub(crate) fn cut_off_origin(&self, range: RangeId, of: &Origin) -> Timestamp {
         let mut state = self.state();
         state.cut_off.insert(of.node);
-        state.marks.of(range, of.node).unwrap_or_default().max(of.folded)
+        state.watermarks.of(range, of.node).unwrap_or_default().max(of.folded)
     }
 
     /// Records the report on behalf of an origin that has left permanently. No replica has any of its deltas
     /// above `at`.
-    pub(crate) fn stop_in_place(&self, range: RangeId, of: Admission, at: Timestamp) {
+    pub(crate) fn stop_on_behalf(&self, range: RangeId, of: Admission, at: Timestamp) {
         self.state().stopped.learn(range, of, at);
-        self.tell();
+        self.notify();
     }
 
     /// Returns the origin timestamp at which an origin stopped in a range, if it has reported one.
@@ -131,31 +132,32 @@ impl Streams {
     }
 
     /// Returns an origin's reports, for the subscribers of its stream.
-    pub(super) fn said_by(&self, origin: NodeId) -> Vec<pb::Stopped> {
+    pub(super) fn stopped_reports(&self, origin: NodeId) -> Vec<pb::Stopped> {
         let state = self.state();
-        let said = state.stopped.0.iter().filter(|((_, node), _)| *node == origin);
-        said.map(|((range, _), (admitted, at))| pb::Stopped {
-            range_id: range.0,
-            admitted: admitted.time.0,
-            admitted_by: admitted.node.0,
-            at: at.0,
-        })
-        .collect()
+        let reported = state.stopped.0.iter().filter(|((_, node), _)| *node == origin);
+        reported
+            .map(|((range, _), (admitted, at))| pb::Stopped {
+                range_id: range.0,
+                admitted: admitted.time.0,
+                admitted_by: admitted.node.0,
+                at: at.0,
+            })
+            .collect()
     }
 
     /// Records the reports that arrived with a stretch of `origin`.
-    pub(super) fn hear_stopped(&self, origin: NodeId, said: &[pb::Stopped]) {
-        if said.is_empty() {
+    pub(super) fn on_stopped_report(&self, origin: NodeId, reported: &[pb::Stopped]) {
+        if reported.is_empty() {
             return;
         }
         let mut state = self.state();
         let super::State { stopped, folded, .. } = &mut *state;
-        for word in said {
-            let range = RangeId(word.range_id);
+        for report in reported {
+            let range = RangeId(report.range_id);
             let Some(origins) = folded.get(&range) else { continue };
-            let (time, node) = (Timestamp(word.admitted), NodeId(word.admitted_by));
+            let (time, node) = (Timestamp(report.admitted), NodeId(report.admitted_by));
             let of = Admission { node: origin, stamp: CommitTimestamp { time, node } };
-            stopped.learn(range, of, Timestamp(word.at));
+            stopped.learn(range, of, Timestamp(report.at));
             // The origin may already be sealed or readmitted.
             stopped.retain(range, origins);
         }

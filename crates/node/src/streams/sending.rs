@@ -72,7 +72,7 @@ pub(super) struct Nudges {
     /// The highest nudge number, or 0 if no nudge had a number.
     last: u64,
     /// A nudge has arrived since the last stretch was built.
-    waits: bool,
+    is_pending: bool,
 }
 
 /// Answers a pull once there are deltas to send, a nudge arrives or the idle timeout expires.
@@ -83,23 +83,23 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
     if origin == own {
         let ranges = Arc::clone(&subscriber.ranges);
         let told = Told { ranges, held: Timestamp(pull.held), shown: Timestamp(pull.shown) };
-        streams.hear(from, told, Arc::clone(&subscriber.by_key));
-        streams.hear_applied(from, &pull.applied);
+        streams.on_report(from, told, Arc::clone(&subscriber.by_key));
+        streams.on_applied_report(from, &pull.applied);
     }
     let mut sent = subscriber.sent.lock().await;
     let gather = Duration::from_millis(pull.gather_ms.into());
     let stretch = if origin == own {
         let batch = STRETCHES.after(subscriber.batched.load(Ordering::Relaxed));
-        let (to, nudge) = streams.something_after(from, *sent, gather, batch).await;
+        let (to, nudge) = streams.wait_for_own(from, *sent, gather, batch).await;
         streams.stretch(own, &subscriber, *sent, to).map(|stretch| {
             let is_whole = stretch.to >= to.0 && stretch.refused.is_empty();
             pb::Stretch { nudge: if is_whole { nudge } else { 0 }, ..stretch }
         })
     } else {
         // A range that is not on this node causes no wait. It is refused below.
-        let to = streams.something_streamed_after(origin, &subscriber.wanted, *sent, gather).await;
+        let to = streams.wait_for_relayed(origin, &subscriber.wanted, *sent, gather).await;
         let refused = match to {
-            Some(to) if to <= *sent => streams.standing_still(origin, &subscriber.wanted, *sent),
+            Some(to) if to <= *sent => streams.stalled_ranges(origin, &subscriber.wanted, *sent),
             _ => Vec::new(),
         };
         match refused.is_empty() {
@@ -120,7 +120,7 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
             let batched = if bytes < STRETCH_BYTES_MAX { stretch.deltas.len() } else { 0 };
             subscriber.batched.store(batched, Ordering::Relaxed);
             let stable = streams.stable(origin).0;
-            pb::Stretch { stable, stopped: streams.said_by(origin), ..stretch }
+            pb::Stretch { stable, stopped: streams.stopped_reports(origin), ..stretch }
         }
         Err(error) => {
             tracing::error!(%origin, %error, "cannot read stored deltas for a subscriber");
@@ -187,7 +187,7 @@ impl Streams {
 
     /// Waits for a durable write above `sent`, a nudge or the idle timeout. Returns the end of the next
     /// stretch, and the number of the last nudge that it answers.
-    async fn something_after(
+    async fn wait_for_own(
         &self,
         from: NodeId,
         sent: Timestamp,
@@ -197,7 +197,7 @@ impl Streams {
         let (mut changes, mut nudges) = (self.changes(), self.inner.nudges.subscribe());
         nudges.mark_unchanged();
         let idle = if self.state().is_active() { IDLE.0 } else { IDLE.1 };
-        let patience = Instant::now() + idle;
+        let deadline = Instant::now() + idle;
         loop {
             if self.state().frontier_of_writes() > sent {
                 self.gather(gather, batch).await;
@@ -211,12 +211,12 @@ impl Streams {
                     biased;
                     _ = changes.changed() => continue,
                     _ = nudges.changed() => {}
-                    () = sleep_until(patience) => {}
+                    () = sleep_until(deadline) => {}
                 }
             }
             // Read the nudge before D, so that D covers every write that was durable when the nudge arrived.
             let nudge = self.answer_nudge(from);
-            return (self.lift(), nudge);
+            return (self.advance_frontier(), nudge);
         }
     }
 
@@ -235,7 +235,7 @@ impl Streams {
 
     /// Like [`Self::wait_for_own`] for a relayed stream. Returns how far it has arrived, or `None` if this
     /// node does not receive it for one of the ranges.
-    async fn something_streamed_after(
+    async fn wait_for_relayed(
         &self,
         origin: NodeId,
         ranges: &[Wanted],
@@ -243,7 +243,7 @@ impl Streams {
         gather: Duration,
     ) -> Option<Timestamp> {
         let mut changes = self.changes();
-        let patience = Instant::now() + IDLE.1;
+        let deadline = Instant::now() + IDLE.1;
         loop {
             let up_to = self.streamed(origin, ranges)?;
             if up_to > sent {
@@ -253,7 +253,7 @@ impl Streams {
             tokio::select! {
                 biased;
                 _ = changes.changed() => {}
-                () = sleep_until(patience) => return Some(up_to),
+                () = sleep_until(deadline) => return Some(up_to),
             }
         }
     }
@@ -269,7 +269,7 @@ impl Streams {
 
     /// Returns refusals for the ranges in which this relay has nothing above `sent`, if other ranges have
     /// more. The stalled ranges would block the others.
-    fn standing_still(
+    fn stalled_ranges(
         &self,
         origin: NodeId,
         ranges: &[Wanted],
@@ -277,12 +277,14 @@ impl Streams {
     ) -> Vec<pb::SubscribedRange> {
         let state = self.state();
         let known = |wanted| Some((wanted, state.relayed(origin, wanted)?));
-        let (still, further): (Vec<_>, Vec<_>) =
+        let (stalled, further): (Vec<_>, Vec<_>) =
             ranges.iter().filter_map(known).partition(|(_, (_, streamed))| *streamed <= sent);
 
         match further.is_empty() {
             true => Vec::new(),
-            false => still.into_iter().map(|(wanted, (above, _))| wanted.refused(above)).collect(),
+            false => {
+                stalled.into_iter().map(|(wanted, (above, _))| wanted.refused(above)).collect()
+            }
         }
     }
 
@@ -350,31 +352,31 @@ impl Streams {
 
     /// Records that a request waits for this node's stream to reach other nodes, and ends the current
     /// batching delays.
-    pub(crate) fn note_awaited(&self) {
+    pub(crate) fn mark_awaited(&self) {
         self.state().awaited = Some(Instant::now());
         self.inner.awaited.notify_waiters();
     }
 
     /// Handles a nudge: `from` requests a stretch immediately.
-    pub(crate) fn nudged(&self, from: NodeId, number: u64) {
-        self.note_awaited();
+    pub(crate) fn on_nudge(&self, from: NodeId, number: u64) {
+        self.mark_awaited();
         let mut nudged = self.inner.nudged.lock();
         let nudges = nudged.entry(from).or_default();
-        *nudges = Nudges { last: number.max(nudges.last), waits: true };
+        *nudges = Nudges { last: number.max(nudges.last), is_pending: true };
         drop(nudged);
         self.inner.nudges.send_replace(());
     }
 
     /// Whether `from` has an unanswered nudge.
     fn is_nudged(&self, from: NodeId) -> bool {
-        self.inner.nudged.lock().get(&from).is_some_and(|nudges| nudges.waits)
+        self.inner.nudged.lock().get(&from).is_some_and(|nudges| nudges.is_pending)
     }
 
     /// Marks the nudges of `from` as answered, and returns the highest number.
     fn answer_nudge(&self, from: NodeId) -> u64 {
         let mut nudged = self.inner.nudged.lock();
         let nudges = nudged.entry(from).or_default();
-        nudges.waits = false;
+        nudges.is_pending = false;
         nudges.last
     }
 }
@@ -393,7 +395,7 @@ impl State {
         match origin == here {
             true => self.own_above.get(&range).copied(),
             false if !self.can_follow(origin, range) => None,
-            false => self.marks.kept(range, origin).map(|(above, _)| above),
+            false => self.watermarks.kept(range, origin).map(|(above, _)| above),
         }
     }
 
@@ -417,7 +419,7 @@ impl State {
         let (keyspace, span) = wanted.keys.as_ref()?;
         let all = (Timestamp::ZERO, Timestamp(u64::MAX));
         self.owners.covering(*keyspace, span)?.into_iter().try_fold(all, |(from, to), owner| {
-            let (above, streamed) = self.marks.kept(owner.range()?, origin)?;
+            let (above, streamed) = self.watermarks.kept(owner.range()?, origin)?;
             Some((from.max(above), to.min(streamed)))
         })
     }
@@ -437,7 +439,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_busy_stream_gathers_longer_unless_requests_wait_for_it() {
+    async fn a_busy_stream_batches_longer_unless_requests_wait_for_it() {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap());
         let (streams, range, from) = (streams(&engine), RangeId(3), NodeId(2));
         streams.open_range(range, &origins(range, &[(HERE, 0)]), true);
@@ -457,7 +459,7 @@ mod tests {
         for (deltas, ms) in [(1, 2), (9, 2), (9, 10), (1, 10), (9, 2)] {
             assert_eq!(gathered_ms(deltas).await, ms);
         }
-        streams.nudged(from, 1);
+        streams.on_nudge(from, 1);
         assert_eq!([gathered_ms(9).await, gathered_ms(9).await], [2, 2]);
         sleep(AWAITED_FOR).await;
         assert_eq!(gathered_ms(9).await, 10);
@@ -467,7 +469,7 @@ mod tests {
         }
         let nudge = async {
             sleep(Duration::from_millis(5)).await;
-            streams.nudged(from, 2);
+            streams.on_nudge(from, 2);
         };
         assert_eq!(tokio::join!(gathered_ms(32), nudge).0, 5, "a request ends the batch");
     }

@@ -19,9 +19,9 @@ use tokio::time::Instant;
 use super::{State, Streams};
 
 /// The maximum number of batches that await a sync. Later batches are written while an earlier one syncs.
-const IN_FLIGHT: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 /// The longest delay of a write when the quota is nearly exhausted.
-const SLOWED_MAX: Duration = Duration::from_millis(100);
+const THROTTLE_MAX: Duration = Duration::from_millis(100);
 
 /// A local write before it has an origin timestamp.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Draft {
 
 /// A local write that is accepted and durable.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Taken {
+pub(crate) struct Accepted {
     /// The first origin known to have accepted the write, and the origin timestamp that it assigned.
     pub(crate) delta: (latitude_types::NodeId, Timestamp),
     /// The commit timestamp of the entry that admitted that origin.
@@ -51,7 +51,7 @@ pub(crate) struct Taken {
 /// A delta that is queued for the writer.
 pub(super) struct Queued {
     delta: Arc<Delta>,
-    answer: oneshot::Sender<Result<(), Error>>,
+    reply: oneshot::Sender<Result<(), Error>>,
 }
 
 enum Attempt {
@@ -67,8 +67,8 @@ impl Streams {
     /// # Errors
     /// [`Reason::UnfoldedQuota`] if the range or the node has reached its quota of unfolded deltas. The
     /// outcome is unknown only if the disk failed or the node stopped.
-    pub(crate) async fn write(&self, draft: Draft) -> Result<Taken, Error> {
-        if let Some(pause) = self.slowed(draft.range) {
+    pub(crate) async fn write(&self, draft: Draft) -> Result<Accepted, Error> {
+        if let Some(pause) = self.throttle_delay(draft.range) {
             tokio::time::sleep(pause).await;
         }
         loop {
@@ -77,12 +77,12 @@ impl Streams {
                     self.inner.queued.notify_one();
                     written.await.unwrap_or_else(|_| Err(stopped()))?;
                     let (delta, admitted) = ((self.inner.node, position), draft.admitted);
-                    return Ok(Taken { delta, admitted, duplicate: false });
+                    return Ok(Accepted { delta, admitted, duplicate: false });
                 }
                 Attempt::Known(delta) => {
                     self.durable(&delta).await?;
                     let (at, admitted) = ((delta.origin, delta.position), delta.admitted);
-                    return Ok(Taken { delta: at, admitted, duplicate: true });
+                    return Ok(Accepted { delta: at, admitted, duplicate: true });
                 }
                 Attempt::AtBound => drop(self.inner.clock.now().await?),
             }
@@ -91,7 +91,7 @@ impl Streams {
 
     /// Returns the delay for a write whose range or node has used more than half of its quota. The delay
     /// grows with the usage, so that folding can catch up before writes are refused.
-    fn slowed(&self, range: RangeId) -> Option<Duration> {
+    fn throttle_delay(&self, range: RangeId) -> Option<Duration> {
         let excess = |unfolded: usize, quota: usize| {
             unfolded.saturating_sub(quota / 2) as f64 / (quota / 2).max(1) as f64
         };
@@ -104,7 +104,7 @@ impl Streams {
         // deadline.
         (share > 0.0 && share < 1.0).then(|| {
             Mark::QuotaSlowed.hit();
-            SLOWED_MAX.mul_f64(share)
+            THROTTLE_MAX.mul_f64(share)
         })
     }
 
@@ -170,8 +170,8 @@ impl Streams {
         }
         overlay.insert(Arc::clone(&delta));
         (*active, *last_write) = (Some(Instant::now()), position);
-        let (answer, written) = oneshot::channel();
-        queue.push(Queued { delta, answer });
+        let (reply, written) = oneshot::channel();
+        queue.push(Queued { delta, reply });
         state.unfolded.insert(draft.range);
         Ok(Attempt::Queued(position, written))
     }
@@ -190,24 +190,24 @@ impl Streams {
 
     /// Stores the queued deltas in order until the node stops. Fails only on a disk error.
     pub(crate) async fn run_writer(&self) -> Result<(), String> {
-        let mut under_way = FuturesOrdered::new();
+        let mut in_flight = FuturesOrdered::new();
         loop {
             tokio::select! {
                 biased;
-                Some((up_to, answers, result)) = under_way.next(), if !under_way.is_empty() => {
-                    self.written(up_to, answers, result)?;
+                Some((up_to, replies, result)) = in_flight.next(), if !in_flight.is_empty() => {
+                    self.written(up_to, replies, result)?;
                 }
-                () = self.inner.queued.notified(), if under_way.len() < IN_FLIGHT => {
+                () = self.inner.queued.notified(), if in_flight.len() < IN_FLIGHT_MAX => {
                     let queue = std::mem::take(&mut self.state().queue);
                     let Some(last) = queue.last() else { continue };
                     let up_to = last.delta.position;
                     let batch = self.rows_of(&queue);
-                    let answers = queue.into_iter().map(|queued| queued.answer).collect();
+                    let replies = queue.into_iter().map(|queued| queued.reply).collect();
                     // Batches are written in origin timestamp order, without an await in between. So a sync
                     // covers a prefix of the stream.
                     self.inner.engine.write(batch).map_err(|error| error.to_string())?;
                     let committer = self.inner.committer.clone();
-                    under_way.push_back(async move { (up_to, answers, committer.durable().await) });
+                    in_flight.push_back(async move { (up_to, replies, committer.durable().await) });
                 }
             }
         }
@@ -228,7 +228,7 @@ impl Streams {
     fn written(
         &self,
         up_to: Timestamp,
-        answers: Vec<oneshot::Sender<Result<(), Error>>>,
+        replies: Vec<oneshot::Sender<Result<(), Error>>>,
         result: std::io::Result<()>,
     ) -> Result<(), String> {
         result.map_err(|error| error.to_string())?;
@@ -237,8 +237,8 @@ impl Streams {
         let durable = state.frontier.durable();
         state.visible.show_own(self.inner.node, durable);
         drop(state);
-        self.tell();
-        answers.into_iter().for_each(|answer| drop(answer.send(Ok(()))));
+        self.notify();
+        replies.into_iter().for_each(|reply| drop(reply.send(Ok(()))));
         Ok(())
     }
 }

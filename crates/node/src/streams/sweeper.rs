@@ -26,39 +26,39 @@ use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 
 /// How often to check whether a range needs a sweep.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two scans of a pass, so that the reads do not slow down requests.
 const PACE: Duration = Duration::from_millis(10);
 /// The timeout for a proposal, or for the fold of an idle origin.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sweeping state of a range that this node leads.
 #[derive(Default)]
-struct Sweeps {
+struct SweepState {
     token: Option<LeaderToken>,
     cursor: SweepCursor,
     waiting: bool,
 }
 
 /// The result of a step that was in flight.
-enum Settled {
+enum Outcome {
     Swept(Box<Looked>),
     Failed,
-    Lifted,
+    FoldRequested,
 }
 
 /// Sweeps the ranges that this node leads, until the node stops.
-pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
-    let mut ranges: BTreeMap<RangeId, Sweeps> = BTreeMap::new();
+pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
+    let mut ranges: BTreeMap<RangeId, SweepState> = BTreeMap::new();
     let mut visits = Visits::default();
-    let mut settling = FuturesUnordered::new();
+    let mut pending = FuturesUnordered::new();
     loop {
-        let in_pass = |sweeps: &Sweeps| sweeps.cursor.is_in_pass() && !sweeps.waiting;
-        let pause = if ranges.values().any(in_pass) { PACE } else { LOOK_EVERY };
+        let in_pass = |sweeps: &SweepState| sweeps.cursor.is_in_pass() && !sweeps.waiting;
+        let pause = if ranges.values().any(in_pass) { PACE } else { POLL_INTERVAL };
         tokio::select! {
             biased;
-            Some((range, token, settled)) = settling.next(), if !settling.is_empty() => {
-                settle(&mut ranges, range, token, settled);
+            Some((range, token, outcome)) = pending.next(), if !pending.is_empty() => {
+                settle(&mut ranges, range, token, outcome);
                 continue;
             }
             () = sleep(pause) => {}
@@ -79,14 +79,14 @@ pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
             }
             let sweeps = ranges.entry(range).or_default();
             if sweeps.token != token {
-                *sweeps = Sweeps { token, ..Sweeps::default() };
+                *sweeps = SweepState { token, ..SweepState::default() };
             }
             if sweeps.waiting {
                 continue;
             }
             if let Some(step) = sweeps.step(&streams, &replicas.host, &handle, &stable) {
                 sweeps.waiting = true;
-                settling.push(async move { (range, token, step.await) });
+                pending.push(async move { (range, token, step.await) });
             }
         }
         ranges.retain(|range, _| replicas.get(*range).is_some());
@@ -94,23 +94,23 @@ pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
 }
 
 fn settle(
-    ranges: &mut BTreeMap<RangeId, Sweeps>,
+    ranges: &mut BTreeMap<RangeId, SweepState>,
     range: RangeId,
     token: Option<LeaderToken>,
-    settled: Settled,
+    outcome: Outcome,
 ) {
     let Some(sweeps) = ranges.get_mut(&range).filter(|sweeps| sweeps.token == token) else {
         return;
     };
     sweeps.waiting = false;
-    match settled {
-        Settled::Swept(looked) => sweeps.cursor.looked(&looked),
-        Settled::Failed => sweeps.cursor.failed(),
-        Settled::Lifted => {}
+    match outcome {
+        Outcome::Swept(looked) => sweeps.cursor.looked(&looked),
+        Outcome::Failed => sweeps.cursor.failed(),
+        Outcome::FoldRequested => {}
     }
 }
 
-impl Sweeps {
+impl SweepState {
     /// Runs the cursor's next step. Returns a future if the step waits for a fold or a proposal.
     fn step(
         &mut self,
@@ -118,7 +118,7 @@ impl Sweeps {
         host: &Host,
         handle: &Replica,
         stable: &OriginTimestamps,
-    ) -> Option<futures::future::BoxFuture<'static, Settled>> {
+    ) -> Option<futures::future::BoxFuture<'static, Outcome>> {
         let now = now(host);
         let (_, last_stamp) = handle.group.applied_position();
         let origins = Arc::clone(&handle.group.origins().borrow());
@@ -128,12 +128,12 @@ impl Sweeps {
                 let (streams, range) = (streams.clone(), handle.id());
                 Some(Box::pin(async move {
                     // If an origin is unreachable, the request times out and a later step retries it.
-                    drop(timeout(PATIENCE, streams.propose_fold(range, need)).await);
-                    Settled::Lifted
+                    drop(timeout(TIMEOUT, streams.propose_fold(range, need)).await);
+                    Outcome::FoldRequested
                 }))
             }
             Sweeping::Look(sweep) => {
-                let looked = match look(host, handle, now, &sweep) {
+                let looked = match plan_sweep(host, handle, now, &sweep) {
                     Ok(looked) => looked,
                     Err(error) => {
                         tracing::error!(range = %handle.id(), %error, "cannot scan the range for expired ids and tombstones");
@@ -146,16 +146,16 @@ impl Sweeps {
                     return None;
                 }
                 let (range, looked) = (handle.id(), Box::new(looked));
-                let swept = timeout(PATIENCE, handle.proposer.propose_entry(Body::Sweep(sweep)));
+                let swept = timeout(TIMEOUT, handle.proposer.propose_entry(Body::Sweep(sweep)));
                 Some(Box::pin(async move {
                     match swept.await {
-                        Ok(Ok(_)) => return Settled::Swept(looked),
+                        Ok(Ok(_)) => return Outcome::Swept(looked),
                         Ok(Err(error)) => {
                             tracing::debug!(%range, %error, "a sweep was not applied")
                         }
                         Err(_) => tracing::debug!(%range, "a sweep timed out"),
                     }
-                    Settled::Failed
+                    Outcome::Failed
                 }))
             }
         }
@@ -164,7 +164,7 @@ impl Sweeps {
 
 /// Scans the base for the rows that a sweep would remove. The entry itself applies later, and may remove
 /// more.
-fn look(
+fn plan_sweep(
     host: &Host,
     handle: &Replica,
     now: Timestamp,

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_answers_only_where_it_has_every_row() {
+    fn the_tail_serves_only_intervals_that_it_has_completely() {
         let mut tail = Tail::default();
         let between = |tail: &Tail, from, to| {
             let rows = tail.between(Timestamp(from), Timestamp(to))?;

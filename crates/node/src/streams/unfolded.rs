@@ -24,7 +24,7 @@ pub(crate) struct OfOrigin {
 
 impl Streams {
     /// Counts the unfolded deltas on this node.
-    pub(crate) fn unfolded_in_all(&self) -> Unfolded {
+    pub(crate) fn unfolded_total(&self) -> Unfolded {
         let now_ms = self.now_ms();
         let state = self.state();
         let overlays = || state.overlays.values();

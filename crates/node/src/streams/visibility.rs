@@ -16,11 +16,11 @@ impl Streams {
     /// logs.
     pub(crate) fn advance(&self, logs_met: impl FnMut(&Dependencies) -> bool) {
         let mut state = self.state();
-        let State { marks, visible, .. } = &mut *state;
-        let changed = visible.advance(self.inner.node, marks, logs_met);
+        let State { watermarks, visible, .. } = &mut *state;
+        let changed = visible.advance(self.inner.node, watermarks, logs_met);
         drop(state);
         if changed {
-            self.tell();
+            self.notify();
         }
     }
 
@@ -41,18 +41,22 @@ impl Streams {
         range: Option<RangeId>,
         seen: &OriginTimestamps,
     ) -> Option<Unmet> {
-        let seen = self.with_unsaid(seen);
+        let seen = self.with_implied(seen);
         let state = self.state();
-        state.visible.unreadable(self.inner.node, range, &seen, &state.marks)
+        state.visible.unreadable(self.inner.node, range, &seen, &state.watermarks)
     }
 
     /// Returns a remote origin whose watermark in `range` is below the required timestamp.
-    pub(crate) fn lacked(&self, range: RangeId, positions: &OriginTimestamps) -> Option<NodeId> {
+    pub(crate) fn lagging_origin(
+        &self,
+        range: RangeId,
+        positions: &OriginTimestamps,
+    ) -> Option<NodeId> {
         let state = self.state();
-        let is_lacked = |(origin, held): &(NodeId, Timestamp)| {
+        let is_lagging = |(origin, held): &(NodeId, Timestamp)| {
             *origin != self.inner.node && *held < positions.of(*origin)
         };
-        state.marks.taking_in(range).find(is_lacked).map(|(origin, _)| origin)
+        state.watermarks.taking_in(range).find(is_lagging).map(|(origin, _)| origin)
     }
 
     /// Returns the timestamp up to which each unsealed origin's deltas are both stored and visible in
@@ -61,7 +65,7 @@ impl Streams {
         let state = self.state();
         let own = self.inner.node;
         let mut readable = OriginTimestamps::default();
-        for (origin, held) in state.marks.taking_in(range) {
+        for (origin, held) in state.watermarks.taking_in(range) {
             let shown = state.visible.of(origin);
             readable.raise(origin, if origin == own { shown } else { shown.min(held) });
         }
@@ -76,22 +80,22 @@ impl Streams {
     /// Returns the remote origins of a range that are not sealed.
     pub(crate) fn origins_of(&self, range: RangeId) -> Vec<NodeId> {
         let state = self.state();
-        let origins = state.marks.taking_in(range).map(|(origin, _)| origin);
+        let origins = state.watermarks.taking_in(range).map(|(origin, _)| origin);
         origins.filter(|origin| *origin != self.inner.node).collect()
     }
 
     /// Returns the deltas in `span` that a causal read sees: those up to each origin's V. Call this before
     /// taking the snapshot of the base.
-    pub(crate) fn causal_look(&self, range: RangeId, span: &KeySpan) -> Shown {
+    pub(crate) fn causal_deltas(&self, range: RangeId, span: &KeySpan) -> Shown {
         self.state().shown(range, span, |state, origin| state.visible.of(origin))
     }
 
     /// Like [`Self::causal_deltas`] for an eventual read, which sees every delta that is durable on this
     /// node.
-    pub(crate) fn eventual_look(&self, range: RangeId, span: &KeySpan) -> Shown {
+    pub(crate) fn eventual_deltas(&self, range: RangeId, span: &KeySpan) -> Shown {
         self.state().shown(range, span, |state, origin| match origin == self.inner.node {
             true => state.frontier.durable(),
-            false => state.marks.of(range, origin).unwrap_or_default(),
+            false => state.watermarks.of(range, origin).unwrap_or_default(),
         })
     }
 
@@ -128,7 +132,7 @@ impl Streams {
                 let held = if origin.node == here {
                     state.frontier.durable()
                 } else {
-                    state.marks.of(range, origin.node).unwrap_or_default()
+                    state.watermarks.of(range, origin.node).unwrap_or_default()
                 };
                 let needed = origin.capped(own.of(origin.node));
                 held < needed || !overlay.has_none(origin.node, origin.folded, needed)
@@ -138,7 +142,7 @@ impl Streams {
 
     /// Returns an upper bound on the origin timestamps of this node's own writes in `span` that the base may
     /// lack. Only durable writes count, since no others are acknowledged.
-    pub(crate) fn own_beside(
+    pub(crate) fn last_own_unfolded(
         &self,
         keyspace: KeyspaceId,
         at: RoutingKey<'_>,

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use latitude_node::LocalMarks;
+use latitude_node::LocalWatermarks;
 use latitude_range::Delta;
 use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
@@ -39,13 +39,13 @@ impl Visibility {
     pub(crate) fn check_watermarks(
         &mut self,
         host: &Arc<str>,
-        marks: &LocalMarks,
+        marks: &LocalWatermarks,
         deltas: &Deltas,
         last_commit_ts: impl Fn(RangeId, CommitTimestamp) -> Option<CommitTimestamp>,
     ) -> Option<Violation> {
         let (here, disk) = (node_of(host)?, deltas.disk(host)?);
         let before = self.0.entry(Arc::clone(host)).or_default();
-        let now: BTreeMap<_, _> = marks.shown.iter().copied().collect();
+        let now: BTreeMap<_, _> = marks.visible.iter().copied().collect();
         let streams: BTreeSet<_> = marks.held.iter().map(|(of, by, _)| (*of, *by)).collect();
         // Ignore streams that are new in this step: they may have been added after the deltas became visible.
         // An origin is added by the entry that admits it. A delta that depends on its writes also depends on
@@ -131,11 +131,11 @@ mod tests {
     const X: NodeId = NodeId(1);
     const Y: NodeId = NodeId(2);
 
-    fn marks(x: u64, y: u64) -> LocalMarks {
-        LocalMarks {
+    fn marks(x: u64, y: u64) -> LocalWatermarks {
+        LocalWatermarks {
             durable: Timestamp::ZERO,
             held: vec![(RANGE, X, Timestamp(99)), (RANGE, Y, Timestamp(99))],
-            shown: vec![(X, Timestamp(x)), (Y, Timestamp(y))],
+            visible: vec![(X, Timestamp(x)), (Y, Timestamp(y))],
         }
     }
 

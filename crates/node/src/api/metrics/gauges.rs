@@ -217,7 +217,7 @@ impl Readings {
             services,
             directory: services.cluster.catalog.current(),
             ranges: services.replicas.all(),
-            unfolded: kv.map(|kv| kv.streams.unfolded_in_all()).unwrap_or_default(),
+            unfolded: kv.map(|kv| kv.streams.unfolded_total()).unwrap_or_default(),
             usage: services.host.engine.usage(),
             health,
         };

@@ -203,7 +203,7 @@ impl Peer {
     fn nudge(&self, call: Call, body: Bytes) -> Reply {
         // A nudge that cannot be decoded counts as one without a number.
         let number = pb::Nudge::decode(body).map_or(0, |nudge| nudge.number);
-        self.control.streams.nudged(self.id, number);
+        self.control.streams.on_nudge(self.id, number);
         Reply::Ready(call.success(Bytes::new()))
     }
 

@@ -74,7 +74,7 @@ impl Context<'_> {
                 if origin.state == OriginState::Sealing {
                     // The origin has left the cluster. The folding task completes the seal.
                     let at = self.held_by_any(origin)?;
-                    kv.streams.stop_in_place(handle.id(), origin.admission(), at);
+                    kv.streams.stop_on_behalf(handle.id(), origin.admission(), at);
                     return None;
                 }
                 let sealed = handle.proposer.propose_entry(Body::Seal(origin.admission()));

@@ -43,7 +43,7 @@ pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
         key: Bytes::copy_from_slice(key.as_bytes()),
         rate,
     });
-    let unfolded = kv.streams.unfolded_in_all();
+    let unfolded = kv.streams.unfolded_total();
     LoadAnswer {
         disk_size: kv.host.engine.total_space().unwrap_or(0),
         disk_free: kv.host.engine.free_space().unwrap_or(0),

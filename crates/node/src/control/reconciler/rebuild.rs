@@ -20,9 +20,9 @@ pub(super) fn quarantine(kv: &Kv, record: &RangeRecord, cause: &str) {
     let reason = with_remedy(&kv.host, cause);
     tracing::error!(%reason, "replica quarantined: it neither votes nor serves until it is rebuilt");
     kv.replicas.quarantined.lock().insert(record.id, reason);
-    kv.streams.cannot_open(record.id);
+    kv.streams.on_open_failed(record.id);
     if record.log_only {
-        kv.streams.expect_no_streams(record.id);
+        kv.streams.ignore_members(record.id);
     }
 }
 

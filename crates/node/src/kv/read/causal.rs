@@ -23,7 +23,7 @@ use crate::kv::read::{ReadEvidence, SessionEffect};
 use crate::kv::request::Operation;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::handle::Replica;
-use crate::streams::{behind_told, demand_of, has_logs, unmet_logs};
+use crate::streams::{behind_reported, demand_of, has_logs, unmet_logs};
 
 /// The evidence for a read whose dependencies are covered by this replica's watermarks.
 fn by_watermarks() -> ReadEvidence {
@@ -44,7 +44,7 @@ impl Serving<'_> {
         let span = self.request.span();
         // Check before the read: writes that arrive later are not in the result.
         let covers_session = self.wants_full_receipt() && self.deps_are_met();
-        let shown = self.kv.streams.eventual_look(self.handle.id(), &span);
+        let shown = self.kv.streams.eventual_deltas(self.handle.id(), &span);
         let session_effect = SessionEffect::Eventual;
         self.answer_with(
             shown,
@@ -73,7 +73,7 @@ impl Serving<'_> {
             Operation::Scan(_) => here.readable(self.handle.id()),
             Operation::Get { .. } | Operation::Write { .. } => OriginTimestamps::default(),
         };
-        let shown = here.causal_look(self.handle.id(), &span);
+        let shown = here.causal_deltas(self.handle.id(), &span);
         let session_effect = SessionEffect::Causal;
         self.answer_with(shown, age, ReadEvidence { session_effect, visible_to, ..by_watermarks() })
     }
@@ -83,7 +83,7 @@ impl Serving<'_> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
             let mut logs = unmet_logs(&self.kv.replicas, session.past());
-            logs.extend(behind_told(&self.kv.streams, &self.kv.replicas));
+            logs.extend(behind_reported(&self.kv.streams, &self.kv.replicas));
             if !logs.is_empty() {
                 return Some(Unmet::Logs(logs));
             }
@@ -114,7 +114,7 @@ impl Serving<'_> {
         // Check the log first, because it defines the set of origins (pitfall 12).
         let mut demand = demand_of(&self.kv.replicas, handle, past);
         // Include the entries that tokens may omit.
-        demand.own = demand.own.max(self.kv.streams.log_told(handle.id()));
+        demand.own = demand.own.max(self.kv.streams.reported_commit_ts(handle.id()));
         if !has_logs(handle, demand) {
             return Some(Unmet::Logs(vec![handle.clone()]));
         }
@@ -128,7 +128,7 @@ impl Serving<'_> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
             self.unmet_logs_of_range(session.past()).or_else(|| {
-                let lacked = self.kv.streams.lacked(self.handle.id(), session.own());
+                let lacked = self.kv.streams.lagging_origin(self.handle.id(), session.own());
                 lacked.map(Unmet::Stream)
             })
         };
@@ -139,7 +139,7 @@ impl Serving<'_> {
     /// origins.
     pub(crate) fn sync_origins(&self, handle: &Replica) {
         let origins = Arc::clone(&handle.group.origins().borrow());
-        self.kv.streams.folded(handle.id(), &origins);
+        self.kv.streams.on_folded(handle.id(), &origins);
     }
 
     /// Whether all dependencies of the session in this range are readable here without waiting.
@@ -167,7 +167,7 @@ impl Serving<'_> {
                     if timeout_at(give_up, changes.changed()).await.is_err() {
                         return Err(self.missing_deps_error(&missing));
                     }
-                    self.kv.streams.show_what_may_be(&self.kv.replicas);
+                    self.kv.streams.advance_visible(&self.kv.replicas);
                 }
                 Unmet::Logs(ranges) => {
                     let has_no_quorum =

@@ -115,7 +115,7 @@ impl Serving<'_> {
             if changes.changed().await.is_err() {
                 return;
             }
-            self.kv.streams.show_what_may_be(&self.kv.replicas);
+            self.kv.streams.advance_visible(&self.kv.replicas);
         }
     }
 

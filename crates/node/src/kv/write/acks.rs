@@ -35,7 +35,7 @@ impl Serving<'_> {
     ) -> Result<Vec<NodeId>, Error> {
         let wanted = self.request.ack_replicas;
         let deadline = self.give_up_at();
-        let mut told = self.kv.streams.told();
+        let mut told = self.kv.streams.reports();
         loop {
             let holding = holders();
             if holding.len() >= wanted {

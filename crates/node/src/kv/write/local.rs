@@ -95,7 +95,7 @@ impl Serving<'_> {
             return Err(latitude_range::Refusal::IdExpired.into_error());
         }
         if request.ack_replicas > 1 {
-            kv.streams.note_awaited();
+            kv.streams.mark_awaited();
         }
         let taken = match in_base {
             // Folded already: every node with the base has it.
@@ -110,7 +110,7 @@ impl Serving<'_> {
                 self.wait_for_acks(holders).await?
             }
             // Every node that has applied the log as far as this one has the write.
-            None => self.wait_for_acks(|| kv.streams.have_applied(handle.id(), base)).await?,
+            None => self.wait_for_acks(|| kv.streams.nodes_applied(handle.id(), base)).await?,
         };
         let version = WriteTime::of_local_write(&id);
         let mut receipt = self.receipt();
@@ -169,8 +169,8 @@ impl Serving<'_> {
         let span = KeySpan::of_key(key);
         // The write removes the state that a read at its level would return here.
         let shown = match request.plan.level == Level::Causal {
-            true => kv.streams.causal_look(handle.id(), &span),
-            false => kv.streams.eventual_look(handle.id(), &span),
+            true => kv.streams.causal_deltas(handle.id(), &span),
+            false => kv.streams.eventual_deltas(handle.id(), &span),
         };
         // Check the overlay before the base: a delta that leaves the overlay is in the base by then.
         let in_overlay = kv.streams.holds(handle.id(), id);
