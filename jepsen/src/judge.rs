@@ -36,7 +36,7 @@ use crate::load::Workload;
 const DEFAULT_LEVEL: latitude_checker::Level = latitude_checker::Level::Strict;
 
 /// The minimum number of local writes that strict and sequential replies must observe.
-const SHOWN_MIN: usize = 100;
+const FOLDS_MIN: usize = 100;
 
 /// One check of a history.
 #[derive(Clone, Debug)]
@@ -190,12 +190,12 @@ fn check_registers(operations: &[Operation], workload: Workload) -> Vec<Check> {
         to_check("durability", durability::check_operations(operations, DEFAULT_LEVEL)),
     ];
     if workload == Workload::Mixed {
-        let shown = mixed::shown(operations);
-        let mut strict = linearizable(&mixed::strict(operations, &shown));
-        if shown.len() < SHOWN_MIN && strict.finding == Finding::Holds {
+        let folds = mixed::infer_folds(operations);
+        let mut strict = linearizable(&mixed::strict(operations, &folds));
+        if folds.len() < FOLDS_MIN && strict.finding == Finding::Holds {
             let why = format!(
-                "too few operations: strict replies observed {} local writes, but the check needs {SHOWN_MIN}. Run longer",
-                shown.len()
+                "too few operations: strict replies observed {} local writes, but the check needs {FOLDS_MIN}. Run longer",
+                folds.len()
             );
             strict.finding = Finding::Unknown(why);
         }
@@ -221,7 +221,7 @@ fn check_total_order(mut operations: Vec<Operation>) -> Result<Report> {
     // Do not search if the versions cannot decide: with this many operations a search would not finish.
     let budget = Budget { configurations: 1 };
     let report = sequential::check_operations(&operations, budget);
-    let undecided = sequential::Verdict::Unknown(sequential::Doubt::OutOfBudget);
+    let undecided = sequential::Verdict::Unknown(sequential::UnknownReason::OutOfBudget);
     if report.verdict != undecided {
         return Ok(report);
     }

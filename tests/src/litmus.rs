@@ -126,13 +126,13 @@ fn key(name: &str, run: usize) -> String {
 }
 
 fn judge(litmus: &Litmus, outcomes: &Outcomes) -> Result<()> {
-    let report: Option<Report> = litmus.judge(outcomes);
+    let report: Option<Report> = litmus.check(outcomes);
     let report = report.context("the outcome does not fit the program")?;
     ensure!(
         report.verdict == Verdict::Sequential,
         "{} {outcomes:?}: {}\n{report}",
         litmus.name,
-        litmus.shows
+        litmus.anomaly
     );
     Ok(())
 }

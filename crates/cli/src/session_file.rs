@@ -204,8 +204,8 @@ mod tests {
     /// A session that has observed an entry of this range.
     fn met(range: u64) -> Session {
         let mut token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 });
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(1000 + range), node: NodeId(1) };
-        token.meet_entry(RangeId(range), Epoch(1), stamp);
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(1000 + range), node: NodeId(1) };
+        token.observe_entry(RangeId(range), Epoch(1), commit_ts);
         Session::from_token(&to_base64(&token.encode())).unwrap()
     }
 

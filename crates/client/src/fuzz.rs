@@ -153,7 +153,7 @@ fn places_of_ranges() {
 #[test]
 fn tokens_as_text() {
     let mut token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 });
-    token.stand_at(CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) });
+    token.observe_commit_ts(CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) });
     let text = STANDARD.encode(token.encode());
     fuzz([text.clone(), format!(" {text}\n")], |bytes| {
         let Ok(text) = std::str::from_utf8(bytes) else { return false };

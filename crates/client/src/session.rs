@@ -128,7 +128,7 @@ impl State {
                 if Arc::ptr_eq(known, deps) {
                     *known = Arc::new(token);
                 } else {
-                    Arc::make_mut(known).follow(deps, &token)?;
+                    Arc::make_mut(known).merge_reply(deps, &token)?;
                 }
                 self.encoded = None;
                 Ok(())
@@ -323,8 +323,8 @@ mod tests {
 
     fn met(range: u64, ms: u64) -> Token {
         let mut token = Token::new(CLUSTER);
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
-        token.meet_entry(RangeId(range), Epoch(1), stamp);
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+        token.observe_entry(RangeId(range), Epoch(1), commit_ts);
         token
     }
 
@@ -346,9 +346,9 @@ mod tests {
     #[test]
     fn stable_dependencies_are_dropped_unless_a_concurrent_reply_adds_them() {
         let mut long = met(4, 1000);
-        long.meet_own_write(NodeId(1), Timestamp::from_ms(900));
+        long.observe_own_write(NodeId(1), Timestamp::from_ms(900));
         let mut short = long.clone();
-        short.forget_stable(&long.past().seen.clone(), |_, _, _| false);
+        short.forget_stable(&long.deps().seen.clone(), |_, _, _| false);
         assert!(short.encode().len() < long.encode().len());
         let session = Session::new();
         begin(&session, &long);
@@ -371,17 +371,18 @@ mod tests {
     #[test]
     fn concurrent_replies_drop_stable_dependencies_and_keep_new_ones() {
         let mut first = met(4, 1000);
-        first.meet_own_write(NodeId(1), Timestamp::from_ms(900));
+        first.observe_own_write(NodeId(1), Timestamp::from_ms(900));
         let session = Session::new();
         begin(&session, &first);
         let sent = [session.to_send(), session.to_send()];
         // All sent dependencies have become stable, and each reply adds a new one.
         let mut stable = first.clone();
-        stable.forget_stable(&first.past().seen.clone(), |_, _, _| true);
+        stable.forget_stable(&first.deps().seen.clone(), |_, _, _| true);
         let mut replies = [stable.clone(), stable.clone()];
         for (reply, range) in replies.iter_mut().zip([5, 6]) {
-            let stamp = CommitTimestamp { time: Timestamp::from_ms(2000 + range), node: NodeId(2) };
-            reply.meet_entry(RangeId(range), Epoch(1), stamp);
+            let commit_ts =
+                CommitTimestamp { time: Timestamp::from_ms(2000 + range), node: NodeId(2) };
+            reply.observe_entry(RangeId(range), Epoch(1), commit_ts);
         }
         begin(&session, &met(7, 950));
         sent.iter().zip(&replies).for_each(|(sent, reply)| observe(&session, sent, reply));

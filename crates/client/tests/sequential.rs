@@ -207,7 +207,7 @@ async fn each_operation_carries_the_dependencies_of_earlier_ones() {
     let seen = cluster.seen();
     assert!(seen[0].command.token.is_empty());
     assert_eq!(seen[1].command.token, put.token);
-    assert!(token_of(&seen[2]).stood() > token_of(&seen[1]).stood());
+    assert!(token_of(&seen[2]).session_ts() > token_of(&seen[1]).session_ts());
     assert!(session.token().is_some());
 }
 
@@ -225,7 +225,7 @@ async fn concurrent_operations_lose_no_dependency() {
     assert!(results.iter().all(Result::is_ok));
     zones.get("a").await.unwrap();
     let known = token_of(&cluster.seen()[2]);
-    let ranges: Vec<_> = known.past().log.iter().map(|(range, ..)| range.0).collect();
+    let ranges: Vec<_> = known.deps().log.iter().map(|(range, ..)| range.0).collect();
     assert_eq!(ranges, [7, 8]);
 
     // Also from many tasks at once.
@@ -326,7 +326,7 @@ async fn another_process_continues_a_session_with_higher_births() {
 #[tokio::test(start_paused = true)]
 async fn a_session_from_the_future_fails_before_a_write_and_affects_no_other() {
     let mut token = Token::new(support::CLUSTER);
-    token.meet_clock(Timestamp::from_ms(9_000_000));
+    token.observe_clock(Timestamp::from_ms(9_000_000));
     let text = BASE64.encode(token.encode());
     let cluster = Cluster::start().await;
     let zones = sequential(&cluster);
@@ -429,7 +429,7 @@ async fn after_a_suspension_other_nodes_confirm_the_clock() {
     zones.put("a", "1").await.unwrap();
     cluster.set_clock_forward(60_000);
     let mut token = Token::new(support::CLUSTER);
-    token.meet_clock(cluster.now());
+    token.observe_clock(cluster.now());
     let session = Session::from_token(&BASE64.encode(token.encode())).unwrap();
     let put = zones.with_session(session).put("a", "2").await.unwrap();
     assert_eq!(put.attempts, 1);

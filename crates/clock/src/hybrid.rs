@@ -198,7 +198,7 @@ impl HybridClock {
         plus(self.reference(&mut state).max(needed), BOUND_RESERVE).min(HORIZON)
     }
 
-    /// The physical reading in microseconds since the Unix epoch. Only [`HybridClock::go_by`] can move it
+    /// The physical reading in microseconds since the Unix epoch. Only [`HybridClock::set_physical_us`] can move it
     /// back. Messages carry this reading, and checks compare with it.
     pub fn physical_us(&self) -> u64 {
         self.read(&mut self.lock())
@@ -232,7 +232,7 @@ impl HybridClock {
 
     /// Sets the physical reading to the time of the majority, and accepts the wall clock as correct. Later
     /// timestamps are still above all earlier ones.
-    pub fn go_by(&self, physical_us: u64) {
+    pub fn set_physical_us(&self, physical_us: u64) {
         let (wall_us, monotonic_us) = (self.physical.wall_us(), self.physical.monotonic_us());
         let mut state = self.lock();
         state.slew.follow(wall_us, monotonic_us);

@@ -18,7 +18,7 @@
 //! - INV-2: a refused message has no effect at all: the checks come first and change nothing.
 //!
 //! If the wall clock jumps against the monotonic one, the clock does not follow it until a majority of the
-//! nodes has the same time ([`judge_wall`]).
+//! nodes has the same time ([`check_wall_clock`]).
 //!
 //! HAZARD: the clocks of healthy nodes are only as close to real time as their hosts are. A host that is
 //! ahead by less than ε/2 goes unnoticed and pulls the other nodes with it. Safety does not depend on this;
@@ -40,6 +40,6 @@ pub use hybrid::{
     Admission, BOUND_REFILL, BOUND_RESERVE, ClockError, HORIZON, HybridClock,
     MAX_CLOCK_OFFSET_DEFAULT, Reading, ReceiveError, Refusal,
 };
-pub use offset::{Judge, Offset, OffsetQuorum};
-pub use peers::{OtherClocks, WallVerdict, judge_wall, majority_time};
+pub use offset::{CheckedBy, Offset, OffsetQuorum};
+pub use peers::{PeerClocks, WallVerdict, check_wall_clock, majority_time};
 pub use physical::{ManualClock, PhysicalClock, SkewedClock};

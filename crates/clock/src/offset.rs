@@ -7,7 +7,7 @@ use latitude_types::NodeId;
 /// The side that checked a message. Peers refuse the messages of a fast node, and a slow node refuses the
 /// messages of its peers. So refusals in both directions count against a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Judge {
+pub enum CheckedBy {
     /// We checked a message of the peer.
     Us,
     /// The peer checked a message of ours.
@@ -46,11 +46,11 @@ impl OffsetQuorum {
 
     /// Records the result of a check, replacing the previous result for this peer and side. Returns whether
     /// it changed.
-    pub fn observe(&mut self, peer: NodeId, judge: Judge, refused: bool) -> bool {
+    pub fn observe(&mut self, peer: NodeId, judge: CheckedBy, refused: bool) -> bool {
         let peer = self.peers.entry(peer).or_default();
         let before = match judge {
-            Judge::Us => &mut peer.refused_by_us,
-            Judge::Peer => &mut peer.refuses_us,
+            CheckedBy::Us => &mut peer.refused_by_us,
+            CheckedBy::Peer => &mut peer.refuses_us,
         };
         std::mem::replace(before, refused) != refused
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_clock::{
-    HybridClock, Judge, MAX_CLOCK_OFFSET_DEFAULT, ManualClock, OffsetQuorum, Reading,
+    CheckedBy, HybridClock, MAX_CLOCK_OFFSET_DEFAULT, ManualClock, OffsetQuorum, Reading,
 };
 use latitude_types::{NodeId, Timestamp};
 
@@ -174,8 +174,8 @@ impl goldenscript::Runner for Runner {
             }
             Command::Verdict { peer, by, refused } => {
                 let judge = match by.as_str() {
-                    "us" => Judge::Us,
-                    "peer" => Judge::Peer,
+                    "us" => CheckedBy::Us,
+                    "peer" => CheckedBy::Peer,
                     other => return Err(format!("unknown side {other}: use us or peer").into()),
                 };
                 node.quorum.observe(NodeId(*peer), judge, *refused);

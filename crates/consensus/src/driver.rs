@@ -103,7 +103,7 @@ impl Group {
         drop(state);
         !was_quiet
             && elected.elapsed() >= lease
-            && self.handed_over_to(token).is_none()
+            && self.transfer_target(token).is_none()
             && self.leadership().token == Some(token)
     }
 
@@ -114,7 +114,7 @@ impl Group {
         let sending_for = state.woke.map_or(elected, |woke| woke.max(elected)).elapsed();
         drop(state);
         let unacknowledged = self.since_quorum().map_or(sending_for, |age| age.min(sending_for));
-        if self.handed_over_to(token).is_some() {
+        if self.transfer_target(token).is_some() {
             // If the transfer message was lost, the members must be awake to detect the missing heartbeats.
             self.wake_members();
         } else if may_send_heartbeat(unacknowledged, self.settings().election_timeout_max)

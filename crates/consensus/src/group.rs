@@ -237,7 +237,7 @@ impl Group {
     }
 
     /// Computes the checksums for audit entries. The node must run this for every replica.
-    pub fn make_audits(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn run_audits(&self) -> impl Future<Output = ()> + Send + use<> {
         self.audits.clone().run()
     }
 

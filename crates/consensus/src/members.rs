@@ -68,7 +68,7 @@ pub struct Origins {
     /// The index of the entry; a larger one is newer.
     pub at: u64,
     /// The last commit timestamp at that time.
-    pub stamp: CommitTimestamp,
+    pub commit_ts: CommitTimestamp,
     /// The range's keyspace.
     pub keyspace: KeyspaceId,
     /// Its keys at that time.
@@ -153,7 +153,7 @@ impl Group {
     ///
     /// # Errors
     /// The node is unreachable or rejected the snapshot, or this replica is no longer the leader.
-    pub async fn make_replica(
+    pub async fn create_replica(
         &self,
         leadership: LeaderToken,
         replica: ReplicaId,

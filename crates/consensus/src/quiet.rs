@@ -165,7 +165,7 @@ impl Group {
     pub(crate) fn begin_quiet(&self, used: Instant) -> Option<impl Future<Output = ()> + use<>> {
         let status = self.status();
         let token =
-            status.leadership.token.filter(|token| self.handed_over_to(*token).is_none())?;
+            status.leadership.token.filter(|token| self.transfer_target(*token).is_none())?;
         let is_settled = !status.joint && status.applied_index == status.last_index;
         if !is_settled || !status.voters.contains(&self.replica()) {
             return None;
@@ -175,7 +175,8 @@ impl Group {
         let live = roster.live();
         let (present, absent): (BTreeSet<_>, BTreeSet<_>) =
             others.into_iter().partition(|member| live.contains_key(&member.node));
-        let follow = present.is_subset(&status.caught_up) && present.is_disjoint(&status.silent);
+        let follow =
+            present.is_subset(&status.caught_up) && present.is_disjoint(&status.unresponsive);
         let mut state = self.activity.state();
         if !follow || !leaves_quorum(&status.voters, &absent) || state.used != used {
             return None;
@@ -250,7 +251,7 @@ impl Group {
 
     /// Whether this replica is the leader under that vote, and has not started a transfer.
     pub(crate) fn leads_by(&self, vote: wire::Vote) -> bool {
-        let token = self.leadership().token.filter(|token| self.handed_over_to(*token).is_none());
+        let token = self.leadership().token.filter(|token| self.transfer_target(*token).is_none());
         token.map(wire::Vote::from) == Some(vote)
     }
 

@@ -114,11 +114,11 @@ impl Registry {
     }
 
     /// Stops expecting a replica of the range. Afterwards it either exists or will not be created.
-    pub async fn expect_no_more(&self, range: RangeId) {
+    pub async fn stop_expecting(&self, range: RangeId) {
         let taken = |expected: &mut BTreeMap<_, Creation>| expected.remove(&range);
         let creation = taken(&mut self.expected.write());
         if let Some(creation) = creation {
-            creation.give_up().await;
+            creation.cancel().await;
         }
     }
 

@@ -93,7 +93,7 @@ pub struct SnapshotStats {
     pub(crate) received: AtomicU64,
     pub(crate) bytes_received: AtomicU64,
     pub(crate) installed: AtomicU64,
-    pub(crate) broken: AtomicU64,
+    pub(crate) failed: AtomicU64,
     pub(crate) purges: AtomicU64,
 }
 
@@ -124,8 +124,8 @@ impl SnapshotStats {
     }
 
     /// Transfers from or to this node that failed.
-    pub fn broken(&self) -> u64 {
-        self.broken.load(Ordering::Relaxed)
+    pub fn failed(&self) -> u64 {
+        self.failed.load(Ordering::Relaxed)
     }
 
     /// The number of log purges.
@@ -149,7 +149,7 @@ pub struct Snapshots {
     pub(crate) pace: Arc<Pace>,
     bases: Bases,
     /// The fold cache of all replicas. A replica starts a new section of it whenever it installs a snapshot.
-    pub(crate) recent: Arc<latitude_range::RecentTable>,
+    pub(crate) recent: Arc<latitude_range::FoldCacheTable>,
     pub(crate) log_cache: Arc<CacheBudget>,
     pub(crate) recipients: recipients::Recipients,
     /// The next number for a staged set or a transfer.

@@ -31,7 +31,7 @@ pub(crate) struct Proposal(pub(crate) Bytes);
 
 impl Proposal {
     pub(crate) fn commit_ts(&self) -> Option<CommitTimestamp> {
-        RangeEntry::stamp_of(&self.0)
+        RangeEntry::commit_ts_of(&self.0)
     }
 }
 

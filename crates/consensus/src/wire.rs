@@ -8,7 +8,7 @@ use std::io;
 
 use bytes::Bytes;
 use latitude_probe::InjectedBug;
-use latitude_range::{NamedEntry, encode_between};
+use latitude_range::{ThinEntry, encode_between};
 use latitude_types::ReplicaId;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
@@ -49,7 +49,7 @@ pub(crate) enum Payload {
     Normal(Bytes),
     Membership(Membership),
     /// A thin entry. It is never stored, and is sent only to nodes whose greeting allows it.
-    Thin(NamedEntry),
+    Thin(ThinEntry),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

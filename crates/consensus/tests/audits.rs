@@ -34,11 +34,11 @@ async fn audit_among_writes(cluster: &Cluster) -> Vec<u64> {
 /// The result at a replica, or `None` if another audit replaced this one.
 async fn outcome(cluster: &Cluster, node: u32, index: u64) -> Option<Audited> {
     let known = cluster.wait("the audit has an outcome", || {
-        cluster.group(node).audit(index).filter(|outcome| *outcome != AuditOutcome::UnderWay)
+        cluster.group(node).audit(index).filter(|outcome| *outcome != AuditOutcome::InProgress)
     });
     match known.await {
         AuditOutcome::Done(audited) => Some(audited),
-        AuditOutcome::NotMade(_) => None,
+        AuditOutcome::Skipped(_) => None,
         other => panic!("node {node} at {index}: {other:?}"),
     }
 }

@@ -123,7 +123,7 @@ async fn a_new_leader_rejects_proposals_until_a_quorum_has_acknowledged_it() {
     cluster.group(1).campaign_at_birth().await;
     let (_, token) = cluster.leader().await;
     assert_eq!(cluster.put(1, token, "k", "early").await, Err(ProposeError::NoQuorum));
-    assert_eq!(cluster.group(1).status().silent_voters(), [], "no voter had time to answer");
+    assert_eq!(cluster.group(1).status().unresponsive_voters(), [], "no voter had time to answer");
     let read = cluster.group(1).read_index(WAIT).await.expect("all are up");
     assert_eq!(read, 1, "its own first entry");
     let appended = cluster.put(1, token, "k", "v").await.expect("all are up");
@@ -141,7 +141,7 @@ async fn an_isolated_leader_commits_nothing_and_its_successor_overwrites_its_ent
     let mut pending = Box::pin(pending);
     assert!(futures::poll!(&mut pending).is_pending());
     let read = cluster.group(1).read_index(WAIT).await;
-    assert_eq!(read, Err(ReadError::NoQuorum { heard: vec![] }));
+    assert_eq!(read, Err(ReadError::NoQuorum { replied: vec![] }));
 
     tokio::time::sleep(cluster.settings.election_timeout_max).await;
     let refused = cluster.put(1, token, "k", "too late").await;
@@ -174,7 +174,7 @@ async fn a_leader_without_a_quorum_rejects_proposals_at_once() {
     let asked = Instant::now();
     assert_eq!(cluster.put(1, token, "k", "v").await, Err(ProposeError::NoQuorum));
     assert_eq!(asked.elapsed(), Duration::ZERO);
-    assert_eq!(cluster.group(1).status().silent_voters(), [NodeId(2), NodeId(3)]);
+    assert_eq!(cluster.group(1).status().unresponsive_voters(), [NodeId(2), NodeId(3)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -251,7 +251,7 @@ async fn reads_do_not_block_the_election_after_a_lost_transfer() {
         })
         .await;
     cluster.net.cut(1, 3);
-    group.hand_over(replica(3)).await.expect("it was caught up at its last reply");
+    group.start_transfer(replica(3)).await.expect("it was caught up at its last reply");
     let deadline = Instant::now() + 4 * cluster.settings.election_timeout_max;
     while group.leadership().leader == Some(replica(1)) {
         assert!(Instant::now() < deadline, "no other replica was elected");
@@ -275,7 +275,7 @@ async fn leadership_is_not_transferred_to_an_unresponsive_voter() {
     tokio::time::sleep(4 * cluster.settings.heartbeat_interval).await;
     let status = group.status();
     assert!(status.caught_up.contains(&replica(3)), "nothing was written since");
-    assert_eq!(status.silent_voters(), [NodeId(3)]);
+    assert_eq!(status.unresponsive_voters(), [NodeId(3)]);
     assert_eq!(group.transfer_leader(NodeId(3)).await, Err(TransferError::Behind(NodeId(3))));
 }
 
@@ -285,12 +285,12 @@ async fn a_voter_that_never_replied_is_unresponsive_after_the_timeout() {
     cluster.net.isolate(3);
     cluster.group(1).campaign_at_birth().await;
     cluster.leader().await;
-    assert_eq!(cluster.group(1).status().silent_voters(), []);
+    assert_eq!(cluster.group(1).status().unresponsive_voters(), []);
     tokio::time::sleep(3 * cluster.settings.heartbeat_interval).await;
-    assert_eq!(cluster.group(1).status().silent_voters(), [NodeId(3)]);
+    assert_eq!(cluster.group(1).status().unresponsive_voters(), [NodeId(3)]);
     cluster.net.heal();
     tokio::time::sleep(3 * cluster.settings.heartbeat_interval).await;
-    assert_eq!(cluster.group(1).status().silent_voters(), []);
+    assert_eq!(cluster.group(1).status().unresponsive_voters(), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -399,7 +399,7 @@ async fn a_follower_outside_the_quorum_gets_every_entry_in_fewer_messages() {
     assert_eq!(cluster.group(3).applied_position().0.index, last);
 
     put_many(&cluster, token, 20).await;
-    cluster.group(1).hurry();
+    cluster.group(1).pause_batching();
     let (_, [_, awaited]) = put_many(&cluster, token, 100).await;
     assert!(awaited >= 100, "{awaited}");
 }
@@ -421,7 +421,7 @@ async fn a_follower_in_the_quorum_applies_in_batches_unless_a_request_waits() {
     };
     let batches = batches_of_100().await;
     assert!((5..=12).contains(&batches), "{batches}");
-    cluster.group(1).hurry();
+    cluster.group(1).pause_batching();
     assert_eq!(batches_of_100().await, 100);
 }
 
@@ -455,7 +455,7 @@ async fn a_spare_follower_lets_the_one_with_the_longer_log_succeed_a_lost_leader
     cluster.net.isolate(1);
     let began = Instant::now();
     assert!(cluster.group(3).status().last_index < last);
-    cluster.group(3).succeed(replica(1), true).await.expect("it runs");
+    cluster.group(3).fail_over(replica(1), true).await.expect("it runs");
     assert_eq!(cluster.leader_other_than(1).await.0, 2);
     assert!(began.elapsed() < cluster.settings.election_timeout_min, "{:?}", began.elapsed());
 }
@@ -467,11 +467,13 @@ async fn log_writes_count_as_folds_only_after_a_restart() {
     let (last, _) = put_many(&cluster, token, 2).await;
     cluster.applied_everywhere(last).await;
     let summary = cluster.group(2).summary().expect("it runs");
-    assert!(summary.folded_up_to == before && before < summary.meta.last_stamp.time);
+    assert!(summary.folded_up_to == before && before < summary.meta.last_commit_ts.time);
 
     // The base does not record how far removed origins were folded.
     cluster.shut_down(2).await;
     cluster.start(2).await.expect("its store is intact");
     let summary = cluster.group(2).summary().expect("it runs");
-    assert!(summary.folded_up_to == summary.meta.last_stamp.time && before < summary.folded_up_to);
+    assert!(
+        summary.folded_up_to == summary.meta.last_commit_ts.time && before < summary.folded_up_to
+    );
 }

@@ -140,7 +140,7 @@ async fn pitfall_9_3_a_transfer_that_a_leader_began_before_it_restarted_bypasses
     let begun = Instant::now();
     // Delay the transfer message.
     cluster.net.set_delay(lease * 6 / 10);
-    cluster.group(1).hand_over(replica(2)).await.expect("node 2 has everything");
+    cluster.group(1).start_transfer(replica(2)).await.expect("node 2 has everything");
     sleep(Duration::from_millis(1)).await;
     cluster.net.set_delay(Duration::from_millis(5));
     cluster.crash(1).await;
@@ -247,7 +247,7 @@ async fn pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election() {
         }
         cluster.net.isolate(1);
         let before = cluster.net.calls(3, 2);
-        cluster.group(3).succeed(replica(1), log_is_shorter).await.expect("it runs");
+        cluster.group(3).fail_over(replica(1), log_is_shorter).await.expect("it runs");
         sleep(STEP).await;
         assert!(cluster.net.calls(3, 2) > before, "node 3 has begun an early election");
         let watched = watch_succession(&cluster, 5 * cluster.settings.election_timeout_max).await;
@@ -265,7 +265,7 @@ async fn voters_that_promise_a_lease_follow_a_transfer_at_once() {
         cluster.net.cut(2, unreachable);
         let began = Instant::now();
         cluster.net.set_detour(3, Duration::from_millis(50));
-        cluster.group(1).hand_over(replica(2)).await.expect("node 2 has everything");
+        cluster.group(1).start_transfer(replica(2)).await.expect("node 2 has everything");
         sleep(Duration::from_millis(1)).await;
         cluster.net.set_detour(3, Duration::ZERO);
         assert_eq!(cluster.leader_other_than(1).await.0, 2);

@@ -54,7 +54,7 @@ async fn configure(
 
 /// Node 1 creates the new replica.
 async fn make(cluster: &mut Cluster, token: LeaderToken, expecting: Expecting) {
-    cluster.group(1).make_replica(token, NEW).await.expect("the node expects it");
+    cluster.group(1).create_replica(token, NEW).await.expect("the node expects it");
     cluster.open_created(expecting).await;
 }
 
@@ -100,7 +100,7 @@ async fn a_new_replica_survives_the_loss_of_power_at_every_step() {
         fill(&cluster, 1, token, "key", 20).await;
         let expecting = cluster.expect(NEW);
         cluster.crash_at(step, 1);
-        cluster.group(1).make_replica(token, NEW).await.expect_err("it has crashed");
+        cluster.group(1).create_replica(token, NEW).await.expect_err("it has crashed");
         assert_eq!(cluster.crashes_left(), 0, "{step}");
         expecting.crash().await;
         let is_there = cluster.restart_created(NEW).await;
@@ -126,7 +126,7 @@ async fn m30_a_replica_is_not_made_while_another_base_has_its_keys() {
     batch.put(Column::Node, key::node::replica(parent.id), vec![0, 0, 0, 1]);
     batch.put(Column::Base, key::local::meta(parent.id), parent.encode());
     expecting.powered.engine.write(batch).expect("there is room");
-    let refused = cluster.group(1).make_replica(token, NEW).await.expect_err("INV-10");
+    let refused = cluster.group(1).create_replica(token, NEW).await.expect_err("INV-10");
     assert!(refused.to_string().contains("r2 on this node still holds keys"), "{refused}");
     let mut batch = Batch::new();
     batch.delete(Column::Node, key::node::replica(parent.id));
@@ -163,7 +163,7 @@ async fn m20_one_snapshot_is_enough_under_steady_writes() {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     };
-    let (made, ()) = tokio::join!(cluster.group(1).make_replica(token, NEW), writes);
+    let (made, ()) = tokio::join!(cluster.group(1).create_replica(token, NEW), writes);
     made.expect("the node expects it");
     cluster.open_created(expecting).await;
     configure(&cluster, token, &[&[1, 2, 3].map(replica)], &[NEW]).await;
@@ -178,9 +178,9 @@ async fn a_snapshot_creates_only_an_expected_replica() {
     fill(&cluster, 1, token, "key", 5).await;
     let expecting = cluster.expect(NEW);
     let other = ReplicaId { generation: Generation(3), ..NEW };
-    cluster.group(1).make_replica(token, other).await.expect_err("another one is expected");
-    expecting.powered.registry.expect_no_more(RANGE).await;
-    cluster.group(1).make_replica(token, NEW).await.expect_err("its creation is cancelled");
+    cluster.group(1).create_replica(token, other).await.expect_err("another one is expected");
+    expecting.powered.registry.stop_expecting(RANGE).await;
+    cluster.group(1).create_replica(token, NEW).await.expect_err("its creation is cancelled");
     let engine = &expecting.powered.engine;
     assert_eq!(engine.scan(Column::Base, latitude_storage::Scan::all()).count(), 0);
     assert_eq!(engine.staged(), Ok(vec![]));

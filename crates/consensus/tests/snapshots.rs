@@ -70,7 +70,7 @@ async fn a_follower_behind_a_purge_is_caught_up_by_one_snapshot_and_can_lead() {
     let stats = |node: u32| cluster.node(node).context.snapshots.stats();
     cluster.wait("the leader knows", || (stats(1).sent() > 0).then_some(())).await;
     assert_eq!((stats(1).sent(), stats(3).received(), stats(3).installed()), (1, 1, 1));
-    assert_eq!((stats(1).broken(), stats(3).broken()), (0, 0));
+    assert_eq!((stats(1).failed(), stats(3).failed()), (0, 0));
     assert!(stats(1).bytes_sent() > 300_000 && stats(3).bytes_received() > 300_000);
     assert_eq!(cluster.node(3).engine.staged(), Ok(vec![]), "nothing is left behind");
 
@@ -78,7 +78,7 @@ async fn a_follower_behind_a_purge_is_caught_up_by_one_snapshot_and_can_lead() {
     fill(&cluster, 1, token, "after", 5).await;
     cluster.applied_everywhere(cluster.group(1).status().applied_index).await;
     assert_eq!(stats(1).sent(), 1);
-    assert_eq!(cluster.group(3).stamp_max(), cluster.group(1).stamp_max());
+    assert_eq!(cluster.group(3).commit_ts_max(), cluster.group(1).commit_ts_max());
     let caught_up = || cluster.group(1).transfer_leader(NodeId(3));
     while caught_up().await.is_err() {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -122,13 +122,13 @@ async fn a_purged_replica_reopens_with_its_highest_commit_timestamp() {
     let (mut cluster, token) = cluster().await;
     fill(&cluster, 1, token, "key", 100).await;
     purged(&cluster, 2, 10).await;
-    let stamp = cluster.group(2).stamp_max();
+    let commit_ts = cluster.group(2).commit_ts_max();
     for node in [2, 2] {
         cluster.crash(node).await;
         cluster.start(node).await.expect("a purge loses nothing that is needed");
     }
     assert!(cluster.group(2).status().first_index > 10);
-    assert_eq!(cluster.group(2).stamp_max(), stamp);
+    assert_eq!(cluster.group(2).commit_ts_max(), commit_ts);
     cluster.applied_everywhere(cluster.group(1).status().applied_index).await;
     assert_eq!(rows(&cluster, 2), rows(&cluster, 1));
 }

@@ -28,7 +28,7 @@ const AHEAD_MAX: usize = 8;
 
 /// A position in a range's log, ordered by term and then index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct LogPlace {
+pub struct AppliedPosition {
     /// The term of the entry's leader.
     pub term: u64,
     /// The entry's index.
@@ -40,19 +40,19 @@ pub struct LogPlace {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Closed {
     /// L: the log position.
-    pub at: LogPlace,
+    pub at: AppliedPosition,
     /// c: the closed timestamp.
     pub time: Timestamp,
     /// The time of this replica's request, on its own monotonic clock. Writes that were acknowledged earlier
     /// are included, because the leader read c afterwards.
-    pub asked: Duration,
+    pub requested_at: Duration,
 }
 
 impl Closed {
     /// The time since the request. It bounds the staleness of the applied state, independent of the clocks of
     /// other nodes.
     pub fn age(&self, now: Duration) -> Duration {
-        now.saturating_sub(self.asked)
+        now.saturating_sub(self.requested_at)
     }
 }
 
@@ -83,7 +83,7 @@ impl ClosedTimes {
     }
 
     /// The largest closed timestamp that a replica which has applied up to `applied` has reached.
-    pub fn reached(&mut self, applied: LogPlace) -> Option<Closed> {
+    pub fn reached(&mut self, applied: AppliedPosition) -> Option<Closed> {
         let count = self.ahead.partition_point(|closed| closed.at <= applied);
         if count < self.ahead.len() {
             Mark::ClosedNotReached.hit();
@@ -98,10 +98,10 @@ impl ClosedTimes {
 }
 
 /// The commit timestamp up to which a replica has every entry: `max(last applied commit timestamp, closed)`.
-pub fn closed_up_to(last_stamp: CommitTimestamp, closed: Option<Closed>) -> CommitTimestamp {
+pub fn closed_up_to(last_commit_ts: CommitTimestamp, closed: Option<Closed>) -> CommitTimestamp {
     // Every commit timestamp with this time, of any node, is below the commit timestamps of later leaders.
     let end = closed.map(|closed| CommitTimestamp { time: closed.time, node: NodeId(u32::MAX) });
-    last_stamp.max(end.unwrap_or(CommitTimestamp::ZERO))
+    last_commit_ts.max(end.unwrap_or(CommitTimestamp::ZERO))
 }
 
 /// The largest possible staleness of a reply.
@@ -110,21 +110,22 @@ pub fn closed_up_to(last_stamp: CommitTimestamp, closed: Option<Closed>) -> Comm
 /// computed from the clock and the last applied commit timestamp. That needs clocks to be within `max_offset`
 /// of each other (pitfall 28), so the result is `None` if this node's clock is known not to be.
 ///
-/// - `now`: the monotonic clock, the same as for [`Closed::asked`].
+/// - `now`: the monotonic clock, the same as for [`Closed::requested_at`].
 /// - `physical_us`: the physical clock, in microseconds since the Unix epoch.
 /// - `max_offset`: ε; `None` if the clock disagrees with the majority.
 pub fn staleness(
     closed: Option<Closed>,
     now: Duration,
-    last_stamp: CommitTimestamp,
+    last_commit_ts: CommitTimestamp,
     physical_us: u64,
     max_offset: Option<Duration>,
 ) -> Option<Duration> {
     let since_request = closed.map(|closed| closed.age(now));
-    let by_clocks = max_offset.filter(|_| last_stamp > CommitTimestamp::ZERO).map(|max_offset| {
-        let committed = Duration::from_millis(last_stamp.time.unix_ms());
-        (Duration::from_micros(physical_us) + max_offset).saturating_sub(committed)
-    });
+    let by_clocks =
+        max_offset.filter(|_| last_commit_ts > CommitTimestamp::ZERO).map(|max_offset| {
+            let committed = Duration::from_millis(last_commit_ts.time.unix_ms());
+            (Duration::from_micros(physical_us) + max_offset).saturating_sub(committed)
+        });
     // Do not take the smaller of the two: a slow clock that is not yet detected would make it zero.
     since_request.or(by_clocks)
 }
@@ -135,15 +136,15 @@ mod tests {
 
     use super::*;
 
-    fn position(term: u64, index: u64) -> LogPlace {
-        LogPlace { term, index }
+    fn position(term: u64, index: u64) -> AppliedPosition {
+        AppliedPosition { term, index }
     }
 
-    fn closed(index: u64, time: u64, asked: u64) -> Closed {
+    fn closed(index: u64, time: u64, requested_at: u64) -> Closed {
         Closed {
             at: position(1, index),
             time: Timestamp(time),
-            asked: Duration::from_millis(asked),
+            requested_at: Duration::from_millis(requested_at),
         }
     }
 
@@ -229,12 +230,12 @@ mod tests {
     #[test]
     fn staleness_since_a_request_ignores_clock_skew() {
         let ms = Duration::from_millis;
-        let asked = Some(closed(1, 5, 40));
-        assert_eq!(staleness(asked, ms(100), CommitTimestamp::ZERO, 0, None), Some(ms(60)));
+        let requested_at = Some(closed(1, 5, 40));
+        assert_eq!(staleness(requested_at, ms(100), CommitTimestamp::ZERO, 0, None), Some(ms(60)));
         // For a clock that is 10 s slow the last commit timestamp is in the future, and not stale at all.
         let last = Timestamp::from_unix_ms(Timestamp::EPOCH_UNIX_MS + 20_000);
         let last = CommitTimestamp { time: last, node: NodeId(1) };
         let slow_us = (Timestamp::EPOCH_UNIX_MS + 10_000) * 1_000;
-        assert_eq!(staleness(asked, ms(100), last, slow_us, Some(ms(500))), Some(ms(60)));
+        assert_eq!(staleness(requested_at, ms(100), last, slow_us, Some(ms(500))), Some(ms(60)));
     }
 }

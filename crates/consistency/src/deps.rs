@@ -4,7 +4,7 @@ use latitude_types::{CommitTimestamp, Dependencies, RangeId};
 
 /// The log entries that a replica must have before data with these dependencies becomes visible.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Demand {
+pub struct RequiredEntries {
     /// The replica must have applied its own range's entries up to this commit timestamp.
     pub own: CommitTimestamp,
     /// The replica's closed timestamp must have reached this: it may be an entry of any range.
@@ -16,12 +16,12 @@ pub struct Demand {
 /// An entry of another range matters only if the replica still holds that range's keys, because it has not
 /// applied the split yet. `shares_keys` reports that, or returns `None` for a range that this node does not
 /// know. In both cases the entry counts as a floor (pitfall B11).
-pub fn demand(
+pub fn required_entries(
     deps: &Dependencies,
     range: RangeId,
     shares_keys: impl Fn(RangeId) -> Option<bool>,
-) -> Demand {
-    let mut demand = Demand { own: CommitTimestamp::ZERO, floor: deps.log_floor };
+) -> RequiredEntries {
+    let mut demand = RequiredEntries { own: CommitTimestamp::ZERO, floor: deps.log_floor };
     for (of, _, commit_ts) in &deps.log {
         if *of == range {
             demand.own = *commit_ts;
@@ -57,15 +57,18 @@ mod tests {
     #[test]
     fn b11_an_entry_of_an_unknown_range_counts_for_every_range() {
         for shares_keys in [None, Some(true)] {
-            let needed = demand(&deps(&[(RIGHT, 2, 310)]), LEFT, |_| shares_keys);
-            assert_eq!(needed, Demand { own: CommitTimestamp::ZERO, floor: commit_ts(310) });
+            let needed = required_entries(&deps(&[(RIGHT, 2, 310)]), LEFT, |_| shares_keys);
+            assert_eq!(
+                needed,
+                RequiredEntries { own: CommitTimestamp::ZERO, floor: commit_ts(310) }
+            );
         }
     }
 
     #[test]
     fn an_entry_of_a_range_that_shares_no_key_is_not_waited_for() {
         let deps = deps(&[(LEFT, 2, 310), (RIGHT, 1, 200)]);
-        let needed = demand(&deps, RIGHT, |_| Some(false));
-        assert_eq!(needed, Demand { own: commit_ts(200), floor: CommitTimestamp::ZERO });
+        let needed = required_entries(&deps, RIGHT, |_| Some(false));
+        assert_eq!(needed, RequiredEntries { own: commit_ts(200), floor: CommitTimestamp::ZERO });
     }
 }

@@ -19,8 +19,8 @@ fn seeds() -> Vec<Vec<u8>> {
     for at in 1..=20 {
         let time = Timestamp::from_ms(90_000_000 + at * 100);
         let node = NodeId(at as u32 % 5 + 1);
-        full.meet_entry(RangeId(at * 3), Epoch(1), CommitTimestamp { time, node });
-        full.meet_own_write(node, time.next());
+        full.observe_entry(RangeId(at * 3), Epoch(1), CommitTimestamp { time, node });
+        full.observe_own_write(node, time.next());
     }
     let body = |token: &Token| token.encode()[..token.encode().len() - 17].to_vec();
     vec![body(&empty), body(&full)]
@@ -37,8 +37,8 @@ fn tokens() {
             }
         };
         // INV-2: a node that merges the token's clock is above every timestamp in the token.
-        let parts = [token.stood().time, token.past().log_highest().time];
-        let origin_timestamps = [token.past().seen.highest(), token.own().highest()];
+        let parts = [token.session_ts().time, token.deps().log_highest().time];
+        let origin_timestamps = [token.deps().seen.highest(), token.own().highest()];
         assert!(
             parts.iter().chain(&origin_timestamps).all(|part| *part <= token.clock()),
             "{token:?}"

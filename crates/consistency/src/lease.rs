@@ -63,7 +63,7 @@ fn tolerance(lease: Duration) -> Duration {
 
 /// A reading of a node's clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClockLook {
+pub struct ClockReading {
     /// The time of day.
     pub wall_us: u64,
     /// The monotonic clock, which is independent of the time of day.
@@ -72,7 +72,7 @@ pub struct ClockLook {
     pub hybrid: Timestamp,
 }
 
-impl ClockLook {
+impl ClockReading {
     /// The divergence of wall clock and monotonic clock since an earlier reading.
     fn divergence_us(&self, since: &Self) -> u64 {
         let wall = self.wall_us as i128 - since.wall_us as i128;
@@ -110,7 +110,7 @@ pub struct LeaseRule {
     trusted_from_us: u64,
     /// Two earlier readings, the first at least one lease old once enough time has passed. Messages count
     /// only if they were sent after it.
-    readings: (ClockLook, ClockLook),
+    readings: (ClockReading, ClockReading),
     /// Readings of the hybrid clock within the last lease, by monotonic time; both rise.
     reached: VecDeque<(u64, Timestamp)>,
     /// Rises whenever earlier grants become invalid.
@@ -119,7 +119,7 @@ pub struct LeaseRule {
 
 impl LeaseRule {
     /// Creates the rule for a node that has just started, in a cluster with leases of this length.
-    pub fn new(lease: Duration, now: ClockLook) -> Self {
+    pub fn new(lease: Duration, now: ClockReading) -> Self {
         Self {
             lease,
             promises: BTreeMap::new(),
@@ -131,7 +131,7 @@ impl LeaseRule {
     }
 
     /// Records the promise that a node announces on each new connection.
-    pub fn promised(&mut self, node: NodeId, starts: u32, lease: Duration, now: ClockLook) {
+    pub fn on_promise(&mut self, node: NodeId, starts: u32, lease: Duration, now: ClockReading) {
         self.observe(now);
         let promise = Promise { starts, lease, received_us: now.monotonic_us };
         match self.promises.get(&node) {
@@ -150,7 +150,7 @@ impl LeaseRule {
 
     /// Whether a node may still be in the silence after its start, and would refuse a transfer. That is so
     /// until one silence has passed since the first announcement of its current incarnation.
-    pub fn may_be_silent(&self, node: NodeId, now: ClockLook) -> bool {
+    pub fn may_be_silent(&self, node: NodeId, now: ClockReading) -> bool {
         self.promises.get(&node).is_some_and(|promise| {
             let since = now.monotonic_us.saturating_sub(promise.received_us);
             !promise.lease.is_zero() && since < micros(silence_after_start(promise.lease))
@@ -158,11 +158,11 @@ impl LeaseRule {
     }
 
     /// Records a reading of the clocks. If they have diverged, earlier acknowledgements are discarded.
-    pub fn observe(&mut self, now: ClockLook) {
+    pub fn observe(&mut self, now: ClockReading) {
         let limit = micros(tolerance(self.lease));
         let (older, newer) = self.readings;
         if now.divergence_us(&older) > limit || now.divergence_us(&newer) > limit {
-            Mark::ClocksParted.hit();
+            Mark::ClocksDiverged.hit();
             self.trusted_from_us = now.monotonic_us;
             self.readings = (now, now);
             self.generation += 1;
@@ -172,7 +172,7 @@ impl LeaseRule {
         self.record_hybrid(now);
     }
 
-    fn record_hybrid(&mut self, now: ClockLook) {
+    fn record_hybrid(&mut self, now: ClockReading) {
         let step = micros(self.lease) / 64;
         if self.reached.back().is_none_or(|(at, _)| now.monotonic_us >= at + step) {
             self.reached.push_back((now.monotonic_us, now.hybrid));
@@ -190,7 +190,7 @@ impl LeaseRule {
         &mut self,
         others: impl IntoIterator<Item = NodeId>,
         session_ts: Option<Timestamp>,
-        now: ClockLook,
+        now: ClockReading,
     ) -> Option<Grant> {
         self.observe(now);
         let mut sent_from_us = self.trusted_from_us;
@@ -209,7 +209,7 @@ impl LeaseRule {
 
     /// Whether a grant is still valid. Call this after the Raft group has found its acknowledgements recent
     /// enough.
-    pub fn still_holds(&mut self, grant: Grant, now: ClockLook) -> bool {
+    pub fn still_holds(&mut self, grant: Grant, now: ClockReading) -> bool {
         self.observe(now);
         grant.generation == self.generation
     }
@@ -230,23 +230,23 @@ mod tests {
     const VOTER: NodeId = NodeId(2);
 
     /// Both clocks at this many milliseconds.
-    fn at(ms: u64) -> ClockLook {
+    fn at(ms: u64) -> ClockReading {
         reading(ms, ms)
     }
 
-    fn reading(wall_ms: u64, monotonic_ms: u64) -> ClockLook {
+    fn reading(wall_ms: u64, monotonic_ms: u64) -> ClockReading {
         let hybrid = Timestamp::from_ms(wall_ms);
-        ClockLook { wall_us: 1 << 50 | (wall_ms * MS), monotonic_us: monotonic_ms * MS, hybrid }
+        ClockReading { wall_us: 1 << 50 | (wall_ms * MS), monotonic_us: monotonic_ms * MS, hybrid }
     }
 
-    fn granted(rule: &mut LeaseRule, now: ClockLook) -> Option<u64> {
+    fn granted(rule: &mut LeaseRule, now: ClockReading) -> Option<u64> {
         rule.grant([VOTER], None, now).map(|grant| grant.age_max.as_millis() as u64)
     }
 
     /// A rule that received the voter's promise at time 0.
     fn rule() -> LeaseRule {
         let mut rule = LeaseRule::new(LEASE, at(0));
-        rule.promised(VOTER, 1, LEASE, at(0));
+        rule.on_promise(VOTER, 1, LEASE, at(0));
         rule
     }
 
@@ -260,11 +260,11 @@ mod tests {
     fn a_voter_that_promises_nothing_or_too_little_gives_no_lease() {
         let mut rule = LeaseRule::new(LEASE, at(0));
         assert_eq!(granted(&mut rule, at(5_000)), None);
-        rule.promised(VOTER, 1, Duration::ZERO, at(5_000));
+        rule.on_promise(VOTER, 1, Duration::ZERO, at(5_000));
         assert_eq!(granted(&mut rule, at(6_000)), None);
-        rule.promised(VOTER, 2, LEASE - Duration::from_millis(1), at(6_000));
+        rule.on_promise(VOTER, 2, LEASE - Duration::from_millis(1), at(6_000));
         assert_eq!(granted(&mut rule, at(7_000)), None);
-        rule.promised(VOTER, 3, LEASE, at(7_000));
+        rule.on_promise(VOTER, 3, LEASE, at(7_000));
         assert_eq!(granted(&mut rule, at(7_500)), Some(500));
         assert!(
             rule.grant([VOTER, NodeId(3)], None, at(7_500)).is_none(),
@@ -278,11 +278,11 @@ mod tests {
         assert_eq!(granted(&mut rule, at(0)), None);
         assert_eq!(granted(&mut rule, at(300)), Some(300));
         assert_eq!(granted(&mut rule, at(3_000)), Some(800));
-        rule.promised(VOTER, 2, LEASE, at(3_000));
+        rule.on_promise(VOTER, 2, LEASE, at(3_000));
         assert_eq!(granted(&mut rule, at(3_100)), Some(100), "a new incarnation");
-        rule.promised(VOTER, 2, LEASE, at(3_200));
+        rule.on_promise(VOTER, 2, LEASE, at(3_200));
         assert_eq!(granted(&mut rule, at(3_200)), Some(200), "the same incarnation");
-        rule.promised(VOTER, 1, Duration::ZERO, at(3_300));
+        rule.on_promise(VOTER, 1, Duration::ZERO, at(3_300));
         assert_eq!(granted(&mut rule, at(3_300)), Some(300), "an earlier incarnation");
     }
 
@@ -291,9 +291,9 @@ mod tests {
         let mut rule = rule();
         assert!(rule.may_be_silent(VOTER, at(1_099)));
         assert!(!rule.may_be_silent(VOTER, at(1_100)));
-        rule.promised(VOTER, 2, LEASE, at(5_000));
+        rule.on_promise(VOTER, 2, LEASE, at(5_000));
         assert!(rule.may_be_silent(VOTER, at(6_000)));
-        rule.promised(VOTER, 3, Duration::ZERO, at(7_000));
+        rule.on_promise(VOTER, 3, Duration::ZERO, at(7_000));
         assert!(!rule.may_be_silent(VOTER, at(7_000)), "it makes no promises");
         assert!(!rule.may_be_silent(NodeId(9), at(7_000)), "this node is unknown");
     }
@@ -316,7 +316,7 @@ mod tests {
         assert!(rule.clone().still_holds(grant, at(5_010)));
         assert!(!rule.still_holds(grant, reading(6_010, 5_010)));
         let grant = rule.grant([VOTER], None, reading(7_010, 6_010)).expect("valid again");
-        rule.promised(VOTER, 2, Duration::ZERO, reading(7_020, 6_020));
+        rule.on_promise(VOTER, 2, Duration::ZERO, reading(7_020, 6_020));
         assert!(!rule.still_holds(grant, reading(7_030, 6_030)), "the voter withdrew its promise");
     }
 
@@ -370,7 +370,7 @@ mod tests {
             let mut order = announced.clone();
             order.sort_unstable();
             for (node, ms) in (2..).zip(&order) {
-                rule.promised(NodeId(node), 1, LEASE, at(*ms));
+                rule.on_promise(NodeId(node), 1, LEASE, at(*ms));
             }
             let last = *order.last().expect("there is at least one voter");
             let others = (2..).take(order.len()).map(NodeId);

@@ -12,7 +12,7 @@
 //! - A strict read sees every log write acknowledged before it arrived. It joins only a round that starts
 //!   after its arrival ([`Rounds`]), or uses a lease that is valid after it ([`LeaseRule`]).
 //! - INV-4: a replica relies only on times that a leader has closed ([`ClosedTimes`]).
-//! - A session never goes back in the total order of log entries ([`Token::stood`]).
+//! - A session never goes back in the total order of log entries ([`Token::session_ts`]).
 //! - INV-8 (each id takes effect once): an id is forgotten only when every later copy of it will be refused
 //!   for its age ([`check_id_age`], [`log_id_may_be_dropped`], [`local_id_may_be_dropped`]).
 //!
@@ -29,11 +29,11 @@ mod rounds;
 mod serving;
 mod token;
 
-pub use closed::{Closed, ClosedTimes, LogPlace, closed_up_to, staleness};
-pub use deps::{Demand, demand};
+pub use closed::{AppliedPosition, Closed, ClosedTimes, closed_up_to, staleness};
+pub use deps::{RequiredEntries, required_entries};
 pub use ids::{Origin, OriginStatus, check_id_age, local_id_may_be_dropped, log_id_may_be_dropped};
-pub use lease::{ClockLook, Grant, LeaseRule, lease_usable, silence_after_start};
+pub use lease::{ClockReading, Grant, LeaseRule, lease_usable, silence_after_start};
 pub use level::{KeyspaceLevels, Operation, Plan, Route, plan};
 pub use rounds::{Completed, NextRound, ROUND_SPACING_MIN, ROUNDS_IN_FLIGHT_MAX, RoundId, Rounds};
-pub use serving::{Known, SequentialRead};
+pub use serving::{ReplicaState, SequentialRead};
 pub use token::{TOKEN_LEN_MAX, Token};

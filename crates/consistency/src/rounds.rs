@@ -109,7 +109,7 @@ impl<W> Rounds<W> {
 
     /// Adds a read to the next round that starts.
     pub fn join(&mut self, waiter: W) {
-        if InjectedBug::JoinsRoundUnderWay.is_on()
+        if InjectedBug::JoinsRoundInFlight.is_on()
             && let Some(mut round) = self.in_flight.last_entry()
         {
             round.get_mut().waiters.push(waiter);

@@ -20,9 +20,9 @@ use crate::closed::{Closed, closed_up_to};
 
 /// A replica's state at the moment of a snapshot of its base.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Known {
+pub struct ReplicaState {
     /// a: the commit timestamp of the last entry in the snapshot.
-    pub last_stamp: CommitTimestamp,
+    pub last_commit_ts: CommitTimestamp,
     /// The closed timestamp that the replica had reached *before* the snapshot was taken.
     pub closed: Option<Closed>,
     /// The largest staleness of the snapshot, if it is proved without relying on clocks ([`Closed::age`]).
@@ -33,9 +33,9 @@ pub struct Known {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SequentialRead {
     /// The replica serves the read.
-    Answer {
+    Serve {
         /// The new session timestamp: max(s, a).
-        stands_at: CommitTimestamp,
+        session_ts: CommitTimestamp,
     },
     /// The session timestamp is above the replica's closed timestamp.
     Behind {
@@ -46,7 +46,7 @@ pub enum SequentialRead {
     Stale,
 }
 
-impl Known {
+impl ReplicaState {
     /// Decides whether to serve a sequential read with this session timestamp. The snapshot must be no staler
     /// than `staleness_max`, if that is set.
     pub fn sequential_read(
@@ -54,7 +54,7 @@ impl Known {
         session_ts: CommitTimestamp,
         staleness_max: Option<Duration>,
     ) -> SequentialRead {
-        let up_to = closed_up_to(self.last_stamp, self.closed);
+        let up_to = closed_up_to(self.last_commit_ts, self.closed);
         if session_ts > up_to {
             return SequentialRead::Behind { up_to };
         }
@@ -62,7 +62,7 @@ impl Known {
         if !staleness_max.is_none_or(fresh) {
             return SequentialRead::Stale;
         }
-        SequentialRead::Answer { stands_at: session_ts.max(self.last_stamp) }
+        SequentialRead::Serve { session_ts: session_ts.max(self.last_commit_ts) }
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
     use latitude_types::Timestamp;
 
     use super::*;
-    use crate::closed::{ClosedTimes, LogPlace};
+    use crate::closed::{AppliedPosition, ClosedTimes};
 
     fn commit_ts(time: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp(time), node: NodeId(1) }
@@ -112,21 +112,21 @@ mod tests {
                 for (i, (_, closed)) in log.iter().enumerate() {
                     if received >> i & 1 == 1 {
                         times.learn(Closed {
-                            at: LogPlace { term: 1, index: i as u64 + 1 },
+                            at: AppliedPosition { term: 1, index: i as u64 + 1 },
                             time: Timestamp(*closed),
-                            asked: Duration::ZERO,
+                            requested_at: Duration::ZERO,
                         });
                     }
                 }
                 let last = applied.checked_sub(1).map_or(0, |at| log[at].0);
-                let known = Known {
-                    last_stamp: if last == 0 { CommitTimestamp::ZERO } else { commit_ts(last) },
-                    closed: times.reached(LogPlace { term: 1, index: applied as u64 }),
+                let known = ReplicaState {
+                    last_commit_ts: if last == 0 { CommitTimestamp::ZERO } else { commit_ts(last) },
+                    closed: times.reached(AppliedPosition { term: 1, index: applied as u64 }),
                     staleness: None,
                 };
-                if let SequentialRead::Answer { stands_at } = known.sequential_read(session_ts, None) {
-                    prop_assert!(stands_at >= session_ts);
-                    session_ts = stands_at;
+                if let SequentialRead::Serve { session_ts: new_ts } = known.sequential_read(session_ts, None) {
+                    prop_assert!(new_ts >= session_ts);
+                    session_ts = new_ts;
                     // The state at the session timestamp is the prefix that was read: no other entry is at or
                     // below it.
                     let next = log.get(applied).map_or(u64::MAX, |(entry, _)| *entry);
@@ -139,8 +139,9 @@ mod tests {
     #[test]
     fn a_read_waits_unless_its_staleness_bound_is_proved() {
         let ms = Duration::from_millis;
-        let known = |staleness| Known { last_stamp: commit_ts(5), closed: None, staleness };
-        let answer = SequentialRead::Answer { stands_at: commit_ts(5) };
+        let known =
+            |staleness| ReplicaState { last_commit_ts: commit_ts(5), closed: None, staleness };
+        let answer = SequentialRead::Serve { session_ts: commit_ts(5) };
         assert_eq!(known(None).sequential_read(commit_ts(3), None), answer);
         assert_eq!(known(None).sequential_read(commit_ts(3), Some(ms(10))), SequentialRead::Stale);
         assert_eq!(

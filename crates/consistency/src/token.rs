@@ -60,12 +60,12 @@ impl Token {
 
     /// The session timestamp s: the session's position in the total order of log entries. No later strict or
     /// sequential operation of the session happens below it.
-    pub fn stood(&self) -> CommitTimestamp {
+    pub fn session_ts(&self) -> CommitTimestamp {
         self.session_ts
     }
 
     /// The dependencies of the session's next write.
-    pub fn past(&self) -> &Dependencies {
+    pub fn deps(&self) -> &Dependencies {
         &self.deps
     }
 
@@ -81,42 +81,42 @@ impl Token {
     }
 
     /// Merges the clock of a node that the session has contacted.
-    pub fn meet_clock(&mut self, clock: Timestamp) {
+    pub fn observe_clock(&mut self, clock: Timestamp) {
         self.clock = self.clock.max(clock);
     }
 
     /// Raises the session timestamp to the commit timestamp at which the session was served.
-    pub fn stand_at(&mut self, commit_ts: CommitTimestamp) {
+    pub fn observe_commit_ts(&mut self, commit_ts: CommitTimestamp) {
         self.session_ts = self.session_ts.max(commit_ts);
-        self.meet_clock(self.session_ts.time);
+        self.observe_clock(self.session_ts.time);
     }
 
     /// Records an entry of a range's log: the session's own write, or one whose value it read.
-    pub fn meet_entry(&mut self, range: RangeId, epoch: Epoch, commit_ts: CommitTimestamp) {
+    pub fn observe_entry(&mut self, range: RangeId, epoch: Epoch, commit_ts: CommitTimestamp) {
         self.deps.add_log(range, epoch, commit_ts);
-        self.stand_at(commit_ts);
+        self.observe_commit_ts(commit_ts);
     }
 
     /// Records a local write of the session, accepted by a node at this origin timestamp.
-    pub fn meet_own_write(&mut self, node: NodeId, origin_ts: Timestamp) {
-        self.own.raise(node, origin_ts);
-        self.deps.seen.raise(node, origin_ts);
-        self.meet_clock(origin_ts);
+    pub fn observe_own_write(&mut self, node: NodeId, origin_ts: Timestamp) {
+        self.own.advance(node, origin_ts);
+        self.deps.seen.advance(node, origin_ts);
+        self.observe_clock(origin_ts);
     }
 
     /// Requires that a node's local writes up to this origin timestamp are folded before the next strict or
     /// sequential operation, though the session has neither made nor seen them.
-    pub fn ask_folded(&mut self, node: NodeId, origin_ts: Timestamp) {
-        self.own.raise(node, origin_ts);
-        self.meet_clock(origin_ts);
+    pub fn require_folded(&mut self, node: NodeId, origin_ts: Timestamp) {
+        self.own.advance(node, origin_ts);
+        self.observe_clock(origin_ts);
     }
 
     /// Records that the session has read data with these dependencies.
-    pub fn meet_past(&mut self, deps: &Dependencies) {
+    pub fn observe_deps(&mut self, deps: &Dependencies) {
         self.deps.join(deps);
-        self.meet_clock(self.deps.seen.highest().max(self.deps.log_highest().time));
+        self.observe_clock(self.deps.seen.highest().max(self.deps.log_highest().time));
         // Every commit timestamp that a session sees, at any level, raises its session timestamp.
-        self.stand_at(deps.log_highest());
+        self.observe_commit_ts(deps.log_highest());
     }
 
     /// Drops dependencies on local writes at or below these origin timestamps, which are durably visible on
@@ -152,7 +152,7 @@ impl Token {
     ///
     /// # Errors
     /// As [`Token::join`].
-    pub fn follow(&mut self, sent: &Self, reply: &Self) -> Result<(), Error> {
+    pub fn merge_reply(&mut self, sent: &Self, reply: &Self) -> Result<(), Error> {
         let Dependencies { seen, log, .. } = &mut self.deps;
         let (sent, replied) = (&sent.deps, &reply.deps);
         seen.by_node.retain(|(node, origin_ts)| {
@@ -352,7 +352,7 @@ impl Reader<'_> {
         let mut origin_timestamps = OriginTimestamps::default();
         for _ in 0..self.number()? {
             let node = self.node()?;
-            origin_timestamps.raise(node, self.time()?);
+            origin_timestamps.advance(node, self.time()?);
         }
         let floor = self.time()?;
         origin_timestamps.join(&OriginTimestamps { by_node: Vec::new(), floor });
@@ -395,20 +395,20 @@ mod tests {
             |time: u64, node: u32| CommitTimestamp { time: Timestamp(time), node: NodeId(node) };
         for step in steps {
             match step {
-                Step::Clock(time) => token.meet_clock(Timestamp(*time)),
-                Step::Served(time, node) => token.stand_at(commit_ts(*time, *node)),
+                Step::Clock(time) => token.observe_clock(Timestamp(*time)),
+                Step::Served(time, node) => token.observe_commit_ts(commit_ts(*time, *node)),
                 Step::Entry(range, epoch, time, node) => {
-                    token.meet_entry(RangeId(*range), Epoch(*epoch), commit_ts(*time, *node));
+                    token.observe_entry(RangeId(*range), Epoch(*epoch), commit_ts(*time, *node));
                 }
                 Step::Dependencies(range, time) => {
                     let mut deps = Dependencies::default();
                     deps.add_log(RangeId(*range), Epoch(1), commit_ts(*time, 1));
-                    deps.seen.raise(NodeId(1), Timestamp(*time));
-                    token.meet_past(&deps);
+                    deps.seen.advance(NodeId(1), Timestamp(*time));
+                    token.observe_deps(&deps);
                 }
                 Step::Own(node, time) => {
-                    token.own.raise(NodeId(*node), Timestamp(*time));
-                    token.meet_clock(Timestamp(*time));
+                    token.own.advance(NodeId(*node), Timestamp(*time));
+                    token.observe_clock(Timestamp(*time));
                 }
             }
         }
@@ -491,11 +491,11 @@ mod tests {
         let mut token = Token::new(CLUSTER);
         for i in 0..16 {
             let commit_ts = CommitTimestamp { time: ago(i), node: NodeId(i as u32 % 8 + 1) };
-            token.meet_entry(RangeId(1000 + i), Epoch(3), commit_ts);
+            token.observe_entry(RangeId(1000 + i), Epoch(3), commit_ts);
         }
         for node in 0..8 {
-            token.deps.seen.raise(NodeId(node as u32 + 1), ago(node));
-            token.own.raise(NodeId(node as u32 + 1), ago(node + 3));
+            token.deps.seen.advance(NodeId(node as u32 + 1), ago(node));
+            token.own.advance(NodeId(node as u32 + 1), ago(node + 3));
         }
         let base64 = token.encode().len().div_ceil(3) * 4;
         assert!(base64 <= 400, "{base64} bytes");

@@ -8,9 +8,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use latitude_consistency::{
-    Closed, ClosedTimes, KeyspaceLevels, Known, LogPlace, NextRound, Operation, Origin,
-    OriginStatus, ROUNDS_IN_FLIGHT_MAX, RoundId, Rounds, SequentialRead, check_id_age,
-    local_id_may_be_dropped, log_id_may_be_dropped, plan, staleness,
+    AppliedPosition, Closed, ClosedTimes, KeyspaceLevels, NextRound, Operation, Origin,
+    OriginStatus, ROUNDS_IN_FLIGHT_MAX, ReplicaState, RoundId, Rounds, SequentialRead,
+    check_id_age, local_id_may_be_dropped, log_id_may_be_dropped, plan, staleness,
 };
 use latitude_types::{CommitTimestamp, Level, NodeId, Timestamp};
 
@@ -94,13 +94,13 @@ struct Runner {
     rounds: Rounds<String>,
     started: BTreeMap<u64, RoundId>,
     times: ClosedTimes,
-    applied: LogPlace,
-    last_stamp: CommitTimestamp,
+    applied: AppliedPosition,
+    last_commit_ts: CommitTimestamp,
 }
 
-fn position(entry: &str) -> Result<LogPlace, Box<dyn Error>> {
+fn position(entry: &str) -> Result<AppliedPosition, Box<dyn Error>> {
     let (term, index) = entry.split_once('.').ok_or("an entry is term.index")?;
-    Ok(LogPlace { term: term.parse()?, index: index.parse()? })
+    Ok(AppliedPosition { term: term.parse()?, index: index.parse()? })
 }
 
 /// A commit timestamp of node 1.
@@ -181,26 +181,26 @@ impl goldenscript::Runner for Runner {
                 }
             }
             Command::Apply { entry, commit_ts: last } => {
-                (self.applied, self.last_stamp) = (position(entry)?, commit_ts(*last));
+                (self.applied, self.last_commit_ts) = (position(entry)?, commit_ts(*last));
             }
             Command::Receive { entry, closed, requested } => self.times.learn(Closed {
                 at: position(entry)?,
                 time: ms(*closed),
-                asked: Duration::from_millis(*requested),
+                requested_at: Duration::from_millis(*requested),
             }),
 
             Command::Serve { session_ts, now, max_staleness } => {
                 let closed = self.times.reached(self.applied);
-                let last_stamp = self.last_stamp;
+                let last_commit_ts = self.last_commit_ts;
                 let now = Duration::from_millis(*now);
-                let staleness = staleness(closed, now, last_stamp, 0, None);
-                let known = Known { last_stamp, closed, staleness };
+                let staleness = staleness(closed, now, last_commit_ts, 0, None);
+                let known = ReplicaState { last_commit_ts, closed, staleness };
                 let most = max_staleness.map(Duration::from_millis);
                 match known.sequential_read(commit_ts(*session_ts), most) {
-                    SequentialRead::Answer { stands_at } => {
+                    SequentialRead::Serve { session_ts: new_ts } => {
                         let age = staleness
                             .map_or("of unknown age".into(), |age| format!("{age:?} old at most"));
-                        writeln!(out, "served, {age}; session_ts={}", display(stands_at))?;
+                        writeln!(out, "served, {age}; session_ts={}", display(new_ts))?;
                     }
                     SequentialRead::Behind { up_to } => {
                         writeln!(out, "waits: closed up to {}", display(up_to))?;

@@ -40,7 +40,7 @@ pub struct Element {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct WritePosition {
     /// The commit timestamp of the entry.
-    pub stamp: CommitTimestamp,
+    pub commit_ts: CommitTimestamp,
     /// The index of the operation in that entry.
     pub ordinal: u32,
 }
@@ -48,7 +48,7 @@ pub struct WritePosition {
 impl WritePosition {
     /// The time of the write at this position.
     pub fn time(self) -> WriteTime {
-        WriteTime::of_log_write(self.stamp, self.ordinal)
+        WriteTime::of_log_write(self.commit_ts, self.ordinal)
     }
 }
 

@@ -20,8 +20,11 @@ impl Horizon {
     /// The horizon of a range with this last commit timestamp and with origins folded up to these times. `folded` must
     /// contain every origin that can still send a delta: the active ones, those about to be sealed, and the
     /// lost ones that are not forgotten. Sealed origins are left out, because all their deltas are folded.
-    pub fn new(last_stamp: CommitTimestamp, folded: impl IntoIterator<Item = Timestamp>) -> Self {
-        Self { least: folded.into_iter().fold(last_stamp.time, Timestamp::min) }
+    pub fn new(
+        last_commit_ts: CommitTimestamp,
+        folded: impl IntoIterator<Item = Timestamp>,
+    ) -> Self {
+        Self { least: folded.into_iter().fold(last_commit_ts.time, Timestamp::min) }
     }
 
     /// Whether the row of an id with this birth may be dropped.
@@ -34,8 +37,8 @@ impl Horizon {
     /// A delta that is not folded by then has an origin timestamp more than ten minutes after that commit
     /// timestamp, so its birth is after the deletion. A register's write would win over the tombstone anyway,
     /// and an add of an element or to a counter is new.
-    pub fn can_drop_tombstone(&self, stamp: CommitTimestamp) -> bool {
-        self.has_passed(stamp.time)
+    pub fn can_drop_tombstone(&self, commit_ts: CommitTimestamp) -> bool {
+        self.has_passed(commit_ts.time)
     }
 
     fn has_passed(&self, time: Timestamp) -> bool {
@@ -53,28 +56,28 @@ mod tests {
         Timestamp::from_ms(ms)
     }
 
-    fn stamp(ms: u64) -> CommitTimestamp {
+    fn commit_ts(ms: u64) -> CommitTimestamp {
         CommitTimestamp { time: at(ms), node: NodeId(1) }
     }
 
     #[test]
     fn ids_and_tombstones_are_dropped_ten_minutes_behind_the_horizon() {
-        let exactly = Horizon::new(stamp(600_005), [at(600_005), at(700_000)]);
-        assert!(exactly.can_drop_id(at(5)) && exactly.can_drop_tombstone(stamp(5)));
-        assert!(!exactly.can_drop_id(at(6)) && !exactly.can_drop_tombstone(stamp(6)));
+        let exactly = Horizon::new(commit_ts(600_005), [at(600_005), at(700_000)]);
+        assert!(exactly.can_drop_id(at(5)) && exactly.can_drop_tombstone(commit_ts(5)));
+        assert!(!exactly.can_drop_id(at(6)) && !exactly.can_drop_tombstone(commit_ts(6)));
     }
 
     #[test]
     fn one_idle_origin_keeps_everything() {
-        let idle = Horizon::new(stamp(9_000_000), [at(9_000_000), at(10)]);
-        assert!(!idle.can_drop_id(at(5)) && !idle.can_drop_tombstone(stamp(5)));
+        let idle = Horizon::new(commit_ts(9_000_000), [at(9_000_000), at(10)]);
+        assert!(!idle.can_drop_id(at(5)) && !idle.can_drop_tombstone(commit_ts(5)));
     }
 
     /// Pitfall B4: a condition on every origin is trivially true if there is none.
     #[test]
     fn a_range_without_origins_keeps_ids_for_ten_minutes_of_commit_time() {
-        assert!(!Horizon::new(stamp(10), []).can_drop_id(at(5)));
-        assert!(!Horizon::new(stamp(600_004), []).can_drop_id(at(5)));
-        assert!(Horizon::new(stamp(600_005), []).can_drop_id(at(5)));
+        assert!(!Horizon::new(commit_ts(10), []).can_drop_id(at(5)));
+        assert!(!Horizon::new(commit_ts(600_004), []).can_drop_id(at(5)));
+        assert!(Horizon::new(commit_ts(600_005), []).can_drop_id(at(5)));
     }
 }

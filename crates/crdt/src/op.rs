@@ -13,12 +13,12 @@ static EMPTY: Bytes = Bytes::new();
 
 /// The operation of a write on one key.
 ///
-/// The ids of the live elements that it removes are kept separately ([`Write::named`]), because the node that
+/// The ids of the live elements that it removes are kept separately ([`Write::removed_ids`]), because the node that
 /// accepts the write determines them, not the client. Only the context of siblings comes from the client.
 ///
 /// The order of the variants is part of the stored format: add new ones at the end.
 ///
-/// [`Write::named`]: crate::Write::named
+/// [`Write::removed_ids`]: crate::Write::removed_ids
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Op {
     /// Register: sets the value. Siblings: replaces the siblings in the client's context with this value.

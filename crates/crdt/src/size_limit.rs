@@ -26,11 +26,16 @@ impl State {
     /// field that it changes.
     ///
     /// Always true for a write that adds nothing, and for one that does not make the key larger.
-    pub fn has_room_for(&self, value_type: ValueType, op: &Op, named: &[OperationId]) -> bool {
+    pub fn has_room_for(
+        &self,
+        value_type: ValueType,
+        op: &Op,
+        removed_ids: &[OperationId],
+    ) -> bool {
         let Some((name, value)) = op.added_element() else { return true };
         let added = name.len() + value.len();
         let stays = |element: &Element| match value_type {
-            ValueType::Siblings => !named.contains(&element.id),
+            ValueType::Siblings => !removed_ids.contains(&element.id),
             _ => element.name != *op.name_of_element(),
         };
         let visible = self.visible_len(value_type, |_| true);
@@ -119,8 +124,12 @@ mod tests {
     fn a_put_of_siblings_frees_the_space_of_its_context() {
         let full = state(&[("", CONTENT_LEN_MAX), ("", 10)]);
         let op = Op::Put { value: Bytes::from_static(b"a new one") };
-        for (named, has_room) in [(vec![], false), (vec![id(1)], true), (vec![id(0)], true)] {
-            assert_eq!(full.has_room_for(ValueType::Siblings, &op, &named), has_room, "{named:?}");
+        for (removed_ids, has_room) in [(vec![], false), (vec![id(1)], true), (vec![id(0)], true)] {
+            assert_eq!(
+                full.has_room_for(ValueType::Siblings, &op, &removed_ids),
+                has_room,
+                "{removed_ids:?}"
+            );
         }
         let longer = Op::Put { value: vec![0; 11].into() };
         assert!(!full.has_room_for(ValueType::Siblings, &longer, &[id(1)]));

@@ -105,7 +105,7 @@ impl State {
     /// - An add through the log: none. It replaces the ids that the base holds at its log position.
     /// - A put of siblings: none. Its client supplies the context. A delete of siblings with a context also
     ///   uses that context instead of this result.
-    pub fn named_by(&self, id: &OperationId, op: &Op) -> Vec<OperationId> {
+    pub fn ids_removed_by(&self, id: &OperationId, op: &Op) -> Vec<OperationId> {
         let of_same_name = |element: &&Element| element.name == *op.name_of_element();
         let live = self.elements().iter();
         let replaced = |kept: usize| {

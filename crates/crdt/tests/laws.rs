@@ -16,12 +16,12 @@ type Table = BTreeMap<OperationId, IdStatus>;
 struct Local {
     id: OperationId,
     op: Op,
-    named: Vec<OperationId>,
+    removed_ids: Vec<OperationId>,
 }
 
 impl Local {
     fn write(&self) -> Write<'_> {
-        Write::local(&self.id, &self.op, &self.named)
+        Write::local(&self.id, &self.op, &self.removed_ids)
     }
 }
 
@@ -61,10 +61,10 @@ fn two_orders() -> impl Strategy<Value = (ValueType, Vec<Local>, Vec<Local>)> {
     let one = (0u8..10, prop::collection::vec(0u8..10, 0..3));
     (types(), prop::collection::vec(one, 0..14))
         .prop_map(|(value_type, writes)| {
-            let local = |(n, named): (u8, Vec<u8>)| Local {
+            let local = |(n, removed_ids): (u8, Vec<u8>)| Local {
                 id: id(n),
                 op: op(value_type, n),
-                named: named.into_iter().map(id).collect(),
+                removed_ids: removed_ids.into_iter().map(id).collect(),
             };
             (value_type, writes.into_iter().map(local).collect::<Vec<_>>())
         })
@@ -139,14 +139,14 @@ proptest! {
 
     #[test]
     fn a_removed_id_never_comes_back((value_type, writes, _) in two_orders()) {
-        let named: BTreeSet<_> = writes.iter().flat_map(|write| &write.named).collect();
+        let removed_ids: BTreeSet<_> = writes.iter().flat_map(|write| &write.removed_ids).collect();
         let (state, _) = merged(value_type, &writes);
-        prop_assert!(state.elements().iter().all(|element| !named.contains(&element.id)));
+        prop_assert!(state.elements().iter().all(|element| !removed_ids.contains(&element.id)));
     }
 
     #[test]
     fn an_added_id_is_live_unless_it_is_removed((value_type, writes, _) in two_orders()) {
-        let named: BTreeSet<_> = writes.iter().flat_map(|write| &write.named).collect();
+        let removed_ids: BTreeSet<_> = writes.iter().flat_map(|write| &write.removed_ids).collect();
         let (state, _) = merged(value_type, &writes);
         let live: BTreeSet<_> = state.elements().iter().map(|element| element.id).collect();
         for write in writes.iter().filter(|_| value_type.has_elements()) {
@@ -154,7 +154,7 @@ proptest! {
                 write.op,
                 Op::Delete | Op::Disable | Op::SetRemove { .. } | Op::MapRemove { .. }
             );
-            prop_assert_eq!(live.contains(&write.id), adds && !named.contains(&write.id));
+            prop_assert_eq!(live.contains(&write.id), adds && !removed_ids.contains(&write.id));
         }
     }
 
@@ -187,7 +187,7 @@ proptest! {
             let counted =
                 if amount < 0 { fresh.dec_many(*n, steps) } else { fresh.inc_many(*n, steps) };
             oracle.apply(counted);
-            let write = Local { id: id(*n), op: Op::Add { amount }, named: vec![] };
+            let write = Local { id: id(*n), op: Op::Add { amount }, removed_ids: vec![] };
             state.merge(ValueType::Counter, &write.write(), &mut ids).unwrap();
         }
         let expected = oracle.read().to_string().parse().ok().filter(|_| !adds.is_empty());
@@ -205,8 +205,8 @@ proptest! {
             if ids.contains_key(&id(n)) { continue }
             oracle.insert(element.clone());
             let op = Op::SetAdd { element };
-            let named = state.named_by(&id(n), &op);
-            state.merge(ValueType::Set, &Write::local(&id(n), &op, &named), &mut ids).unwrap();
+            let removed_ids = state.ids_removed_by(&id(n), &op);
+            state.merge(ValueType::Set, &Write::local(&id(n), &op, &removed_ids), &mut ids).unwrap();
         }
         let expected: Vec<_> = oracle.read().into_iter().collect();
         prop_assert_eq!(state.value(ValueType::Set), Value::Set(expected));
@@ -254,7 +254,7 @@ proptest! {
                 sequence: n,
                 kind: OperationKind::Local,
             };
-            let write = Local { id, named: state.named_by(&id, &op), op };
+            let write = Local { id, removed_ids: state.ids_removed_by(&id, &op), op };
             seen[at] = deliver(at, theirs.clone(), &write);
             made[at].push((theirs, write));
             delivered[at][at] += 1;
@@ -267,10 +267,10 @@ proptest! {
 fn a_retried_remove_removes_the_ids_of_every_copy() {
     let element = Bytes::from_static(b"e");
     let (add, remove) = (Op::SetAdd { element: element.clone() }, Op::SetRemove { element });
-    let of = |n, op: &Op, named: &[u8]| Local {
+    let of = |n, op: &Op, removed_ids: &[u8]| Local {
         id: id(n),
         op: op.clone(),
-        named: named.iter().copied().map(id).collect(),
+        removed_ids: removed_ids.iter().copied().map(id).collect(),
     };
     let writes =
         [of(1, &add, &[]), of(9, &remove, &[1]), of(2, &add, &[]), of(9, &remove, &[1, 2])];
@@ -285,9 +285,9 @@ fn an_add_wins_over_a_remove_that_did_not_see_it_in_either_order() {
     let element = Bytes::from_static(b"e");
     let (add, remove) =
         (Op::SetAdd { element: element.clone() }, Op::SetRemove { element: element.clone() });
-    let first = Local { id: id(1), op: add.clone(), named: vec![] };
-    let unseen = Local { id: id(2), op: add, named: vec![] };
-    let remove = Local { id: id(3), op: remove, named: vec![id(1)] };
+    let first = Local { id: id(1), op: add.clone(), removed_ids: vec![] };
+    let unseen = Local { id: id(2), op: add, removed_ids: vec![] };
+    let remove = Local { id: id(3), op: remove, removed_ids: vec![id(1)] };
     for writes in
         [[&first, &remove, &unseen], [&unseen, &remove, &first], [&remove, &first, &unseen]]
     {
@@ -301,23 +301,23 @@ fn an_unseen_put_survives_the_removal_of_its_field_though_it_is_older() {
     let put =
         |value| Op::MapPut { field: Bytes::from_static(b"f"), value: Bytes::from_static(value) };
     // The birth of id 2 is 1004, that of id 1 is 1007.
-    let older = Local { id: id(2), op: put(b"older"), named: vec![] };
-    let newer = Local { id: id(1), op: put(b"newer"), named: vec![] };
+    let older = Local { id: id(2), op: put(b"older"), removed_ids: vec![] };
+    let newer = Local { id: id(1), op: put(b"newer"), removed_ids: vec![] };
     let (both, _) = merged(ValueType::Map, &[newer.clone(), older.clone()]);
     let fields = |value| Value::Map(vec![(Bytes::from_static(b"f"), Bytes::from_static(value))]);
     assert_eq!(both.value(ValueType::Map), fields(b"newer"));
     let op = Op::MapRemove { field: Bytes::from_static(b"f") };
-    let remove = Local { id: id(9), op, named: vec![id(1)] };
+    let remove = Local { id: id(9), op, removed_ids: vec![id(1)] };
     let (left, _) = merged(ValueType::Map, &[newer, older, remove]);
     assert_eq!(left.value(ValueType::Map), fields(b"older"));
 }
 
 #[test]
 fn a_put_of_siblings_replaces_only_its_context() {
-    let put = |n, named: &[u8]| Local {
+    let put = |n, removed_ids: &[u8]| Local {
         id: id(n),
         op: Op::Put { value: Bytes::from(vec![n]) },
-        named: named.iter().copied().map(id).collect(),
+        removed_ids: removed_ids.iter().copied().map(id).collect(),
     };
     let (state, _) = merged(ValueType::Siblings, &[put(1, &[]), put(2, &[]), put(3, &[1])]);
     let Value::Siblings(siblings) = state.value(ValueType::Siblings) else { panic!() };
@@ -331,14 +331,14 @@ fn an_element_added_over_and_over_keeps_its_newest_ids() {
     let (mut state, mut ids) = (State::default(), Table::new());
     let newest = |n: u64| OperationId { birth: Timestamp::from_ms(n), sequence: n, ..id(0) };
     for n in 1..=100 {
-        let named = state.named_by(&newest(n), &Op::Enable);
+        let removed_ids = state.ids_removed_by(&newest(n), &Op::Enable);
         state
-            .merge(ValueType::Flag, &Write::local(&newest(n), &Op::Enable, &named), &mut ids)
+            .merge(ValueType::Flag, &Write::local(&newest(n), &Op::Enable, &removed_ids), &mut ids)
             .unwrap();
     }
     let live: Vec<_> = state.elements().iter().map(|element| element.id).collect();
     assert_eq!(live, (93..=100).map(newest).collect::<Vec<_>>());
-    assert_eq!(state.named_by(&newest(101), &Op::Disable), live);
+    assert_eq!(state.ids_removed_by(&newest(101), &Op::Disable), live);
     // An add that is older than all of them removes none.
-    assert_eq!(state.named_by(&newest(1), &Op::Enable), []);
+    assert_eq!(state.ids_removed_by(&newest(1), &Op::Enable), []);
 }

@@ -23,8 +23,8 @@ fn element(kind: OperationKind, logged: Option<WritePosition>) -> Element {
 
 #[test]
 fn the_layout_of_contents_never_changes() {
-    let stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
-    let logged = Some(WritePosition { stamp, ordinal: 2 });
+    let commit_ts = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+    let logged = Some(WritePosition { commit_ts, ordinal: 2 });
     let (local, log) = (element(OperationKind::Local, None), element(OperationKind::Log, logged));
     let client = "07".repeat(16);
     for (content, layout) in [
@@ -47,8 +47,8 @@ fn the_layout_of_contents_never_changes() {
 #[test]
 fn the_layout_of_operations_never_changes() {
     let bytes = || Bytes::from_static(b"b");
-    let stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
-    let version = Expected::Version(WriteTime::of_log_write(stamp, 2));
+    let commit_ts = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+    let version = Expected::Version(WriteTime::of_log_write(commit_ts, 2));
     let swap = |expected, new_value| Op::CompareAndSet { expected, new_value };
     for (op, layout) in [
         (Op::Put { value: bytes() }, "000162"),

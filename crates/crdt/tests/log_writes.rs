@@ -25,7 +25,7 @@ fn local_id(birth_ms: u64) -> OperationId {
 
 fn at(ms: u64) -> WritePosition {
     WritePosition {
-        stamp: CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) },
+        commit_ts: CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) },
         ordinal: 0,
     }
 }
@@ -43,19 +43,19 @@ impl Base {
     }
 
     /// Merges a log write in an entry with this commit timestamp.
-    fn log(&mut self, ms: u64, op: &Op, named: &[OperationId]) -> Outcome {
+    fn log(&mut self, ms: u64, op: &Op, removed_ids: &[OperationId]) -> Outcome {
         let id = id(ms, OperationKind::Log);
-        let write = Write::log(&id, at(ms), op, named);
+        let write = Write::log(&id, at(ms), op, removed_ids);
         self.state
             .merge(self.value_type, &write, &mut self.ids)
             .expect("the operation is valid, and the table cannot fail")
     }
 
     /// Folds a delta.
-    fn fold(&mut self, birth_ms: u64, op: &Op, named: &[OperationId]) -> Outcome {
+    fn fold(&mut self, birth_ms: u64, op: &Op, removed_ids: &[OperationId]) -> Outcome {
         let id = local_id(birth_ms);
         self.state
-            .merge(self.value_type, &Write::local(&id, op, named), &mut self.ids)
+            .merge(self.value_type, &Write::local(&id, op, removed_ids), &mut self.ids)
             .expect("the operation is valid, and the table cannot fail")
     }
 
@@ -212,9 +212,9 @@ fn a_log_add_replaces_the_ids_in_the_base_and_can_be_removed_by_its_id() {
     assert_eq!(made, [id(20, OperationKind::Log)]);
     assert_eq!(base.state.elements()[0].time(), at(20).time());
     let remove = Op::SetRemove { element: bytes("e") };
-    let named = base.state.named_by(&local_id(30), &remove);
-    assert_eq!(named, made);
-    assert_eq!(base.fold(30, &remove, &named), APPLIED);
+    let removed_ids = base.state.ids_removed_by(&local_id(30), &remove);
+    assert_eq!(removed_ids, made);
+    assert_eq!(base.fold(30, &remove, &removed_ids), APPLIED);
     assert_eq!(base.value(), set(&[]));
 }
 

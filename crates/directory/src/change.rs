@@ -75,16 +75,16 @@ pub enum ChangeError {
     OldNode(u32),
     /// The feature level of a node is not known.
     #[error("a node of the cluster has not reported its version yet: start it, or retry later")]
-    UnheardNode,
+    VersionUnknown,
     /// Only one change of the replicas can be in progress.
     #[error("a change of the range's replicas is in progress: wait for it, or cancel it")]
-    UnderWay,
+    InProgress,
     /// There is no change to cancel or to finish.
     #[error("no change of the range's replicas is in progress")]
     AtRest,
     /// The requested placement is invalid.
     #[error("invalid placement for the range: {0}")]
-    Unfit(String),
+    InvalidPlacement(String),
     /// The node cannot receive a new replica.
     #[error("{0} cannot receive a new replica: it is leaving, has left, or is unknown")]
     NotUp(NodeId),
@@ -110,7 +110,7 @@ pub enum ChangeError {
 
 fn check_level(level: u32, needed: u32) -> Result<(), ChangeError> {
     match level {
-        0 => Err(ChangeError::UnheardNode),
+        0 => Err(ChangeError::VersionUnknown),
         _ if level < needed => Err(ChangeError::OldNode(level)),
         _ => Ok(()),
     }
@@ -159,7 +159,7 @@ impl RangeRecord {
     ) -> Result<Self, ChangeError> {
         self.check_level(level)?;
         if self.next().is_some() {
-            return Err(ChangeError::UnderWay);
+            return Err(ChangeError::InProgress);
         }
         self.check_next(&next, nodes)?;
         let mut record = self.clone();
@@ -174,7 +174,7 @@ impl RangeRecord {
     }
 
     fn check_next(&self, next: &Placement, nodes: &Directory) -> Result<(), ChangeError> {
-        let unfit = |why: &str| Err(ChangeError::Unfit(why.into()));
+        let unfit = |why: &str| Err(ChangeError::InvalidPlacement(why.into()));
         if next.voters.is_empty() {
             return unfit("it has no voter");
         }
@@ -231,7 +231,7 @@ impl RangeRecord {
             self.check_level(level)?;
         }
         if self.next().is_some() {
-            return Err(ChangeError::UnderWay);
+            return Err(ChangeError::InProgress);
         }
         let at = self.voters.iter().position(|voter| voter.node == node);
         let mut record = self.clone();

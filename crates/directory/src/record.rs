@@ -53,7 +53,7 @@ pub mod key {
     // prefix.
 
     /// The key of the node id that is assigned to a store.
-    pub fn number_of(store: StoreId) -> Key {
+    pub fn node_id_of(store: StoreId) -> Key {
         make(NEXT, &format!("node-of/{store}"))
     }
 

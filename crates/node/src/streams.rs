@@ -196,10 +196,10 @@ impl Streams {
             let (_, row) = row.map_err(|error| error.to_string())?;
             let delta = Delta::decode(&row).map_err(|error| error.to_string())?;
             if delta.origin == node {
-                last_write = last_write.max(delta.position);
+                last_write = last_write.max(delta.origin_ts);
                 own_bytes += row.len();
             }
-            row_index.runs(delta.origin).record(delta.position, None, row.len());
+            row_index.runs(delta.origin).record(delta.origin_ts, None, row.len());
             unclaimed.insert(Arc::new(delta));
         }
         let mut owners = Spans::default();
@@ -209,7 +209,7 @@ impl Streams {
         }
         // All rows of a newly opened store are durable, and the clock is above their timestamps.
         let (mut frontier, mut visible) = (Frontier::default(), Visible::default());
-        visible.show_own(node, frontier.lift(clock.hybrid().peek()));
+        visible.advance_own(node, frontier.advance(clock.hybrid().peek()));
         let mut state = State {
             frontier,
             queue: Vec::new(),
@@ -302,8 +302,8 @@ impl Streams {
         // Read the clock under the lock that assigns origin timestamps. If the clock is at its bound, D
         // stays.
         if let Ok(now) = self.inner.clock.hybrid().now() {
-            let durable = state.frontier.lift(now);
-            state.visible.show_own(self.inner.node, durable);
+            let durable = state.frontier.advance(now);
+            state.visible.advance_own(self.inner.node, durable);
         }
         state.frontier.durable()
     }

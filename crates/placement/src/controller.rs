@@ -41,7 +41,7 @@ impl Replicas {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Desired {
     /// The current replicas: the result of the last finished change.
-    pub at_rest: Replicas,
+    pub current: Replicas,
     /// The target replicas, while a change is in progress.
     pub next: Option<Replicas>,
     /// The replicas that are waiting to be removed.
@@ -61,7 +61,7 @@ pub struct Actual {
     /// The learners of the applied configuration.
     pub learners: BTreeSet<ReplicaId>,
     /// The log index of the applied configuration.
-    pub at: u64,
+    pub config_index: u64,
     /// The last index that the leader has applied and synced. The leader counts the members as of that entry.
     pub synced: u64,
     /// The other replicas that the leader knows.
@@ -77,9 +77,9 @@ pub struct Actual {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Peer {
     /// Whether the replica has responded recently.
-    pub answers: bool,
+    pub is_reachable: bool,
     /// Whether the replica has the range's data.
-    pub exists: bool,
+    pub has_data: bool,
     /// Whether the replica has all entries except those in flight.
     pub is_caught_up: bool,
     /// Whether leadership may be transferred to the replica. False for a while after a failed transfer.
@@ -119,7 +119,7 @@ pub enum Step {
     /// Update the record: the change to `next` is complete.
     Finish,
     /// Request confirmation that these members have applied and synced an entry. They may include the leader.
-    Ask {
+    ConfirmApplied {
         /// The members that have not confirmed yet.
         members: BTreeSet<ReplicaId>,
         /// The entry's index.
@@ -142,7 +142,7 @@ pub enum Step {
 /// The steps are independent of each other. The caller appends one entry at a time, then calls this function
 /// again.
 pub fn next_steps(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    let target = desired.next.as_ref().unwrap_or(&desired.at_rest);
+    let target = desired.next.as_ref().unwrap_or(&desired.current);
     let range = Range { desired, actual, target };
     if let Some(step) = range.end_joint().or_else(|| range.transfer_leadership()) {
         return vec![step];
@@ -174,9 +174,9 @@ impl Range<'_> {
         if sets.len() < 2 {
             return None;
         }
-        let wanted = [set(&self.target.voters), set(&self.desired.at_rest.voters)];
+        let wanted = [set(&self.target.voters), set(&self.desired.current.voters)];
         let choices = || wanted.iter().filter(|voters| sets.contains(voters)).chain(sets);
-        let answers = |voter| self.peer(voter).answers;
+        let answers = |voter| self.peer(voter).is_reachable;
         let voters = choices().find(|voters| is_majority(voters, voters, answers));
         Some(self.configure(vec![voters.or_else(|| choices().next())?.clone()]))
     }
@@ -194,7 +194,7 @@ impl Range<'_> {
             *voter != leader
                 && self.actual.voters[0].contains(voter)
                 && self.is_admitted(voter.node)
-                && peer.answers
+                && peer.is_reachable
                 && peer.is_caught_up
                 && peer.may_lead
         };
@@ -206,7 +206,7 @@ impl Range<'_> {
         let without_data = self.target.iter().filter(|replica| {
             // The initial replicas of a range create their own data.
             let peer = self.peer(*replica);
-            replica.generation.0 > 1 && peer.answers && !peer.exists
+            replica.generation.0 > 1 && peer.is_reachable && !peer.has_data
         });
         let mut steps: Vec<_> = without_data.map(Step::SendSnapshot).collect();
         let voters = &self.actual.voters[0];
@@ -214,7 +214,7 @@ impl Range<'_> {
         let joining: BTreeSet<_> = self
             .target
             .iter()
-            .filter(|replica| !self.is_member(*replica) && self.peer(*replica).exists)
+            .filter(|replica| !self.is_member(*replica) && self.peer(*replica).has_data)
             .collect();
         if !joining.is_empty() {
             let learners = self.actual.learners.union(&joining).copied().collect();
@@ -236,18 +236,20 @@ impl Range<'_> {
         let voters = &self.actual.voters[0];
         let mut new = wanted.difference(voters);
         new.all(|voter| self.peer(*voter).is_caught_up)
-            && keeps_quorum(voters, wanted, |voter| self.peer(voter).answers)
+            && keeps_quorum(voters, wanted, |voter| self.peer(voter).is_reachable)
     }
 
     /// Admits the record's nodes as origins. Tokens omit the writes that all members have, so every member
     /// must count the new node first.
     fn admissions(&self) -> Vec<Step> {
         let new =
-            self.desired.at_rest.iter().filter(|replica| {
+            self.desired.current.iter().filter(|replica| {
                 !self.is_admitted(replica.node) && self.peer(*replica).is_caught_up
             });
-        new.map(|replica| self.ask(replica, self.actual.at).unwrap_or(Step::Admit(replica.node)))
-            .collect()
+        new.map(|replica| {
+            self.ask(replica, self.actual.config_index).unwrap_or(Step::Admit(replica.node))
+        })
+        .collect()
     }
 
     /// Seals the nodes that have left permanently. They have no clients that would need another origin.
@@ -268,7 +270,7 @@ impl Range<'_> {
     /// Seals the nodes that are leaving, once the remaining nodes can accept local writes.
     fn seals(&self) -> Vec<Step> {
         let all_admitted =
-            self.desired.at_rest.iter().all(|replica| self.is_admitted(replica.node));
+            self.desired.current.iter().all(|replica| self.is_admitted(replica.node));
         if !all_admitted || !self.actual.is_settled {
             return Vec::new();
         }
@@ -316,13 +318,13 @@ impl Range<'_> {
     /// leader added them late. The leader is excluded, because it transfers leadership first.
     fn unwanted(&self) -> impl Iterator<Item = ReplicaId> {
         let is_listed = |replica: &ReplicaId| {
-            self.desired.at_rest.iter().chain(self.target.iter()).any(|other| other == *replica)
+            self.desired.current.iter().chain(self.target.iter()).any(|other| other == *replica)
         };
         let members = self.actual.learners.iter().copied();
         members.filter(move |replica| !is_listed(replica) && *replica != self.actual.leader)
     }
 
-    /// Requests confirmation from the members, other than `about`, that have not yet reported entry `at` as
+    /// Requests confirmation from the members, other than `about`, that have not yet reported entry `config_index` as
     /// applied.
     fn ask(&self, about: ReplicaId, at: u64) -> Option<Step> {
         let members = self.actual.voters.iter().flatten().chain(&self.actual.learners).copied();
@@ -333,7 +335,7 @@ impl Range<'_> {
                 !peer.is_gone && peer.applied < at
             })
             .collect();
-        (!members.is_empty()).then_some(Step::Ask { members, at })
+        (!members.is_empty()).then_some(Step::ConfirmApplied { members, at })
     }
 
     /// Builds a configuration with these voters. All other members become learners: only a removal ends a
@@ -357,14 +359,14 @@ impl Range<'_> {
 
     /// Whether the node of an old replica keeps another replica of the range.
     fn stays(&self, node: NodeId) -> bool {
-        self.desired.at_rest.iter().any(|replica| replica.node == node)
+        self.desired.current.iter().any(|replica| replica.node == node)
     }
 
     fn peer(&self, replica: ReplicaId) -> Peer {
         if replica == self.actual.leader {
             return Peer {
-                answers: true,
-                exists: true,
+                is_reachable: true,
+                has_data: true,
                 is_caught_up: true,
                 applied: self.actual.synced,
                 ..Peer::default()

@@ -46,7 +46,7 @@ impl Thresholds {
     }
 
     /// The cooldown after a load-based move, during which the range stays in place.
-    pub fn rest(&self) -> Duration {
+    pub fn cooldown(&self) -> Duration {
         self.window * 10
     }
 
@@ -58,7 +58,7 @@ impl Thresholds {
     /// Whether a load-based split is allowed for a range of size `bytes`, in a keyspace with `ranges` ranges.
     /// A single node gains nothing from a split. Ranges never merge, so a moving hot spot must not leave an
     /// unlimited number of small ranges behind.
-    pub fn has_room(&self, bytes: u64, ranges: usize, nodes: usize) -> bool {
+    pub fn may_split(&self, bytes: u64, ranges: usize, nodes: usize) -> bool {
         nodes > 1 && (bytes >= self.bytes / 8 || ranges < nodes * SMALL_RANGES_PER_NODE)
     }
 }

@@ -48,7 +48,7 @@ pub fn place(
 
 /// The voters of each set that may be the preferred leader.
 fn candidates(nodes: &[NodeInfo], policy: &Policy, sets: &[Vec<NodeId>]) -> Vec<Vec<NodeId>> {
-    let Some(region) = policy.leads_in() else { return sets.to_vec() };
+    let Some(region) = policy.leader_region() else { return sets.to_vec() };
     let is_there = |id: &NodeId| nodes.iter().any(|node| node.id == *id && node.region == region);
     let in_region = |set: &Vec<NodeId>| set.iter().copied().filter(is_there).collect();
     sets.iter().map(in_region).collect()
@@ -412,7 +412,7 @@ mod tests {
                 nodes.iter().find(|n| n.id == id).unwrap().leaders + leaders(&sets, id)
             };
             let region = |id: NodeId| nodes.iter().find(|n| n.id == id).map(|n| n.region.as_str());
-            let may_lead = |id: &&NodeId| policy.leads_in().is_none_or(|first| region(**id) == Some(first));
+            let may_lead = |id: &&NodeId| policy.leader_region().is_none_or(|first| region(**id) == Some(first));
             for set in &sets {
                 prop_assert!(may_lead(&&set[0]));
                 for other in set.iter().filter(may_lead) {

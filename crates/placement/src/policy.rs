@@ -58,7 +58,7 @@ pub enum Policy {
 
 impl Policy {
     /// The preferred region for leaders: the first one in the list.
-    pub fn leads_in(&self) -> Option<&str> {
+    pub fn leader_region(&self) -> Option<&str> {
         match self {
             Self::Spread => None,
             Self::PerRegion(regions) => regions.iter().next().map(|(region, _)| region),

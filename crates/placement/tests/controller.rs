@@ -79,7 +79,7 @@ fn apply_event(range: &mut Range, event: Event) {
 /// Starts a change to these nodes. It adds at most one replica, and none on a node whose old replica is still
 /// leaving.
 fn begin(range: &mut Range, nodes: &[u32], learners: usize, renewed: Option<u32>) {
-    let is_current = |node: &u32| range.record.at_rest.iter().any(|old| old.node.0 == *node);
+    let is_current = |node: &u32| range.record.current.iter().any(|old| old.node.0 == *node);
     let leaves = |node: &u32| range.record.leaving.iter().any(|old| old.node.0 == *node);
     let renewed = renewed.filter(|node| is_current(node) && !leaves(node));
     let is_fit = |node: &&u32| !leaves(node) && !range.gone.contains(&NodeId(**node));
@@ -98,7 +98,7 @@ fn replace_gone(range: &mut Range) {
     let gone = range.gone.clone();
     let is_gone = |replica: &ReplicaId| gone.contains(&replica.node);
     let is_stuck = |next: &Replicas| {
-        let old = &range.record.at_rest.voters;
+        let old = &range.record.current.voters;
         let left = old.iter().filter(|old| !is_gone(old));
         let staying = left.clone().filter(|old| next.voters.contains(old)).count();
         let is_short = old.iter().any(is_gone) && staying * 2 <= next.voters.len();
@@ -107,12 +107,12 @@ fn replace_gone(range: &mut Range) {
     if range.record.next.as_ref().is_some_and(is_stuck) {
         range.cancel();
     }
-    if range.record.next.is_none() && range.record.at_rest.iter().any(|old| is_gone(&old)) {
+    if range.record.next.is_none() && range.record.current.iter().any(|old| is_gone(&old)) {
         let nodes = |replicas: &[ReplicaId]| -> Vec<u32> {
             let left = replicas.iter().filter(|replica| !is_gone(replica));
             left.map(|replica| replica.node.0).collect()
         };
-        let at_rest = &range.record.at_rest;
+        let at_rest = &range.record.current;
         let (mut voters, learners) = (nodes(&at_rest.voters), nodes(&at_rest.learners));
         if voters.is_empty() {
             let held = |node: &u32| {
@@ -149,7 +149,7 @@ fn remove_while_an_admission_is_pending(ignores_pending: bool) {
     range.down.clear();
 
     range.begin(&[1, 2, 3], &[], None);
-    assert!(range.elect(range.record.at_rest.voters[1]));
+    assert!(range.elect(range.record.current.voters[1]));
     range.take(&Step::Finish);
     // The steps that the new leader chooses now come after the admission in the log.
     let decided = range.steps();
@@ -196,7 +196,7 @@ proptest! {
         }
         range.read_record();
         prop_assert_eq!(range.steps(), []);
-        let at_rest = &range.record.at_rest;
+        let at_rest = &range.record.current;
         prop_assert!(range.record.next.is_none() && range.record.leaving.is_empty());
         prop_assert_eq!(&range.voters, &[at_rest.voters.iter().copied().collect()]);
         prop_assert_eq!(&range.learners, &at_rest.learners.iter().copied().collect());

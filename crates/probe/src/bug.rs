@@ -35,14 +35,14 @@ bugs! {
     /// A leader serves a strict read without confirming its leadership with a quorum.
     NoReadIndex = "no-read-index",
     /// A strict read joins a confirmation round that started before the read arrived.
-    JoinsRoundUnderWay = "joins-round-under-way",
+    JoinsRoundInFlight = "joins-round-in-flight",
     /// A write counts as durable before it is synced.
     AckBeforeSync = "ack-before-sync",
     /// A snapshot is sent without the ids of the writes in it.
     SnapshotWithoutIds = "snapshot-without-ids",
     /// A write gets its commit timestamp on arrival, outside the barrier that orders entries and closed
     /// timestamps.
-    StampOutsideSection = "stamp-outside-section",
+    TimestampOutsideBarrier = "timestamp-outside-barrier",
     /// A leader closes a timestamp before a quorum has confirmed its leadership.
     ClosedWithoutQuorum = "closed-without-quorum",
     /// A learner's acknowledgement counts for the quorum that confirms a leader.
@@ -64,7 +64,7 @@ bugs! {
     PublishedEarly = "position-published-early",
     /// A subscription starts at its most advanced range, and a stretch after a gap still advances the
     /// watermark.
-    LiftOverGap = "lift-over-gap",
+    AdvanceOverGap = "advance-over-gap",
     /// Another node's delta becomes visible before its dependencies.
     CausesIgnored = "causes-ignored",
     /// A causal read ignores the dependencies of its session.
@@ -72,7 +72,7 @@ bugs! {
     /// A strict or sequential operation ignores its session's own local writes.
     OwnIgnored = "own-ignored",
     /// A log write carries no dependencies.
-    LogPastDropped = "log-past-dropped",
+    LogDepsDropped = "log-deps-dropped",
     /// A leader continues above a failed fold, and replicas apply a fold that begins after a gap.
     FoldGap = "fold-gap",
     /// A leader ignores folds in flight when it proposes the next, and replicas fold the overlap again.

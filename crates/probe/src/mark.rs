@@ -65,7 +65,7 @@ marks! {
     /// A request for a range that has split continues at the child.
     RequestFollowsSplit = "request-follows-split",
     /// A leader that closes a timestamp waits for its earlier entries.
-    SectionWaits = "section-waits",
+    BarrierWaits = "barrier-waits",
     /// A session is ahead of the applied state, and the lease serves its read once earlier entries are
     /// resolved.
     LeaseAfterSettling = "lease-after-settling",
@@ -101,7 +101,7 @@ marks! {
     /// A node's clock agrees with the majority again.
     NodeUnfenced = "node-unfenced",
     /// The wall clock and the monotonic clock diverge, which invalidates all acknowledgements for leases.
-    ClocksParted = "clocks-parted",
+    ClocksDiverged = "clocks-diverged",
     /// A voter has a new incarnation, so the promises of its previous one no longer count.
     VoterRestarted = "voter-restarted",
     /// A leader that serves lease reads transfers its leadership.
@@ -113,9 +113,9 @@ marks! {
     /// A node whose clock disagrees with the majority rejects a write.
     FencedWriteRefused = "fenced-write-refused",
     /// A node forwards a command to the leader.
-    PassedOn = "passed-on",
+    Forwarded = "forwarded",
     /// A forwarded command gets no reply.
-    PassedOnInVain = "passed-on-in-vain",
+    ForwardUnanswered = "forward-unanswered",
     /// A write is rejected because the disk is nearly full.
     DiskFull = "disk-full",
     /// A sync fails, and the node stops.
@@ -125,11 +125,11 @@ marks! {
     /// A client follows a leader hint.
     HintFollowed = "hint-followed",
     /// A client cannot reach the hinted leader, and lets another node forward its command.
-    HintToDoubtful = "hint-to-doubtful",
+    HintToSuspect = "hint-to-suspect",
     /// A client retries a write of unknown outcome with the same id.
     RetriedUnknown = "retried-unknown",
     /// No replica has served a client, and the client refreshes its routes.
-    ReplicasAllAsked = "replicas-all-asked",
+    ReplicasAllTried = "replicas-all-tried",
     /// A node receives a pull for a part of a stream that it does not hold.
     StreamRefused = "stream-refused",
     /// A node relays the stream of another origin.
@@ -143,9 +143,9 @@ marks! {
     /// A node drops a run of deltas without reading them.
     RunDropped = "run-dropped",
     /// A stream resumes after a gap that its sender has dropped and the base includes.
-    StreamGoesOnFurther = "stream-goes-on-further",
+    StreamResumesAfterGap = "stream-resumes-after-gap",
     /// Local writes have arrived, and stay invisible until their dependencies arrive.
-    HeldAndNotShown = "held-and-not-shown",
+    HeldAndNotVisible = "held-and-not-visible",
     /// A fold overlaps an earlier one, and only its new part is applied.
     SegmentFoldedInPart = "segment-folded-in-part",
     /// The base records the removal of a local write before the write itself is folded.

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_range::{
-    Body, Carried, Delta, Entry, Op, Overlay, Range, RangeMeta, Reader, Segment, Staged, Sweep,
-    SweepCursor, Sweeping, ValueType, Write,
+    Body, Delta, Entry, Op, Overlay, Range, RangeMeta, Reader, Segment, SegmentDelta, Staged,
+    Sweep, SweepCursor, SweepStep, ValueType, Write,
 };
 use latitude_storage::key::base::{RowKind, decode};
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
@@ -166,8 +166,8 @@ impl Site {
 
     fn apply(&mut self, body: Body) -> Result<()> {
         self.now_ms += 1;
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(self.now_ms), node: NodeId(1) };
-        let entry = Entry { stamp, range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body };
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(self.now_ms), node: NodeId(1) };
+        let entry = Entry { commit_ts, range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body };
         let mut staged = Staged::new(&self.engine);
         self.range.apply(&Entry::decode(&entry.encode())?, &mut staged)?;
         let batch = staged.into_batch();
@@ -186,11 +186,11 @@ impl Site {
         let at_once = FOLDED_AT_ONCE * u64::from(ORIGINS);
         for first in (0..count).step_by(at_once as usize) {
             let base_ms = self.now_ms;
-            let mut deltas: Vec<Vec<Carried>> = vec![Vec::new(); ORIGINS as usize];
+            let mut deltas: Vec<Vec<SegmentDelta>> = vec![Vec::new(); ORIGINS as usize];
             for n in first..count.min(first + at_once) {
                 let (name, op) = op(n);
                 let delta = delta(n, base_ms + 1 + n - first, &name, op);
-                deltas[delta.origin.0 as usize - 1].push(Carried::Whole(delta.encode()));
+                deltas[delta.origin.0 as usize - 1].push(SegmentDelta::Whole(delta.encode()));
             }
             self.now_ms += at_once;
             self.fold(deltas)?;
@@ -202,7 +202,7 @@ impl Site {
         Ok(())
     }
 
-    fn fold(&mut self, deltas: Vec<Vec<Carried>>) -> Result<()> {
+    fn fold(&mut self, deltas: Vec<Vec<SegmentDelta>>) -> Result<()> {
         let to = Timestamp::from_ms(self.now_ms);
         let origins = self.range.meta().origins.clone();
         let segments = origins.iter().zip(deltas).map(|(origin, deltas)| Segment {
@@ -230,21 +230,21 @@ impl Site {
             let now = Timestamp::from_ms(self.now_ms);
             let meta = self.range.meta();
             let stable = if self.stable { stable(meta) } else { OriginTimestamps::default() };
-            match self.cursor.next(now, meta.last_stamp, &meta.origins, &stable) {
-                Sweeping::Rest => return Ok(()),
-                Sweeping::Lift(_) => self.fold(vec![Vec::new(); ORIGINS as usize])?,
-                Sweeping::Look(sweep) => self.look(now, sweep)?,
+            match self.cursor.next(now, meta.last_commit_ts, &meta.origins, &stable) {
+                SweepStep::Idle => return Ok(()),
+                SweepStep::Fold(_) => self.fold(vec![Vec::new(); ORIGINS as usize])?,
+                SweepStep::Scan(sweep) => self.look(now, sweep)?,
             }
         }
     }
 
     fn look(&mut self, now: Timestamp, sweep: Sweep) -> Result<()> {
-        let looked = Reader::new(RANGE, &self.engine)?.look(now, &sweep)?;
-        if looked.changes() > 0 {
+        let plan = Reader::new(RANGE, &self.engine)?.plan_sweep(now, &sweep)?;
+        if plan.changes() > 0 {
             self.sweeps += 1;
             self.apply(Body::Sweep(sweep))?;
         }
-        self.cursor.looked(&looked);
+        self.cursor.complete_step(&plan);
         Ok(())
     }
 
@@ -272,7 +272,7 @@ impl Site {
 
 fn stable(meta: &RangeMeta) -> OriginTimestamps {
     let mut stable = OriginTimestamps::default();
-    meta.origins.iter().for_each(|origin| stable.raise(origin.node, origin.folded));
+    meta.origins.iter().for_each(|origin| stable.advance(origin.node, origin.folded));
     stable
 }
 
@@ -280,16 +280,16 @@ fn stable(meta: &RangeMeta) -> OriginTimestamps {
 /// entry that admitted its own origin.
 fn delta(n: u64, at_ms: u64, name: &str, op: Op) -> Delta {
     let admitted = CommitTimestamp { time: Timestamp::from_ms(BEGIN_MS + 1), node: NodeId(1) };
-    let mut past = Dependencies::default();
+    let mut deps = Dependencies::default();
     for origin in 1..=ORIGINS {
-        past.seen.raise(NodeId(origin), Timestamp::from_ms(at_ms - 2 - u64::from(origin)));
+        deps.seen.advance(NodeId(origin), Timestamp::from_ms(at_ms - 2 - u64::from(origin)));
     }
-    past.add_log(RANGE, Epoch(1), admitted);
+    deps.add_log(RANGE, Epoch(1), admitted);
     let mut client = [0x5a; 16];
     client[..8].copy_from_slice(&(n % CLIENTS).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
     Delta {
         origin: NodeId(1 + (n % u64::from(ORIGINS)) as u32),
-        position: Timestamp::from_ms(at_ms),
+        origin_ts: Timestamp::from_ms(at_ms),
         range: RANGE,
         admitted,
         keyspace: KEYSPACE,
@@ -302,9 +302,9 @@ fn delta(n: u64, at_ms: u64, name: &str, op: Op) -> Delta {
             kind: OperationKind::Local,
         },
         level: Level::Causal,
-        named: vec![],
+        removed_ids: vec![],
         extensions: vec![],
-        past,
+        deps,
     }
 }
 

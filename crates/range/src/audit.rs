@@ -77,7 +77,7 @@ impl Auditor {
             return Ok(());
         }
         if row_key == key::local::meta(self.range) {
-            let meta = RangeMeta { gc_past: Dependencies::default(), ..RangeMeta::decode(row)? };
+            let meta = RangeMeta { gc_deps: Dependencies::default(), ..RangeMeta::decode(row)? };
             self.hash_row(row_key, &meta.encode());
         } else if key::local::decode_id_window(row_key).is_some() {
             self.hash_row(row_key, row);
@@ -89,7 +89,7 @@ impl Auditor {
                 RowKind::Id(_) => self.hash_row(row_key, row),
                 RowKind::Value => {
                     let value =
-                        ValueRow { past: Dependencies::default(), ..ValueRow::decode(row)? };
+                        ValueRow { deps: Dependencies::default(), ..ValueRow::decode(row)? };
                     self.keys += u64::from(value.exists());
                     self.hash_row(row_key, &value.encode());
                 }
@@ -139,25 +139,25 @@ mod tests {
 
     const KEYSPACE: KeyspaceId = KeyspaceId(16);
 
-    fn stamp(ms: u64) -> CommitTimestamp {
+    fn commit_ts(ms: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
     }
 
-    fn past() -> Dependencies {
-        let mut past = Dependencies::default();
-        past.seen.raise(NodeId(3), Timestamp::from_ms(7));
-        past.add_log(RangeId(9), Epoch(1), stamp(6));
-        past
+    fn deps() -> Dependencies {
+        let mut deps = Dependencies::default();
+        deps.seen.advance(NodeId(3), Timestamp::from_ms(7));
+        deps.add_log(RangeId(9), Epoch(1), commit_ts(6));
+        deps
     }
 
     fn meta() -> RangeMeta {
         let mut meta = RangeMeta::new(RangeId(4), KEYSPACE, KeySpan::all(), 1024, false);
-        meta.last_stamp = stamp(20);
-        meta.gc_stamp = stamp(3);
+        meta.last_commit_ts = commit_ts(20);
+        meta.gc_commit_ts = commit_ts(3);
         meta.origins = vec![Origin {
             node: NodeId(2),
             state: OriginState::Active,
-            admitted: stamp(1),
+            admitted: commit_ts(1),
             folded: Timestamp::from_ms(8),
             last: None,
         }];
@@ -166,12 +166,12 @@ mod tests {
 
     fn value() -> ValueRow {
         ValueRow {
-            stamp: stamp(9),
+            commit_ts: commit_ts(9),
             ordinal: 2,
-            version: WriteTime::of_log_write(stamp(9), 2),
+            version: WriteTime::of_log_write(commit_ts(9), 2),
             content: Content::Plain(Bytes::from_static(b"v")),
             extensions: vec![],
-            past: Dependencies::default(),
+            deps: Dependencies::default(),
         }
     }
 
@@ -212,8 +212,8 @@ mod tests {
     #[test]
     fn the_checksum_omits_dependencies_and_the_applied_position() {
         let expected = audited(&rows(&meta(), &value()));
-        let meta = RangeMeta { gc_past: past(), ..meta() };
-        let mut same = rows(&meta, &ValueRow { past: past(), ..value() });
+        let meta = RangeMeta { gc_deps: deps(), ..meta() };
+        let mut same = rows(&meta, &ValueRow { deps: deps(), ..value() });
         same[1].1 = b"anything else".to_vec();
         assert_ne!(same, rows(&self::meta(), &value()));
         assert_eq!(audited(&same), expected);
@@ -229,16 +229,16 @@ mod tests {
             meta
         };
         let other_values = [
-            ValueRow { stamp: stamp(10), ..value() },
+            ValueRow { commit_ts: commit_ts(10), ..value() },
             ValueRow { ordinal: 3, ..value() },
-            ValueRow { version: WriteTime::of_log_write(stamp(8), 2), ..value() },
+            ValueRow { version: WriteTime::of_log_write(commit_ts(8), 2), ..value() },
             ValueRow { content: Content::Counter(1), ..value() },
         ];
         let other_metas = [
-            RangeMeta { last_stamp: stamp(21), ..meta() },
+            RangeMeta { last_commit_ts: commit_ts(21), ..meta() },
             RangeMeta { epoch: Epoch(2), ..meta() },
-            RangeMeta { gc_stamp: stamp(4), ..meta() },
-            RangeMeta { floor: stamp(4), ..meta() },
+            RangeMeta { gc_commit_ts: commit_ts(4), ..meta() },
+            RangeMeta { floor: commit_ts(4), ..meta() },
             folded(9),
         ];
         let mut others: Vec<_> = other_values.iter().map(|value| rows(&meta(), value)).collect();

@@ -32,7 +32,7 @@ pub struct Delta {
     /// The node that accepted it.
     pub origin: NodeId,
     /// Its origin timestamp, which orders that node's stream.
-    pub position: Timestamp,
+    pub origin_ts: Timestamp,
     /// The range that held the key at that node and time. After a split the key decides where it is folded.
     pub range: RangeId,
     /// m: the commit timestamp that made the node an origin of that range.
@@ -48,11 +48,11 @@ pub struct Delta {
     /// Causal or eventual.
     pub level: Level,
     /// The ids of the live elements that it removes.
-    pub named: Vec<OperationId>,
+    pub removed_ids: Vec<OperationId>,
     /// For later versions. Must-understand: this version knows none.
     pub extensions: Vec<Extension>,
     /// Its causal dependencies; none for an eventual write.
-    pub past: Dependencies,
+    pub deps: Dependencies,
 }
 
 impl Delta {
@@ -64,7 +64,7 @@ impl Delta {
 
     /// The write in the form in which it is merged.
     pub fn write(&self) -> Write<'_> {
-        Write::local(&self.id, &self.op, &self.named)
+        Write::local(&self.id, &self.op, &self.removed_ids)
     }
 
     /// Encodes the delta.
@@ -104,9 +104,9 @@ impl Delta {
 
     /// The origin timestamp of an encoded delta, whose checksum is not verified.
     pub(crate) fn origin_ts_of(bytes: &[u8]) -> Option<Timestamp> {
-        let (_, position): (NodeId, _) =
+        let (_, origin_ts): (NodeId, _) =
             postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
-        Some(position)
+        Some(origin_ts)
     }
 
     /// The approximate memory that it takes in an overlay, in bytes.
@@ -115,8 +115,8 @@ impl Delta {
             + IN_OVERLAY
             + self.key.as_bytes().len()
             + self.op.traits().data_len
-            + self.named.len() * size_of::<OperationId>()
-            + self.past.size()
+            + self.removed_ids.len() * size_of::<OperationId>()
+            + self.deps.size()
     }
 }
 
@@ -145,15 +145,15 @@ mod tests {
             sequence: 3,
             kind: OperationKind::Local,
         };
-        let mut past = Dependencies::default();
-        past.add_log(
+        let mut deps = Dependencies::default();
+        deps.add_log(
             RangeId(4),
             Epoch(1),
             CommitTimestamp { time: Timestamp::from_ms(3), node: NodeId(1) },
         );
         Delta {
             origin: NodeId(2),
-            position: Timestamp::from_ms(9),
+            origin_ts: Timestamp::from_ms(9),
             range: RangeId(4),
             admitted: CommitTimestamp { time: Timestamp::from_ms(1), node: NodeId(1) },
             keyspace: KeyspaceId(16),
@@ -161,9 +161,9 @@ mod tests {
             op: Op::Put { value: Bytes::from_static(b"v") },
             id,
             level: Level::Causal,
-            named: vec![],
+            removed_ids: vec![],
             extensions: vec![],
-            past,
+            deps,
         }
     }
 
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn the_write_time_of_a_delta_is_its_birth() {
-        assert!(delta().time().time < delta().position);
+        assert!(delta().time().time < delta().origin_ts);
         let log = CommitTimestamp { time: Timestamp::from_ms(5), node: NodeId(1) };
         assert!(WriteTime::of_log_write(log, 0) > delta().time(), "at equal times the log wins");
     }

@@ -51,7 +51,7 @@ pub enum EntryKind {
 pub struct Entry {
     /// Its commit timestamp, which places it in the total order. It is above that of every earlier entry in
     /// this log.
-    pub stamp: CommitTimestamp,
+    pub commit_ts: CommitTimestamp,
     /// The range it was proposed in.
     pub range: RangeId,
     /// The range's epoch when it was proposed.
@@ -90,7 +90,7 @@ pub struct Admission {
     /// The node.
     pub node: NodeId,
     /// The commit timestamp that admitted it.
-    pub stamp: CommitTimestamp,
+    pub commit_ts: CommitTimestamp,
 }
 
 /// Folds and operations, applied in this order in one batch.
@@ -114,12 +114,12 @@ pub struct Segment {
     /// The keys it covers.
     pub span: KeySpan,
     /// The deltas, in the order of their origin timestamps.
-    pub deltas: Vec<Carried>,
+    pub deltas: Vec<SegmentDelta>,
 }
 
 /// A delta in a segment.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Carried {
+pub enum SegmentDelta {
     /// The bytes of a [`Delta`](crate::Delta).
     Whole(Bytes),
     /// Its origin timestamp and the hash of its bytes. Reserved: no version writes or applies this.
@@ -141,11 +141,11 @@ pub struct Operation {
     /// The operation.
     pub op: Op,
     /// The ids of the live elements that it removes (sets, maps, flags, siblings).
-    pub named: Vec<OperationId>,
+    pub removed_ids: Vec<OperationId>,
     /// The local writes that must be folded before it, such as the session's own.
-    pub need: OriginTimestamps,
+    pub must_fold: OriginTimestamps,
     /// The session's dependency set.
-    pub past: Dependencies,
+    pub deps: Dependencies,
     /// For later versions (expiry, transaction, requested result). Must-understand: a replica stops at an
     /// entry with an extension that this version does not know.
     pub extensions: Vec<Extension>,
@@ -154,9 +154,9 @@ pub struct Operation {
 impl Segment {
     /// Its approximate size in bytes.
     pub fn size(&self) -> usize {
-        let size = |carried: &Carried| match carried {
-            Carried::Whole(bytes) => bytes.len(),
-            Carried::Stripped(..) => size_of::<(Timestamp, u64)>(),
+        let size = |carried: &SegmentDelta| match carried {
+            SegmentDelta::Whole(bytes) => bytes.len(),
+            SegmentDelta::Stripped(..) => size_of::<(Timestamp, u64)>(),
         };
         self.deltas.iter().map(size).sum()
     }
@@ -165,8 +165,8 @@ impl Segment {
 impl Operation {
     /// Its approximate size in bytes.
     pub fn size(&self) -> usize {
-        let named = self.named.len() * size_of::<OperationId>();
-        self.key.as_bytes().len() + self.op.traits().data_len + named
+        let removed_ids = self.removed_ids.len() * size_of::<OperationId>();
+        self.key.as_bytes().len() + self.op.traits().data_len + removed_ids
     }
 }
 
@@ -181,7 +181,7 @@ pub struct Extension {
 
 #[derive(Serialize, Deserialize)]
 struct Header {
-    stamp: CommitTimestamp,
+    commit_ts: CommitTimestamp,
     range: RangeId,
     epoch: Epoch,
     keyspace: KeyspaceId,
@@ -191,7 +191,7 @@ impl Entry {
     /// Encodes the entry for the log.
     pub fn encode(&self) -> Bytes {
         let header = Header {
-            stamp: self.stamp,
+            commit_ts: self.commit_ts,
             range: self.range,
             epoch: self.epoch,
             keyspace: self.keyspace,
@@ -241,7 +241,7 @@ impl Entry {
                 rest @ ..,
             ] => {
                 let (header, rest) = postcard::take_from_bytes::<Header>(rest).map_err(damaged)?;
-                let Header { stamp, range, epoch, keyspace } = header;
+                let Header { commit_ts, range, epoch, keyspace } = header;
                 let body = match *kind {
                     WRITE => Body::Write(codec::decode_to_end("log entry", rest)?),
                     SPLIT => Body::Split(codec::decode_to_end("log entry", rest)?),
@@ -258,7 +258,7 @@ impl Entry {
                         _ => Body::AdmitAgain(codec::decode_to_end("log entry", rest)?),
                     },
                 };
-                Ok(Self { stamp, range, epoch, keyspace, body })
+                Ok(Self { commit_ts, range, epoch, keyspace, body })
             }
             [VERSION, kind, ..] => Err(DecodeError::Kind(*kind)),
             [found, ..] => {
@@ -271,7 +271,7 @@ impl Entry {
     /// The entry to apply under the configuration at this log index. A split that was proposed under a
     /// different configuration becomes an empty write.
     #[must_use]
-    pub fn under(self, members_at: u64) -> Self {
+    pub fn for_membership(self, members_at: u64) -> Self {
         match &self.body {
             Body::Split(split) if split.members_at != members_at => {
                 Self { body: Body::Write(Write::default()), ..self }
@@ -307,10 +307,10 @@ impl Entry {
     }
 
     /// The commit timestamp of an encoded entry, without decoding the rest. A new leader's clock must be above it.
-    pub fn stamp_of(bytes: &[u8]) -> Option<CommitTimestamp> {
+    pub fn commit_ts_of(bytes: &[u8]) -> Option<CommitTimestamp> {
         match bytes {
             [VERSION, _, rest @ ..] => {
-                Some(postcard::take_from_bytes::<Header>(rest).ok()?.0.stamp)
+                Some(postcard::take_from_bytes::<Header>(rest).ok()?.0.commit_ts)
             }
             _ => None,
         }
@@ -337,13 +337,13 @@ mod tests {
             level: Level::Strict,
             key: Key::new(b"k").unwrap(),
             op: Op::Put { value: Bytes::from_static(b"v") },
-            named: vec![],
-            need: OriginTimestamps::default(),
-            past: Dependencies::default(),
+            removed_ids: vec![],
+            must_fold: OriginTimestamps::default(),
+            deps: Dependencies::default(),
             extensions: vec![],
         };
         Entry {
-            stamp: CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) },
+            commit_ts: CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) },
             range: RangeId(4),
             epoch: Epoch(1),
             keyspace: KeyspaceId(16),
@@ -356,9 +356,9 @@ mod tests {
     fn the_size_of_an_operation_includes_its_condition_and_removed_ids() {
         let Body::Write(Write { operations, .. }) = entry().body else { panic!("it writes") };
         let operation = &operations[0];
-        let of = |op, named| {
-            let named = vec![operation.id; named];
-            Operation { op, named, ..operation.clone() }
+        let of = |op, removed_ids| {
+            let removed_ids = vec![operation.id; removed_ids];
+            Operation { op, removed_ids, ..operation.clone() }
         };
         let value = |len| Bytes::from(vec![0; len]);
         let none = of(Op::Delete, 0).size();
@@ -374,7 +374,7 @@ mod tests {
     fn an_entry_decodes_to_itself_and_its_commit_timestamp_can_be_read_alone() {
         let bytes = entry().encode();
         assert_eq!(Entry::decode(&bytes), Ok(entry()));
-        assert_eq!(Entry::stamp_of(&bytes), Some(entry().stamp));
+        assert_eq!(Entry::commit_ts_of(&bytes), Some(entry().commit_ts));
     }
 
     /// The bytes on disk and on the wire. If they change, [`VERSION`] must change.
@@ -387,8 +387,8 @@ mod tests {
     /// The bytes of entries that change origins, like those of a write above.
     #[test]
     fn the_layouts_of_changes_of_origins_in_version_1_never_change() {
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(7), node: NodeId(2) };
-        let of = Admission { node: NodeId(3), stamp };
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(7), node: NodeId(2) };
+        let of = Admission { node: NodeId(3), commit_ts };
         let header = "8080801201040110";
         for (body, kind, rest) in [
             (Body::Admit(NodeId(3)), "02", "03"),
@@ -400,7 +400,7 @@ mod tests {
             let hex = hex::encode(entry.encode());
             assert_eq!(hex, format!("01{kind}{header}{rest}"));
             assert_eq!(Entry::decode(&entry.encode()), Ok(entry.clone()));
-            assert_eq!(Entry::stamp_of(&entry.encode()), Some(entry.stamp));
+            assert_eq!(Entry::commit_ts_of(&entry.encode()), Some(entry.commit_ts));
             assert!(Entry::decode(&[&entry.encode()[..], &[0]].concat()).is_err());
         }
     }
@@ -409,7 +409,7 @@ mod tests {
     #[test]
     fn the_layout_of_a_sweep_in_version_1_never_changes() {
         let mut stable = OriginTimestamps::default();
-        stable.raise(NodeId(2), Timestamp::from_ms(3));
+        stable.advance(NodeId(2), Timestamp::from_ms(3));
         let sweep = Sweep {
             span: KeySpan::new(b"a", Some(b"m")).unwrap(),
             ids_from: Some(Timestamp::from_ms(1)),
@@ -420,7 +420,7 @@ mod tests {
         let hex = hex::encode(sweep.encode());
         assert_eq!(hex, "010d8080801201040110016101016d0180808002801001028080800600");
         assert_eq!(Entry::decode(&sweep.encode()), Ok(sweep.clone()));
-        assert_eq!(Entry::stamp_of(&sweep.encode()), Some(sweep.stamp));
+        assert_eq!(Entry::commit_ts_of(&sweep.encode()), Some(sweep.commit_ts));
     }
 
     #[test]
@@ -430,7 +430,7 @@ mod tests {
         let hex = hex::encode(&bytes);
         assert_eq!(hex, "010e808080120104011001");
         assert_eq!(Entry::decode(&bytes), Ok(audit.clone()));
-        assert_eq!(Entry::stamp_of(&bytes), Some(audit.stamp));
+        assert_eq!(Entry::commit_ts_of(&bytes), Some(audit.commit_ts));
         assert_eq!(Entry::audit_of(&bytes), Ok(Some(Audit { format: 1 })));
         assert_eq!(Entry::audit_of(&entry().encode()), Ok(None));
     }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use latitude_probe::InjectedBug;
 use latitude_types::{KeySpan, NodeId, OriginTimestamps, Timestamp};
 
-use crate::entry::{Carried, Segment};
+use crate::entry::{Segment, SegmentDelta};
 use crate::meta::{Origin, OriginState};
 use crate::overlay::Overlay;
 
@@ -35,10 +35,10 @@ impl FoldCursor {
 
     /// The first of these origins that is neither folded nor proposed as far as required. A sealed or lost
     /// origin is required only up to its last origin timestamp.
-    pub fn behind(&self, origins: &[Origin], need: &OriginTimestamps) -> Option<NodeId> {
+    pub fn behind(&self, origins: &[Origin], must_fold: &OriginTimestamps) -> Option<NodeId> {
         let is_behind = |origin: &&Origin| {
             let proposed = self.proposed.get(&origin.node).copied().unwrap_or_default();
-            let needed = need.of(origin.node);
+            let needed = must_fold.of(origin.node);
             proposed.max(origin.folded) < origin.capped(needed)
         };
         origins.iter().find(is_behind).map(|origin| origin.node)
@@ -47,7 +47,7 @@ impl FoldCursor {
     /// Returns the next segments, beginning with a different origin each time, and advances the cursor.
     ///
     /// - `watermarks`: W of an origin in this range.
-    /// - `need`: fold at least up to here, with an empty segment if there are no deltas.
+    /// - `must_fold`: fold at least up to here, with an empty segment if there are no deltas.
     /// - `bytes_max`: the approximate limit: no delta is added once the segments have this size.
     pub fn next(
         &mut self,
@@ -55,7 +55,7 @@ impl FoldCursor {
         span: &KeySpan,
         overlay: &Overlay,
         watermarks: impl Fn(NodeId) -> Option<Timestamp>,
-        need: &OriginTimestamps,
+        must_fold: &OriginTimestamps,
         bytes_max: usize,
     ) -> Vec<Segment> {
         let mut segments = Vec::new();
@@ -80,13 +80,13 @@ impl FoldCursor {
             while let Some(delta) = held.next() {
                 let carried = delta.encode();
                 bytes += carried.len();
-                deltas.push(Carried::Whole(carried));
+                deltas.push(SegmentDelta::Whole(carried));
                 if bytes >= bytes_max && held.peek().is_some() {
-                    to = delta.position;
+                    to = delta.origin_ts;
                     break;
                 }
             }
-            if deltas.is_empty() && need.of(origin.node) <= from {
+            if deltas.is_empty() && must_fold.of(origin.node) <= from {
                 continue;
             }
             if !InjectedBug::FoldTwice.is_on() {
@@ -100,18 +100,18 @@ impl FoldCursor {
 
 /// Whether a base has folded each of these origins as far as required. A sealed or lost origin is required
 /// only up to its last origin timestamp.
-pub fn has_folded(origins: &[Origin], need: &OriginTimestamps) -> bool {
-    origins.iter().all(|origin| origin.folded >= origin.capped(need.of(origin.node)))
+pub fn has_folded(origins: &[Origin], must_fold: &OriginTimestamps) -> bool {
+    origins.iter().all(|origin| origin.folded >= origin.capped(must_fold.of(origin.node)))
 }
 
 /// The origins that were sealed or lost below the given origin timestamps, each with its last origin
 /// timestamp.
 pub fn capped<'a>(
     origins: &'a [Origin],
-    positions: &'a OriginTimestamps,
+    origin_timestamps: &'a OriginTimestamps,
 ) -> impl Iterator<Item = (NodeId, Timestamp)> + 'a {
     origins.iter().filter_map(|origin| {
-        let last = origin.last.filter(|last| positions.of(origin.node) > *last)?;
+        let last = origin.last.filter(|last| origin_timestamps.of(origin.node) > *last)?;
         Some((origin.node, last))
     })
 }

@@ -24,12 +24,12 @@ struct Register {
     owner: u64,
     key: Vec<u8>,
     version: WriteTime,
-    past: Dependencies,
+    deps: Dependencies,
 }
 
 /// The table of a node. It takes no memory before the first fold.
 #[derive(Default)]
-pub struct RecentTable {
+pub struct FoldCacheTable {
     buckets: OnceLock<Box<[Mutex<Bucket>]>>,
     owners: AtomicU64,
 }
@@ -38,14 +38,14 @@ pub struct RecentTable {
 ///
 /// HAZARD: every write to the replica's base must go through a [`Staged`](crate::Staged) that has this cache,
 /// and must then be stored. After any other change, such as a snapshot, the replica needs a new cache.
-pub struct Recent {
-    table: Arc<RecentTable>,
+pub struct FoldCache {
+    table: Arc<FoldCacheTable>,
     owner: u64,
 }
 
-impl Recent {
+impl FoldCache {
     /// Creates an empty cache in `table`.
-    pub fn new(table: &Arc<RecentTable>) -> Self {
+    pub fn new(table: &Arc<FoldCacheTable>) -> Self {
         Self { table: Arc::clone(table), owner: table.owners.fetch_add(1, Ordering::Relaxed) }
     }
 
@@ -55,16 +55,16 @@ impl Recent {
         let (_, found) = bucket(buckets, hash).iter_mut().find_map(|slot| {
             slot.take_if(|(of, found)| *of == hash && found.owner == self.owner && found.key == key)
         })?;
-        Some((found.version, found.past))
+        Some((found.version, found.deps))
     }
 
     /// Caches a row that has just been [taken](Self::take).
-    pub(crate) fn insert(&self, key: &[u8], version: WriteTime, past: &Dependencies) {
-        if key.len() + past.size() <= BYTES_MAX {
+    pub(crate) fn insert(&self, key: &[u8], version: WriteTime, deps: &Dependencies) {
+        if key.len() + deps.size() <= BYTES_MAX {
             let buckets =
                 self.table.buckets.get_or_init(|| (0..BUCKETS).map(|_| Mutex::default()).collect());
             let register =
-                Register { owner: self.owner, key: key.to_vec(), version, past: past.clone() };
+                Register { owner: self.owner, key: key.to_vec(), version, deps: deps.clone() };
             let hash = xxh3_64(key);
             let mut bucket = bucket(buckets, hash);
             let free = bucket.iter().position(Option::is_none).unwrap_or(WAYS - 1);
@@ -101,11 +101,11 @@ mod tests {
 
     /// Folds a write that was born at `ms`, and has a dependency of its own.
     fn fold(ms: u8, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
-        let (birth, mut past) = (Timestamp::from_ms(ms.into()), Dependencies::default());
-        past.seen.raise(NodeId(ms.into()), birth);
+        let (birth, mut deps) = (Timestamp::from_ms(ms.into()), Dependencies::default());
+        deps.seen.advance(NodeId(ms.into()), birth);
         let delta = Delta {
             origin: NodeId(1),
-            position: birth,
+            origin_ts: birth,
             range: RangeId(4),
             admitted: CommitTimestamp::ZERO,
             keyspace: KEYSPACE,
@@ -118,11 +118,11 @@ mod tests {
                 kind: OperationKind::Local,
             },
             level: Level::Causal,
-            named: vec![],
+            removed_ids: vec![],
             extensions: vec![],
-            past,
+            deps,
         };
-        let at = WritePosition { stamp: CommitTimestamp::ZERO, ordinal: FOLDED };
+        let at = WritePosition { commit_ts: CommitTimestamp::ZERO, ordinal: FOLDED };
         MergeContext { keyspace: KEYSPACE, value_type: ValueType::Register, at }
             .fold(&delta, staged)
     }
@@ -130,23 +130,23 @@ mod tests {
     #[test]
     fn a_fold_that_wins_reads_no_row_unless_the_replica_is_new() {
         let (engine, table) = (MemoryEngine::open(&MemoryDisk::new()).unwrap(), Arc::default());
-        let cache = Recent::new(&table);
-        fold(1, &mut Staged::new(&engine).with(&cache)).unwrap();
+        let cache = FoldCache::new(&table);
+        fold(1, &mut Staged::new(&engine).with_cache(&cache)).unwrap();
         let mut damage = Staged::new(&engine);
         damage.put(row_key(), "unreadable");
         engine.write(damage.into_batch()).unwrap();
-        fold(2, &mut Staged::new(&engine).with(&cache)).unwrap();
-        fold(3, &mut Staged::new(&engine).with(&Recent::new(&table))).unwrap_err();
+        fold(2, &mut Staged::new(&engine).with_cache(&cache)).unwrap();
+        fold(3, &mut Staged::new(&engine).with_cache(&FoldCache::new(&table))).unwrap_err();
     }
 
     #[test]
     fn keys_rarely_evict_each_other() {
-        let cache = Recent::new(&Arc::default());
+        let cache = FoldCache::new(&Arc::default());
         let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
-        fold(1, &mut Staged::new(&engine).with(&cache)).unwrap();
-        let (version, past) = cache.take(&row_key()).unwrap();
+        fold(1, &mut Staged::new(&engine).with_cache(&cache)).unwrap();
+        let (version, deps) = cache.take(&row_key()).unwrap();
         let keys = || (0..10_000u32).map(u32::to_be_bytes);
-        keys().for_each(|key| cache.insert(&key, version, &past));
+        keys().for_each(|key| cache.insert(&key, version, &deps));
         assert!(keys().filter_map(|key| cache.take(&key)).count() > 9_950);
         assert_eq!(keys().filter_map(|key| cache.take(&key)).count(), 0);
     }
@@ -155,10 +155,10 @@ mod tests {
         #[test]
         fn rows_are_the_same_with_and_without_the_cache(steps in prop::collection::vec(0u8..12, 0..40)) {
             let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
-            let cache = Recent::new(&Arc::default());
+            let cache = FoldCache::new(&Arc::default());
             let mut other = Staged::new(&engine);
             fold(7, &mut other).unwrap();
-            let mut both = [Staged::new(&engine), Staged::new(&engine).with(&cache)];
+            let mut both = [Staged::new(&engine), Staged::new(&engine).with_cache(&cache)];
             for step in steps {
                 for staged in &mut both {
                     match step {

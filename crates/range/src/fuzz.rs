@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::codec;
 use crate::{
-    Admission, Audit, Body, Carried, Delta, Entry, IdTable, Operation, Range, RangeMeta, Reader,
-    Segment, Staged, Sweep, ValueRow, Write,
+    Admission, Audit, Body, Delta, Entry, IdTable, Operation, Range, RangeMeta, Reader, Segment,
+    SegmentDelta, Staged, Sweep, ValueRow, Write,
 };
 
 const RANGE: RangeId = RangeId(4);
@@ -23,7 +23,7 @@ const KEYSPACE: KeyspaceId = KeyspaceId(16);
 /// The node whose local writes are folded.
 const ORIGIN: NodeId = NodeId(2);
 
-fn stamp(ms: u64) -> CommitTimestamp {
+fn commit_ts(ms: u64) -> CommitTimestamp {
     CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
 }
 
@@ -31,17 +31,17 @@ fn id(sequence: u64, kind: OperationKind) -> OperationId {
     OperationId { birth: Timestamp::from_ms(5), client: ClientId([7; 16]), sequence, kind }
 }
 
-fn past() -> Dependencies {
-    let mut past = Dependencies::default();
-    past.add_log(RANGE, Epoch(1), stamp(3));
-    past.seen.raise(ORIGIN, Timestamp::from_ms(4));
-    past
+fn deps() -> Dependencies {
+    let mut deps = Dependencies::default();
+    deps.add_log(RANGE, Epoch(1), commit_ts(3));
+    deps.seen.advance(ORIGIN, Timestamp::from_ms(4));
+    deps
 }
 
 /// One operation of each kind.
 fn ops() -> Vec<Op> {
     let (name, value) = (Bytes::from_static(b"f"), Bytes::from_static(b"v"));
-    let version = WriteTime::of_log_write(stamp(10), 0);
+    let version = WriteTime::of_log_write(commit_ts(10), 0);
     let compare = |expected| Op::CompareAndSet { expected, new_value: Some(value.clone()) };
     vec![
         Op::Put { value: value.clone() },
@@ -68,9 +68,9 @@ pub(crate) fn operation(sequence: u64, op: Op) -> Operation {
         level: Level::Strict,
         key: Key::new(b"k").unwrap(),
         op,
-        named: vec![id(sequence - 1, OperationKind::Log)],
-        need: OriginTimestamps::default(),
-        past: past(),
+        removed_ids: vec![id(sequence - 1, OperationKind::Log)],
+        must_fold: OriginTimestamps::default(),
+        deps: deps(),
         extensions: vec![],
     }
 }
@@ -78,22 +78,22 @@ pub(crate) fn operation(sequence: u64, op: Op) -> Operation {
 pub(crate) fn delta(sequence: u64, op: Op) -> Delta {
     Delta {
         origin: ORIGIN,
-        position: Timestamp::from_ms(20 + sequence),
+        origin_ts: Timestamp::from_ms(20 + sequence),
         range: RANGE,
-        admitted: stamp(9),
+        admitted: commit_ts(9),
         keyspace: KEYSPACE,
         key: Key::new(b"k").unwrap(),
         op,
         id: id(sequence, OperationKind::Local),
         level: Level::Causal,
-        named: vec![id(sequence - 1, OperationKind::Local)],
+        removed_ids: vec![id(sequence - 1, OperationKind::Local)],
         extensions: vec![],
-        past: past(),
+        deps: deps(),
     }
 }
 
 pub(crate) fn entry(ms: u64, body: Body) -> Entry {
-    Entry { stamp: stamp(ms), range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body }
+    Entry { commit_ts: commit_ts(ms), range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body }
 }
 
 fn write(operations: Vec<Operation>) -> Body {
@@ -102,7 +102,7 @@ fn write(operations: Vec<Operation>) -> Body {
 
 /// Every kind of entry, with commit timestamps above those of [`written`].
 fn entries() -> Vec<Entry> {
-    let deltas = (1..).zip(ops()).map(|(at, op)| Carried::Whole(delta(at, op).encode()));
+    let deltas = (1..).zip(ops()).map(|(at, op)| SegmentDelta::Whole(delta(at, op).encode()));
     let segment = Segment {
         origin: ORIGIN,
         from: Timestamp::from_ms(9),
@@ -114,9 +114,9 @@ fn entries() -> Vec<Entry> {
         span: KeySpan::all(),
         ids_from: Some(Timestamp::from_ms(1)),
         work_max: 100,
-        stable: past().seen,
+        stable: deps().seen,
     };
-    let of = Admission { node: ORIGIN, stamp: stamp(9) };
+    let of = Admission { node: ORIGIN, commit_ts: commit_ts(9) };
     let mut bodies: Vec<_> = ops().into_iter().map(|op| write(vec![operation(50, op)])).collect();
     bodies.extend([
         Body::Write(Write { segments: vec![segment], operations: vec![] }),
@@ -165,7 +165,7 @@ fn entries_of_a_log() {
     fuzz(entries().iter().map(Entry::encode), |bytes| {
         let Ok(entry) = Entry::decode(bytes) else { return false };
         assert_eq!(Entry::decode(&entry.encode()), Ok(entry.clone()));
-        assert_eq!(Entry::stamp_of(bytes), Some(entry.stamp));
+        assert_eq!(Entry::commit_ts_of(bytes), Some(entry.commit_ts));
         for value_type in ValueType::ALL {
             let (engine, mut range) = written(value_type);
             if !apply(&engine, &mut range, &entry) {
@@ -202,7 +202,7 @@ fn rows() -> Vec<Vec<u8>> {
         name: Bytes::from_static(name.as_bytes()),
         value: Bytes::from_static(b"v"),
     };
-    let place = WritePosition { stamp: stamp(9), ordinal: 1 };
+    let place = WritePosition { commit_ts: commit_ts(9), ordinal: 1 };
     let contents = [
         Content::Deleted,
         Content::Plain(Bytes::from_static(b"v")),
@@ -210,12 +210,12 @@ fn rows() -> Vec<Vec<u8>> {
         Content::Counter(-7),
     ];
     let row = |content| ValueRow {
-        stamp: stamp(9),
+        commit_ts: commit_ts(9),
         ordinal: 2,
-        version: WriteTime::of_log_write(stamp(9), 2),
+        version: WriteTime::of_log_write(commit_ts(9), 2),
         content,
         extensions: vec![],
-        past: past(),
+        deps: deps(),
     };
     let mut rows: Vec<_> = contents.into_iter().map(|content| row(content).encode()).collect();
     let (engine, range) = written(ValueType::Register);

@@ -23,7 +23,7 @@ use latitude_types::{ClientId, OPERATION_ID_LIFETIME, OperationId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
-use crate::range::Done;
+use crate::range::WriteResult;
 
 const VERSION: u8 = 1;
 
@@ -65,7 +65,7 @@ fn expires_at(birth: Timestamp) -> Timestamp {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StoredResult {
     /// The result of the write.
-    pub done: Done,
+    pub done: WriteResult,
 }
 
 /// The state of an id.
@@ -180,8 +180,10 @@ mod tests {
     }
 
     fn answer(ms: u64) -> StoredResult {
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
-        StoredResult { done: Done::Written { version: WriteTime::of_log_write(stamp, 0) } }
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+        StoredResult {
+            done: WriteResult::Written { version: WriteTime::of_log_write(commit_ts, 0) },
+        }
     }
 
     #[test]
@@ -242,7 +244,7 @@ mod tests {
     fn the_layout_of_version_1_never_changes() {
         let mut ids = IdTable::default();
         ids.record(&id(1, 3, 5), 2, answer(9));
-        ids.record(&id(1, 4, 6), 2, StoredResult { done: Done::Mismatch { found: None } });
+        ids.record(&id(1, 4, 6), 2, StoredResult { done: WriteResult::Mismatch { found: None } });
         let (_, row) = ids.take_dirty(Timestamp::from_ms(9)).next().unwrap();
         let hex = hex::encode(row.unwrap());
         assert_eq!(hex, "01028080800c02038080800a0080808012010100048080800c0100");

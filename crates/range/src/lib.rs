@@ -43,21 +43,23 @@ mod thin;
 pub use audit::{AUDIT_FORMAT, Audit, Audited, Auditor, differing};
 pub use codec::{DecodeError, encode_between};
 pub use delta::Delta;
-pub use entry::{Admission, Body, Carried, Entry, EntryKind, Extension, Operation, Segment, Write};
+pub use entry::{
+    Admission, Body, Entry, EntryKind, Extension, Operation, Segment, SegmentDelta, Write,
+};
 pub use fold::{FoldCursor, capped, has_folded};
-pub use fold_cache::{Recent, RecentTable};
+pub use fold_cache::{FoldCache, FoldCacheTable};
 pub use ids::{IdTable, Lookup, StoredResult};
 pub use image::{ImageChecksum, image_spans};
 pub use latitude_crdt::{
     Content, Element, Expected, Op, OpError, Returns, Sibling, Traits, Value, ValueType,
 };
 pub use meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
-pub use overlay::{Overlay, Shown, Unfolded};
-pub use range::{Applied, ApplyError, Done, Range, Refusal, Reply};
+pub use overlay::{Overlay, Unfolded, VisibleDeltas};
+pub use range::{Applied, ApplyError, Range, Refusal, Reply, WriteResult};
 pub use reader::{Page, Reader, ScanRequest, ScanRow};
 pub use row::{FOLDED, ValueRow};
 pub use split::Split;
 pub use staged::Staged;
-pub use sweep::{Looked, Remaining, Sweep};
-pub use sweep_cursor::{SweepCursor, Sweeping};
-pub use thin::NamedEntry;
+pub use sweep::{Remaining, Sweep, SweepPlan};
+pub use sweep_cursor::{SweepCursor, SweepStep};
+pub use thin::ThinEntry;

@@ -12,7 +12,7 @@ use crate::codec::DecodeError;
 use crate::delta::Delta;
 use crate::entry::Operation;
 use crate::id_rows::StagedIds;
-use crate::range::{ApplyError, Done, Refusal};
+use crate::range::{ApplyError, Refusal, WriteResult};
 use crate::row::ValueRow;
 use crate::staged::Staged;
 
@@ -29,9 +29,9 @@ enum Merged {
     /// The key's new row.
     Into(ValueRow),
     /// The condition did not hold. Carries the dependencies of the value that was found.
-    Mismatch { found: Option<WriteTime>, past: Dependencies },
+    Mismatch { found: Option<WriteTime>, deps: Dependencies },
     /// The sum would have been out of bounds. Carries the dependencies of the value that was found.
-    OutOfBounds { found: i64, past: Dependencies },
+    OutOfBounds { found: i64, deps: Dependencies },
     /// The key is full.
     Full,
 }
@@ -43,25 +43,25 @@ impl MergeContext {
         &self,
         operation: &Operation,
         staged: &mut Staged<'_>,
-    ) -> Result<Result<(Done, Dependencies), Refusal>, ApplyError> {
-        let Operation { id, key, op, named, past, .. } = operation;
-        let write = Write::log(id, self.at, op, named);
-        Ok(Ok(match self.merge(key, &write, past, staged)? {
+    ) -> Result<Result<(WriteResult, Dependencies), Refusal>, ApplyError> {
+        let Operation { id, key, op, removed_ids, deps, .. } = operation;
+        let write = Write::log(id, self.at, op, removed_ids);
+        Ok(Ok(match self.merge(key, &write, deps, staged)? {
             Merged::Full => return Ok(Err(Refusal::Full)),
-            Merged::Mismatch { found, past } => (Done::Mismatch { found }, past),
-            Merged::OutOfBounds { found, past } => (Done::OutOfBounds { found }, past),
+            Merged::Mismatch { found, deps } => (WriteResult::Mismatch { found }, deps),
+            Merged::OutOfBounds { found, deps } => (WriteResult::OutOfBounds { found }, deps),
             Merged::Into(row) => match op.traits().returns {
                 Returns::Sum => {
                     let sum = match row.read(self.value_type) {
                         Value::Counter(sum) => sum.unwrap_or_default(),
                         _ => 0,
                     };
-                    (Done::Added { version: row.version, sum }, row.past)
+                    (WriteResult::Added { version: row.version, sum }, row.deps)
                 }
                 // A client whose condition held has learnt the previous value.
-                Returns::Comparison => (Done::Written { version: row.version }, row.past),
+                Returns::Comparison => (WriteResult::Written { version: row.version }, row.deps),
                 Returns::Version => {
-                    (Done::Written { version: row.version }, Dependencies::default())
+                    (WriteResult::Written { version: row.version }, Dependencies::default())
                 }
             },
         }))
@@ -81,7 +81,7 @@ impl MergeContext {
             id.sequence += u64::from(delta.origin.0) << 32;
             write.id = &id;
         }
-        self.merge(&delta.key, &write, &delta.past, staged)?;
+        self.merge(&delta.key, &write, &delta.deps, staged)?;
         Ok(())
     }
 
@@ -112,7 +112,7 @@ impl MergeContext {
         &self,
         key: &Key,
         write: &Write<'_>,
-        past: &Dependencies,
+        deps: &Dependencies,
         staged: &mut Staged<'_>,
     ) -> Result<Merged, ApplyError> {
         let row_key = key::base::value_key(self.keyspace, key);
@@ -128,23 +128,25 @@ impl MergeContext {
         };
         // Moved, not cloned: a set may be large.
         let (mut state, found) = match found {
-            None => (State::default(), superseded.map(|(_, past)| past)),
-            Some(ValueRow { version, content, past, .. }) => {
-                (State { version: Some(version), content }, Some(past))
+            None => (State::default(), superseded.map(|(_, deps)| deps)),
+            Some(ValueRow { version, content, deps, .. }) => {
+                (State { version: Some(version), content }, Some(deps))
             }
         };
         // A local write was already accepted, so it is folded in any case.
-        if write.logged.is_some() && !state.has_room_for(self.value_type, write.op, write.named) {
+        if write.logged.is_some()
+            && !state.has_room_for(self.value_type, write.op, write.removed_ids)
+        {
             return Ok(Merged::Full);
         }
         let mut ids = StagedIds { staged, keyspace: self.keyspace, key };
         let outcome = state.merge(self.value_type, write, &mut ids).map_err(into_apply_error)?;
         match outcome {
             Outcome::Mismatch { found: version } => {
-                return Ok(Merged::Mismatch { found: version, past: found.unwrap_or_default() });
+                return Ok(Merged::Mismatch { found: version, deps: found.unwrap_or_default() });
             }
             Outcome::OutOfBounds { found: sum } => {
-                return Ok(Merged::OutOfBounds { found: sum, past: found.unwrap_or_default() });
+                return Ok(Merged::OutOfBounds { found: sum, deps: found.unwrap_or_default() });
             }
             Outcome::Applied { .. } | Outcome::Duplicate => {}
         }
@@ -157,25 +159,25 @@ impl MergeContext {
             }
             elements.dedup_by(|a, b| folded(a) && folded(b) && a.name == b.name);
         }
-        let mut merged_deps = past.clone();
+        let mut merged_deps = deps.clone();
         if let Some(found) = found {
             merged_deps.join(&found);
         }
         let row = ValueRow {
-            stamp: self.at.stamp,
+            commit_ts: self.at.commit_ts,
             ordinal: self.at.ordinal,
             // The state has a version from the first write on.
             version: state.version.unwrap_or_else(|| write.time()),
             content: state.content,
             extensions: Vec::new(),
-            past: merged_deps,
+            deps: merged_deps,
         };
         match row.content == Content::Deleted && InjectedBug::TombstoneEarly.is_on() {
             true => staged.delete(row_key),
             false => {
                 staged.put(row_key.clone(), row.encode());
                 if let Some(cache) = cache {
-                    cache.insert(&row_key, row.version, &row.past);
+                    cache.insert(&row_key, row.version, &row.deps);
                 }
             }
         }

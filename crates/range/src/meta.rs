@@ -32,7 +32,7 @@ pub struct RangeMeta {
     /// Whether local writes are permanently excluded.
     pub log_only: bool,
     /// The commit timestamp of the last entry applied; [`CommitTimestamp::ZERO`] before the first.
-    pub last_stamp: CommitTimestamp,
+    pub last_commit_ts: CommitTimestamp,
     /// The commit timestamp of the split that created the range. Every entry of the range is above it.
     pub floor: CommitTimestamp,
     /// Never set. Stored metadata has a byte for it.
@@ -40,9 +40,9 @@ pub struct RangeMeta {
     /// The nodes that accept local writes, and how far each is folded.
     pub origins: Vec<Origin>,
     /// The largest commit timestamp of a dropped tombstone.
-    pub gc_stamp: CommitTimestamp,
+    pub gc_commit_ts: CommitTimestamp,
     /// The dependencies of the dropped tombstones.
-    pub gc_past: Dependencies,
+    pub gc_deps: Dependencies,
     /// Determines which entry kinds may be proposed.
     pub feature_level: u32,
 }
@@ -78,11 +78,11 @@ pub enum OriginState {
 impl Origin {
     /// The origin's current admission.
     pub fn admission(&self) -> Admission {
-        Admission { node: self.node, stamp: self.admitted }
+        Admission { node: self.node, commit_ts: self.admitted }
     }
 
     /// The commit timestamp that admitted it, and its state.
-    pub fn stands(&self) -> (CommitTimestamp, OriginState) {
+    pub fn admitted_and_state(&self) -> (CommitTimestamp, OriginState) {
         (self.admitted, self.state)
     }
 
@@ -109,12 +109,12 @@ impl RangeMeta {
             value_type: ValueType::Register,
             value_len_max,
             log_only,
-            last_stamp: CommitTimestamp::ZERO,
+            last_commit_ts: CommitTimestamp::ZERO,
             floor: CommitTimestamp::ZERO,
             freeze: None,
             origins: Vec::new(),
-            gc_stamp: CommitTimestamp::ZERO,
-            gc_past: Dependencies::default(),
+            gc_commit_ts: CommitTimestamp::ZERO,
+            gc_deps: Dependencies::default(),
             feature_level: FEATURE_LEVEL,
         }
     }
@@ -149,7 +149,7 @@ mod tests {
     fn the_layout_of_version_1_never_changes() {
         let span = KeySpan::new(b"a", Some(b"m")).unwrap();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
-        meta.last_stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+        meta.last_commit_ts = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
         let hex = hex::encode(meta.encode());
         assert_eq!(hex, "01040110016101016d008008008080801201000000000000000000000001");
     }

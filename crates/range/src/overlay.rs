@@ -31,9 +31,9 @@ pub type Unfolded = BTreeMap<NodeId, (usize, Timestamp)>;
 
 /// The deltas that a read merges with the base.
 #[derive(Clone, Debug, Default)]
-pub struct Shown(BTreeMap<Key, Vec<Arc<Delta>>>);
+pub struct VisibleDeltas(BTreeMap<Key, Vec<Arc<Delta>>>);
 
-impl Shown {
+impl VisibleDeltas {
     /// The deltas of one key.
     pub(crate) fn of_key(&self, key: &Key) -> &[Arc<Delta>] {
         self.0.get(key).map_or(&[], Vec::as_slice)
@@ -56,7 +56,7 @@ impl Shown {
         for delta in self.of_key(key).iter().filter(|delta| !is_folded(delta, origins)) {
             let (count, highest) = into.entry(delta.origin).or_insert((0, Timestamp::ZERO));
             *count += 1;
-            *highest = delta.position.max(*highest);
+            *highest = delta.origin_ts.max(*highest);
         }
     }
 }
@@ -66,7 +66,7 @@ pub(crate) fn is_folded(delta: &Delta, origins: &[Origin]) -> bool {
     origins
         .iter()
         .find(|origin| origin.node == delta.origin)
-        .is_none_or(|origin| delta.position <= origin.folded)
+        .is_none_or(|origin| delta.origin_ts <= origin.folded)
 }
 
 /// The deltas of one origin.
@@ -80,10 +80,10 @@ struct Held {
 
 impl Held {
     /// The number of deltas up to an origin timestamp.
-    fn count_up_to(&self, position: Timestamp) -> usize {
+    fn count_up_to(&self, origin_ts: Timestamp) -> usize {
         match self.deltas.back() {
-            Some(last) if last.position <= position => self.deltas.len(),
-            _ => self.deltas.partition_point(|delta| delta.position <= position),
+            Some(last) if last.origin_ts <= origin_ts => self.deltas.len(),
+            _ => self.deltas.partition_point(|delta| delta.origin_ts <= origin_ts),
         }
     }
 
@@ -99,12 +99,12 @@ struct ByKey(BTreeMap<Key, BTreeMap<(NodeId, Timestamp), Arc<Delta>>>);
 impl ByKey {
     fn insert(&mut self, delta: &Arc<Delta>) {
         let of_key = self.0.entry(delta.key.clone()).or_default();
-        of_key.insert((delta.origin, delta.position), Arc::clone(delta));
+        of_key.insert((delta.origin, delta.origin_ts), Arc::clone(delta));
     }
 
     fn remove(&mut self, delta: &Delta) {
         if let Entry::Occupied(mut of_key) = self.0.entry(delta.key.clone()) {
-            of_key.get_mut().remove(&(delta.origin, delta.position));
+            of_key.get_mut().remove(&(delta.origin, delta.origin_ts));
             if of_key.get().is_empty() {
                 of_key.remove();
             }
@@ -129,8 +129,8 @@ impl Overlay {
     /// Adds a delta. Returns `false` if the overlay has it already.
     pub fn insert(&mut self, delta: Arc<Delta>) -> bool {
         let held = self.by_origin.entry(delta.origin).or_default();
-        let at = held.count_up_to(delta.position);
-        if at > 0 && held.deltas[at - 1].position == delta.position {
+        let at = held.count_up_to(delta.origin_ts);
+        if at > 0 && held.deltas[at - 1].origin_ts == delta.origin_ts {
             return false;
         }
         self.bytes += delta.size();
@@ -177,7 +177,7 @@ impl Overlay {
     /// Removes the deltas of an origin that the range's log has removed. The base has all of them.
     pub fn remove_origin(&mut self, node: NodeId) {
         if let Some(last) = self.by_origin.get(&node).and_then(|held| held.deltas.back()) {
-            self.drop_up_to(node, last.position);
+            self.drop_up_to(node, last.origin_ts);
         }
     }
 
@@ -209,38 +209,38 @@ impl Overlay {
 
     /// The origin timestamp of the first delta of an origin.
     pub fn first_of(&self, origin: NodeId) -> Option<Timestamp> {
-        Some(self.by_origin.get(&origin)?.deltas.front()?.position)
+        Some(self.by_origin.get(&origin)?.deltas.front()?.origin_ts)
     }
 
     /// The visible deltas of these keys: those of each origin up to the origin timestamp that `limit`
     /// returns.
-    pub fn shown(&self, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> Shown {
+    pub fn visible(&self, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> VisibleDeltas {
         // Most reads have one key.
         let keys = self.by_key.0.range::<[u8], _>((
             Bound::Included(span.start()),
             span.end().map_or(Bound::Unbounded, Bound::Excluded),
         ));
-        let mut shown = BTreeMap::new();
+        let mut visible = BTreeMap::new();
         for (key, deltas) in keys {
             let deltas: Vec<_> = deltas
                 .values()
-                .filter(|delta| delta.position <= limit(delta.origin))
+                .filter(|delta| delta.origin_ts <= limit(delta.origin))
                 .cloned()
                 .collect();
             if !deltas.is_empty() {
-                shown.insert(key.clone(), deltas);
+                visible.insert(key.clone(), deltas);
             }
         }
         for (origin, held) in &self.by_origin {
             for delta in held.unindexed().filter(|delta| span.contains(delta.key.as_bytes())) {
-                if delta.position <= limit(*origin) {
-                    let of_key: &mut Vec<_> = shown.entry(delta.key.clone()).or_default();
+                if delta.origin_ts <= limit(*origin) {
+                    let of_key: &mut Vec<_> = visible.entry(delta.key.clone()).or_default();
                     let at = of_key.partition_point(|other| other.origin <= *origin);
                     of_key.insert(at, Arc::clone(delta));
                 }
             }
         }
-        Shown(shown)
+        VisibleDeltas(visible)
     }
 
     /// Whether the overlay proves that an origin has no delta in (`from`, `to`]. It proves nothing about
@@ -264,7 +264,7 @@ impl Overlay {
     /// Each origin with deltas: their number, and the first origin timestamp.
     pub fn origins(&self) -> impl Iterator<Item = (NodeId, usize, Timestamp)> {
         self.by_origin.iter().filter_map(|(origin, Held { deltas, .. })| {
-            Some((*origin, deltas.len(), deltas.front()?.position))
+            Some((*origin, deltas.len(), deltas.front()?.origin_ts))
         })
     }
 
@@ -294,22 +294,22 @@ mod tests {
 
     use super::*;
 
-    fn delta(origin: u32, position: u64, key: u8) -> Arc<Delta> {
-        let position = Timestamp(position);
+    fn delta(origin: u32, origin_ts: u64, key: u8) -> Arc<Delta> {
+        let origin_ts = Timestamp(origin_ts);
         let (client, kind) = (ClientId([1; 16]), OperationKind::Local);
         Arc::new(Delta {
             origin: NodeId(origin),
-            position,
+            origin_ts,
             range: RangeId(4),
             admitted: CommitTimestamp::ZERO,
             keyspace: KeyspaceId(16),
             key: Key::new(&[key]).unwrap(),
             op: Op::Delete,
-            id: OperationId { birth: position, client, sequence: origin.into(), kind },
+            id: OperationId { birth: origin_ts, client, sequence: origin.into(), kind },
             level: Level::Causal,
-            named: vec![],
+            removed_ids: vec![],
             extensions: vec![],
-            past: Dependencies::default(),
+            deps: Dependencies::default(),
         })
     }
 
@@ -320,8 +320,8 @@ mod tests {
         let count = UNINDEXED_MAX + 3;
         (1..=count).for_each(|at| assert!(overlay.insert(delta(1, at as u64, 0))));
         assert_eq!(indexed(&overlay), 3);
-        let shown = overlay.shown(&KeySpan::all(), |_| Timestamp::MAX);
-        assert!(shown.0.values().flatten().map(|delta| delta.position.0).eq(1..=count as u64));
+        let visible = overlay.visible(&KeySpan::all(), |_| Timestamp::MAX);
+        assert!(visible.0.values().flatten().map(|delta| delta.origin_ts.0).eq(1..=count as u64));
         overlay.drop_up_to(NodeId(1), Timestamp(5));
         assert_eq!(indexed(&overlay), 0);
         overlay.index();
@@ -334,13 +334,13 @@ mod tests {
             steps in prop::collection::vec((0u8..12, 1u32..4, 1u64..20, 0u8..4), 0..80),
         ) {
             let (mut overlay, mut map) = (Overlay::default(), BTreeMap::new());
-            for (step, origin, position, key) in steps {
-                let (node, at) = (NodeId(origin), Timestamp(position));
+            for (step, origin, origin_ts, key) in steps {
+                let (node, at) = (NodeId(origin), Timestamp(origin_ts));
                 match step {
                     0 | 1 => overlay.index(),
                     2 => {
                         overlay.drop_up_to(node, at);
-                        map.retain(|(of, position), _| *of != node || *position > at);
+                        map.retain(|(of, origin_ts), _| *of != node || *origin_ts > at);
                     }
                     3 => {
                         let before = map.len();
@@ -348,7 +348,7 @@ mod tests {
                         prop_assert_eq!(overlay.split_off(&[key]).len(), before - map.len());
                     }
                     _ => {
-                        let delta = delta(origin, position, key);
+                        let delta = delta(origin, origin_ts, key);
                         let is_new = !map.contains_key(&(node, at));
                         prop_assert_eq!(overlay.insert(Arc::clone(&delta)), is_new);
                         map.entry((node, at)).or_insert(delta);
@@ -356,11 +356,11 @@ mod tests {
                 }
                 for span in [KeySpan::all(), KeySpan::of_key(&Key::new(&[key]).unwrap())] {
                     let mut expected: BTreeMap<_, Vec<_>> = BTreeMap::new();
-                    for delta in map.values().filter(|delta| delta.position <= at) {
+                    for delta in map.values().filter(|delta| delta.origin_ts <= at) {
                         expected.entry(delta.key.clone()).or_default().push(Arc::clone(delta));
                     }
                     expected.retain(|key, _| span.contains(key.as_bytes()));
-                    prop_assert_eq!(overlay.shown(&span, |_| at).0, expected);
+                    prop_assert_eq!(overlay.visible(&span, |_| at).0, expected);
                 }
                 let later = map.range((node, at.next())..(node, Timestamp::MAX));
                 let later = later.map(|(_, delta)| delta);

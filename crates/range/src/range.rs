@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::DecodeError;
 use crate::delta::Delta;
-use crate::entry::{Admission, Body, Carried, Entry, Operation, Segment};
+use crate::entry::{Admission, Body, Entry, Operation, Segment, SegmentDelta};
 use crate::fold::has_folded;
 use crate::ids::{IdTable, Lookup, StoredResult};
 use crate::merge::MergeContext;
@@ -47,18 +47,18 @@ pub struct Applied {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply {
     /// Its result, or the reason why it had no effect.
-    pub result: Result<Done, Refusal>,
+    pub result: Result<WriteResult, Refusal>,
     /// Whether the id was known, so that `result` is the result of the first copy.
     pub duplicate: bool,
     /// The dependencies of the previous value, if `result` reveals it. They are not stored for later copies.
-    pub follows: Dependencies,
+    pub deps: Dependencies,
 }
 
 /// The result of a log write.
 ///
 /// The order of the variants is part of the stored format: add new ones at the end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Done {
+pub enum WriteResult {
     /// The key was written or deleted.
     Written {
         /// The new version.
@@ -208,8 +208,8 @@ impl Range {
     }
 
     /// The commit timestamp of the last entry applied.
-    pub fn last_stamp(&self) -> CommitTimestamp {
-        self.meta.last_stamp
+    pub fn last_commit_ts(&self) -> CommitTimestamp {
+        self.meta.last_commit_ts
     }
 
     /// Applies a committed entry on top of `staged`. The same entry on the same base gives the same
@@ -251,11 +251,11 @@ impl Range {
             replies: operations.iter().map(|_| Reply::refused(refusal.clone())).collect(),
             child: None,
         };
-        if entry.stamp <= self.meta.last_stamp || entry.stamp <= self.meta.floor {
+        if entry.commit_ts <= self.meta.last_commit_ts || entry.commit_ts <= self.meta.floor {
             return Ok(refuse_all(Refusal::StaleTimestamp));
         }
-        self.meta.last_stamp = entry.stamp;
-        self.ids.expire(entry.stamp.time);
+        self.meta.last_commit_ts = entry.commit_ts;
+        self.ids.expire(entry.commit_ts.time);
         let applied = if entry.keyspace != self.meta.keyspace || entry.range != self.meta.id {
             refuse_all(Refusal::KeyspaceChanged)
         } else {
@@ -263,13 +263,13 @@ impl Range {
             match &entry.body {
                 Body::Write(write) => {
                     for segment in &write.segments {
-                        self.apply_segment(entry.stamp, segment, staged)?;
+                        self.apply_segment(entry.commit_ts, segment, staged)?;
                     }
                 }
-                Body::Admit(node) => self.admit(*node, entry.stamp),
-                Body::AdmitAgain(of) => self.admit_again(*of, entry.stamp),
+                Body::Admit(node) => self.admit(*node, entry.commit_ts),
+                Body::AdmitAgain(of) => self.admit_again(*of, entry.commit_ts),
                 Body::Seal(of) => self.seal(*of),
-                Body::Sealed(of, last) => self.sealed(*of, *last, entry.stamp),
+                Body::Sealed(of, last) => self.sealed(*of, *last, entry.commit_ts),
                 Body::Sweep(sweep) => self.sweep(sweep, staged)?,
                 Body::Split(split) => {
                     // Both ranges keep the ids, so that a retry finds its first result in either.
@@ -281,7 +281,7 @@ impl Range {
             }
             let mut replies = Vec::with_capacity(operations.len());
             for (ordinal, operation) in (0..).zip(operations) {
-                replies.push(self.apply_operation(entry.stamp, ordinal, operation, staged)?);
+                replies.push(self.apply_operation(entry.commit_ts, ordinal, operation, staged)?);
             }
             Applied { replies, child }
         };
@@ -289,14 +289,14 @@ impl Range {
         Ok(applied)
     }
 
-    fn merge_context(&self, stamp: CommitTimestamp, ordinal: u32) -> MergeContext {
+    fn merge_context(&self, commit_ts: CommitTimestamp, ordinal: u32) -> MergeContext {
         let RangeMeta { keyspace, value_type, .. } = self.meta;
-        MergeContext { keyspace, value_type, at: WritePosition { stamp, ordinal } }
+        MergeContext { keyspace, value_type, at: WritePosition { commit_ts, ordinal } }
     }
 
     /// Admits a node, which may accept local writes above this commit timestamp. No effect on a node that is
     /// listed as an origin already, even a sealed one.
-    fn admit(&mut self, node: NodeId, stamp: CommitTimestamp) {
+    fn admit(&mut self, node: NodeId, commit_ts: CommitTimestamp) {
         if self.meta.log_only {
             return;
         }
@@ -304,8 +304,8 @@ impl Range {
             let origin = Origin {
                 node,
                 state: OriginState::Active,
-                admitted: stamp,
-                folded: stamp.time,
+                admitted: commit_ts,
+                folded: commit_ts.time,
                 last: None,
             };
             self.meta.origins.insert(at, origin);
@@ -314,10 +314,16 @@ impl Range {
 
     /// Admits a sealed origin again, above this commit timestamp. All its earlier writes are folded, and it
     /// has accepted none since.
-    fn admit_again(&mut self, of: Admission, stamp: CommitTimestamp) {
+    fn admit_again(&mut self, of: Admission, commit_ts: CommitTimestamp) {
         if let Some(origin) = self.origin_in(of, OriginState::Sealed) {
             let state = OriginState::Active;
-            *origin = Origin { state, admitted: stamp, folded: stamp.time, last: None, ..*origin };
+            *origin = Origin {
+                state,
+                admitted: commit_ts,
+                folded: commit_ts.time,
+                last: None,
+                ..*origin
+            };
         }
     }
 
@@ -330,9 +336,9 @@ impl Range {
 
     /// Records that an origin has stopped and accepted nothing above `last`. No effect until `last` is
     /// folded: the base must have all its deltas before other nodes stop waiting for more.
-    fn sealed(&mut self, of: Admission, last: Timestamp, stamp: CommitTimestamp) {
+    fn sealed(&mut self, of: Admission, last: Timestamp, commit_ts: CommitTimestamp) {
         let Some(origin) = self.origin_in(of, OriginState::Sealing) else { return };
-        if last <= origin.folded && last < stamp.time {
+        if last <= origin.folded && last < commit_ts.time {
             (origin.state, origin.last) = (OriginState::Sealed, Some(last));
         }
     }
@@ -372,21 +378,21 @@ impl Range {
     /// Collects the garbage in a part of the range. The result depends only on the base and the entry's
     /// commit timestamp.
     fn sweep(&mut self, sweep: &Sweep, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
-        let looked = sweep::plan(&self.meta, self.meta.last_stamp.time, sweep, staged)?;
-        for change in looked.into_changes() {
+        let plan = sweep::plan(&self.meta, self.meta.last_commit_ts.time, sweep, staged)?;
+        for change in plan.into_changes() {
             match change {
                 Change::Id { row } => staged.delete(row),
-                Change::Deleted { row, stamp, past } => {
+                Change::Deleted { row, commit_ts, deps } => {
                     // A client that finds the key absent inherits the tombstone's dependencies from the
                     // metadata.
-                    self.meta.gc_stamp = self.meta.gc_stamp.max(stamp);
-                    self.meta.gc_past.join(&past);
+                    self.meta.gc_commit_ts = self.meta.gc_commit_ts.max(commit_ts);
+                    self.meta.gc_deps.join(&deps);
                     staged.delete(row);
                 }
                 Change::Trimmed { row, value } => staged.put(row, value),
             }
         }
-        self.meta.gc_past.seen.drop_up_to(&sweep.stable);
+        self.meta.gc_deps.seen.drop_up_to(&sweep.stable);
         Ok(())
     }
 
@@ -394,7 +400,7 @@ impl Range {
     /// entirely, because the deltas in the gap would be lost.
     fn apply_segment(
         &mut self,
-        stamp: CommitTimestamp,
+        commit_ts: CommitTimestamp,
         segment: &Segment,
         staged: &mut Staged<'_>,
     ) -> Result<(), ApplyError> {
@@ -412,25 +418,25 @@ impl Range {
         }
         if segment.from > folded && !InjectedBug::FoldGap.is_on()
             || to <= folded
-            || stamp.time <= to
+            || commit_ts.time <= to
             || !covers
         {
             return Ok(());
         }
         for carried in &segment.deltas {
-            let Carried::Whole(bytes) = carried else {
+            let SegmentDelta::Whole(bytes) = carried else {
                 return Err(ApplyError::Unsupported("a stripped delta"));
             };
             let delta = Delta::decode(bytes)?;
-            let is_folded = delta.position <= folded && !InjectedBug::FoldTwice.is_on();
-            if is_folded || delta.position > to {
+            let is_folded = delta.origin_ts <= folded && !InjectedBug::FoldTwice.is_on();
+            if is_folded || delta.origin_ts > to {
                 continue;
             }
             // No origin accepts an operation that is invalid for the type. If one did, that must not stop
             // every replica.
             let fits = delta.op.check(meta.value_type, OperationKind::Local).is_ok();
             if fits && meta.span.contains(delta.key.as_bytes()) {
-                self.merge_context(stamp, FOLDED).fold(&delta, staged)?;
+                self.merge_context(commit_ts, FOLDED).fold(&delta, staged)?;
             }
         }
         self.meta.origins[at].folded = to;
@@ -439,7 +445,7 @@ impl Range {
 
     fn apply_operation(
         &mut self,
-        stamp: CommitTimestamp,
+        commit_ts: CommitTimestamp,
         ordinal: u32,
         operation: &Operation,
         staged: &mut Staged<'_>,
@@ -448,8 +454,8 @@ impl Range {
         match self.ids.look_up(id) {
             Lookup::Known(answer) => {
                 Mark::DuplicateAnswered.hit();
-                let (result, follows) = (Ok(answer.done), Dependencies::default());
-                return Ok(Reply { result, duplicate: true, follows });
+                let (result, deps) = (Ok(answer.done), Dependencies::default());
+                return Ok(Reply { result, duplicate: true, deps });
             }
             Lookup::Retired => {
                 Mark::IdRetired.hit();
@@ -457,7 +463,7 @@ impl Range {
             }
             Lookup::New => {}
         }
-        if let Some(refusal) = refuse_id(id.birth, id.expires_at(), stamp.time) {
+        if let Some(refusal) = refuse_id(id.birth, id.expires_at(), commit_ts.time) {
             return Ok(Reply::refused(refusal));
         }
         // The span decides, not the entry's epoch. A split may have been applied since the proposal, but the
@@ -468,30 +474,30 @@ impl Range {
         if !self.meta.span.contains(operation.key.as_bytes()) {
             return Ok(Reply::refused(Refusal::Moved));
         }
-        if !has_folded(&self.meta.origins, &operation.need) {
+        if !has_folded(&self.meta.origins, &operation.must_fold) {
             return Ok(Reply::refused(Refusal::NotFolded));
         }
         if operation.op.check(self.meta.value_type, OperationKind::Log).is_err() {
             return Ok(Reply::refused(Refusal::InvalidOp));
         }
-        let (done, mut follows) =
-            match self.merge_context(stamp, ordinal).log_write(operation, staged)? {
+        let (done, mut deps) =
+            match self.merge_context(commit_ts, ordinal).log_write(operation, staged)? {
                 Ok(written) => written,
                 Err(refusal) => return Ok(Reply::refused(refusal)),
             };
         if operation.op.traits().reads_value() {
             // The key's tombstone may have been dropped. The commit timestamps of such tombstones are below
             // the entry's.
-            follows.join(&self.meta.gc_past);
+            deps.join(&self.meta.gc_deps);
         }
         self.ids.record(id, operation.answered_below, StoredResult { done: done.clone() });
-        Ok(Reply { result: Ok(done), duplicate: false, follows })
+        Ok(Reply { result: Ok(done), duplicate: false, deps })
     }
 
     /// Stages the metadata and the id windows that have changed; for a new child, all of them.
     pub fn stage(&mut self, staged: &mut Staged<'_>) {
         let range = self.meta.id;
-        for (client, row) in self.ids.take_dirty(self.meta.last_stamp.time) {
+        for (client, row) in self.ids.take_dirty(self.meta.last_commit_ts.time) {
             let key = key::local::id_window(range, client);
             match row {
                 Some(row) => staged.put(key, row),
@@ -504,15 +510,15 @@ impl Range {
 
 impl Reply {
     fn refused(refusal: Refusal) -> Self {
-        Self { result: Err(refusal), duplicate: false, follows: Dependencies::default() }
+        Self { result: Err(refusal), duplicate: false, deps: Dependencies::default() }
     }
 }
 
 /// Ids are accepted while `birth ≤ commit timestamp ≤ birth + 10 min`.
-fn refuse_id(birth: Timestamp, expires_at: Timestamp, stamp: Timestamp) -> Option<Refusal> {
-    if birth > stamp {
+fn refuse_id(birth: Timestamp, expires_at: Timestamp, commit_ts: Timestamp) -> Option<Refusal> {
+    if birth > commit_ts {
         Some(Refusal::IdFromFuture)
-    } else if stamp > expires_at {
+    } else if commit_ts > expires_at {
         Some(Refusal::IdExpired)
     } else {
         None
@@ -569,16 +575,16 @@ mod tests {
             level: Level::Strict,
             key: Key::new(key).unwrap(),
             op,
-            named: vec![],
-            need: OriginTimestamps::default(),
-            past: Dependencies::default(),
+            removed_ids: vec![],
+            must_fold: OriginTimestamps::default(),
+            deps: Dependencies::default(),
             extensions: vec![],
         }
     }
 
     fn entry(ms: u64, operations: Vec<Operation>) -> Entry {
         Entry {
-            stamp: CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) },
+            commit_ts: CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) },
             range: RangeId(4),
             epoch: Epoch(1),
             keyspace: KeyspaceId(16),
@@ -615,7 +621,7 @@ mod tests {
         let first = range.apply(&entry(130, vec![put(1, 100)]), &mut staged).unwrap();
         let second = range.apply(&entry(140, vec![put(2, 50)]), &mut staged).unwrap();
         let version = |applied: &Applied| match &applied.replies[0].result {
-            Ok(Done::Written { version }) => *version,
+            Ok(WriteResult::Written { version }) => *version,
             other => panic!("{other:?}"),
         };
         assert!(version(&second) > version(&first), "the later commit timestamp wins");
@@ -671,7 +677,7 @@ mod tests {
             from: Timestamp::ZERO,
             to: Timestamp::from_ms(4),
             span: KeySpan::all(),
-            deltas: vec![Carried::Stripped(Timestamp::from_ms(4), 7)],
+            deltas: vec![SegmentDelta::Stripped(Timestamp::from_ms(4), 7)],
         });
         let what_folds = "a stripped delta";
         for (entry, what) in [(entry(5, vec![extended]), "an extension"), (folding, what_folds)] {
@@ -690,8 +696,8 @@ mod tests {
             let mut range = Range::open(RangeId(4), &view).unwrap();
             let entry = entry(5, vec![operation(1, b"bad", op)]);
             let applied = range.apply(&entry, &mut Staged::new(&view)).unwrap();
-            let version = WriteTime::of_log_write(entry.stamp, 0);
-            assert_eq!(applied.replies[0].result, Ok(Done::Written { version }));
+            let version = WriteTime::of_log_write(entry.commit_ts, 0);
+            assert_eq!(applied.replies[0].result, Ok(WriteResult::Written { version }));
         }
     }
 }

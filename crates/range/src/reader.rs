@@ -12,18 +12,18 @@ use latitude_types::{
 use crate::id_rows::ReadIds;
 use crate::merge::into_apply_error;
 use crate::meta::RangeMeta;
-use crate::overlay::{Shown, Unfolded, is_folded};
+use crate::overlay::{Unfolded, VisibleDeltas, is_folded};
 use crate::range::{ApplyError, read_meta};
 use crate::row::ValueRow;
 use crate::staged::Staged;
-use crate::sweep::{self, Looked, Sweep};
+use crate::sweep::{self, Sweep, SweepPlan};
 
 /// A range's base in one snapshot. All reads see the same log position: right after the entry with the commit
-/// timestamp [`RangeMeta::last_stamp`].
+/// timestamp [`RangeMeta::last_commit_ts`].
 pub struct Reader<'a> {
     view: &'a dyn View,
     meta: Arc<RangeMeta>,
-    shown: Shown,
+    visible: VisibleDeltas,
 }
 
 /// The rows of a range to read.
@@ -54,9 +54,9 @@ pub struct Page {
     /// The deltas of the keys that were read, if they are merged and not in the snapshot's base.
     pub unfolded: Unfolded,
     /// The dependencies of the rows, including those of deleted keys.
-    pub past: Dependencies,
+    pub deps: Dependencies,
     /// The largest commit timestamp of an entry that changed one of the rows, including those of deleted keys.
-    pub stamp: CommitTimestamp,
+    pub commit_ts: CommitTimestamp,
 }
 
 /// A key and its value.
@@ -72,8 +72,8 @@ pub struct ScanRow {
 
 impl Page {
     fn follow(&mut self, row: &ValueRow) {
-        self.past.join(&row.past);
-        self.stamp = self.stamp.max(row.stamp);
+        self.deps.join(&row.deps);
+        self.commit_ts = self.commit_ts.max(row.commit_ts);
     }
 }
 
@@ -90,18 +90,18 @@ impl<'a> Reader<'a> {
 
     /// Creates a reader from the range's metadata in `view`, which the caller already has.
     pub fn with_meta(meta: Arc<RangeMeta>, view: &'a dyn View) -> Self {
-        Self { view, meta, shown: Shown::default() }
+        Self { view, meta, visible: VisibleDeltas::default() }
     }
 
     /// Merges these deltas into all reads, unless the snapshot has folded them. They must have been looked up
     /// before the snapshot was taken.
-    pub fn with_deltas(self, shown: Shown) -> Self {
-        Self { shown, ..self }
+    pub fn with_deltas(self, visible: VisibleDeltas) -> Self {
+        Self { visible, ..self }
     }
 
     /// Replaces the metadata with that of another snapshot. Only for the injected bug `TwoSnapshots`.
     #[doc(hidden)]
-    pub fn stand_where(&mut self, other: &dyn View) -> Result<(), ApplyError> {
+    pub fn take_meta_from(&mut self, other: &dyn View) -> Result<(), ApplyError> {
         self.meta = Arc::new(read_meta(self.meta.id, other)?);
         Ok(())
     }
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
     /// The merged deltas that are not in the snapshot's base: for each origin their number, and the highest origin
     /// timestamp.
     pub fn unfolded(&self) -> Unfolded {
-        self.shown.unfolded(&self.meta.origins)
+        self.visible.unfolded(&self.meta.origins)
     }
 
     /// The key's row: `None` if it was never written; a row without a value if it was deleted. The
@@ -129,17 +129,17 @@ impl<'a> Reader<'a> {
     fn merged(&self, key: &Key, row: Option<ValueRow>) -> Result<Option<ValueRow>, ApplyError> {
         let origins = &self.meta.origins;
         let mut deltas =
-            self.shown.of_key(key).iter().filter(|delta| !is_folded(delta, origins)).peekable();
+            self.visible.of_key(key).iter().filter(|delta| !is_folded(delta, origins)).peekable();
         let Some(first) = deltas.peek() else { return Ok(row) };
-        let (stamp, ordinal) =
-            row.as_ref().map_or((CommitTimestamp::ZERO, 0), |row| (row.stamp, row.ordinal));
+        let (commit_ts, ordinal) =
+            row.as_ref().map_or((CommitTimestamp::ZERO, 0), |row| (row.commit_ts, row.ordinal));
         let base = row.as_ref().map(ValueRow::state).unwrap_or_default();
         let otherwise = first.time();
-        let mut past = row.map(|row| row.past).unwrap_or_default();
+        let mut deps = row.map(|row| row.deps).unwrap_or_default();
         let writes = deltas.map(|delta| {
-            past.join(&delta.past);
-            past.seen.raise(delta.origin, delta.position);
-            past.add_log(delta.range, self.meta.epoch, delta.admitted);
+            deps.join(&delta.deps);
+            deps.seen.advance(delta.origin, delta.origin_ts);
+            deps.add_log(delta.range, self.meta.epoch, delta.admitted);
             delta.write()
         });
         let ids = ReadIds { view: self.view, keyspace: self.meta.keyspace, key };
@@ -147,12 +147,12 @@ impl<'a> Reader<'a> {
             base.with_deltas(self.meta.value_type, &ids, writes).map_err(into_apply_error)?;
         let version = state.version.unwrap_or(otherwise);
         let extensions = Vec::new();
-        Ok(Some(ValueRow { stamp, ordinal, version, content: state.content, extensions, past }))
+        Ok(Some(ValueRow { commit_ts, ordinal, version, content: state.content, extensions, deps }))
     }
 
     /// Whether a local write with this id has taken effect in the base, or is spent. For a register this is
     /// known only while the write is the winning one: its version is its id.
-    pub fn knows(&self, key: &Key, id: &OperationId) -> Result<bool, ApplyError> {
+    pub fn knows_id(&self, key: &Key, id: &OperationId) -> Result<bool, ApplyError> {
         if self.meta.value_type == ValueType::Register {
             let row =
                 self.view.get(Column::Base, &key::base::value_key(self.meta.keyspace, key))?;
@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
 
     /// Plans a sweep of the snapshot's rows at this time, without changing them. A later sweep drops at least
     /// as much.
-    pub fn look(&self, now: Timestamp, sweep: &Sweep) -> Result<Looked, ApplyError> {
+    pub fn plan_sweep(&self, now: Timestamp, sweep: &Sweep) -> Result<SweepPlan, ApplyError> {
         sweep::plan(&self.meta, now, sweep, &Staged::new(self.view))
     }
 
@@ -189,7 +189,7 @@ impl<'a> Reader<'a> {
                 page.more = true;
                 break;
             }
-            self.shown.count_unfolded(&user_key, &self.meta.origins, &mut page.unfolded);
+            self.visible.count_unfolded(&user_key, &self.meta.origins, &mut page.unfolded);
             work += ROW_WORK + user_key.as_bytes().len();
             page.reached = Some(user_key.clone());
             let Some(row) = row else { continue };
@@ -215,7 +215,7 @@ impl<'a> Reader<'a> {
     ) -> impl Iterator<Item = Result<(Key, Option<ValueRow>), ApplyError>> {
         let mut base = self.values(span, reverse).peekable();
         let mut keys: Vec<_> =
-            self.shown.keys().filter(|key| span.contains(key.as_bytes())).collect();
+            self.visible.keys().filter(|key| span.contains(key.as_bytes())).collect();
         // The next key is at the end of the list.
         if !reverse {
             keys.reverse();
@@ -338,10 +338,10 @@ mod tests {
     }
 
     fn row(content: Content) -> Vec<u8> {
-        let (stamp, ordinal) = (CommitTimestamp::ZERO, 0);
-        let version = WriteTime::of_log_write(stamp, ordinal);
-        let (extensions, past) = (Vec::new(), Dependencies::default());
-        ValueRow { stamp, ordinal, version, content, extensions, past }.encode()
+        let (commit_ts, ordinal) = (CommitTimestamp::ZERO, 0);
+        let version = WriteTime::of_log_write(commit_ts, ordinal);
+        let (extensions, deps) = (Vec::new(), Dependencies::default());
+        ValueRow { commit_ts, ordinal, version, content, extensions, deps }.encode()
     }
 
     /// Two counters with many ids beside the first, and many deleted keys between them.

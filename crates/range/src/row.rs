@@ -18,7 +18,7 @@ pub const FOLDED: u32 = u32::MAX;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueRow {
     /// The commit timestamp of the entry that last changed it.
-    pub stamp: CommitTimestamp,
+    pub commit_ts: CommitTimestamp,
     /// The index of the operation in that entry; [`FOLDED`] if the entry folded a local write.
     pub ordinal: u32,
     /// The time of the write that won; also the value's version.
@@ -30,7 +30,7 @@ pub struct ValueRow {
     pub extensions: Vec<Extension>,
     /// The causal dependencies of the value. The last field, and not compared between replicas, because each
     /// may have trimmed a different stable part.
-    pub past: Dependencies,
+    pub deps: Dependencies,
 }
 
 impl ValueRow {
@@ -85,14 +85,14 @@ mod tests {
     /// The bytes on disk. If they change, [`VERSION`] must change.
     #[test]
     fn the_layout_of_version_1_never_changes() {
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
         let row = ValueRow {
-            stamp,
+            commit_ts,
             ordinal: 2,
-            version: WriteTime::of_log_write(stamp, 2),
+            version: WriteTime::of_log_write(commit_ts, 2),
             content: Content::Plain(Bytes::from_static(b"v")),
             extensions: vec![],
-            past: Dependencies::default(),
+            deps: Dependencies::default(),
         };
         let hex = hex::encode(row.encode());
         assert_eq!(hex, "0180808012010280808012010102010176000000000000");

@@ -31,7 +31,12 @@ impl Split {
         let right = KeySpan::new(self.at.as_bytes(), parent.span.end())?;
         parent.epoch = Epoch(parent.epoch.0.checked_add(1)?);
         parent.span = left;
-        Some(RangeMeta { id: self.child, span: right, floor: parent.last_stamp, ..parent.clone() })
+        Some(RangeMeta {
+            id: self.child,
+            span: right,
+            floor: parent.last_commit_ts,
+            ..parent.clone()
+        })
     }
 }
 
@@ -62,9 +67,10 @@ mod tests {
 
     /// Applies an entry from its bytes, to a range that is opened from its rows.
     fn apply(store: &MemoryEngine, range: RangeId, ms: u64, body: Body) -> Applied {
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
-        let entry = Entry { stamp, range, epoch: Epoch(1), keyspace: KeyspaceId::FIRST_USER, body };
-        let entry = Entry::decode(&entry.encode()).unwrap().under(MEMBERS_AT);
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+        let entry =
+            Entry { commit_ts, range, epoch: Epoch(1), keyspace: KeyspaceId::FIRST_USER, body };
+        let entry = Entry::decode(&entry.encode()).unwrap().for_membership(MEMBERS_AT);
         let mut staged = Staged::new(store);
         let mut applied = Range::open(range, store).unwrap().apply(&entry, &mut staged).unwrap();
         applied.child.iter_mut().for_each(|child| child.stage(&mut staged));
@@ -93,9 +99,9 @@ mod tests {
             level: Level::Strict,
             key: Key::new(b"x").unwrap(),
             op: Op::Put { value: "v".into() },
-            named: Vec::new(),
-            need: Default::default(),
-            past: Default::default(),
+            removed_ids: Vec::new(),
+            must_fold: Default::default(),
+            deps: Default::default(),
             extensions: Vec::new(),
         };
         Body::Write(Write { segments: Vec::new(), operations: vec![operation] })

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Result, View};
 
-use crate::fold_cache::Recent;
+use crate::fold_cache::FoldCache;
 
 /// The base as it will be after the writes collected here. Several entries can be applied on top of each
 /// other and written as one batch.
 pub struct Staged<'a> {
     view: &'a dyn View,
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
-    pub(crate) cache: Option<&'a Recent>,
+    pub(crate) cache: Option<&'a FoldCache>,
 }
 
 impl<'a> Staged<'a> {
@@ -24,7 +24,7 @@ impl<'a> Staged<'a> {
     }
 
     /// Lets folds use and update the replica's fold cache.
-    pub fn with(self, cache: &'a Recent) -> Self {
+    pub fn with_cache(self, cache: &'a FoldCache) -> Self {
         Self { cache: Some(cache), ..self }
     }
 

@@ -53,9 +53,9 @@ pub struct Sweep {
 
 /// The changes that a sweep makes, and the garbage that it must leave.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Looked {
+pub struct SweepPlan {
     changes: Vec<Change>,
-    kept: Remaining,
+    remaining: Remaining,
     next: Option<(Key, Option<Timestamp>)>,
 }
 
@@ -76,20 +76,20 @@ pub(crate) enum Change {
     /// Drops an id. No copy of its operation can arrive any more.
     Id { row: Vec<u8> },
     /// Drops a tombstone. No write that is older than the deletion can arrive any more.
-    Deleted { row: Vec<u8>, stamp: CommitTimestamp, past: Dependencies },
+    Deleted { row: Vec<u8>, commit_ts: CommitTimestamp, deps: Dependencies },
     /// Rewrites a row with fewer dependencies.
     Trimmed { row: Vec<u8>, value: Vec<u8> },
 }
 
-impl Looked {
+impl SweepPlan {
     /// The number of rows that change.
     pub fn changes(&self) -> usize {
         self.changes.len()
     }
 
     /// The garbage that cannot be dropped yet.
-    pub fn kept(&self) -> &Remaining {
-        &self.kept
+    pub fn remaining(&self) -> &Remaining {
+        &self.remaining
     }
 
     /// The resume point if the sweep hit its limit: a key and, to resume within its ids, a birth.
@@ -98,8 +98,8 @@ impl Looked {
     }
 
     #[cfg(test)]
-    pub(crate) fn for_tests(kept: Remaining, next: Option<(Key, Option<Timestamp>)>) -> Self {
-        Self { changes: Vec::new(), kept, next }
+    pub(crate) fn for_tests(remaining: Remaining, next: Option<(Key, Option<Timestamp>)>) -> Self {
+        Self { changes: Vec::new(), remaining, next }
     }
 
     pub(crate) fn into_changes(self) -> Vec<Change> {
@@ -111,16 +111,16 @@ impl Remaining {
     /// Merges the summary of another sweep into this one.
     pub fn join(&mut self, other: &Self) {
         other.due.iter().for_each(|due| self.add_due(*due));
-        other.seen.iter().for_each(|(node, position)| self.add_seen(*node, *position));
+        other.seen.iter().for_each(|(node, origin_ts)| self.add_seen(*node, *origin_ts));
     }
 
     fn add_due(&mut self, due: Timestamp) {
         self.due = Some(self.due.map_or(due, |known| known.min(due)));
     }
 
-    fn add_seen(&mut self, node: NodeId, position: Timestamp) {
-        let known = self.seen.entry(node).or_insert(position);
-        *known = position.min(*known);
+    fn add_seen(&mut self, node: NodeId, origin_ts: Timestamp) {
+        let known = self.seen.entry(node).or_insert(origin_ts);
+        *known = origin_ts.min(*known);
     }
 }
 
@@ -128,7 +128,7 @@ impl Remaining {
 fn horizon(meta: &RangeMeta, now: Timestamp) -> Horizon {
     // All deltas of a sealed origin are folded, and no more can arrive.
     let origins = meta.origins.iter().filter(|origin| origin.state != OriginState::Sealed);
-    let last = CommitTimestamp { time: now, ..meta.last_stamp };
+    let last = CommitTimestamp { time: now, ..meta.last_commit_ts };
     Horizon::new(last, origins.map(|origin| origin.folded))
 }
 
@@ -138,9 +138,9 @@ pub(crate) fn plan(
     now: Timestamp,
     sweep: &Sweep,
     base: &Staged<'_>,
-) -> Result<Looked, ApplyError> {
-    let mut looked = Looked::default();
-    let Some(span) = sweep.span.intersection(&meta.span) else { return Ok(looked) };
+) -> Result<SweepPlan, ApplyError> {
+    let mut plan = SweepPlan::default();
+    let Some(span) = sweep.span.intersection(&meta.span) else { return Ok(plan) };
     let horizon = horizon(meta, now);
     let mut rest = base::value_span(meta.keyspace, &span);
     let first = Key::new(span.start()).ok().filter(|_| span.start() == sweep.span.start());
@@ -162,18 +162,18 @@ pub(crate) fn plan(
                 RowKind::Id(id) => Some(id.birth),
             };
             if work >= sweep.work_max.max(1) as usize {
-                looked.next = Some((key, birth));
+                plan.next = Some((key, birth));
                 break 'rows;
             }
             work += 1 + row.len() / BYTES_OF_WORK;
             match birth {
-                None => looked.sweep_value(&horizon, &sweep.stable, &row_key, &row)?,
+                None => plan.sweep_value(&horizon, &sweep.stable, &row_key, &row)?,
                 Some(birth) if horizon.can_drop_id(birth) => {
-                    looked.changes.push(Change::Id { row: row_key.to_vec() });
+                    plan.changes.push(Change::Id { row: row_key.to_vec() });
                 }
                 Some(birth) => {
                     // The other ids of the key are younger.
-                    looked.kept.add_due(droppable_at(birth));
+                    plan.remaining.add_due(droppable_at(birth));
                     beyond = Some(base::id_span(meta.keyspace, &key).end);
                     break;
                 }
@@ -184,7 +184,7 @@ pub(crate) fn plan(
             None => break,
         }
     }
-    Ok(looked)
+    Ok(plan)
 }
 
 /// The horizon at which an id born at `time`, or a tombstone written then, may be dropped.
@@ -192,7 +192,7 @@ fn droppable_at(time: Timestamp) -> Timestamp {
     time.plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64)
 }
 
-impl Looked {
+impl SweepPlan {
     fn sweep_value(
         &mut self,
         horizon: &Horizon,
@@ -202,19 +202,23 @@ impl Looked {
     ) -> Result<(), ApplyError> {
         let mut value = ValueRow::decode(row)?;
         if !value.exists() {
-            if horizon.can_drop_tombstone(value.stamp) {
+            if horizon.can_drop_tombstone(value.commit_ts) {
                 let row = row_key.to_vec();
-                self.changes.push(Change::Deleted { row, stamp: value.stamp, past: value.past });
+                self.changes.push(Change::Deleted {
+                    row,
+                    commit_ts: value.commit_ts,
+                    deps: value.deps,
+                });
                 return Ok(());
             }
-            self.kept.add_due(droppable_at(value.stamp.time));
+            self.remaining.add_due(droppable_at(value.commit_ts.time));
         }
-        if value.past.seen.drop_up_to(stable) {
+        if value.deps.seen.drop_up_to(stable) {
             let row = row_key.to_vec();
             self.changes.push(Change::Trimmed { row, value: value.encode() });
         }
-        let left = &value.past.seen.by_node;
-        left.iter().for_each(|(node, position)| self.kept.add_seen(*node, *position));
+        let left = &value.deps.seen.by_node;
+        left.iter().for_each(|(node, origin_ts)| self.remaining.add_seen(*node, *origin_ts));
         Ok(())
     }
 }

@@ -15,7 +15,7 @@ use latitude_types::{
 };
 
 use crate::meta::{Origin, OriginState};
-use crate::sweep::{Looked, Remaining, Sweep};
+use crate::sweep::{Remaining, Sweep, SweepPlan};
 
 /// The shortest time between the starts of two passes, and between two forced folds of the same origin.
 const EVERY_MS: u64 = 120_000;
@@ -24,14 +24,14 @@ const WORK_MAX: u32 = 2048;
 
 /// The next step.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Sweeping {
+pub enum SweepStep {
     /// There is nothing to do yet.
-    Rest,
+    Idle,
     /// Fold these origins up to here, even without deltas: only they delay the sweep.
-    Lift(OriginTimestamps),
+    Fold(OriginTimestamps),
     /// Scan this part of the base, propose it as an entry if any row changes, and call
-    /// [`SweepCursor::looked`] once that entry is applied.
-    Look(Sweep),
+    /// [`SweepCursor::complete_step`] once that entry is applied.
+    Scan(Sweep),
 }
 
 /// The progress of one leadership in sweeping its range.
@@ -49,7 +49,7 @@ pub struct SweepCursor {
 struct Pass {
     /// The last commit timestamp when the pass began. The pass may have missed later entries.
     start_ts: CommitTimestamp,
-    kept: Remaining,
+    remaining: Remaining,
     rest: KeySpan,
     ids_from: Option<Timestamp>,
 }
@@ -57,7 +57,7 @@ struct Pass {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct CompletedPass {
     start_ts: CommitTimestamp,
-    kept: Remaining,
+    remaining: Remaining,
 }
 
 impl SweepCursor {
@@ -69,34 +69,34 @@ impl SweepCursor {
     /// Returns the next step.
     ///
     /// - `now`: a reading of this leader's clock. Its later entries have commit timestamps above it.
-    /// - `last_stamp`, `origins`: from the base, as applied here.
+    /// - `last_commit_ts`, `origins`: from the base, as applied here.
     /// - `stable`: the stable timestamp of each origin's stream.
     pub fn next(
         &mut self,
         now: Timestamp,
-        last_stamp: CommitTimestamp,
+        last_commit_ts: CommitTimestamp,
         origins: &[Origin],
         stable: &OriginTimestamps,
-    ) -> Sweeping {
+    ) -> SweepStep {
         if self.in_progress.is_none() {
             let began = *self.began.get_or_insert(now);
             if now < began.plus_ms(EVERY_MS) {
-                return Sweeping::Rest;
+                return SweepStep::Idle;
             }
-            if !self.is_worth_a_pass(now, last_stamp, origins, stable) {
+            if !self.is_worth_a_pass(now, last_commit_ts, origins, stable) {
                 return self.force_folds(now, origins);
             }
             self.began = Some(now);
             self.in_progress = Some(Pass {
-                start_ts: last_stamp,
-                kept: Remaining::default(),
+                start_ts: last_commit_ts,
+                remaining: Remaining::default(),
                 rest: KeySpan::all(),
                 ids_from: None,
             });
         }
         match &self.in_progress {
-            None => Sweeping::Rest,
-            Some(pass) => Sweeping::Look(Sweep {
+            None => SweepStep::Idle,
+            Some(pass) => SweepStep::Scan(Sweep {
                 span: pass.rest.clone(),
                 ids_from: pass.ids_from,
                 work_max: WORK_MAX,
@@ -105,15 +105,15 @@ impl SweepCursor {
         }
     }
 
-    /// Completes a [`Sweeping::Look`] step, after its entry is applied if there was one.
-    pub fn looked(&mut self, looked: &Looked) {
+    /// Completes a [`SweepStep::Scan`] step, after its entry is applied if there was one.
+    pub fn complete_step(&mut self, plan: &SweepPlan) {
         let Some(pass) = &mut self.in_progress else { return };
-        pass.kept.join(looked.kept());
-        let rest = looked.next().map(|(key, birth)| (KeySpan::new(key.as_bytes(), None), *birth));
+        pass.remaining.join(plan.remaining());
+        let rest = plan.next().map(|(key, birth)| (KeySpan::new(key.as_bytes(), None), *birth));
         if let Some((Some(rest), birth)) = rest {
             (pass.rest, pass.ids_from) = (rest, birth);
-        } else if let Some(Pass { start_ts, kept, .. }) = self.in_progress.take() {
-            self.completed = Some(CompletedPass { start_ts, kept });
+        } else if let Some(Pass { start_ts, remaining, .. }) = self.in_progress.take() {
+            self.completed = Some(CompletedPass { start_ts, remaining });
         }
     }
 
@@ -127,39 +127,41 @@ impl SweepCursor {
     fn is_worth_a_pass(
         &self,
         now: Timestamp,
-        last_stamp: CommitTimestamp,
+        last_commit_ts: CommitTimestamp,
         origins: &[Origin],
         stable: &OriginTimestamps,
     ) -> bool {
-        let Some(completed) = &self.completed else { return last_stamp > CommitTimestamp::ZERO };
+        let Some(completed) = &self.completed else {
+            return last_commit_ts > CommitTimestamp::ZERO;
+        };
         let folded = unsealed(origins).map(|origin| origin.folded).fold(now, Timestamp::min);
-        let is_due = completed.kept.due.is_some_and(|due| due <= folded);
-        let is_stable = |(node, position): (&NodeId, &Timestamp)| *position <= stable.of(*node);
+        let is_due = completed.remaining.due.is_some_and(|due| due <= folded);
+        let is_stable = |(node, origin_ts): (&NodeId, &Timestamp)| *origin_ts <= stable.of(*node);
         // The garbage of later writes can hardly be dropped until ten minutes have passed.
         let age = self.began.unwrap_or_default().plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64);
-        let is_written = last_stamp > completed.start_ts && now >= age;
-        is_due || is_written || completed.kept.seen.iter().any(is_stable)
+        let is_written = last_commit_ts > completed.start_ts && now >= age;
+        is_due || is_written || completed.remaining.seen.iter().any(is_stable)
     }
 
     /// Requests folds of origins that are not folded far enough, if nothing else delays a sweep.
-    fn force_folds(&mut self, now: Timestamp, origins: &[Origin]) -> Sweeping {
-        let due = self.completed.as_ref().and_then(|completed| completed.kept.due);
-        let Some(due) = due.filter(|due| *due <= now) else { return Sweeping::Rest };
+    fn force_folds(&mut self, now: Timestamp, origins: &[Origin]) -> SweepStep {
+        let due = self.completed.as_ref().and_then(|completed| completed.remaining.due);
+        let Some(due) = due.filter(|due| *due <= now) else { return SweepStep::Idle };
         if now < self.last_forced_fold.plus_ms(EVERY_MS) {
-            return Sweeping::Rest;
+            return SweepStep::Idle;
         }
-        let mut need = OriginTimestamps::default();
+        let mut must_fold = OriginTimestamps::default();
         for origin in unsealed(origins).filter(|origin| origin.folded < due) {
             // No more deltas of a lost origin can be folded.
             if origin.state != OriginState::Lost {
-                need.raise(origin.node, now);
+                must_fold.advance(origin.node, now);
             }
         }
-        if need == OriginTimestamps::default() {
-            return Sweeping::Rest;
+        if must_fold == OriginTimestamps::default() {
+            return SweepStep::Idle;
         }
         self.last_forced_fold = now;
-        Sweeping::Lift(need)
+        SweepStep::Fold(must_fold)
     }
 }
 
@@ -180,7 +182,7 @@ mod tests {
         Timestamp::from_ms(minutes * 60_000)
     }
 
-    fn stamp(minutes: u64) -> CommitTimestamp {
+    fn commit_ts(minutes: u64) -> CommitTimestamp {
         CommitTimestamp { time: at(minutes), node: NodeId(1) }
     }
 
@@ -194,54 +196,60 @@ mod tests {
         }
     }
 
-    fn kept(due: Option<u64>) -> Remaining {
+    fn remaining(due: Option<u64>) -> Remaining {
         Remaining { due: due.map(at), seen: BTreeMap::new() }
     }
 
     /// The cursor of a leadership that began at 0 and completed a pass at 2 min.
-    fn after_a_pass(kept: Remaining) -> SweepCursor {
+    fn after_a_pass(remaining: Remaining) -> SweepCursor {
         let mut cursor = SweepCursor::default();
-        assert_eq!(cursor.next(at(0), stamp(1), &[], &OriginTimestamps::default()), Sweeping::Rest);
-        assert_eq!(cursor.next(at(1), stamp(1), &[], &OriginTimestamps::default()), Sweeping::Rest);
-        let look = cursor.next(at(2), stamp(1), &[], &OriginTimestamps::default());
-        assert!(matches!(&look, Sweeping::Look(sweep) if sweep.span == KeySpan::all()));
         assert_eq!(
-            cursor.next(at(2), stamp(1), &[], &OriginTimestamps::default()),
+            cursor.next(at(0), commit_ts(1), &[], &OriginTimestamps::default()),
+            SweepStep::Idle
+        );
+        assert_eq!(
+            cursor.next(at(1), commit_ts(1), &[], &OriginTimestamps::default()),
+            SweepStep::Idle
+        );
+        let look = cursor.next(at(2), commit_ts(1), &[], &OriginTimestamps::default());
+        assert!(matches!(&look, SweepStep::Scan(sweep) if sweep.span == KeySpan::all()));
+        assert_eq!(
+            cursor.next(at(2), commit_ts(1), &[], &OriginTimestamps::default()),
             look,
             "the step is not completed yet"
         );
-        cursor.looked(&Looked::for_tests(kept, None));
+        cursor.complete_step(&SweepPlan::for_tests(remaining, None));
         assert!(!cursor.is_in_pass());
         cursor
     }
 
-    fn next(cursor: &mut SweepCursor, now: u64, last: u64, origins: &[Origin]) -> Sweeping {
-        cursor.next(at(now), stamp(last), origins, &OriginTimestamps::default())
+    fn next(cursor: &mut SweepCursor, now: u64, last: u64, origins: &[Origin]) -> SweepStep {
+        cursor.next(at(now), commit_ts(last), origins, &OriginTimestamps::default())
     }
 
     #[test]
     fn an_idle_range_without_garbage_is_not_swept() {
-        let mut cursor = after_a_pass(kept(None));
+        let mut cursor = after_a_pass(remaining(None));
         let origins = [origin(1, OriginState::Active, 1), origin(2, OriginState::Active, 0)];
         for now in [3, 5, 12, 30, 1_000, 100_000] {
-            assert_eq!(next(&mut cursor, now, 1, &origins), Sweeping::Rest);
+            assert_eq!(next(&mut cursor, now, 1, &origins), SweepStep::Idle);
         }
     }
 
     #[test]
     fn new_writes_are_swept_ten_minutes_after_the_last_pass_began() {
-        let mut cursor = after_a_pass(kept(None));
+        let mut cursor = after_a_pass(remaining(None));
         let origins = [origin(1, OriginState::Active, 3)];
-        assert_eq!(next(&mut cursor, 11, 3, &origins), Sweeping::Rest);
-        assert!(matches!(next(&mut cursor, 12, 3, &origins), Sweeping::Look(_)));
+        assert_eq!(next(&mut cursor, 11, 3, &origins), SweepStep::Idle);
+        assert!(matches!(next(&mut cursor, 12, 3, &origins), SweepStep::Scan(_)));
     }
 
     #[test]
     fn a_pass_begins_once_remaining_garbage_is_due() {
-        let mut cursor = after_a_pass(kept(Some(11)));
+        let mut cursor = after_a_pass(remaining(Some(11)));
         let origins = [origin(1, OriginState::Active, 11), origin(2, OriginState::Sealed, 1)];
-        assert_eq!(next(&mut cursor, 10, 1, &origins), Sweeping::Rest);
-        assert!(matches!(next(&mut cursor, 11, 1, &origins), Sweeping::Look(_)));
+        assert_eq!(next(&mut cursor, 10, 1, &origins), SweepStep::Idle);
+        assert!(matches!(next(&mut cursor, 11, 1, &origins), SweepStep::Scan(_)));
     }
 
     #[test]
@@ -249,60 +257,63 @@ mod tests {
         let seen = BTreeMap::from([(NodeId(2), at(1))]);
         let mut cursor = after_a_pass(Remaining { due: None, seen });
         let mut stable = OriginTimestamps::default();
-        stable.raise(NodeId(2), Timestamp(at(1).0 - 1));
-        assert_eq!(cursor.next(at(9), stamp(1), &[], &stable), Sweeping::Rest);
-        stable.raise(NodeId(2), at(1));
-        let next = cursor.next(at(9), stamp(1), &[], &stable);
-        assert!(matches!(next, Sweeping::Look(sweep) if sweep.stable == stable));
+        stable.advance(NodeId(2), Timestamp(at(1).0 - 1));
+        assert_eq!(cursor.next(at(9), commit_ts(1), &[], &stable), SweepStep::Idle);
+        stable.advance(NodeId(2), at(1));
+        let next = cursor.next(at(9), commit_ts(1), &[], &stable);
+        assert!(matches!(next, SweepStep::Scan(sweep) if sweep.stable == stable));
     }
 
     /// Pitfall 16c: an idle origin would block all garbage collection.
     #[test]
     fn p16_idle_origins_that_block_a_sweep_are_folded_at_intervals() {
-        let mut cursor = after_a_pass(kept(Some(11)));
+        let mut cursor = after_a_pass(remaining(Some(11)));
         let mut origins = vec![
             origin(1, OriginState::Active, 20),
             origin(2, OriginState::Active, 5),
             origin(3, OriginState::Lost, 5),
         ];
-        assert_eq!(next(&mut cursor, 10, 1, &origins), Sweeping::Rest, "nothing is due yet");
-        let mut need = OriginTimestamps::default();
-        need.raise(NodeId(2), at(11));
-        assert_eq!(next(&mut cursor, 11, 1, &origins), Sweeping::Lift(need));
-        assert_eq!(next(&mut cursor, 12, 1, &origins), Sweeping::Rest, "the fold is in flight");
+        assert_eq!(next(&mut cursor, 10, 1, &origins), SweepStep::Idle, "nothing is due yet");
+        let mut must_fold = OriginTimestamps::default();
+        must_fold.advance(NodeId(2), at(11));
+        assert_eq!(next(&mut cursor, 11, 1, &origins), SweepStep::Fold(must_fold));
+        assert_eq!(next(&mut cursor, 12, 1, &origins), SweepStep::Idle, "the fold is in flight");
         assert!(
-            matches!(next(&mut cursor, 13, 1, &origins), Sweeping::Lift(_)),
+            matches!(next(&mut cursor, 13, 1, &origins), SweepStep::Fold(_)),
             "the origin was unreachable"
         );
         origins[1].folded = at(13);
         // No more deltas of a lost origin can be folded: only forgetting it helps.
-        assert_eq!(next(&mut cursor, 20, 1, &origins), Sweeping::Rest);
+        assert_eq!(next(&mut cursor, 20, 1, &origins), SweepStep::Idle);
         origins.pop();
-        assert!(matches!(next(&mut cursor, 21, 1, &origins), Sweeping::Look(_)));
+        assert!(matches!(next(&mut cursor, 21, 1, &origins), SweepStep::Scan(_)));
     }
 
     #[test]
     fn a_pass_resumes_where_it_stopped_and_tracks_remaining_garbage() {
-        let mut cursor = after_a_pass(kept(Some(3)));
-        assert!(matches!(next(&mut cursor, 5, 1, &[]), Sweeping::Look(_)));
+        let mut cursor = after_a_pass(remaining(Some(3)));
+        assert!(matches!(next(&mut cursor, 5, 1, &[]), SweepStep::Scan(_)));
         let key = Key::new(b"k").unwrap();
-        cursor.looked(&Looked::for_tests(kept(Some(20)), Some((key.clone(), Some(at(4))))));
-        let Sweeping::Look(sweep) = next(&mut cursor, 5, 1, &[]) else {
+        cursor.complete_step(&SweepPlan::for_tests(
+            remaining(Some(20)),
+            Some((key.clone(), Some(at(4)))),
+        ));
+        let SweepStep::Scan(sweep) = next(&mut cursor, 5, 1, &[]) else {
             panic!("the pass is in progress")
         };
         assert_eq!((sweep.span.start(), sweep.ids_from), (&b"k"[..], Some(at(4))));
-        cursor.looked(&Looked::for_tests(kept(Some(30)), None));
-        assert_eq!(next(&mut cursor, 14, 1, &[]), Sweeping::Rest);
-        assert!(matches!(next(&mut cursor, 20, 1, &[]), Sweeping::Look(_)));
+        cursor.complete_step(&SweepPlan::for_tests(remaining(Some(30)), None));
+        assert_eq!(next(&mut cursor, 14, 1, &[]), SweepStep::Idle);
+        assert!(matches!(next(&mut cursor, 20, 1, &[]), SweepStep::Scan(_)));
     }
 
     #[test]
     fn a_failed_pass_starts_over() {
-        let mut cursor = after_a_pass(kept(Some(3)));
-        assert!(matches!(next(&mut cursor, 5, 1, &[]), Sweeping::Look(_)));
+        let mut cursor = after_a_pass(remaining(Some(3)));
+        assert!(matches!(next(&mut cursor, 5, 1, &[]), SweepStep::Scan(_)));
         cursor.failed();
-        assert_eq!(next(&mut cursor, 6, 1, &[]), Sweeping::Rest);
-        let Sweeping::Look(sweep) = next(&mut cursor, 7, 1, &[]) else { panic!("a pass is due") };
+        assert_eq!(next(&mut cursor, 6, 1, &[]), SweepStep::Idle);
+        let SweepStep::Scan(sweep) = next(&mut cursor, 7, 1, &[]) else { panic!("a pass is due") };
         assert_eq!(sweep.span, KeySpan::all());
     }
 }

@@ -17,14 +17,14 @@ use postcard::take_from_bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{Carried, Delta, Entry};
+use crate::{Delta, Entry, SegmentDelta};
 
 /// A longer entry is sent whole. This bounds the memory that a message can make its receiver allocate.
 const LEN_MAX: usize = 4 << 20;
 
 /// An encoded entry without some of its deltas.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct NamedEntry {
+pub struct ThinEntry {
     pieces: Vec<Piece>,
     len: usize,
     hash: u128,
@@ -44,13 +44,13 @@ enum Piece {
 /// The fields of a [`Segment`](crate::Segment) before its deltas, and their number.
 type SegmentHead = (NodeId, Timestamp, Timestamp, KeySpan, usize);
 
-/// [`Carried::Whole`] without a copy.
+/// [`SegmentDelta::Whole`] without a copy.
 #[derive(Deserialize)]
 enum Borrowed<'a> {
     Whole(&'a [u8]),
 }
 
-impl NamedEntry {
+impl ThinEntry {
     /// Omits the deltas of each origin up to the origin timestamp that `held` returns. Returns `None` if
     /// there are no such deltas.
     pub fn of(entry: &Bytes, held: impl Fn(NodeId) -> Timestamp) -> Option<Self> {
@@ -98,7 +98,7 @@ impl NamedEntry {
                 Piece::Bytes(bytes) => entry.extend_from_slice(bytes),
                 Piece::Deltas { origin, from, to } => {
                     for delta in held(*origin, *from, *to) {
-                        let carried = Carried::Whole(delta.encode());
+                        let carried = SegmentDelta::Whole(delta.encode());
                         entry = postcard::to_io(&carried, entry)
                             .ok()
                             .filter(|entry| entry.len() <= len)?;
@@ -142,21 +142,21 @@ mod tests {
             from: Timestamp::from_ms(20),
             to: Timestamp::from_ms(30),
             span: KeySpan::all(),
-            deltas: deltas.iter().map(|delta| Carried::Whole(delta.encode())).collect(),
+            deltas: deltas.iter().map(|delta| SegmentDelta::Whole(delta.encode())).collect(),
         };
         let segments = deltas().chunks(3).map(segment).collect();
         entry(40, Body::Write(Write { segments, operations: vec![operation(1, Op::Delete)] }))
             .encode()
     }
 
-    fn thin_entry(held: [u64; 2]) -> Option<NamedEntry> {
-        NamedEntry::of(&whole(), |origin| Timestamp::from_ms(20 + held[origin.0 as usize - 1]))
+    fn thin_entry(held: [u64; 2]) -> Option<ThinEntry> {
+        ThinEntry::of(&whole(), |origin| Timestamp::from_ms(20 + held[origin.0 as usize - 1]))
     }
 
-    fn restore(thin: &NamedEntry, held: &[Delta]) -> Option<Bytes> {
+    fn restore(thin: &ThinEntry, held: &[Delta]) -> Option<Bytes> {
         thin.restore(|origin, from, to| {
             let is_requested = |delta: &&Delta| {
-                delta.origin == origin && from < delta.position && delta.position <= to
+                delta.origin == origin && from < delta.origin_ts && delta.origin_ts <= to
             };
             held.iter().filter(is_requested).cloned().map(Arc::new).collect()
         })
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn the_layout_never_changes() {
         let deltas = Piece::Deltas { origin: NodeId(3), from: Timestamp(4), to: Timestamp(5) };
-        let thin = NamedEntry { pieces: vec![Piece::Bytes("a".into()), deltas], len: 6, hash: 7 };
+        let thin = ThinEntry { pieces: vec![Piece::Bytes("a".into()), deltas], len: 6, hash: 7 };
         assert_eq!(postcard::to_stdvec(&thin).unwrap(), [2, 0, 1, b'a', 1, 3, 4, 5, 6, 7]);
     }
 

@@ -7,9 +7,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use latitude_crdt::WritePosition;
 use latitude_range::{
-    Applied, Body, Carried, Content, DecodeError, Done, Element, Entry, Expected, Extension, Op,
-    Operation, Origin, OriginState, RangeMeta, Refusal, ScanRequest, ScanRow, Segment, Value,
-    ValueRow, Write,
+    Applied, Body, Content, DecodeError, Element, Entry, Expected, Extension, Op, Operation,
+    Origin, OriginState, RangeMeta, Refusal, ScanRequest, ScanRow, Segment, SegmentDelta, Value,
+    ValueRow, Write, WriteResult,
 };
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
@@ -80,9 +80,9 @@ fn log_operation() -> impl Strategy<Value = Operation> {
             level: Level::Strict,
             key,
             op,
-            named: Vec::new(),
-            need: OriginTimestamps::default(),
-            past: Dependencies::default(),
+            removed_ids: Vec::new(),
+            must_fold: OriginTimestamps::default(),
+            deps: Dependencies::default(),
             extensions: Vec::new(),
         },
     )
@@ -102,7 +102,7 @@ fn log() -> impl Strategy<Value = Vec<Entry>> {
             .map(|(step, back, node, keyspace, operations)| {
                 now += step;
                 Entry {
-                    stamp: CommitTimestamp { time: minute(now - back), node: NodeId(node) },
+                    commit_ts: CommitTimestamp { time: minute(now - back), node: NodeId(node) },
                     range: RANGE,
                     epoch: Epoch(1),
                     keyspace,
@@ -173,14 +173,14 @@ proptest! {
     fn only_an_entry_with_a_rising_commit_timestamp_changes_the_range(log in log()) {
         let mut replica = Replica::create(&meta(KeySpan::all()), &[]).unwrap();
         for entry in &log {
-            let (last, base) = (replica.range().last_stamp(), replica.base().unwrap());
+            let (last, base) = (replica.range().last_commit_ts(), replica.base().unwrap());
             let Applied { replies, .. } = replica.apply(std::slice::from_ref(entry)).unwrap().remove(0);
             prop_assert_eq!(replies.len(), operations(entry).len());
-            if entry.stamp <= last {
+            if entry.commit_ts <= last {
                 prop_assert!(replies.iter().all(|reply| reply.result == Err(Refusal::StaleTimestamp)));
                 prop_assert_eq!(base, replica.base().unwrap());
             } else {
-                prop_assert_eq!(replica.range().last_stamp(), entry.stamp);
+                prop_assert_eq!(replica.range().last_commit_ts(), entry.commit_ts);
             }
         }
     }
@@ -190,11 +190,11 @@ proptest! {
     fn an_id_takes_effect_once_and_its_copies_get_the_same_result(log in log()) {
         let log = with_unique_values(log);
         let mut replica = Replica::create(&meta(KeySpan::all()), &[]).unwrap();
-        let mut effects: BTreeMap<OperationId, Done> = BTreeMap::new();
+        let mut effects: BTreeMap<OperationId, WriteResult> = BTreeMap::new();
         let mut answered_below: BTreeMap<ClientId, u64> = BTreeMap::new();
         let mut values: BTreeMap<Key, (Option<Bytes>, WriteTime)> = BTreeMap::new();
         for entry in &log {
-            let (now, last) = (entry.stamp.time, replica.range().last_stamp());
+            let (now, last) = (entry.commit_ts.time, replica.range().last_commit_ts());
             let Applied { replies, .. } = replica.apply(std::slice::from_ref(entry)).unwrap().remove(0);
             for (operation, reply) in operations(entry).iter().zip(replies) {
                 let id = operation.id;
@@ -214,7 +214,7 @@ proptest! {
                     Ok(done) => {
                         prop_assert!(id.birth <= now && now <= id.expires_at());
                         *answered = (*answered).max(operation.answered_below.min(id.sequence));
-                        if let Done::Written { version } = done {
+                        if let WriteResult::Written { version } = done {
                             let value = match &operation.op {
                                 Op::Put { value } => Some(value.clone()),
                                 Op::Delete => None,
@@ -231,7 +231,7 @@ proptest! {
         for (key, (value, version)) in values {
             let row = replica.reader().unwrap().get(&key).unwrap().unwrap();
             prop_assert_eq!((row.value().cloned(), row.version), (value, version));
-            prop_assert_eq!(WriteTime::of_log_write(row.stamp, row.ordinal), version);
+            prop_assert_eq!(WriteTime::of_log_write(row.commit_ts, row.ordinal), version);
         }
     }
 
@@ -243,7 +243,7 @@ proptest! {
             .collect();
         for entry in &log {
             replica.apply(std::slice::from_ref(entry)).unwrap();
-            let last = replica.range().last_stamp().time;
+            let last = replica.range().last_commit_ts().time;
             for (client, answered_below, sequences) in replica.range().ids().kept() {
                 let ids: BTreeSet<_> = sequences.map(|sequence| births[&(client, sequence)]).collect();
                 prop_assert!(ids.iter().all(|id| id.sequence >= answered_below));
@@ -297,13 +297,13 @@ fn filled(span: &KeySpan, writes: &[(Key, Option<Bytes>)]) -> (Replica, BTreeMap
             level: Level::Sequential,
             key: key.clone(),
             op,
-            named: Vec::new(),
-            need: OriginTimestamps::default(),
-            past: Dependencies::default(),
+            removed_ids: Vec::new(),
+            must_fold: OriginTimestamps::default(),
+            deps: Dependencies::default(),
             extensions: Vec::new(),
         };
         log.push(Entry {
-            stamp: CommitTimestamp { time, node: NodeId(1) },
+            commit_ts: CommitTimestamp { time, node: NodeId(1) },
             range: RANGE,
             epoch: Epoch(1),
             keyspace: KEYSPACE,
@@ -405,7 +405,7 @@ fn node() -> impl Strategy<Value = NodeId> {
     any::<u32>().prop_map(NodeId)
 }
 
-fn stamp() -> impl Strategy<Value = CommitTimestamp> {
+fn commit_ts() -> impl Strategy<Value = CommitTimestamp> {
     (timestamp(), node()).prop_map(|(time, node)| CommitTimestamp { time, node })
 }
 
@@ -428,14 +428,14 @@ fn write_time() -> impl Strategy<Value = WriteTime> {
     })
 }
 
-fn positions() -> impl Strategy<Value = OriginTimestamps> {
+fn origin_timestamps() -> impl Strategy<Value = OriginTimestamps> {
     (prop::collection::vec((node(), timestamp()), 0..3), timestamp())
         .prop_map(|(by_node, floor)| OriginTimestamps { by_node, floor })
 }
 
-fn past() -> impl Strategy<Value = Dependencies> {
-    let exact = (any::<u64>().prop_map(RangeId), any::<u32>().prop_map(Epoch), stamp());
-    (positions(), prop::collection::vec(exact, 0..3), stamp())
+fn deps() -> impl Strategy<Value = Dependencies> {
+    let exact = (any::<u64>().prop_map(RangeId), any::<u32>().prop_map(Epoch), commit_ts());
+    (origin_timestamps(), prop::collection::vec(exact, 0..3), commit_ts())
         .prop_map(|(seen, log, log_floor)| Dependencies { seen, log, log_floor })
 }
 
@@ -460,27 +460,30 @@ fn op() -> impl Strategy<Value = Op> {
 
 fn operation() -> impl Strategy<Value = Operation> {
     let level = prop::sample::select(Level::ALL.to_vec());
-    let named = prop::collection::vec(operation_id(), 0..2);
+    let removed_ids = prop::collection::vec(operation_id(), 0..2);
     let head = (operation_id(), any::<u64>(), level, any_key(), op());
-    (head, named, positions(), past(), extensions()).prop_map(
-        |((id, answered_below, level, key, op), named, need, past, extensions)| Operation {
-            id,
-            answered_below,
-            level,
-            key,
-            op,
-            named,
-            need,
-            past,
-            extensions,
+    (head, removed_ids, origin_timestamps(), deps(), extensions()).prop_map(
+        |((id, answered_below, level, key, op), removed_ids, must_fold, deps, extensions)| {
+            Operation {
+                id,
+                answered_below,
+                level,
+                key,
+                op,
+                removed_ids,
+                must_fold,
+                deps,
+                extensions,
+            }
         },
     )
 }
 
 fn segment() -> impl Strategy<Value = Segment> {
     let delta = prop_oneof![
-        bytes().prop_map(Carried::Whole),
-        (timestamp(), any::<u64>()).prop_map(|(position, hash)| Carried::Stripped(position, hash)),
+        bytes().prop_map(SegmentDelta::Whole),
+        (timestamp(), any::<u64>())
+            .prop_map(|(origin_ts, hash)| SegmentDelta::Stripped(origin_ts, hash)),
     ];
     (node(), timestamp(), timestamp(), any_span(), prop::collection::vec(delta, 0..3))
         .prop_map(|(origin, from, to, span, deltas)| Segment { origin, from, to, span, deltas })
@@ -489,9 +492,9 @@ fn segment() -> impl Strategy<Value = Segment> {
 fn entry() -> impl Strategy<Value = Entry> {
     let segments = prop::collection::vec(segment(), 0..3);
     let operations = prop::collection::vec(operation(), 0..3);
-    (stamp(), any::<u64>(), any::<u32>(), any::<u32>(), segments, operations).prop_map(
-        |(stamp, range, epoch, keyspace, segments, operations)| Entry {
-            stamp,
+    (commit_ts(), any::<u64>(), any::<u32>(), any::<u32>(), segments, operations).prop_map(
+        |(commit_ts, range, epoch, keyspace, segments, operations)| Entry {
+            commit_ts,
             range: RangeId(range),
             epoch: Epoch(epoch),
             keyspace: KeyspaceId(keyspace),
@@ -501,10 +504,10 @@ fn entry() -> impl Strategy<Value = Entry> {
 }
 
 fn value_row() -> impl Strategy<Value = ValueRow> {
-    let element = (operation_id(), prop::option::of((stamp(), any::<u32>())), bytes(), bytes())
+    let element = (operation_id(), prop::option::of((commit_ts(), any::<u32>())), bytes(), bytes())
         .prop_map(|(id, logged, name, value)| Element {
             id,
-            logged: logged.map(|(stamp, ordinal)| WritePosition { stamp, ordinal }),
+            logged: logged.map(|(commit_ts, ordinal)| WritePosition { commit_ts, ordinal }),
             name,
             value,
         });
@@ -513,14 +516,14 @@ fn value_row() -> impl Strategy<Value = ValueRow> {
         bytes().prop_map(Content::Plain),
         prop::collection::vec(element, 0..3).prop_map(Content::Live),
     ];
-    (stamp(), any::<u32>(), write_time(), content, past()).prop_map(
-        |(stamp, ordinal, version, content, past)| ValueRow {
-            stamp,
+    (commit_ts(), any::<u32>(), write_time(), content, deps()).prop_map(
+        |(commit_ts, ordinal, version, content, deps)| ValueRow {
+            commit_ts,
             ordinal,
             version,
             content,
             extensions: Vec::new(),
-            past,
+            deps,
         },
     )
 }
@@ -532,24 +535,31 @@ fn range_meta() -> impl Strategy<Value = RangeMeta> {
         OriginState::Sealed,
         OriginState::Lost,
     ]);
-    let origin = (node(), state, stamp(), timestamp(), prop::option::of(timestamp())).prop_map(
+    let origin = (node(), state, commit_ts(), timestamp(), prop::option::of(timestamp())).prop_map(
         |(node, state, admitted, folded, last)| Origin { node, state, admitted, folded, last },
     );
     let origins = prop::collection::vec(origin, 0..3);
     let numbers = (any::<u64>(), any::<u32>(), any::<u32>(), any::<u32>(), any::<u32>());
-    let stamps = (stamp(), stamp(), stamp(), prop::option::of(timestamp()));
-    (numbers, any_span(), any::<bool>(), stamps, origins, past()).prop_map(
-        |(numbers, span, log_only, (last_stamp, floor, gc_stamp, freeze), origins, gc_past)| {
+    let commit_timestamps = (commit_ts(), commit_ts(), commit_ts(), prop::option::of(timestamp()));
+    (numbers, any_span(), any::<bool>(), commit_timestamps, origins, deps()).prop_map(
+        |(
+            numbers,
+            span,
+            log_only,
+            (last_commit_ts, floor, gc_commit_ts, freeze),
+            origins,
+            gc_deps,
+        )| {
             let (id, epoch, keyspace, value_len_max, feature_level) = numbers;
             let (id, keyspace) = (RangeId(id), KeyspaceId(keyspace));
             RangeMeta {
                 epoch: Epoch(epoch),
-                last_stamp,
+                last_commit_ts,
                 floor,
                 freeze,
                 origins,
-                gc_stamp,
-                gc_past,
+                gc_commit_ts,
+                gc_deps,
                 feature_level,
                 ..RangeMeta::new(id, keyspace, span, value_len_max, log_only)
             }
@@ -560,7 +570,7 @@ fn range_meta() -> impl Strategy<Value = RangeMeta> {
 /// Decodes the bytes as every type. Errors are allowed, panics are not.
 fn decode_all(bytes: &[u8]) {
     let _ = Entry::decode(bytes);
-    let _ = Entry::stamp_of(bytes);
+    let _ = Entry::commit_ts_of(bytes);
     let _ = RangeMeta::decode(bytes);
     let _ = ValueRow::decode(bytes);
 }
@@ -569,7 +579,7 @@ proptest! {
     #[test]
     fn an_entry_round_trips(entry in entry()) {
         let bytes = entry.encode();
-        prop_assert_eq!(Entry::stamp_of(&bytes), Some(entry.stamp));
+        prop_assert_eq!(Entry::commit_ts_of(&bytes), Some(entry.commit_ts));
         prop_assert_eq!(Entry::decode(&bytes), Ok(entry));
     }
 

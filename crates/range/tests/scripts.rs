@@ -52,9 +52,9 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Command, Context};
 use latitude_range::{
-    AUDIT_FORMAT, Admission, Applied, Audit, Audited, Body, Carried, Content, Delta, Done, Entry,
-    Expected, Op, Operation, Origin, OriginState, RangeMeta, Reply, ScanRequest, Segment, Sweep,
-    Value, ValueRow, ValueType, Write,
+    AUDIT_FORMAT, Admission, Applied, Audit, Audited, Body, Content, Delta, Entry, Expected, Op,
+    Operation, Origin, OriginState, RangeMeta, Reply, ScanRequest, Segment, SegmentDelta, Sweep,
+    Value, ValueRow, ValueType, Write, WriteResult,
 };
 use latitude_storage::key::base::{Row, RowKind, decode};
 use latitude_types::{
@@ -156,7 +156,7 @@ impl Script {
             let of_name = |value_type: &ValueType| value_type.to_string() == name;
             meta.value_type = ValueType::ALL.into_iter().find(of_name).ok_or("unknown type")?;
         }
-        meta.floor = args.take_key("floor").map_or(Ok(CommitTimestamp::ZERO), parse_stamp)?;
+        meta.floor = args.take_key("floor").map_or(Ok(CommitTimestamp::ZERO), parse_commit_ts)?;
         let neighbours = args.take_key("neighbours").unwrap_or_default().split_whitespace();
         let neighbours = neighbours
             .map(|word| match word.split_once('/') {
@@ -177,13 +177,13 @@ impl Script {
         let epoch = args.take_key("epoch").map_or(Ok(meta.epoch), |e| e.parse().map(Epoch))?;
         let keyspace =
             args.take_key("keyspace").map_or(Ok(meta.keyspace), |k| k.parse().map(KeyspaceId))?;
-        let stamp = parse_stamp(args.next_pos().ok_or("missing commit timestamp")?)?;
+        let commit_ts = parse_commit_ts(args.next_pos().ok_or("missing commit timestamp")?)?;
         let mut operations = Vec::new();
         while let Some(text) = args.next_pos() {
-            operations.push(self.parse_operation(text, stamp)?);
+            operations.push(self.parse_operation(text, commit_ts)?);
         }
         let body = Body::Write(Write { segments: Vec::new(), operations });
-        let entry = Entry { stamp, range, epoch, keyspace, body };
+        let entry = Entry { commit_ts, range, epoch, keyspace, body };
         self.apply(entry)
     }
 
@@ -201,36 +201,36 @@ impl Script {
     }
 
     /// An entry for the current state of the range.
-    fn entry_of(&self, stamp: &str, body: Body) -> Result<Entry> {
+    fn entry_of(&self, commit_ts: &str, body: Body) -> Result<Entry> {
         let RangeMeta { id: range, epoch, keyspace, .. } = *self.replica.range().meta();
-        Ok(Entry { stamp: parse_stamp(stamp)?, range, epoch, keyspace, body })
+        Ok(Entry { commit_ts: parse_commit_ts(commit_ts)?, range, epoch, keyspace, body })
     }
 
     fn admit(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
+        let commit_ts = args.next_pos().ok_or("missing commit timestamp")?;
         let node = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
         let body = match args.next_pos() {
             Some("again") => Body::AdmitAgain(self.admission(node, args)?),
             Some(word) => return Err(format!("unknown argument {word}").into()),
             None => Body::Admit(node),
         };
-        self.apply(self.entry_of(stamp, body)?)
+        self.apply(self.entry_of(commit_ts, body)?)
     }
 
     fn seal(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
+        let commit_ts = args.next_pos().ok_or("missing commit timestamp")?;
         let node = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
         let body = Body::Seal(self.admission(node, args)?);
-        self.apply(self.entry_of(stamp, body)?)?;
+        self.apply(self.entry_of(commit_ts, body)?)?;
         Ok(self.origins())
     }
 
     fn sealed(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
+        let commit_ts = args.next_pos().ok_or("missing commit timestamp")?;
         let node = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
         let last = parse_time(args.next_pos().ok_or("missing origin timestamp")?)?;
         let body = Body::Sealed(self.admission(node, args)?, last);
-        self.apply(self.entry_of(stamp, body)?)?;
+        self.apply(self.entry_of(commit_ts, body)?)?;
         Ok(self.origins())
     }
 
@@ -247,21 +247,22 @@ impl Script {
     fn admission(&self, node: NodeId, args: &mut ArgumentConsumer<'_>) -> Result<Admission> {
         let mut origins = self.replica.range().meta().origins.iter();
         let holds = origins.find(|origin| origin.node == node).map(|origin| origin.admitted);
-        let given = args.take_key("at").map(parse_stamp).transpose()?;
-        Ok(Admission { node, stamp: given.or(holds).unwrap_or(CommitTimestamp::ZERO) })
+        let given = args.take_key("at").map(parse_commit_ts).transpose()?;
+        Ok(Admission { node, commit_ts: given.or(holds).unwrap_or(CommitTimestamp::ZERO) })
     }
 
     fn local(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
         let origin = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
-        let position = parse_time(args.next_pos().ok_or("missing origin timestamp")?)?;
-        let stamp = CommitTimestamp { time: position, node: origin };
-        let parsed = self.parse_operation(args.next_pos().ok_or("missing operation")?, stamp)?;
-        let mut past = Dependencies::default();
+        let origin_ts = parse_time(args.next_pos().ok_or("missing origin timestamp")?)?;
+        let commit_ts = CommitTimestamp { time: origin_ts, node: origin };
+        let parsed =
+            self.parse_operation(args.next_pos().ok_or("missing operation")?, commit_ts)?;
+        let mut deps = Dependencies::default();
         // Its session has seen a write that another node accepted a millisecond before.
-        past.seen.raise(NodeId(9), Timestamp::from_ms(position.ms().saturating_sub(1)));
+        deps.seen.advance(NodeId(9), Timestamp::from_ms(origin_ts.ms().saturating_sub(1)));
         self.locals.push(Delta {
             origin,
-            position,
+            origin_ts,
             range: self.meta.id,
             admitted: CommitTimestamp::ZERO,
             keyspace: self.meta.keyspace,
@@ -269,37 +270,37 @@ impl Script {
             op: parsed.op,
             id: OperationId { kind: OperationKind::Local, ..parsed.id },
             level: Level::Causal,
-            named: parsed.named,
+            removed_ids: parsed.removed_ids,
             extensions: Vec::new(),
-            past,
+            deps,
         });
         Ok(String::new())
     }
 
     fn fold(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
+        let commit_ts = args.next_pos().ok_or("missing commit timestamp")?;
         let origin = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
         let from = parse_time(args.take_key("from").ok_or("missing from=")?)?;
         let to = parse_time(args.take_key("to").ok_or("missing to=")?)?;
         let span = args.take_key("span").map_or(Ok(KeySpan::all()), parse_span)?;
         let is_in = |delta: &&Delta| {
-            delta.origin == origin && delta.position > from && delta.position <= to
+            delta.origin == origin && delta.origin_ts > from && delta.origin_ts <= to
         };
         let mut deltas: Vec<_> = self.locals.iter().filter(is_in).collect();
-        deltas.sort_by_key(|delta| delta.position);
-        let deltas = deltas.into_iter().map(|delta| Carried::Whole(delta.encode())).collect();
+        deltas.sort_by_key(|delta| delta.origin_ts);
+        let deltas = deltas.into_iter().map(|delta| SegmentDelta::Whole(delta.encode())).collect();
         let segments = vec![Segment { origin, from, to, span, deltas }];
         let body = Body::Write(Write { segments, operations: Vec::new() });
-        self.apply(self.entry_of(stamp, body)?)?;
+        self.apply(self.entry_of(commit_ts, body)?)?;
         Ok(self.origins())
     }
 
     fn sweep(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
+        let commit_ts = args.next_pos().ok_or("missing commit timestamp")?;
         let mut stable = OriginTimestamps::default();
         for word in args.take_key("stable").unwrap_or_default().split_whitespace() {
-            let (node, position) = word.split_once('=').ok_or("stable is like 2=10")?;
-            stable.raise(NodeId(node.parse()?), parse_time(position)?);
+            let (node, origin_ts) = word.split_once('=').ok_or("stable is like 2=10")?;
+            stable.advance(NodeId(node.parse()?), parse_time(origin_ts)?);
         }
         let sweep = Sweep {
             span: args.next_pos().map_or(Ok(KeySpan::all()), parse_span)?,
@@ -308,8 +309,8 @@ impl Script {
             stable,
         };
         let before = self.rows()?;
-        let looked = self.replica.reader()?.look(parse_stamp(stamp)?.time, &sweep)?;
-        self.apply(self.entry_of(stamp, Body::Sweep(sweep))?)?;
+        let plan = self.replica.reader()?.plan_sweep(parse_commit_ts(commit_ts)?.time, &sweep)?;
+        self.apply(self.entry_of(commit_ts, Body::Sweep(sweep))?)?;
         let after = self.rows()?;
         let mut out = String::new();
         for line in before.lines().filter(|line| !after.contains(*line)) {
@@ -321,19 +322,19 @@ impl Script {
         if out.is_empty() {
             writeln!(out, "nothing dropped")?;
         }
-        if let Some((key, birth)) = looked.next() {
+        if let Some((key, birth)) = plan.next() {
             let birth = birth.map(|birth| format!(", ids from {}", show_time(birth)));
             writeln!(out, "there is more: {key}{}", birth.unwrap_or_default())?;
         }
-        if let Some(due) = looked.kept().due {
+        if let Some(due) = plan.remaining().due {
             writeln!(out, "more is due at {}", show_time(due))?;
         }
         Ok(out)
     }
 
     fn audit(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
-        self.apply(self.entry_of(stamp, Body::Audit(Audit { format: AUDIT_FORMAT }))?)?;
+        let commit_ts = args.next_pos().ok_or("missing commit timestamp")?;
+        self.apply(self.entry_of(commit_ts, Body::Audit(Audit { format: AUDIT_FORMAT }))?)?;
         let Audited { checksum, rows, keys } = self.replica.audited()?;
         Ok(format!("{checksum:016x} of {rows} rows, {keys} keys"))
     }
@@ -350,18 +351,18 @@ impl Script {
                 RowKind::Value => {
                     let row = ValueRow::decode(&row)?;
                     let what = if row.exists() { "value" } else { "deleted" };
-                    let stamp = show_stamp(row.stamp);
-                    writeln!(out, "{key} {what} {stamp} depends on {}", show_deps(&row.past))?;
+                    let commit_ts = show_commit_ts(row.commit_ts);
+                    writeln!(out, "{key} {what} {commit_ts} depends on {}", show_deps(&row.deps))?;
                 }
             }
         }
-        let RangeMeta { gc_stamp, gc_past, .. } = self.replica.range().meta();
-        if *gc_stamp > CommitTimestamp::ZERO {
+        let RangeMeta { gc_commit_ts, gc_deps, .. } = self.replica.range().meta();
+        if *gc_commit_ts > CommitTimestamp::ZERO {
             writeln!(
                 out,
                 "dropped up to {} depends on {}",
-                show_stamp(*gc_stamp),
-                show_deps(gc_past)
+                show_commit_ts(*gc_commit_ts),
+                show_deps(gc_deps)
             )?;
         }
         if out.is_empty() {
@@ -383,10 +384,10 @@ impl Script {
         origins.collect::<Vec<_>>().join(" ")
     }
 
-    fn parse_operation(&mut self, text: &str, stamp: CommitTimestamp) -> Result<Operation> {
+    fn parse_operation(&mut self, text: &str, commit_ts: CommitTimestamp) -> Result<Operation> {
         let mut words = text.split_whitespace().peekable();
         let mut id = OperationId {
-            birth: stamp.time,
+            birth: commit_ts.time,
             client: NO_CLIENT,
             sequence: 0,
             kind: OperationKind::Log,
@@ -422,23 +423,24 @@ impl Script {
             }
             _ => return Err(format!("{text}: unknown operation").into()),
         };
-        let (mut expected, mut named) = (None, Vec::new());
-        let mut need = OriginTimestamps::default();
+        let (mut expected, mut removed_ids) = (None, Vec::new());
+        let mut must_fold = OriginTimestamps::default();
         while let Some(word) = words.next() {
             match (word, word.split_once('=')) {
                 ("if", _) => {
                     expected = Some(parse_expected(words.next().ok_or("missing condition")?)?)
                 }
                 (_, Some(("birth", time))) => id.birth = parse_time(time)?,
-                (_, Some(("must_fold", positions))) => {
-                    for position in positions.split(',') {
+                (_, Some(("must_fold", origin_timestamps))) => {
+                    for origin_ts in origin_timestamps.split(',') {
                         let (node, at) =
-                            position.split_once(':').ok_or("must_fold is like 2:40")?;
-                        need.raise(NodeId(node.parse()?), parse_time(at)?);
+                            origin_ts.split_once(':').ok_or("must_fold is like 2:40")?;
+                        must_fold.advance(NodeId(node.parse()?), parse_time(at)?);
                     }
                 }
                 (_, Some(("removes", ids))) => {
-                    named = ids.split(',').map(|id| self.local_id(id)).collect::<Result<_>>()?;
+                    removed_ids =
+                        ids.split(',').map(|id| self.local_id(id)).collect::<Result<_>>()?;
                 }
                 (_, Some(("below", sequence))) => answered_below = sequence.parse()?,
                 _ => return Err(format!("{text}: unknown argument {word}").into()),
@@ -456,9 +458,9 @@ impl Script {
             level: Level::Strict,
             key: Key::new(key.as_bytes())?,
             op,
-            named,
-            need,
-            past: Dependencies::default(),
+            removed_ids,
+            must_fold,
+            deps: Dependencies::default(),
             extensions: Vec::new(),
         })
     }
@@ -542,7 +544,7 @@ impl Script {
     fn meta(&self) -> Result<String> {
         let meta = self.replica.range().meta();
         let (id, epoch, keyspace, span) = (meta.id, meta.epoch, meta.keyspace, &meta.span);
-        let (last, floor) = (show_stamp(meta.last_stamp), show_stamp(meta.floor));
+        let (last, floor) = (show_commit_ts(meta.last_commit_ts), show_commit_ts(meta.floor));
         Ok(format!("{id} {epoch} {keyspace} {span} last={last} floor={floor}"))
     }
 
@@ -583,7 +585,7 @@ fn parse_time(text: &str) -> Result<Timestamp> {
     Ok(Timestamp(Timestamp::from_ms(ms).0 + counter.parse::<u64>()?))
 }
 
-fn parse_stamp(text: &str) -> Result<CommitTimestamp> {
+fn parse_commit_ts(text: &str) -> Result<CommitTimestamp> {
     let (time, node) = text.split_once('@').unwrap_or((text, "1"));
     Ok(CommitTimestamp { time: parse_time(time)?, node: NodeId(node.parse()?) })
 }
@@ -593,8 +595,11 @@ fn parse_expected(text: &str) -> Result<Expected> {
         None if text == "absent" => Expected::Absent,
         Some(("value", value)) => Expected::Value(Bytes::copy_from_slice(value.as_bytes())),
         Some(("version", version)) => {
-            let (stamp, ordinal) = version.split_once('#').ok_or("a version is like 10@1#0")?;
-            Expected::Version(WriteTime::of_log_write(parse_stamp(stamp)?, ordinal.parse()?))
+            let (commit_ts, ordinal) = version.split_once('#').ok_or("a version is like 10@1#0")?;
+            Expected::Version(WriteTime::of_log_write(
+                parse_commit_ts(commit_ts)?,
+                ordinal.parse()?,
+            ))
         }
         _ => return Err(format!("unknown condition {text}").into()),
     })
@@ -609,17 +614,17 @@ fn show_time(time: Timestamp) -> String {
     if time.counter() == 0 { ms } else { format!("{ms}.{}", time.counter()) }
 }
 
-fn show_stamp(stamp: CommitTimestamp) -> String {
-    format!("{}@{}", show_time(stamp.time), stamp.node.0)
+fn show_commit_ts(commit_ts: CommitTimestamp) -> String {
+    format!("{}@{}", show_time(commit_ts.time), commit_ts.node.0)
 }
 
 fn show_version(version: WriteTime) -> String {
     let Writer::Node(node) = version.writer else { return version.to_string() };
-    format!("{}#{}", show_stamp(CommitTimestamp { time: version.time, node }), version.sequence)
+    format!("{}#{}", show_commit_ts(CommitTimestamp { time: version.time, node }), version.sequence)
 }
 
-fn show_deps(past: &Dependencies) -> String {
-    let seen = past.seen.by_node.iter();
+fn show_deps(deps: &Dependencies) -> String {
+    let seen = deps.seen.by_node.iter();
     let seen = seen.map(|(node, at)| format!("{node}≤{}", show_time(*at)));
     let shown = seen.collect::<Vec<_>>().join(" ");
     if shown.is_empty() { "nothing".into() } else { shown }
@@ -646,13 +651,13 @@ fn show_operation(operation: &Operation) -> String {
 
 fn show_reply(reply: &Reply) -> String {
     let result = match &reply.result {
-        Ok(Done::Written { version }) => format!("written {}", show_version(*version)),
-        Ok(Done::Mismatch { found: Some(version) }) => {
+        Ok(WriteResult::Written { version }) => format!("written {}", show_version(*version)),
+        Ok(WriteResult::Mismatch { found: Some(version) }) => {
             format!("mismatch: found {}", show_version(*version))
         }
-        Ok(Done::Mismatch { found: None }) => "mismatch: found nothing".into(),
-        Ok(Done::OutOfBounds { found }) => format!("out of bounds: found {found}"),
-        Ok(Done::Added { version, sum }) => {
+        Ok(WriteResult::Mismatch { found: None }) => "mismatch: found nothing".into(),
+        Ok(WriteResult::OutOfBounds { found }) => format!("out of bounds: found {found}"),
+        Ok(WriteResult::Added { version, sum }) => {
             format!("added {}: sum {sum}", show_version(*version))
         }
         Err(refusal) => format!("refused: {refusal:?}"),

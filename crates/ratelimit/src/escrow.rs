@@ -42,8 +42,8 @@ pub struct Grant {
 pub enum Step {
     /// The request was decided locally.
     Done(Allowance),
-    /// Send this to the home, and pass its reply to [`Escrow::answered`].
-    Ask(Fetch),
+    /// Send this to the home, and pass its reply to [`Escrow::on_grant`].
+    Fetch(Fetch),
 }
 
 /// One node's state for one limit.
@@ -89,12 +89,12 @@ impl Escrow {
         }
         match self.refused(now, tokens) {
             Some(wait) => Step::Done(Allowance { retry_after: Some(wait), ..self.estimate(now) }),
-            None => Step::Ask(Fetch { owed: take(&mut self.owed), need: tokens, want: 0 }),
+            None => Step::Fetch(Fetch { owed: take(&mut self.owed), need: tokens, want: 0 }),
         }
     }
 
-    /// Records the home's reply to a [`Step::Ask`], and returns the decision on the request.
-    pub fn answered(&mut self, now: Duration, fetch: Fetch, grant: Grant) -> Allowance {
+    /// Records the home's reply to a [`Step::ConfirmApplied`], and returns the decision on the request.
+    pub fn on_grant(&mut self, now: Duration, fetch: Fetch, grant: Grant) -> Allowance {
         self.last_reply = Some((now, fetch.need, grant.allowance));
         Allowance { retry_after: grant.allowance.retry_after, ..self.estimate(now) }
     }

@@ -43,13 +43,13 @@ impl Cluster {
             if fetch.need == 0 {
                 self.nodes[node].refilled(at, grant);
             } else {
-                self.nodes[node].answered(at, fetch, grant);
+                self.nodes[node].on_grant(at, fetch, grant);
             }
         }
         let now = Duration::from_millis(self.ms);
         let allowance = match self.nodes[node].take(now, 1) {
             Step::Done(allowance) => allowance,
-            Step::Ask(fetch) => {
+            Step::Fetch(fetch) => {
                 self.waited += 1;
                 self.send(node, fetch).allowance
             }

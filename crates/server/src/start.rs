@@ -166,7 +166,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         tracing::info!("the store was migrated to a new format: older versions cannot open it");
     }
     let store = engine.store_id();
-    let engine: Arc<dyn Engine> = Arc::new(engine.wait_by(run_blocking));
+    let engine: Arc<dyn Engine> = Arc::new(engine.with_wait(run_blocking));
     let clock = SkewedClock::new(SystemClock::new());
     clock.set_offset_us(options.clock_skew_ms * 1000);
     let timeouts = latitude_consensus::Settings {

@@ -105,7 +105,7 @@ impl Directory {
 
     /// The creation time of the identity file, in nanoseconds since the Unix epoch, if the file system
     /// records it. Moving the directory preserves this time, but copying it does not.
-    pub(crate) fn made_at(&self) -> Option<u64> {
+    pub(crate) fn created_at(&self) -> Option<u64> {
         let made = fs::metadata(self.path.join(IDENTITY)).ok()?.created().ok()?;
         let since = made.duration_since(std::time::UNIX_EPOCH).ok()?;
         u64::try_from(since.as_nanos()).ok()

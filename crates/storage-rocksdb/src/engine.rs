@@ -77,7 +77,7 @@ impl RocksEngine {
 
     /// Runs stalled writes through `wait`. A stall can last as long as the disk is full. By default they
     /// block the calling thread.
-    pub fn wait_by(mut self, wait: Wait) -> Self {
+    pub fn with_wait(mut self, wait: Wait) -> Self {
         self.wait = wait;
         self
     }
@@ -223,8 +223,8 @@ impl Engine for RocksEngine {
         self.recovered.max(self.store.status.synced.load(Ordering::Acquire))
     }
 
-    fn made_at(&self) -> Option<u64> {
-        self.store.directory.made_at()
+    fn created_at(&self) -> Option<u64> {
+        self.store.directory.created_at()
     }
 
     fn free_space(&self) -> Result<u64> {
@@ -277,7 +277,7 @@ mod tests {
         let engine =
             RocksEngine::open_or_create(directory.path(), StoreId([1; 16]), &Options::default())
                 .unwrap()
-                .wait_by(|write| {
+                .with_wait(|write| {
                     let store = STALLED.lock().take().expect("one write waits");
                     set_files_max(&store.db, "36");
                     write();

@@ -114,7 +114,7 @@ pub trait Engine: View + 'static {
 
     /// The creation time of the store's files, in nanoseconds since the Unix epoch. If it differs from an
     /// earlier run, the files were copied. `None`: the file system does not record it.
-    fn made_at(&self) -> Option<u64>;
+    fn created_at(&self) -> Option<u64>;
 
     /// The free space on the store's disk, in bytes.
     fn free_space(&self) -> Result<u64>;

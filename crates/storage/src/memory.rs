@@ -79,7 +79,7 @@ struct State {
     sync_fails: bool,
     free_space: u64,
     /// Counts how often the files were copied.
-    made_at: u64,
+    created_at: u64,
 }
 
 /// A change of the tables.
@@ -141,7 +141,7 @@ impl MemoryDisk {
     }
 
     /// Undoes [`MemoryDisk::fail_next_sync`], if no sync has failed yet.
-    pub fn spare_next_sync(&self) {
+    pub fn cancel_sync_failure(&self) {
         self.lock().sync_fails = false;
     }
 
@@ -172,12 +172,12 @@ impl MemoryDisk {
     /// A copy of the disk's current files, on another disk.
     pub fn copied(&self) -> Self {
         let state = self.lock();
-        let copy = State { open: false, made_at: state.made_at + 1, ..state.clone() };
+        let copy = State { open: false, created_at: state.created_at + 1, ..state.clone() };
         Self { state: Arc::new(Mutex::new(copy)) }
     }
 
     /// Replaces this disk's files by a copy of those of `other`. The disk must not be open.
-    pub fn put_back(&self, other: &Self) {
+    pub fn restore_from(&self, other: &Self) {
         let copy = other.copied().lock().clone();
         let mut state = self.lock();
         assert!(!state.open, "cannot replace files while the store is open: crash it first");
@@ -368,8 +368,8 @@ impl Engine for MemoryEngine {
         self.disk.lock().synced
     }
 
-    fn made_at(&self) -> Option<u64> {
-        Some(self.disk.lock().made_at)
+    fn created_at(&self) -> Option<u64> {
+        Some(self.disk.lock().created_at)
     }
 
     fn free_space(&self) -> Result<u64> {
@@ -658,7 +658,7 @@ mod tests {
         let engine = MemoryEngine::open(&disk).unwrap();
         put(&engine, "a", "1").unwrap();
         disk.fail_next_sync();
-        disk.spare_next_sync();
+        disk.cancel_sync_failure();
         engine.sync().unwrap();
         put(&engine, "a", "2").unwrap();
         disk.fail_next_sync();

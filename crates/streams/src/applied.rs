@@ -18,13 +18,13 @@ pub struct Applied {
 impl Applied {
     /// Records that a replica has applied everything up to this commit timestamp. A late older report has no
     /// effect.
-    pub fn hear(&mut self, range: RangeId, node: NodeId, commit_ts: CommitTimestamp) {
+    pub fn on_report(&mut self, range: RangeId, node: NodeId, commit_ts: CommitTimestamp) {
         let known = self.reports.entry(range).or_default().entry(node).or_default();
         *known = commit_ts.max(*known);
     }
 
     /// The nodes that have reported applying a range's log up to `at`.
-    pub fn have(&self, range: RangeId, at: CommitTimestamp) -> impl Iterator<Item = NodeId> {
+    pub fn nodes_at(&self, range: RangeId, at: CommitTimestamp) -> impl Iterator<Item = NodeId> {
         let reports = self.reports.get(&range).into_iter().flatten();
         reports.filter(move |(_, applied)| **applied >= at).map(|(node, _)| *node)
     }
@@ -61,12 +61,12 @@ mod tests {
     fn an_entry_is_applied_by_all_once_the_last_replica_has_reported() {
         let (range, replicas) = (RangeId(1), [NodeId(1), NodeId(2), NodeId(3)]);
         let mut applied = Applied::default();
-        applied.hear(range, NodeId(1), commit_ts(9));
-        applied.hear(range, NodeId(2), commit_ts(7));
+        applied.on_report(range, NodeId(1), commit_ts(9));
+        applied.on_report(range, NodeId(2), commit_ts(7));
         assert_eq!(applied.by_all(range, replicas), CommitTimestamp::ZERO, "one has not reported");
-        applied.hear(range, NodeId(3), commit_ts(8));
+        applied.on_report(range, NodeId(3), commit_ts(8));
         assert_eq!(applied.by_all(range, replicas), commit_ts(7));
-        applied.hear(range, NodeId(2), commit_ts(5));
+        applied.on_report(range, NodeId(2), commit_ts(5));
         assert_eq!(applied.by_all(range, replicas), commit_ts(7), "an old report came late");
         assert_eq!(applied.by_all(range, []), CommitTimestamp::ZERO, "no replica is known");
         assert_eq!(applied.by_all(RangeId(2), replicas), CommitTimestamp::ZERO, "another range");

@@ -19,28 +19,28 @@ use latitude_types::{NodeId, RangeId, Timestamp};
 
 /// A node's report about another node's stream.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Told {
+pub struct Report {
     /// The ranges that the report is about.
     pub ranges: Arc<BTreeSet<RangeId>>,
     /// The node durably holds every delta of these ranges up to this origin timestamp.
     pub held: Timestamp,
     /// Every delta up to this origin timestamp is visible at the node, and the node has persisted that fact.
-    pub shown: Timestamp,
+    pub visible: Timestamp,
 }
 
 /// The reports of other nodes about this node's stream.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Followers {
-    reports: BTreeMap<NodeId, Told>,
+    reports: BTreeMap<NodeId, Report>,
 }
 
 impl Followers {
     /// Records a node's report. The visible watermark never falls, so a late older report does not change it.
     /// The held watermark depends on the node's current ranges, so the latest report counts.
-    pub fn hear(&mut self, node: NodeId, report: Told) {
+    pub fn on_report(&mut self, node: NodeId, report: Report) {
         let known = self.reports.entry(node).or_default();
-        let shown = known.shown.max(report.shown);
-        *known = Told { shown, ..report };
+        let visible = known.visible.max(report.visible);
+        *known = Report { visible, ..report };
     }
 
     /// The nodes that durably hold this node's local write in a range at that origin timestamp.
@@ -49,7 +49,8 @@ impl Followers {
         range: RangeId,
         origin_ts: Timestamp,
     ) -> impl Iterator<Item = NodeId> + '_ {
-        let holds = move |report: &Told| report.held >= origin_ts && report.ranges.contains(&range);
+        let holds =
+            move |report: &Report| report.held >= origin_ts && report.ranges.contains(&range);
         self.reports.iter().filter(move |(_, report)| holds(report)).map(|(node, _)| *node)
     }
 
@@ -61,7 +62,7 @@ impl Followers {
     /// The stable timestamp: the stream is visible up to here at all these nodes, which share a range with
     /// this one.
     pub fn stable(&self, nodes: impl IntoIterator<Item = NodeId>) -> Timestamp {
-        self.least(nodes, |report| report.shown)
+        self.least(nodes, |report| report.visible)
     }
 
     /// The minimum over `nodes`, or the largest timestamp if there are none. A node without a report counts
@@ -69,14 +70,14 @@ impl Followers {
     fn least(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
-        of: impl Fn(&Told) -> Timestamp,
+        of: impl Fn(&Report) -> Timestamp,
     ) -> Timestamp {
         let reported = |node| self.reports.get(&node).map_or(Timestamp::ZERO, &of);
         nodes.into_iter().map(reported).min().unwrap_or(Timestamp(u64::MAX))
     }
 
     /// Each node with its report.
-    pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Told)> {
+    pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Report)> {
         self.reports.iter().map(|(node, report)| (*node, report))
     }
 }
@@ -89,9 +90,9 @@ mod tests {
     const X: NodeId = NodeId(2);
     const Y: NodeId = NodeId(3);
 
-    fn report(ranges: &[RangeId], held: u64, shown: u64) -> Told {
+    fn report(ranges: &[RangeId], held: u64, visible: u64) -> Report {
         let ranges = Arc::new(ranges.iter().copied().collect());
-        Told { ranges, held: Timestamp(held), shown: Timestamp(shown) }
+        Report { ranges, held: Timestamp(held), visible: Timestamp(visible) }
     }
 
     /// Pitfalls 23 and B2: a write is not stable while it is held but not visible, or while a node has not
@@ -99,10 +100,10 @@ mod tests {
     #[test]
     fn a_stable_write_is_visible_at_every_node_that_shares_a_range() {
         let mut followers = Followers::default();
-        followers.hear(X, report(&[R], 30, 20));
+        followers.on_report(X, report(&[R], 30, 20));
         assert_eq!(followers.stable([X]), Timestamp(20));
         assert_eq!(followers.stable([X, Y]), Timestamp::ZERO, "one has not reported yet");
-        followers.hear(Y, report(&[R], 9, 7));
+        followers.on_report(Y, report(&[R], 9, 7));
         assert_eq!(followers.stable([X, Y]), Timestamp(7));
         assert_eq!(followers.held_by_all([X, Y]), Timestamp(9));
     }
@@ -110,16 +111,16 @@ mod tests {
     #[test]
     fn a_reported_visible_watermark_never_falls() {
         let mut followers = Followers::default();
-        followers.hear(X, report(&[R], 30, 20));
-        followers.hear(X, report(&[R], 30, 10));
+        followers.on_report(X, report(&[R], 30, 20));
+        followers.on_report(X, report(&[R], 30, 10));
         assert_eq!(followers.stable([X]), Timestamp(20));
     }
 
     #[test]
     fn a_report_covers_only_the_ranges_that_it_lists() {
         let mut followers = Followers::default();
-        followers.hear(X, report(&[R], 30, 20));
-        followers.hear(Y, report(&[RangeId(5)], 90, 20));
+        followers.on_report(X, report(&[R], 30, 20));
+        followers.on_report(Y, report(&[RangeId(5)], 90, 20));
         let holders = |origin_ts| followers.holders(R, Timestamp(origin_ts)).collect::<Vec<_>>();
         assert_eq!(holders(30), [X]);
         assert_eq!(holders(31), []);

@@ -27,7 +27,7 @@ impl Frontier {
     /// Assigns an origin timestamp. Returns `false`, without effect, if it is not above all earlier ones,
     /// which means that the clock was not read under this lock.
     #[must_use]
-    pub fn give(&mut self, origin_ts: Timestamp) -> bool {
+    pub fn assign(&mut self, origin_ts: Timestamp) -> bool {
         if origin_ts <= self.last {
             return false;
         }
@@ -47,7 +47,7 @@ impl Frontier {
     /// Promises that no origin timestamp at or below `now` will be assigned, and returns the new frontier:
     /// `now` if nothing is in flight, otherwise just below the first origin timestamp in flight. `now` must
     /// be read from the clock under the same lock as origin timestamps.
-    pub fn lift(&mut self, now: Timestamp) -> Timestamp {
+    pub fn advance(&mut self, now: Timestamp) -> Timestamp {
         self.last = self.last.max(now);
         let advanced = match self.in_flight.front() {
             Some(first) => Timestamp(first.0 - 1),
@@ -57,7 +57,7 @@ impl Frontier {
         self.durable
     }
 
-    /// The largest origin timestamp that is assigned, or excluded by [`Frontier::lift`]. Every later one is
+    /// The largest origin timestamp that is assigned, or excluded by [`Frontier::advance`]. Every later one is
     /// above it.
     pub fn last(&self) -> Timestamp {
         self.last
@@ -102,7 +102,7 @@ mod tests {
                 clock += passes;
                 match step {
                     Step::Assign => {
-                        prop_assert!(frontier.give(Timestamp(clock)));
+                        prop_assert!(frontier.assign(Timestamp(clock)));
                         prop_assert!(Timestamp(clock) > reported, "assigned at or below the frontier");
                         unsynced.insert(Timestamp(clock));
                     }
@@ -114,7 +114,7 @@ mod tests {
                         unsynced.retain(|origin_ts| !synced.contains(origin_ts));
                     }
                     Step::Advance => {
-                        let advanced = frontier.lift(Timestamp(clock));
+                        let advanced = frontier.advance(Timestamp(clock));
                         prop_assert!(!unsynced.is_empty() || advanced == Timestamp(clock));
                     }
                 }
@@ -129,13 +129,13 @@ mod tests {
     #[test]
     fn p1_an_idle_frontier_stays_below_unsynced_writes() {
         let mut frontier = Frontier::default();
-        assert!(frontier.give(Timestamp(100)));
-        assert_eq!(frontier.lift(Timestamp(110)), Timestamp(99));
-        assert!(!frontier.give(Timestamp(105)), "the frontier was advanced to 110");
-        assert!(frontier.give(Timestamp(111)));
+        assert!(frontier.assign(Timestamp(100)));
+        assert_eq!(frontier.advance(Timestamp(110)), Timestamp(99));
+        assert!(!frontier.assign(Timestamp(105)), "the frontier was advanced to 110");
+        assert!(frontier.assign(Timestamp(111)));
         frontier.synced(Timestamp(100));
         assert_eq!(frontier.durable(), Timestamp(100));
         frontier.synced(Timestamp(111));
-        assert_eq!(frontier.lift(Timestamp(120)), Timestamp(120));
+        assert_eq!(frontier.advance(Timestamp(120)), Timestamp(120));
     }
 }

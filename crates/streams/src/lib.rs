@@ -19,7 +19,7 @@
 //!   and log entries that every replica of their range has applied ([`Applied`]). [`Members`] lists the nodes
 //!   that count.
 //!
-//! The crate also decides whether a node is unreachable for a majority ([`Silences`]).
+//! The crate also decides whether a node is unreachable for a majority ([`Reachability`]).
 //!
 //! It does no I/O, reads no clock and starts no threads. The caller provides deltas and messages.
 //!
@@ -36,10 +36,10 @@ mod visible;
 mod watermarks;
 
 pub use applied::Applied;
-pub use followers::{Followers, Told};
+pub use followers::{Followers, Report};
 pub use frontier::Frontier;
 pub use members::Members;
-pub use reachability::Silences;
+pub use reachability::Reachability;
 pub use spans::Spans;
-pub use visible::{Unmet, Visible};
+pub use visible::{MissingDependency, Visible};
 pub use watermarks::Watermarks;

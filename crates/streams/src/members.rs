@@ -34,7 +34,7 @@ impl Members {
     }
 
     /// Records a replica whose log is unreadable or not open yet, so that the range's members are unknown.
-    pub fn expect(&mut self, range: RangeId) {
+    pub fn set_unknown(&mut self, range: RangeId) {
         self.ranges.insert(range, None);
     }
 
@@ -69,7 +69,7 @@ impl Members {
 
     /// The other nodes that share a range with this one, counting only ranges that allow local writes; `None`
     /// while the members of such a range are unknown.
-    pub fn sharers(&self, has_streams: impl Fn(RangeId) -> bool) -> Option<BTreeSet<NodeId>> {
+    pub fn peers(&self, has_streams: impl Fn(RangeId) -> bool) -> Option<BTreeSet<NodeId>> {
         let mut sharers = BTreeSet::new();
         for (_, known) in self.ranges.iter().filter(|(range, _)| has_streams(**range)) {
             sharers.extend(&known.as_ref()?.nodes);
@@ -92,15 +92,15 @@ mod tests {
     #[test]
     fn members_are_those_of_the_latest_configuration_applied_here() {
         let mut members = Members::new(HERE);
-        assert_eq!(members.sharers(|_| true), Some(BTreeSet::new()), "it has no range");
+        assert_eq!(members.peers(|_| true), Some(BTreeSet::new()), "it has no range");
         assert!(members.applied(R, 0, [HERE, X]));
         assert!(members.applied(R, 7, [HERE, X, Y]));
         assert!(!members.applied(R, 0, [HERE, X]), "it came late");
-        assert_eq!(members.sharers(|_| true), Some(BTreeSet::from([X, Y])));
+        assert_eq!(members.peers(|_| true), Some(BTreeSet::from([X, Y])));
         assert!(members.applied(R, 9, [HERE, Y]));
         assert_eq!(members.of(R), Some(&BTreeSet::from([HERE, Y])));
         members.forget(R);
-        assert_eq!((members.of(R), members.sharers(|_| true)), (None, Some(BTreeSet::new())));
+        assert_eq!((members.of(R), members.peers(|_| true)), (None, Some(BTreeSet::new())));
     }
 
     /// Its snapshot predates its membership, and other nodes may have applied an entry with another new
@@ -116,11 +116,11 @@ mod tests {
     fn members_are_unknown_while_a_replica_is_not_open() {
         let mut members = Members::new(HERE);
         members.applied(R, 3, [HERE, X]);
-        members.expect(S);
-        assert_eq!((members.of(S), members.sharers(|_| true)), (None, None));
+        members.set_unknown(S);
+        assert_eq!((members.of(S), members.peers(|_| true)), (None, None));
         assert_eq!(members.of(R), Some(&BTreeSet::from([HERE, X])), "its own log has the members");
-        assert_eq!(members.sharers(|range| range != S), Some(BTreeSet::from([X])));
+        assert_eq!(members.peers(|range| range != S), Some(BTreeSet::from([X])));
         members.applied(S, 0, [Y, HERE]);
-        assert_eq!(members.sharers(|_| true), Some(BTreeSet::from([X, Y])));
+        assert_eq!(members.peers(|_| true), Some(BTreeSet::from([X, Y])));
     }
 }

@@ -9,11 +9,11 @@ use latitude_types::NodeId;
 
 /// The latest reports of the nodes that are currently reachable.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Silences {
+pub struct Reachability {
     by: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
-impl Silences {
+impl Reachability {
     /// Replaces a node's report with the full set of peers that it cannot reach.
     pub fn report(&mut self, by: NodeId, silent: BTreeSet<NodeId>) {
         self.by.insert(by, silent);
@@ -58,9 +58,9 @@ mod tests {
 
     #[test]
     fn a_leader_is_lost_if_a_majority_cannot_reach_it() {
-        let mut silences = Silences::default();
+        let mut silences = Reachability::default();
         let is_lost =
-            |silences: &Silences, voters: &[u32]| silences.is_lost(NodeId(1), &set(voters));
+            |silences: &Reachability, voters: &[u32]| silences.is_lost(NodeId(1), &set(voters));
         silences.report(NodeId(2), set(&[1]));
         silences.report(NodeId(3), set(&[]));
         assert!(!is_lost(&silences, &[1, 2, 3]), "n2 may be cut off");

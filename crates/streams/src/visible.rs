@@ -33,7 +33,7 @@ struct Waiting {
 
 /// A missing dependency.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Unmet {
+pub struct MissingDependency {
     /// The origin whose stream is behind.
     pub origin: NodeId,
     /// The origin timestamp up to which its stream is needed.
@@ -80,14 +80,14 @@ impl Visible {
 
     /// Advances this node's own stream to its durable frontier. A local write is accepted only after its
     /// dependencies are visible, so it is visible as soon as it is durable.
-    pub fn show_own(&mut self, node: NodeId, durable: Timestamp) {
+    pub fn advance_own(&mut self, node: NodeId, durable: Timestamp) {
         let visible = self.by_origin.entry(node).or_default();
         *visible = (*visible).max(durable);
     }
 
     /// Makes every delta visible whose dependencies are met. Returns whether any V advanced.
     ///
-    /// - `own`: this node, whose stream advances through [`Visible::show_own`].
+    /// - `own`: this node, whose stream advances through [`Visible::advance_own`].
     /// - `logs_met`: whether every replica here has the log entries in these dependencies.
     pub fn advance(
         &mut self,
@@ -96,7 +96,7 @@ impl Visible {
         mut logs_met: impl FnMut(&Dependencies) -> bool,
     ) -> bool {
         // Computed once for all deltas, because there may be many deltas and many ranges.
-        let (least, unsealed) = (watermarks.all_least(), watermarks.taking());
+        let (least, unsealed) = (watermarks.all_least(), watermarks.unsealed());
         let mut any = false;
         loop {
             let mut again = false;
@@ -141,7 +141,8 @@ impl Visible {
         seen: &OriginTimestamps,
         unsealed: &BTreeSet<NodeId>,
     ) -> bool {
-        let own_is_before = |unmet: &Unmet| unmet.origin == origin && unmet.up_to < origin_ts;
+        let own_is_before =
+            |unmet: &MissingDependency| unmet.origin == origin && unmet.up_to < origin_ts;
         self.unmet(seen, unsealed.iter().copied()).all(|unmet| own_is_before(&unmet))
     }
 
@@ -150,10 +151,10 @@ impl Visible {
         &self,
         seen: &OriginTimestamps,
         origins: impl IntoIterator<Item = NodeId>,
-    ) -> impl Iterator<Item = Unmet> {
+    ) -> impl Iterator<Item = MissingDependency> {
         origins.into_iter().filter_map(|origin| {
             let up_to = seen.of(origin);
-            (up_to > self.of(origin)).then_some(Unmet { origin, up_to })
+            (up_to > self.of(origin)).then_some(MissingDependency { origin, up_to })
         })
     }
 
@@ -170,10 +171,10 @@ impl Visible {
         range: Option<RangeId>,
         seen: &OriginTimestamps,
         watermarks: &Watermarks,
-    ) -> Option<Unmet> {
+    ) -> Option<MissingDependency> {
         let origins: Vec<_> = match range {
-            Some(range) => watermarks.taking_in(range).map(|(origin, _)| origin).collect(),
-            None => watermarks.taking().into_iter().collect(),
+            Some(range) => watermarks.unsealed_in(range).map(|(origin, _)| origin).collect(),
+            None => watermarks.unsealed().into_iter().collect(),
         };
         if let Some(unmet) = self.unmet(seen, origins.iter().copied()).next() {
             return Some(unmet);
@@ -184,7 +185,7 @@ impl Visible {
         };
         origins.into_iter().filter(|origin| *origin != own).find_map(|origin| {
             let up_to = seen.of(origin);
-            (held(origin)? < up_to).then_some(Unmet { origin, up_to })
+            (held(origin)? < up_to).then_some(MissingDependency { origin, up_to })
         })
     }
 
@@ -217,7 +218,7 @@ mod tests {
 
     fn deps(seen: &[(NodeId, u64)]) -> Dependencies {
         let mut deps = Dependencies::default();
-        seen.iter().for_each(|(node, at)| deps.seen.raise(*node, Timestamp(*at)));
+        seen.iter().for_each(|(node, at)| deps.seen.advance(*node, Timestamp(*at)));
         deps
     }
 
@@ -281,12 +282,12 @@ mod tests {
             |watermarks: &Watermarks, range| visible.unreadable(HERE, range, &seen, watermarks);
         assert_eq!(visible.of(Y), Timestamp(100));
         assert_eq!(unreadable(&watermarks, Some(first)), None);
-        let unmet = Some(Unmet { origin: Y, up_to: Timestamp(80) });
+        let unmet = Some(MissingDependency { origin: Y, up_to: Timestamp(80) });
         assert_eq!(
             (unreadable(&watermarks, Some(late)), unreadable(&watermarks, None)),
             (unmet, unmet)
         );
-        watermarks.lift(late, Y, Timestamp(50), Timestamp(100));
+        watermarks.advance(late, Y, Timestamp(50), Timestamp(100));
         assert_eq!(
             (unreadable(&watermarks, Some(late)), unreadable(&watermarks, None)),
             (None, None)
@@ -348,7 +349,7 @@ mod tests {
         watermarks.seal(sealed, X, true);
         visible.advance(HERE, &watermarks, |_| true);
         let seen = deps(&[(X, 30)]).seen;
-        let unmet = Some(Unmet { origin: X, up_to: Timestamp(30) });
+        let unmet = Some(MissingDependency { origin: X, up_to: Timestamp(30) });
         let unreadable =
             |watermarks: &Watermarks, range| visible.unreadable(HERE, range, &seen, watermarks);
         assert_eq!(unreadable(&watermarks, Some(sealed)), None);
@@ -394,7 +395,7 @@ mod tests {
                 for (j, (of, at, earlier)) in writes.iter().enumerate() {
                     if follows >> j & 1 == 1 {
                         deps.join(earlier);
-                        deps.seen.raise(*of, *at);
+                        deps.seen.advance(*of, *at);
                     }
                 }
                 writes.push((NodeId(*origin), Timestamp(i as u64 + 1), deps));
@@ -411,7 +412,7 @@ mod tests {
                         visible.hold(RangeId(1), origin, *at, deps.clone());
                     }
                 }
-                watermarks.lift(RangeId(1), origin, from, to);
+                watermarks.advance(RangeId(1), origin, from, to);
                 visible.advance(HERE, &watermarks, |_| true);
                 for (of, at, deps) in &writes {
                     if *at <= visible.of(*of) {

@@ -71,15 +71,21 @@ impl Watermarks {
     }
 
     /// Records that every delta of the origin in the range in (`from`, `to`] is held durably, and stored if
-    /// it is above the end of [`Watermarks::kept`]. Returns `false`, without effect, if there is a gap
+    /// it is above the end of [`Watermarks::stored`]. Returns `false`, without effect, if there is a gap
     /// between the watermark and `from`, or if the range does not have the origin.
-    pub fn lift(&mut self, range: RangeId, origin: NodeId, from: Timestamp, to: Timestamp) -> bool {
+    pub fn advance(
+        &mut self,
+        range: RangeId,
+        origin: NodeId,
+        from: Timestamp,
+        to: Timestamp,
+    ) -> bool {
         self.change(range, origin, |watermark| watermark.advance(from, to)).unwrap_or(false)
     }
 
     /// Advances the watermarks of all `ranges` that have the origin, in one pass. Returns `false` if one has
     /// a gap.
-    pub fn lift_all(
+    pub fn advance_all(
         &mut self,
         ranges: &BTreeSet<RangeId>,
         origin: NodeId,
@@ -97,7 +103,7 @@ impl Watermarks {
 
     /// Skips the stream ahead to `from`, because the sender has dropped the part before it. The base must
     /// have that part. Returns `false`, without effect, if it does not.
-    pub fn go_on_from(&mut self, range: RangeId, origin: NodeId, from: Timestamp) -> bool {
+    pub fn skip_to(&mut self, range: RangeId, origin: NodeId, from: Timestamp) -> bool {
         let skips = self
             .watermark(range, origin)
             .is_some_and(|watermark| watermark.streamed < from && from <= watermark.up_to);
@@ -148,7 +154,7 @@ impl Watermarks {
     /// The part of an origin's stream in a range that is stored completely, and can be relayed: (`above`,
     /// `streamed`] (INV-6: nothing is sent from below a dropped delta). The subscription continues from its
     /// end. `None` if the range is not here, or does not have the origin.
-    pub fn kept(&self, range: RangeId, origin: NodeId) -> Option<(Timestamp, Timestamp)> {
+    pub fn stored(&self, range: RangeId, origin: NodeId) -> Option<(Timestamp, Timestamp)> {
         let Watermark { above, streamed, .. } = *self.watermark(range, origin)?;
         Some((above, streamed))
     }
@@ -180,7 +186,7 @@ impl Watermarks {
     }
 
     /// The origins that are unsealed in at least one range here.
-    pub fn taking(&self) -> BTreeSet<NodeId> {
+    pub fn unsealed(&self) -> BTreeSet<NodeId> {
         let is_unsealed =
             |column: &Column| column.all().iter().any(|(_, watermark)| !watermark.sealed);
         self.origins
@@ -191,7 +197,7 @@ impl Watermarks {
     }
 
     /// The unsealed origins of a range, with their watermarks.
-    pub fn taking_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
+    pub fn unsealed_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
         self.watermarks_in(range)
             .filter(|(_, watermark)| !watermark.sealed)
             .map(|(origin, watermark)| (origin, watermark.up_to))
@@ -272,7 +278,7 @@ mod tests {
             for (at, len, act) in messages {
                 let to = at + len;
                 let watermark = watermarks.of(RANGE, ORIGIN).unwrap().0;
-                let streamed = watermarks.kept(RANGE, ORIGIN).unwrap().1.0;
+                let streamed = watermarks.stored(RANGE, ORIGIN).unwrap().1.0;
                 match act {
                     Act::Fold => {
                         // A base that has folded up to `at` has every delta up to there.
@@ -285,7 +291,7 @@ mod tests {
                         watermarks.dropped(RANGE, ORIGIN, Timestamp(at));
                     }
                     Act::Skip => {
-                        let skips = watermarks.go_on_from(RANGE, ORIGIN, Timestamp(at));
+                        let skips = watermarks.skip_to(RANGE, ORIGIN, Timestamp(at));
                         prop_assert_eq!(skips, streamed < at && at <= watermark);
                     }
                     Act::Stretch => {
@@ -293,14 +299,14 @@ mod tests {
                         // by the log are.
                         let new = |origin_ts: &&u64| (at + 1..=to).contains(*origin_ts) && **origin_ts > streamed;
                         stored.extend(deltas.iter().filter(new));
-                        watermarks.lift(RANGE, ORIGIN, Timestamp(at), Timestamp(to));
+                        watermarks.advance(RANGE, ORIGIN, Timestamp(at), Timestamp(to));
                     }
                 }
                 let now = watermarks.of(RANGE, ORIGIN).unwrap().0;
                 prop_assert!(now >= watermark);
                 let is_held = |origin_ts: &u64| base.contains(origin_ts) || stored.contains(origin_ts);
                 prop_assert!(deltas.range(..=now).all(is_held));
-                let (above, streamed) = watermarks.kept(RANGE, ORIGIN).unwrap();
+                let (above, streamed) = watermarks.stored(RANGE, ORIGIN).unwrap();
                 prop_assert!(above <= streamed && streamed.0 <= now);
                 if above < streamed {
                     let mut relayed = deltas.range(above.0 + 1..=streamed.0);
@@ -314,14 +320,14 @@ mod tests {
     fn a_stretch_after_a_gap_does_not_advance_the_watermark() {
         let mut watermarks = Watermarks::default();
         assert!(
-            !watermarks.lift(RANGE, ORIGIN, Timestamp(0), Timestamp(9)),
+            !watermarks.advance(RANGE, ORIGIN, Timestamp(0), Timestamp(9)),
             "an origin that was not admitted"
         );
         watermarks.folded(RANGE, ORIGIN, Timestamp(10));
-        assert!(!watermarks.lift(RANGE, ORIGIN, Timestamp(11), Timestamp(20)));
-        assert!(watermarks.lift(RANGE, ORIGIN, Timestamp(5), Timestamp(20)));
+        assert!(!watermarks.advance(RANGE, ORIGIN, Timestamp(11), Timestamp(20)));
+        assert!(watermarks.advance(RANGE, ORIGIN, Timestamp(5), Timestamp(20)));
         assert!(
-            watermarks.lift(RANGE, ORIGIN, Timestamp(5), Timestamp(15)),
+            watermarks.advance(RANGE, ORIGIN, Timestamp(5), Timestamp(15)),
             "known already, and no gap"
         );
         assert_eq!(watermarks.of(RANGE, ORIGIN), Some(Timestamp(20)));
@@ -332,14 +338,14 @@ mod tests {
     fn b16_deltas_from_the_log_are_not_relayed() {
         let mut watermarks = Watermarks::default();
         watermarks.folded(RANGE, ORIGIN, Timestamp(10));
-        watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(30));
-        let kept = |watermarks: &Watermarks| watermarks.kept(RANGE, ORIGIN).unwrap();
+        watermarks.advance(RANGE, ORIGIN, Timestamp(10), Timestamp(30));
+        let kept = |watermarks: &Watermarks| watermarks.stored(RANGE, ORIGIN).unwrap();
         assert_eq!(kept(&watermarks), (Timestamp(10), Timestamp(30)));
         watermarks.folded(RANGE, ORIGIN, Timestamp(20));
         assert_eq!(kept(&watermarks), (Timestamp(10), Timestamp(30)), "stored, folded or not");
         watermarks.dropped(RANGE, ORIGIN, Timestamp(15));
         assert_eq!(kept(&watermarks), (Timestamp(15), Timestamp(30)));
-        assert!(watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(35)));
+        assert!(watermarks.advance(RANGE, ORIGIN, Timestamp(10), Timestamp(35)));
         assert_eq!(
             kept(&watermarks),
             (Timestamp(15), Timestamp(35)),
@@ -351,7 +357,7 @@ mod tests {
             (Timestamp(35), Timestamp(35)),
             "only held deltas are dropped"
         );
-        assert_eq!(watermarks.kept(RangeId(6), ORIGIN), None);
+        assert_eq!(watermarks.stored(RangeId(6), ORIGIN), None);
     }
 
     /// The log may be ahead of the stream at any fold, even an empty one.
@@ -359,39 +365,36 @@ mod tests {
     fn a_fold_ahead_of_the_stream_keeps_the_stored_part() {
         let mut watermarks = Watermarks::default();
         watermarks.folded(RANGE, ORIGIN, Timestamp(10));
-        watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(30));
+        watermarks.advance(RANGE, ORIGIN, Timestamp(10), Timestamp(30));
         watermarks.folded(RANGE, ORIGIN, Timestamp(40));
         let both = |watermarks: &Watermarks| {
-            (watermarks.kept(RANGE, ORIGIN).unwrap(), watermarks.of(RANGE, ORIGIN).unwrap())
+            (watermarks.stored(RANGE, ORIGIN).unwrap(), watermarks.of(RANGE, ORIGIN).unwrap())
         };
         let at = Timestamp;
         assert_eq!(both(&watermarks), ((at(10), at(30)), at(40)));
-        assert!(watermarks.lift(RANGE, ORIGIN, at(30), at(35)));
+        assert!(watermarks.advance(RANGE, ORIGIN, at(30), at(35)));
         assert_eq!(both(&watermarks), ((at(10), at(35)), at(40)));
-        assert!(watermarks.lift(RANGE, ORIGIN, at(35), at(50)));
+        assert!(watermarks.advance(RANGE, ORIGIN, at(35), at(50)));
         assert_eq!(both(&watermarks), ((at(10), at(50)), at(50)));
         // This stretch begins at the fold, above the end of the stream. The stored part before it is
         // incomplete.
         watermarks.folded(RANGE, ORIGIN, at(70));
-        assert!(watermarks.lift(RANGE, ORIGIN, at(60), at(80)));
+        assert!(watermarks.advance(RANGE, ORIGIN, at(60), at(80)));
         assert_eq!(both(&watermarks), ((at(60), at(80)), at(80)));
     }
 
     #[test]
     fn a_stream_skips_ahead_only_if_the_base_covers_the_gap() {
         let mut watermarks = Watermarks::default();
-        assert!(!watermarks.go_on_from(RANGE, ORIGIN, Timestamp(1)));
+        assert!(!watermarks.skip_to(RANGE, ORIGIN, Timestamp(1)));
         watermarks.folded(RANGE, ORIGIN, Timestamp(10));
-        watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(20));
+        watermarks.advance(RANGE, ORIGIN, Timestamp(10), Timestamp(20));
         watermarks.folded(RANGE, ORIGIN, Timestamp(40));
-        assert!(!watermarks.go_on_from(RANGE, ORIGIN, Timestamp(41)), "the base does not have it");
-        assert!(
-            !watermarks.go_on_from(RANGE, ORIGIN, Timestamp(20)),
-            "the stream is there already"
-        );
-        let kept = |watermarks: &Watermarks| watermarks.kept(RANGE, ORIGIN).unwrap();
+        assert!(!watermarks.skip_to(RANGE, ORIGIN, Timestamp(41)), "the base does not have it");
+        assert!(!watermarks.skip_to(RANGE, ORIGIN, Timestamp(20)), "the stream is there already");
+        let kept = |watermarks: &Watermarks| watermarks.stored(RANGE, ORIGIN).unwrap();
         assert_eq!(kept(&watermarks), (Timestamp(10), Timestamp(20)));
-        assert!(watermarks.go_on_from(RANGE, ORIGIN, Timestamp(30)));
+        assert!(watermarks.skip_to(RANGE, ORIGIN, Timestamp(30)));
         assert_eq!(kept(&watermarks), (Timestamp(30), Timestamp(30)));
         assert_eq!(watermarks.of(RANGE, ORIGIN), Some(Timestamp(40)));
     }
@@ -422,7 +425,7 @@ mod tests {
         assert_eq!(watermarks.of_range(RANGE).collect::<Vec<_>>(), [(NodeId(2), Timestamp(20))]);
         watermarks.folded(RANGE, ORIGIN, Timestamp(40));
         assert_eq!(
-            watermarks.kept(RANGE, ORIGIN),
+            watermarks.stored(RANGE, ORIGIN),
             Some((Timestamp(40), Timestamp(40))),
             "a new origin"
         );
@@ -434,19 +437,19 @@ mod tests {
         watermarks.folded(RANGE, ORIGIN, Timestamp(10));
         watermarks.folded(RangeId(5), ORIGIN, Timestamp(30));
         watermarks.seal(RANGE, ORIGIN, true);
-        assert!(watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(20)));
+        assert!(watermarks.advance(RANGE, ORIGIN, Timestamp(10), Timestamp(20)));
         assert_eq!(
             watermarks.least(ORIGIN),
             Some(Timestamp(20)),
             "it may have been admitted again"
         );
-        assert_eq!(watermarks.taking_in(RANGE).count(), 0);
-        assert_eq!(watermarks.taking(), BTreeSet::from([ORIGIN]));
+        assert_eq!(watermarks.unsealed_in(RANGE).count(), 0);
+        assert_eq!(watermarks.unsealed(), BTreeSet::from([ORIGIN]));
         watermarks.seal(RangeId(5), ORIGIN, true);
-        assert_eq!(watermarks.taking(), BTreeSet::new());
+        assert_eq!(watermarks.unsealed(), BTreeSet::new());
         watermarks.folded(RANGE, ORIGIN, Timestamp(40));
         watermarks.seal(RANGE, ORIGIN, false);
-        assert_eq!(watermarks.taking_in(RANGE).collect::<Vec<_>>(), [(ORIGIN, Timestamp(40))]);
+        assert_eq!(watermarks.unsealed_in(RANGE).collect::<Vec<_>>(), [(ORIGIN, Timestamp(40))]);
     }
 
     proptest! {
@@ -464,9 +467,9 @@ mod tests {
                     _ => {
                         let (mut single, mut whole) = (watermarks.clone(), true);
                         for range in &listed {
-                            whole &= single.lift(*range, ORIGIN, from, to) || single.of(*range, ORIGIN).is_none();
+                            whole &= single.advance(*range, ORIGIN, from, to) || single.of(*range, ORIGIN).is_none();
                         }
-                        assert_eq!(watermarks.lift_all(&listed, ORIGIN, from, to), whole);
+                        assert_eq!(watermarks.advance_all(&listed, ORIGIN, from, to), whole);
                         assert_eq!(watermarks, single);
                     }
                 }

@@ -119,7 +119,7 @@ impl Runner {
             None => known.collect(),
         };
         let streamed =
-            ranges.iter().filter_map(|range| Some(watermarks.kept(*range, origin)?.1)).min();
+            ranges.iter().filter_map(|range| Some(watermarks.stored(*range, origin)?.1)).min();
         let from =
             args.take_key("from").map(time).transpose()?.or(streamed).ok_or("missing from=")?;
         let to = args.take_key("to").map(time).transpose()?.unwrap_or(durable);
@@ -149,7 +149,7 @@ impl Runner {
         let after: BTreeMap<_, _> = (1..=9)
             .filter_map(|range| {
                 let range = RangeId(range);
-                Some((range, self.at(here).watermarks.kept(range, origin)?.1))
+                Some((range, self.at(here).watermarks.stored(range, origin)?.1))
             })
             .collect();
         let from = *after.values().min().ok_or("no range here has this origin")?;
@@ -157,7 +157,7 @@ impl Runner {
         let mut to = None::<Timestamp>;
         let mut refused = BTreeMap::new();
         for (range, after) in &after {
-            match of_relay.watermarks.kept(*range, origin) {
+            match of_relay.watermarks.stored(*range, origin) {
                 Some((above, streamed)) if from.max(*after) >= above => {
                     to = Some(to.map_or(streamed, |to| to.min(streamed)));
                 }
@@ -168,7 +168,7 @@ impl Runner {
             for (range, above) in refused {
                 let above = above.unwrap_or_default();
                 write!(out, "{} stores nothing of r{} up to {}: ", name(relay), range.0, above.0)?;
-                let skips = self.at(here).watermarks.go_on_from(range, origin, above);
+                let skips = self.at(here).watermarks.skip_to(range, origin, above);
                 writeln!(out, "{}", if skips { "skipped ahead" } else { "refused" })?;
             }
             return Ok(None);
@@ -198,7 +198,7 @@ impl Node {
             "assign" => {
                 let (origin_ts, of) = (next_time(args)?, next_range(args)?);
                 let deps = deps(args.take_key("after").unwrap_or_default())?;
-                if self.frontier.give(origin_ts) {
+                if self.frontier.assign(origin_ts) {
                     self.accepted.insert(origin_ts, (of, deps));
                     writeln!(out, "D={}", self.frontier.durable().0)?;
                 } else {
@@ -210,7 +210,7 @@ impl Node {
                 writeln!(out, "D={}", self.frontier.durable().0)?;
             }
             "advance" => {
-                let durable = self.frontier.lift(next_time(args)?);
+                let durable = self.frontier.advance(next_time(args)?);
                 writeln!(out, "D={}", durable.0)?;
             }
             "base" => {
@@ -228,7 +228,7 @@ impl Node {
                     (next_range(args)?, node(args.next_pos().ok_or("missing origin")?)?);
                 let (above, streamed) = self
                     .watermarks
-                    .kept(of, origin)
+                    .stored(of, origin)
                     .ok_or("the range does not have this origin")?;
                 let held = self.watermarks.of(of, origin).unwrap_or_default();
                 writeln!(out, "({}, {}], W={}", above.0, streamed.0, held.0)?;
@@ -276,7 +276,7 @@ impl Node {
         let places = deltas.iter().map(|(place, _)| *place);
         writeln!(out, "({}, {}]: {}", from.0, to.0, listed(places))?;
         for (place @ (of, _, at), deps) in deltas {
-            if self.watermarks.kept(*of, origin).is_some_and(|(_, streamed)| *at > streamed) {
+            if self.watermarks.stored(*of, origin).is_some_and(|(_, streamed)| *at > streamed) {
                 self.stored.insert(*place, deps.clone());
             }
             if self.watermarks.of(*of, origin).is_some_and(|watermark| *at > watermark) {
@@ -286,7 +286,7 @@ impl Node {
         }
         for range in ranges {
             let begins = dropped.get(range).map_or(*from, |up_to| *up_to.max(from));
-            let advanced = self.watermarks.lift(*range, origin, begins, *to);
+            let advanced = self.watermarks.advance(*range, origin, begins, *to);
             let (of, at) = (range.0, name(origin));
             match self.watermarks.of(*range, origin) {
                 None => writeln!(out, "r{of} does not know {at}")?,
@@ -322,7 +322,7 @@ impl Node {
 
     fn advance_visible(&mut self, here: NodeId, out: &mut String) -> Result<()> {
         let Self { frontier, watermarks, visible, logs, printed_v, .. } = self;
-        visible.show_own(here, frontier.durable());
+        visible.advance_own(here, frontier.durable());
         let applied = |range| logs.get(&range).copied().unwrap_or_default();
         visible.advance(here, watermarks, |deps| {
             deps.log.iter().all(|(range, _, commit_ts)| commit_ts.time <= applied(*range))
@@ -388,7 +388,7 @@ fn deps(text: &str) -> Result<Dependencies> {
             Ok(range) => {
                 deps.add_log(range, Epoch(1), CommitTimestamp { time: time(at)?, node: NodeId(1) });
             }
-            Err(_) => deps.seen.raise(node(of)?, time(at)?),
+            Err(_) => deps.seen.advance(node(of)?, time(at)?),
         }
     }
     Ok(deps)

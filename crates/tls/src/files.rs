@@ -48,7 +48,7 @@ impl Files {
     ///
     /// # Errors
     /// If a file is missing.
-    pub fn of_node(dir: &Path) -> Result<Self, FileError> {
+    pub fn for_node(dir: &Path) -> Result<Self, FileError> {
         let in_dir = |name: &str| dir.join(name);
         let authority = in_dir("ca.crt");
         let own = NODE_FILES.map(|(certificate, key)| (in_dir(certificate), in_dir(key)));

@@ -38,7 +38,7 @@ impl Options {
     pub const NODE_NAME: &str = latitude_rpc::net::NODE_NAME;
 
     /// The options of a client.
-    pub fn of_client(files: Files) -> Self {
+    pub fn for_client(files: Files) -> Self {
         Self { files, node_name: Self::NODE_NAME.to_owned(), allow_plaintext: false }
     }
 }
@@ -117,7 +117,7 @@ impl Tls {
         authority: impl Into<PathBuf>,
         own: Option<(PathBuf, PathBuf)>,
     ) -> Result<Self, FileError> {
-        Self::open(Options::of_client(Files { authority: authority.into(), own }))
+        Self::open(Options::for_client(Files { authority: authority.into(), own }))
     }
 }
 

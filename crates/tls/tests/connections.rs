@@ -123,7 +123,7 @@ impl Authority {
 
 fn open(authority: &Path, own: Option<(PathBuf, PathBuf)>, allow_plaintext: bool) -> Tls {
     let files = Files { authority: authority.to_path_buf(), own };
-    Tls::open(Options { allow_plaintext, ..Options::of_client(files) }).unwrap()
+    Tls::open(Options { allow_plaintext, ..Options::for_client(files) }).unwrap()
 }
 
 /// The first bytes that every client sends, as in gRPC.
@@ -395,7 +395,7 @@ fn files_that_cannot_be_used_are_named() {
     let authority = Authority::new();
     let refused = |own| {
         let files = Files { authority: authority.authority(), own };
-        Tls::open(Options::of_client(files)).unwrap_err().to_string()
+        Tls::open(Options::for_client(files)).unwrap_err().to_string()
     };
     let (certificate, key) = authority.own(&ADA).unwrap();
     let (other, _) = authority.own(&NODE).unwrap();
@@ -412,6 +412,6 @@ fn files_that_cannot_be_used_are_named() {
     let text = ["\u{feff}".as_bytes(), &fs::read(authority.authority()).unwrap()].concat();
     fs::write(&marked, text).unwrap();
     Tls::client(marked, None).unwrap();
-    let error = Files::of_node(Path::new("no-such-directory")).unwrap_err().to_string();
+    let error = Files::for_node(Path::new("no-such-directory")).unwrap_err().to_string();
     assert!(error.contains("ca.crt: the file is missing: `latitude certs init`"), "{error}");
 }

@@ -36,7 +36,7 @@ impl OriginTimestamps {
     }
 
     /// Advances the origin timestamp in this origin's stream to at least `origin_ts`.
-    pub fn raise(&mut self, node: NodeId, origin_ts: Timestamp) {
+    pub fn advance(&mut self, node: NodeId, origin_ts: Timestamp) {
         if origin_ts <= self.floor {
             return;
         }
@@ -50,7 +50,7 @@ impl OriginTimestamps {
     pub fn join(&mut self, other: &Self) {
         self.floor = self.floor.max(other.floor);
         for (node, origin_ts) in &other.by_node {
-            self.raise(*node, *origin_ts);
+            self.advance(*node, *origin_ts);
         }
         let floor = self.floor;
         self.by_node.retain(|(_, origin_ts)| *origin_ts > floor);
@@ -170,7 +170,7 @@ mod tests {
                 OriginTimestamps { by_node: vec![], floor: Timestamp(floor) };
             raised
                 .iter()
-                .for_each(|(node, at)| origin_timestamps.raise(NodeId(*node), Timestamp(*at)));
+                .for_each(|(node, at)| origin_timestamps.advance(NodeId(*node), Timestamp(*at)));
             origin_timestamps
         })
     }

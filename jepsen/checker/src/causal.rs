@@ -71,7 +71,7 @@ pub enum Verdict {
     /// No order of the writes explains every read.
     Violation(Pattern, Violation),
     /// The history could not be checked.
-    Unknown(Doubt),
+    Unknown(UnknownReason),
 }
 
 /// An anomaly that causal convergence forbids.
@@ -91,7 +91,7 @@ pub enum Pattern {
 
 /// Why a history could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Doubt {
+pub enum UnknownReason {
     /// This operation may have seen any of several deletes, and there were too many combinations to try.
     Absent {
         /// The line of its invocation.
@@ -199,7 +199,7 @@ fn verify(program: &Program<'_>, budget: Budget) -> Verdict {
         }
         match left.checked_sub(program.steps.len()) {
             Some(rest) => left = rest,
-            None => return Verdict::Unknown(Doubt::Absent { line }),
+            None => return Verdict::Unknown(UnknownReason::Absent { line }),
         }
     }
 }
@@ -252,7 +252,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for UnknownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Absent { line } => write!(

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::History;
 use crate::history::{MicroOp, Operation, Outcome, Value};
-use crate::promise::{Doubt, Failure, Report, violation};
+use crate::promise::{Failure, Report, UnknownReason, violation};
 
 /// Checks every final read of a history.
 pub fn check(history: &History) -> Report {
@@ -31,12 +31,12 @@ fn verify(operations: &[Operation]) -> Result<(), Failure> {
     let reads = |op: &&Operation| op.extras.is_final && op.outcome == Outcome::Ok;
     let finals: Vec<&Operation> = operations.iter().filter(reads).collect();
     let Some(began) = finals.iter().map(|op| op.invoke_line).min() else {
-        return Err(Doubt::NoFinalReads.into());
+        return Err(UnknownReason::NoFinalReads.into());
     };
     let mut of_key: BTreeMap<&str, Vec<(&Operation, Value)>> = BTreeMap::new();
     for &operation in &finals {
         let [MicroOp::Read { key, value }] = operation.micro_ops.as_slice() else {
-            return Err(Doubt::of_type(operation).into());
+            return Err(UnknownReason::of_type(operation).into());
         };
         let value = match value.clone() {
             Value::List(mut list) => {
@@ -82,11 +82,13 @@ fn is_complete(
         let writes = |op: &MicroOp| !matches!(op, MicroOp::Read { .. });
         let failed = matches!(operation.outcome, Outcome::Fail | Outcome::Mismatch);
         if !failed && operation.invoke_line > began && operation.micro_ops.iter().any(writes) {
-            return Err(Doubt::NotQuiet { line: operation.invoke_line }.into());
+            return Err(UnknownReason::WriteAfterFinalRead { line: operation.invoke_line }.into());
         }
         for key in operation.micro_ops.iter().map(MicroOp::key) {
             let Some(reads) = of_key.get(key) else {
-                return Err(Doubt::NotReadAtTheEnd { key: key.to_owned(), node: None }.into());
+                return Err(
+                    UnknownReason::MissingFinalRead { key: key.to_owned(), node: None }.into()
+                );
             };
             if reads.len() >= nodes.len() && operation.extras.is_final {
                 continue;
@@ -98,7 +100,7 @@ fn is_complete(
                 && let Some(node) = nodes.iter().find(read)
             {
                 let (key, node) = (key.to_owned(), Some((*node).to_owned()));
-                return Err(Doubt::NotReadAtTheEnd { key, node }.into());
+                return Err(UnknownReason::MissingFinalRead { key, node }.into());
             }
         }
     }

@@ -25,7 +25,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{MicroOp, Operation, Outcome, Value};
-use crate::promise::{Doubt, Failure, Report, violation};
+use crate::promise::{Failure, Report, UnknownReason, violation};
 use crate::session_order::Clock;
 use crate::visibility::{Visibility, VisibleBy};
 use crate::{History, Level, Violation};
@@ -135,7 +135,7 @@ fn amount(operation: &Operation) -> Result<Option<i64>, Failure> {
             MicroOp::Read { key: read, value: Value::Absent | Value::Integer(_) },
         ] if key == read => Ok(happened.then_some(*amount)),
         [MicroOp::Delete { .. }] if !happened => Ok(None),
-        _ => Err(Doubt::of_type(operation).into()),
+        _ => Err(UnknownReason::of_type(operation).into()),
     }
 }
 

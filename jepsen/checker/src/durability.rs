@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::history::{Operation, Outcome};
 use crate::linearizable::register::{Action, State, action, show};
-use crate::promise::{Doubt, Failure, Report, violation};
+use crate::promise::{Failure, Report, UnknownReason, violation};
 use crate::session_order::Clock;
 use crate::visibility::Visibility;
 use crate::{History, Level, Violation};
@@ -60,7 +60,7 @@ fn verify(operations: &[Operation], default_level: Level) -> Result<(), Failure>
     let visibility = Visibility::new(operations, default_level)?;
     let actions: Vec<Action> = operations
         .iter()
-        .map(|operation| action(operation).ok_or_else(|| Doubt::of_type(operation).into()))
+        .map(|operation| action(operation).ok_or_else(|| UnknownReason::of_type(operation).into()))
         .collect::<Result<_, Failure>>()?;
     let mut finals = finals(operations, &actions)?;
     visibility.order.walk(|at, own| {
@@ -94,10 +94,10 @@ fn verify(operations: &[Operation], default_level: Level) -> Result<(), Failure>
             && !finals.contains_key(operation.micro_ops[0].key())
     });
     match unread {
-        _ if finals.is_empty() => Err(Doubt::NoFinalReads.into()),
+        _ if finals.is_empty() => Err(UnknownReason::NoFinalReads.into()),
         Some((write, _)) => {
             let key = write.micro_ops[0].key().to_owned();
-            Err(Doubt::NotReadAtTheEnd { key, node: None }.into())
+            Err(UnknownReason::MissingFinalRead { key, node: None }.into())
         }
         None => Ok(()),
     }

@@ -46,4 +46,4 @@ mod visibility;
 pub use history::{History, HistoryError};
 pub use levels::Level;
 pub use recorder::Recorder;
-pub use report::{Cited, Counts, Violation};
+pub use report::{CitedOperation, Counts, Violation};

@@ -57,18 +57,18 @@ pub enum Verdict {
         /// The key.
         key: String,
         /// The reason.
-        doubt: Doubt,
+        doubt: UnknownReason,
     },
 }
 
 /// Why a key could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Doubt {
+pub enum UnknownReason {
     /// The search exceeded its budget of configurations.
     OutOfBudget,
     /// The operation touches several keys, or no supported type allows both it and the earlier operations on
     /// the key.
-    NoObject {
+    UnsupportedType {
         /// The line of its invocation.
         line: usize,
         /// The operation as text.
@@ -145,7 +145,7 @@ fn verify(
     key: &str,
     operations: &[&Operation],
     budget: Budget,
-) -> Result<Option<Violation>, Doubt> {
+) -> Result<Option<Violation>, UnknownReason> {
     match Kind::of(key, operations)? {
         Kind::Register => {
             let register = Register::new(key, operations)?;
@@ -168,11 +168,11 @@ fn verify(
     }
 }
 
-fn search(object: &impl Object, budget: Budget) -> Result<Option<Violation>, Doubt> {
+fn search(object: &impl Object, budget: Budget) -> Result<Option<Violation>, UnknownReason> {
     match search::verify(object, budget) {
         Found::Order => Ok(None),
         Found::Violation(violation) => Ok(Some(violation)),
-        Found::OutOfBudget => Err(Doubt::OutOfBudget),
+        Found::OutOfBudget => Err(UnknownReason::OutOfBudget),
     }
 }
 
@@ -186,11 +186,11 @@ impl fmt::Display for Verdict {
     }
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for UnknownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OutOfBudget => f.write_str("the search ran out of its budget"),
-            Self::NoObject { line, text } => write!(
+            Self::UnsupportedType { line, text } => write!(
                 f,
                 "line {line}: `{text}` is not an operation of the key's type: each key must be used as one \
                  register, counter or list"

@@ -16,7 +16,7 @@
 //!
 //! A local write that never had an effect is omitted, because no reply from the log reflects it. The
 //! linearizable and sequential checkers then check the projections like any other history. The strict
-//! projection is possible even without an observer of the log, as with real processes ([`shown`]).
+//! projection is possible even without an observer of the log, as with real processes ([`infer_folds`]).
 //!
 //! Source: `docs/spec.md`, section 1.1, and rules 2 to 4 of section 1.2.
 
@@ -115,7 +115,7 @@ pub fn strict(operations: &[Operation], folded: &[Folded]) -> Vec<Operation> {
 ///
 /// The versions of log writes and local writes must compare as they do in the store. Local deletes are not
 /// found, because a reply does not identify the delete that it saw.
-pub fn shown(operations: &[Operation]) -> Vec<Folded> {
+pub fn infer_folds(operations: &[Operation]) -> Vec<Folded> {
     let mut versions: BTreeMap<(&str, i64), &Version> = BTreeMap::new();
     let mut by_value: BTreeSet<(&str, i64)> = BTreeSet::new();
     let mut by_version: BTreeSet<&Version> = BTreeSet::new();

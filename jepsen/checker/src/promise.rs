@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::history::Operation;
-use crate::{Cited, Counts, Violation};
+use crate::{CitedOperation, Counts, Violation};
 
 /// The verdict on a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -13,12 +13,12 @@ pub enum Verdict {
     /// The guarantee is violated.
     Violation(Violation),
     /// The history could not be checked.
-    Unknown(Doubt),
+    Unknown(UnknownReason),
 }
 
 /// Why a history could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Doubt {
+pub enum UnknownReason {
     /// The operation does not belong to the checked type, or has several micro-operations.
     NotOfType {
         /// The line of its invocation.
@@ -43,14 +43,14 @@ pub enum Doubt {
     /// The history has no final reads, which are sent after all faults have healed.
     NoFinalReads,
     /// A key that was used has no final read, or none on this node.
-    NotReadAtTheEnd {
+    MissingFinalRead {
         /// The key.
         key: String,
         /// The node that lacks the read, if other nodes have one.
         node: Option<String>,
     },
     /// A write began after the first final read.
-    NotQuiet {
+    WriteAfterFinalRead {
         /// The line of its invocation.
         line: usize,
     },
@@ -70,7 +70,7 @@ impl Report {
         let verdict = match checked {
             Ok(()) => Verdict::Kept,
             Err(Failure::Violation(violation)) => Verdict::Violation(*violation),
-            Err(Failure::Doubt(doubt)) => Verdict::Unknown(doubt),
+            Err(Failure::UnknownReason(doubt)) => Verdict::Unknown(doubt),
         };
         Self { verdict, counts: Counts::of(operations) }
     }
@@ -80,7 +80,7 @@ impl Report {
 #[derive(Debug)]
 pub(crate) enum Failure {
     Violation(Box<Violation>),
-    Doubt(Doubt),
+    UnknownReason(UnknownReason),
 }
 
 impl From<Violation> for Failure {
@@ -89,15 +89,18 @@ impl From<Violation> for Failure {
     }
 }
 
-impl From<Doubt> for Failure {
-    fn from(doubt: Doubt) -> Self {
-        Self::Doubt(doubt)
+impl From<UnknownReason> for Failure {
+    fn from(doubt: UnknownReason) -> Self {
+        Self::UnknownReason(doubt)
     }
 }
 
-impl Doubt {
+impl UnknownReason {
     pub(crate) fn of_type(operation: &Operation) -> Self {
-        Self::NotOfType { line: operation.invoke_line, text: Cited::across(operation).text }
+        Self::NotOfType {
+            line: operation.invoke_line,
+            text: CitedOperation::across(operation).text,
+        }
     }
 
     pub(crate) fn level(operation: &Operation, level: &str) -> Self {
@@ -108,7 +111,7 @@ impl Doubt {
 /// Builds a violation that cites operations on one key, in invocation order and without duplicates.
 pub(crate) fn violation(rule: &'static str, operations: &[&Operation], why: String) -> Violation {
     let key = operations[0].micro_ops[0].key().to_owned();
-    let mut cited: Vec<_> = operations.iter().map(|op| Cited::new(&key, op)).collect();
+    let mut cited: Vec<_> = operations.iter().map(|op| CitedOperation::new(&key, op)).collect();
     cited.sort();
     cited.dedup();
     Violation { key, rule, operations: cited, why }
@@ -124,7 +127,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for UnknownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotOfType { line, text } => {
@@ -138,11 +141,11 @@ impl fmt::Display for Doubt {
                 "key {key}: lines {one} and {other} wrote the same value, so it is unknown which write a read saw"
             ),
             Self::NoFinalReads => f.write_str("there are no final reads"),
-            Self::NotReadAtTheEnd { key, node: None } => write!(f, "key {key} has no final read"),
-            Self::NotReadAtTheEnd { key, node: Some(node) } => {
+            Self::MissingFinalRead { key, node: None } => write!(f, "key {key} has no final read"),
+            Self::MissingFinalRead { key, node: Some(node) } => {
                 write!(f, "key {key} has no final read on {node}")
             }
-            Self::NotQuiet { line } => {
+            Self::WriteAfterFinalRead { line } => {
                 write!(f, "line {line}: a write began after the first final read")
             }
         }

@@ -12,14 +12,14 @@ pub struct Violation {
     /// A short name for the anomaly.
     pub rule: &'static str,
     /// The operations that prove it, in invocation order.
-    pub operations: Vec<Cited>,
+    pub operations: Vec<CitedOperation>,
     /// Why they contradict each other.
     pub why: String,
 }
 
 /// An operation that a violation cites.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Cited {
+pub struct CitedOperation {
     /// The line of its invocation, counted from 1.
     pub invoke_line: usize,
     /// The line of its return, if it has one.
@@ -30,7 +30,7 @@ pub struct Cited {
     pub text: String,
 }
 
-impl Cited {
+impl CitedOperation {
     /// Cites the part of an operation that touched `key`.
     pub(crate) fn new(key: &str, operation: &Operation) -> Self {
         let steps = operation.micro_ops.iter().filter(|op| op.key() == key);
@@ -74,7 +74,7 @@ impl fmt::Display for Violation {
     }
 }
 
-impl fmt::Display for Cited {
+impl fmt::Display for CitedOperation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.return_line {
             Some(line) => write!(f, "lines {}-{line}", self.invoke_line)?,

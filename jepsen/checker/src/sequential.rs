@@ -66,12 +66,12 @@ pub enum Verdict {
     /// There is no legal order. For a check by versions: there is none that agrees with the versions.
     Violation(Violation),
     /// The history could not be checked.
-    Unknown(Doubt),
+    Unknown(UnknownReason),
 }
 
 /// Why a history could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Doubt {
+pub enum UnknownReason {
     /// The search exceeded its budget of configurations.
     OutOfBudget,
     /// The operation is not a register operation, or has several micro-operations.
@@ -95,7 +95,7 @@ pub enum Doubt {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Method {
     /// From the operations' values alone, without an order.
-    Evident,
+    Values,
     /// By the order of the versions in the replies.
     Versions,
     /// By searching for an order of the values.
@@ -149,7 +149,7 @@ fn report(operations: &[Operation], budget: Budget, trust: Trust) -> Report {
 }
 
 fn report_of(
-    program: Result<Program<'_>, Doubt>,
+    program: Result<Program<'_>, UnknownReason>,
     operations: &[Operation],
     budget: Budget,
     trust: Trust,
@@ -166,7 +166,7 @@ fn report_of(
 
 fn verify(program: &Program<'_>, budget: Budget, trust: Trust) -> (Verdict, Method) {
     if let Some(violation) = find_thin_air(program) {
-        return (Verdict::Violation(violation), Method::Evident);
+        return (Verdict::Violation(violation), Method::Values);
     }
     if trust == Trust::Versions && ordered::is_possible(program) {
         match ordered::verify(program) {
@@ -180,7 +180,7 @@ fn verify(program: &Program<'_>, budget: Budget, trust: Trust) -> (Verdict, Meth
     let verdict = match search::verify(program, budget) {
         search::Found::Order => Verdict::Sequential,
         search::Found::Violation(violation) => Verdict::Violation(violation),
-        search::Found::OutOfBudget => Verdict::Unknown(Doubt::OutOfBudget),
+        search::Found::OutOfBudget => Verdict::Unknown(UnknownReason::OutOfBudget),
     };
     (verdict, Method::Search)
 }
@@ -196,7 +196,7 @@ fn find_thin_air(program: &Program<'_>) -> Option<Violation> {
 impl fmt::Display for Method {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Evident => "by values alone",
+            Self::Values => "by values alone",
             Self::Versions => "by versions",
             Self::Search => "by search",
         })
@@ -225,7 +225,7 @@ impl fmt::Display for Report {
     }
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for UnknownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OutOfBudget => f.write_str("the search ran out of its budget"),

@@ -41,10 +41,10 @@ use std::fmt;
 
 use crate::history::{Operation, Outcome, Version};
 use crate::linearizable::register::{Action, State, action, show};
-use crate::promise::{Doubt, Failure, Report};
+use crate::promise::{Failure, Report, UnknownReason};
 use crate::session_order::{Clock, Place};
 use crate::visibility::Visibility;
-use crate::{Cited, History, Level, Violation};
+use crate::{CitedOperation, History, Level, Violation};
 
 /// A session guarantee.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -125,7 +125,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
         let mut writers: HashMap<(usize, i64), usize> = HashMap::new();
         let (mut actions, mut keys, mut writes) = (Vec::new(), Vec::new(), Vec::<Writes>::new());
         for (at, operation) in operations.iter().enumerate() {
-            let does = action(operation).ok_or_else(|| Doubt::of_type(operation))?;
+            let does = action(operation).ok_or_else(|| UnknownReason::of_type(operation))?;
             let next = numbers.len();
             let key = *numbers.entry(operation.micro_ops[0].key()).or_insert(next);
             writes.resize_with(numbers.len(), Writes::default);
@@ -141,7 +141,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
                     if let Some(other) = writers.insert((key, value), at) {
                         let lines = (operations[other].invoke_line, operation.invoke_line);
                         let key = operation.micro_ops[0].key().to_owned();
-                        return Err(Doubt::WrittenTwice { key, lines }.into());
+                        return Err(UnknownReason::WrittenTwice { key, lines }.into());
                     }
                 }
                 Some(None) => writes[key].deletes.push(at),
@@ -423,8 +423,8 @@ impl<'k, 'a> Sessions<'k, 'a> {
     }
 
     fn violation(&self, at: usize, by: Guarantee, cited: &[usize], why: String) -> Violation {
-        let mut operations: Vec<Cited> =
-            cited.iter().map(|&at| Cited::across(&self.operations[at])).collect();
+        let mut operations: Vec<CitedOperation> =
+            cited.iter().map(|&at| CitedOperation::across(&self.operations[at])).collect();
         operations.sort();
         operations.dedup();
         let key = self.operations[at].micro_ops[0].key().to_owned();

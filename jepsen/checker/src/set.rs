@@ -33,7 +33,7 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::history::{MicroOp, Operation, Outcome, Value};
-use crate::promise::{Doubt, Failure, Report, violation};
+use crate::promise::{Failure, Report, UnknownReason, violation};
 use crate::session_order::Clock;
 use crate::visibility::Visibility;
 use crate::{History, Level, Violation};
@@ -128,7 +128,7 @@ fn take<'a>(sets: &mut Elements<'a>, at: usize, operation: &'a Operation) -> Res
         [MicroOp::Read { value: Value::Absent | Value::List(_) | Value::Integer(ON), .. }]
         | [MicroOp::Delete { .. }] => return Ok(()),
         [step] if added(step).is_some() || !removed(step).is_empty() => step,
-        _ => return Err(Doubt::of_type(operation).into()),
+        _ => return Err(UnknownReason::of_type(operation).into()),
     };
     if let Some(element) = added(step) {
         let element = set.entry(element).or_default();

@@ -10,7 +10,7 @@
 
 use crate::Level;
 use crate::history::{Operation, Outcome};
-use crate::promise::{Doubt, Failure};
+use crate::promise::{Failure, UnknownReason};
 use crate::session_order::{Clock, SessionOrder};
 
 /// The operations of a history, with their levels and their session order.
@@ -33,7 +33,8 @@ impl<'a> Visibility<'a> {
     /// Takes the operations of a history in invocation order. Operations without a level use `default_level`.
     pub(crate) fn new(operations: &'a [Operation], default_level: Level) -> Result<Self, Failure> {
         let level = |operation: &'a Operation| {
-            Level::of(operation, default_level).map_err(|level| Doubt::level(operation, level))
+            Level::of(operation, default_level)
+                .map_err(|level| UnknownReason::level(operation, level))
         };
         let levels = operations.iter().map(level).collect::<Result<_, _>>()?;
         Ok(Self { operations, levels, order: SessionOrder::new(operations) })

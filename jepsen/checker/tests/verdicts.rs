@@ -105,7 +105,7 @@ fn every_good_history_is_linearizable() {
 #[test]
 fn every_history_that_is_not_sequential_is_rejected_for_the_expected_reason() {
     let reports = verdicts("sequential/bad", sequential).unwrap();
-    for method in [Method::Evident, Method::Versions, Method::Search] {
+    for method in [Method::Values, Method::Versions, Method::Search] {
         let count = reports.iter().filter(|report| report.method == Some(method)).count();
         assert!(count >= 2, "{count} bad histories are checked {method}");
     }

@@ -102,8 +102,8 @@ impl Engine for SimEngine {
         self.engine.durable()
     }
 
-    fn made_at(&self) -> Option<u64> {
-        self.engine.made_at()
+    fn created_at(&self) -> Option<u64> {
+        self.engine.created_at()
     }
 
     fn free_space(&self) -> Result<u64> {

@@ -99,8 +99,8 @@ mod tests {
     fn a_read_that_misses_a_write_older_than_its_bound_is_a_violation() {
         let ms = Duration::from_millis;
         let version = |ms| {
-            let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
-            WriteTime::of_log_write(stamp, 0)
+            let commit_ts = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+            WriteTime::of_log_write(commit_ts, 0)
         };
         let freshness = Freshness::default();
         freshness.written(1, ms(100), &version(90));
@@ -122,8 +122,8 @@ mod tests {
     fn a_key_may_be_absent_once_a_delete_can_have_removed_the_last_value() {
         let ms = Duration::from_millis;
         let version = |ms| {
-            let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
-            WriteTime::of_log_write(stamp, 0)
+            let commit_ts = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+            WriteTime::of_log_write(commit_ts, 0)
         };
         let freshness = Freshness::default();
         freshness.written(1, ms(100), &version(90));

@@ -124,7 +124,7 @@ impl Inner {
             self.ids.applied(&entry);
             found.extend(self.folds.applied(range, index, &entry, &self.deltas));
             found.extend(self.replays.applied(range, index, &entry));
-            found.extend(self.closed.applied(range, index, entry.stamp));
+            found.extend(self.closed.applied(range, index, entry.commit_ts));
         }
         found
     }

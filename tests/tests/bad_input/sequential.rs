@@ -71,10 +71,10 @@ async fn bad_tokens(node: &Raw) -> Result<Vec<(String, Vec<u8>, Reason)>> {
         ("a token as text".to_owned(), BASE64.encode(&genuine).into_bytes(), Reason::TokenInvalid),
     ];
     let mut far = token.clone();
-    far.meet_clock(Timestamp(node.clock().await?).plus_ms(FAR_MS));
+    far.observe_clock(Timestamp(node.clock().await?).plus_ms(FAR_MS));
     bad.push(("a token a minute ahead".to_owned(), far.encode(), Reason::TokenFromFuture));
     let mut end = token.clone();
-    end.meet_clock(Timestamp::MAX);
+    end.observe_clock(Timestamp::MAX);
     bad.push(("a token of the end of time".to_owned(), end.encode(), Reason::TokenFromFuture));
     // The checksum covers every byte before it.
     for at in 0..genuine.len() {
@@ -137,9 +137,9 @@ pub(super) async fn made_up_tokens_do_no_harm(node: &Raw) -> Result<()> {
     ensure!(taken > 0, "no random token was accepted");
     // A token that names thousands of nodes is not: every session that read its writes would grow by them.
     let mut crowded = genuine.clone();
-    let mut past = Dependencies::default();
-    (1..=8_000).for_each(|node| past.seen.raise(NodeId(node), genuine.clock()));
-    crowded.meet_past(&past);
+    let mut deps = Dependencies::default();
+    (1..=8_000).for_each(|node| deps.seen.advance(NodeId(node), genuine.clock()));
+    crowded.observe_deps(&deps);
     let command = v1::Command { token: crowded.encode().into(), ..sequential(get("kept")) };
     let error =
         node.execute(command).await.err().context("a token with 8,000 nodes was accepted")?;

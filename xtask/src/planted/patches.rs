@@ -47,8 +47,8 @@ pub(super) const ALL: &[Patch] = &[
     Patch {
         name: "m1-joins-without-snapshot",
         file: CONTROLLER,
-        right: "!self.is_member(*replica) && self.peer(*replica).exists",
-        wrong: "!self.is_member(*replica) && self.peer(*replica).answers",
+        right: "!self.is_member(*replica) && self.peer(*replica).has_data",
+        wrong: "!self.is_member(*replica) && self.peer(*replica).is_reachable",
         program: PLACEMENT,
         test: "a_new_replica_gets_the_data_then_follows_then_votes",
     },
@@ -63,7 +63,7 @@ pub(super) const ALL: &[Patch] = &[
     Patch {
         name: "m13-admitted-early",
         file: CONTROLLER,
-        right: "self.ask(replica, self.actual.at)",
+        right: "self.ask(replica, self.actual.config_index)",
         wrong: "self.ask(replica, 0)",
         program: PLACEMENT,
         test: "a_node_takes_local_writes_once_all_other_members_count_it",
@@ -104,7 +104,7 @@ pub(super) const ALL: &[Patch] = &[
         name: "m23-record-refuses",
         file: "crates/directory/src/change.rs",
         right: "self.check_next(&next, nodes)?;",
-        wrong: "if !self.leaving().is_empty() { return Err(ChangeError::UnderWay); }
+        wrong: "if !self.leaving().is_empty() { return Err(ChangeError::InProgress); }
                 self.check_next(&next, nodes)?;",
         program: "-p latitude-directory --lib",
         test: "a_cancelled_change_leaves_its_new_replica_to_be_removed_and_never_returns",

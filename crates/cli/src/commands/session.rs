@@ -108,18 +108,18 @@ fn decode(session: &Session) -> Result<Option<Token>, Failure> {
 
 /// A token as an aligned block of text.
 fn session_text(token: &Token) -> String {
-    let past = token.past();
+    let deps = token.deps();
     let mut block = String::new();
     let mut add_line = |label: &str, text: String| block += &format!("{label:<18} {text}\n");
     add_line("cluster", token.cluster.id.to_string());
     add_line("incarnation", token.cluster.incarnation.to_string());
     add_line("clock", time(token.clock()));
-    add_line("session timestamp", stamp(token.stood()));
-    for (range, epoch, met) in &past.log {
+    add_line("session timestamp", stamp(token.session_ts()));
+    for (range, epoch, met) in &deps.log {
         add_line("log", format!("{range}{epoch} {}", stamp(*met)));
     }
-    add_line("log, others", stamp(past.log_floor));
-    for (label, positions) in [("seen", &past.seen), ("own writes", token.own())] {
+    add_line("log, others", stamp(deps.log_floor));
+    for (label, positions) in [("seen", &deps.seen), ("own writes", token.own())] {
         for (node, position) in &positions.by_node {
             add_line(label, format!("{node} {}", time(*position)));
         }
@@ -131,8 +131,8 @@ fn session_text(token: &Token) -> String {
 
 /// A token as JSON.
 fn session_json(token: &Token) -> Json {
-    let past = token.past();
-    let log: Vec<_> = past
+    let deps = token.deps();
+    let log: Vec<_> = deps
         .log
         .iter()
         .map(|(range, epoch, stamp)| {
@@ -143,10 +143,10 @@ fn session_json(token: &Token) -> Json {
         "cluster": token.cluster.id.to_string(),
         "incarnation": token.cluster.incarnation,
         "clock": time_json(token.clock()),
-        "stands_at": stamp_json(token.stood()),
+        "stands_at": stamp_json(token.session_ts()),
         "log": log,
-        "log_others": stamp_json(past.log_floor),
-        "seen": positions_json(&past.seen),
+        "log_others": stamp_json(deps.log_floor),
+        "seen": positions_json(&deps.seen),
         "own_writes": positions_json(token.own()),
     })
 }
@@ -198,11 +198,11 @@ mod tests {
     fn token() -> Token {
         let mut token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 2 });
         let stamp = CommitTimestamp { time: Timestamp::from_ms(1000), node: NodeId(2) };
-        token.meet_entry(RangeId(4), Epoch(1), stamp);
-        let mut past = Dependencies::default();
-        past.seen.raise(NodeId(3), Timestamp::from_ms(900));
-        token.meet_past(&past);
-        token.meet_clock(Timestamp::from_ms(1300));
+        token.observe_entry(RangeId(4), Epoch(1), stamp);
+        let mut deps = Dependencies::default();
+        deps.seen.advance(NodeId(3), Timestamp::from_ms(900));
+        token.observe_deps(&deps);
+        token.observe_clock(Timestamp::from_ms(1300));
         token
     }
 

@@ -204,7 +204,7 @@ impl Run<'_> {
         match known {
             Some(leader) if self.client.distance(leader).suspect => {
                 // The client cannot reach the leader, but the node that sent the hint may.
-                Mark::HintToDoubtful.hit();
+                Mark::HintToSuspect.hit();
                 if self.client.is_shadowed(leader) {
                     lock(&self.client.routes).set_leader(keyspace, route, Some(leader));
                 }
@@ -237,7 +237,7 @@ impl Run<'_> {
     /// Evicts the route once all replicas have failed, because it may be stale.
     fn end_round(&mut self, route: &Route) {
         if self.untried(route).next().is_none() {
-            Mark::ReplicasAllAsked.hit();
+            Mark::ReplicasAllTried.hit();
             self.tried.clear();
             let keyspace = self.call.keyspace.name();
             lock(&self.client.routes).forget_range(keyspace, route);

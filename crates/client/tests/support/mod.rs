@@ -382,8 +382,8 @@ fn token_after(command: &v1::Command, clock: Timestamp, node: u32) -> Bytes {
         [] => Token::new(CLUSTER),
         bytes => Token::decode_for(bytes, CLUSTER).expect("the client sends tokens as it got them"),
     };
-    let stamp = CommitTimestamp { time: clock, node: NodeId(node) };
-    token.meet_entry(RangeId(command.range_id), Epoch(command.range_epoch), stamp);
+    let commit_ts = CommitTimestamp { time: clock, node: NodeId(node) };
+    token.observe_entry(RangeId(command.range_id), Epoch(command.range_epoch), commit_ts);
     token.encode().into()
 }
 

@@ -36,13 +36,13 @@ const OUTCOMES_KEPT: usize = 8;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AuditOutcome {
     /// The audit is queued or running.
-    UnderWay,
+    InProgress,
     /// The checksum of the base.
     Done(Audited),
     /// The base cannot be read: it is damaged.
     Unreadable(String),
     /// The audit was skipped, for this reason.
-    NotMade(String),
+    Skipped(String),
 }
 
 /// The audits of one replica. Cheap to clone.
@@ -77,7 +77,7 @@ impl Audits {
             let why = format!(
                 "this replica computes checksums in format {AUDIT_FORMAT}, but the audit needs format {format}"
             );
-            state.record(index, AuditOutcome::NotMade(why));
+            state.record(index, AuditOutcome::Skipped(why));
             return;
         }
         let mut checksum =
@@ -87,10 +87,10 @@ impl Audits {
             state.record(index, outcome);
             return;
         }
-        state.record(index, AuditOutcome::UnderWay);
+        state.record(index, AuditOutcome::InProgress);
         if let Some((older, _)) = state.next.replace((index, checksum)) {
             let why = format!("replaced by the audit at index {index}");
-            state.record(older, AuditOutcome::NotMade(why));
+            state.record(older, AuditOutcome::Skipped(why));
         }
         drop(state);
         self.0.waiting.notify_one();
@@ -208,7 +208,7 @@ mod tests {
         let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
         audits.begin(&engine, RANGE, 7, AUDIT);
         put(&engine, id_window_key(1), b"later");
-        assert_eq!(audits.outcome(7), Some(AuditOutcome::UnderWay));
+        assert_eq!(audits.outcome(7), Some(AuditOutcome::InProgress));
         run_queued(&audits).await;
         assert_eq!(done(&audits, 7).rows, 1);
         audits.begin(&engine, RANGE, 9, AUDIT);
@@ -227,7 +227,7 @@ mod tests {
         let mut run = audits.clone().run().boxed();
         for _ in 0..5 {
             assert_eq!((&mut run).now_or_never(), None);
-            assert_eq!(audits.outcome(7), Some(AuditOutcome::UnderWay));
+            assert_eq!(audits.outcome(7), Some(AuditOutcome::InProgress));
             tokio::time::advance(std::time::Duration::from_secs(1)).await;
         }
         drop(tokio::time::timeout(std::time::Duration::from_secs(60), run).await);
@@ -239,7 +239,7 @@ mod tests {
         let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
         (1..=3).for_each(|index| audits.begin(&engine, RANGE, index, AUDIT));
         run_queued(&audits).await;
-        let replaced = AuditOutcome::NotMade("replaced by the audit at index 2".into());
+        let replaced = AuditOutcome::Skipped("replaced by the audit at index 2".into());
         assert_eq!(audits.outcome(1), Some(replaced));
         done(&audits, 3);
         for index in 4..=20 {
@@ -255,7 +255,7 @@ mod tests {
     async fn an_unknown_format_and_an_unreadable_base_are_reported() {
         let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
         audits.begin(&engine, RANGE, 1, Audit { format: AUDIT_FORMAT + 1 });
-        assert!(matches!(audits.outcome(1), Some(AuditOutcome::NotMade(_))));
+        assert!(matches!(audits.outcome(1), Some(AuditOutcome::Skipped(_))));
         put(&engine, key::local::meta(RANGE), b"garbage");
         audits.begin(&engine, RANGE, 2, AUDIT);
         run_queued(&audits).await;

@@ -24,13 +24,13 @@ use crate::snapshot::install;
 #[derive(Clone, Default)]
 pub struct Bases {
     changing: Arc<Mutex<()>>,
-    pub(crate) divided: Arc<Notify>,
+    pub(crate) on_split: Arc<Notify>,
 }
 
 impl Bases {
     /// Resolves once a base has lost keys to a split since the last call.
-    pub async fn divided(&self) {
-        self.divided.notified().await;
+    pub async fn on_split(&self) {
+        self.on_split.notified().await;
     }
 
     /// Prevents snapshots from creating a base until the guard is dropped.

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
 use latitude_probe::Mark;
-use latitude_range::{Applied, Audit, Entry as RangeEntry, Range, Recent, Staged};
+use latitude_range::{Applied, Audit, Entry as RangeEntry, FoldCache, Range, Staged};
 use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{CommitTimestamp, RangeId, ReplicaId, Timestamp};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
@@ -71,7 +71,7 @@ pub(crate) struct StateMachine {
     store: ReplicaStore,
     log: RangeLog,
     range: Range,
-    recent: Recent,
+    recent: FoldCache,
     /// See [`Summary`]. After the base is loaded from the store, the last commit timestamp is the only known
     /// bound.
     folded_up_to: Timestamp,
@@ -117,7 +117,7 @@ impl StateMachine {
         let (engine, id) = (Arc::clone(&store.engine), store.range);
         let (range, applied, membership) = read(&*engine, id)?;
         // Only the base records the commit timestamps of purged entries.
-        log.raise_commit_ts_max(range.last_stamp().max(range.meta().floor));
+        log.raise_commit_ts_max(range.last_commit_ts().max(range.meta().floor));
         log.limit_cache(&store.snapshots.log_cache);
         let progress = watch::Sender::new(progress(applied.as_ref(), &range));
         let origins = watch::Sender::new(Arc::new(origins_of(applied.as_ref(), &range)));
@@ -130,8 +130,8 @@ impl StateMachine {
         };
         let machine = Self {
             engine,
-            recent: Recent::new(&store.snapshots.recent),
-            folded_up_to: range.last_stamp().time,
+            recent: FoldCache::new(&store.snapshots.recent),
+            folded_up_to: range.last_commit_ts().time,
             store,
             log,
             range,
@@ -195,7 +195,7 @@ impl StateMachine {
     /// Applies entries as one batch and replies to their proposers. An audit or a split must be the last
     /// entry.
     fn apply_batch(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let mut staged = Staged::new(&*self.engine).with(&self.recent);
+        let mut staged = Staged::new(&*self.engine).with_cache(&self.recent);
         let (mut audit, mut child) = (None, None);
         let mut replies = Vec::with_capacity(entries.len());
         let has_many_entries = entries.len() > 1;
@@ -215,7 +215,8 @@ impl StateMachine {
                     audit = audit_of(proposal)?;
                     let entry = RangeEntry::decode(&proposal.0).map_err(io::Error::other)?;
                     self.check_closed(&entry)?;
-                    let entry = entry.under(self.membership.log_id().map_or(0, |id| id.index));
+                    let entry =
+                        entry.for_membership(self.membership.log_id().map_or(0, |id| id.index));
                     self.range.apply(&entry, &mut staged).map_err(io::Error::other)?
                 }
                 EntryPayload::Membership(membership) => {
@@ -251,7 +252,7 @@ impl StateMachine {
         }
         self.notify_watchers();
         if has_split {
-            self.store.snapshots.bases().divided.notify_one();
+            self.store.snapshots.bases().on_split.notify_one();
         }
         for (responder, applied) in replies {
             responder.send(applied);
@@ -276,14 +277,14 @@ impl StateMachine {
     /// has missed the entry's changes, so the replica must stop.
     fn check_closed(&self, entry: &RangeEntry) -> io::Result<()> {
         let used = self.closed_used.get();
-        if entry.stamp.time > used {
+        if entry.commit_ts.time > used {
             return Ok(());
         }
         Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
                 "ALARM: range {} has an entry with commit timestamp {}, at or below the closed timestamp {used}",
-                self.id, entry.stamp
+                self.id, entry.commit_ts
             ),
         ))
     }
@@ -326,7 +327,7 @@ pub(crate) fn read_applied(
 fn origins_of(applied: Option<&LogId>, range: &Range) -> Origins {
     Origins {
         at: applied.map_or(0, |id| id.index),
-        stamp: range.last_stamp(),
+        commit_ts: range.last_commit_ts(),
         keyspace: range.meta().keyspace,
         span: range.meta().span.clone(),
         epoch: range.meta().epoch,
@@ -338,7 +339,7 @@ fn progress(applied: Option<&LogId>, range: &Range) -> Progress {
     Progress {
         index: applied.map_or(0, |id| id.index),
         term: applied.map_or(0, |id| id.leader_id.term),
-        commit_ts: range.last_stamp(),
+        commit_ts: range.last_commit_ts(),
     }
 }
 
@@ -394,13 +395,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let set =
             set.ok_or_else(|| io::Error::other("the staged rows belong to another snapshot"))?;
         self.published.withdraw();
-        self.recent = Recent::new(&self.store.snapshots.recent);
+        self.recent = FoldCache::new(&self.store.snapshots.recent);
         install::install(&self.store, &header, set).await?;
         self.log.record_purge(header.last);
         (self.range, self.applied, self.membership) = read(&*self.engine, self.id)?;
-        self.folded_up_to = self.range.last_stamp().time;
+        self.folded_up_to = self.range.last_commit_ts().time;
         self.publish(self.applied_row());
-        self.log.raise_commit_ts_max(self.range.last_stamp());
+        self.log.raise_commit_ts_max(self.range.last_commit_ts());
         tracing::debug!(range = %self.id, upto = header.last.index, "snapshot installed");
         self.notify_watchers();
         Ok(())

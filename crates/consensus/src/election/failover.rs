@@ -33,7 +33,7 @@ impl Group {
     ///
     /// Voters that promise a lease do not take part. Do not call this if any voter does: the campaign would
     /// only raise the term.
-    pub async fn succeed(&self, lost: ReplicaId, logs_may_differ: bool) -> io::Result<()> {
+    pub async fn fail_over(&self, lost: ReplicaId, logs_may_differ: bool) -> io::Result<()> {
         if self.is_silent() || self.promises_lease() {
             return Ok(());
         }
@@ -95,7 +95,7 @@ impl Group {
             };
             let leadership = LeaderToken { term, replica };
             *announced == Some((leadership, candidate))
-                || self.handed_over_to(leadership) == Some(candidate)
+                || self.transfer_target(leadership) == Some(candidate)
         };
         // The candidate's request may overtake the leader's announcement.
         let mut announced = self.announced.subscribe();

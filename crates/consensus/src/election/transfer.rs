@@ -49,7 +49,7 @@ impl Group {
             return Ok(());
         }
         // A leader must send no appends once its transfer has started.
-        let may_probe = self.handed_over_to(leadership).is_none();
+        let may_probe = self.transfer_target(leadership).is_none();
         if !self.keeps_up(&status, target)
             || may_probe && !self.confirms(target, leadership, status.last_index).await
         {
@@ -57,11 +57,11 @@ impl Group {
             return Err(TransferError::Behind(to));
         }
         // The group may have changed during the wait.
-        self.hand_over(check_transfer(&self.status(), to)?.1).await
+        self.start_transfer(check_transfer(&self.status(), to)?.1).await
     }
 
     /// Transfers leadership to a voter that [keeps up](Self::keeps_up), without waiting for a reply from it.
-    pub async fn hand_over(&self, to: ReplicaId) -> Result<(), TransferError> {
+    pub async fn start_transfer(&self, to: ReplicaId) -> Result<(), TransferError> {
         let status = self.status();
         let leadership = status.leadership.token.ok_or(TransferError::NotLeader)?;
         if !status.voters.contains(&to) {
@@ -74,7 +74,7 @@ impl Group {
         // no heartbeats.
         *self.handed_over() = Some((leadership, to));
         self.wake_to_elect();
-        self.hurry();
+        self.pause_batching();
         self.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Stopped)
     }
 
@@ -83,7 +83,8 @@ impl Group {
         let is_near = || {
             status.last_index.saturating_sub(self.matched(replica).unwrap_or(0)) <= IN_FLIGHT_MAX
         };
-        !status.silent.contains(&replica) && (status.caught_up.contains(&replica) || is_near())
+        !status.unresponsive.contains(&replica)
+            && (status.caught_up.contains(&replica) || is_near())
     }
 
     /// Whether a voter replies to a new message in time, and has the log up to `index`. [`Self::keeps_up`]
@@ -91,7 +92,7 @@ impl Group {
     /// snapshot.
     async fn confirms(&self, voter: ReplicaId, leadership: LeaderToken, index: u64) -> bool {
         self.wake();
-        self.hurry();
+        self.pause_batching();
         let wait = HEARTBEATS_WAITED * self.settings().heartbeat_interval;
         let (ticket, mut metrics) = (self.network.acks.ticket(), self.raft.metrics());
         let confirmed = async {
@@ -104,7 +105,7 @@ impl Group {
 
     /// The target of this leadership's transfer, if one has started. openraft never cancels a transfer: if it
     /// fails, the leader must send no heartbeats until another leader is elected.
-    pub fn handed_over_to(&self, leadership: LeaderToken) -> Option<ReplicaId> {
+    pub fn transfer_target(&self, leadership: LeaderToken) -> Option<ReplicaId> {
         let handed_over = *self.handed_over();
         handed_over.filter(|(given, _)| *given == leadership).map(|(_, to)| to)
     }

@@ -27,7 +27,7 @@ impl Group {
         body: &[u8],
     ) -> Result<impl Future<Output = io::Result<Vec<u8>>> + Send + use<>, io::Error> {
         let mut request = wire::decode::<Request>(body)?;
-        thin::restore(self.network.transport.streams(), self.range(), &mut request);
+        thin::restore(self.network.transport.delta_source(), self.range(), &mut request);
         let mut agreed = true;
         match &request {
             Request::Quiet { vote, last_index } => agreed = self.accept_quiet(*vote, *last_index),

@@ -36,7 +36,7 @@ pub enum ProposeError {
 impl Group {
     /// The highest commit timestamp in this replica's log, applied or not. A new leader's clock must pass it
     /// before the leader assigns commit timestamps (INV-3).
-    pub fn stamp_max(&self) -> CommitTimestamp {
+    pub fn commit_ts_max(&self) -> CommitTimestamp {
         self.log.commit_ts_max()
     }
 
@@ -73,7 +73,7 @@ impl Group {
 
     /// Sends entries to all followers without batching for a while. Call it when a request waits for
     /// followers outside the quorum.
-    pub fn hurry(&self) {
+    pub fn pause_batching(&self) {
         self.network.spares.hurry();
     }
 }

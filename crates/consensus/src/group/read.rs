@@ -21,7 +21,7 @@ pub enum ReadError {
     /// Too few other voters replied.
     NoQuorum {
         /// The nodes of the replicas that did reply.
-        heard: Vec<NodeId>,
+        replied: Vec<NodeId>,
     },
     /// The group stopped.
     Stopped,

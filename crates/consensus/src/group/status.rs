@@ -56,13 +56,13 @@ pub struct GroupStatus {
     /// On the leader: the unresponsive replicas, including learners. They have not replied for more than two
     /// heartbeat intervals, counted at most from the start of this leadership. While the range is quiet, they
     /// are the replicas whose nodes are not live.
-    pub silent: BTreeSet<ReplicaId>,
+    pub unresponsive: BTreeSet<ReplicaId>,
 }
 
 impl GroupStatus {
     /// On the leader: the nodes of the unresponsive voters.
-    pub fn silent_voters(&self) -> Vec<NodeId> {
-        self.voters.intersection(&self.silent).map(|replica| replica.node).collect()
+    pub fn unresponsive_voters(&self) -> Vec<NodeId> {
+        self.voters.intersection(&self.unresponsive).map(|replica| replica.node).collect()
     }
 }
 
@@ -139,7 +139,7 @@ impl Group {
             first_index: self.log.first_index(),
             log_bytes: self.log.bytes(),
             caught_up,
-            silent,
+            unresponsive: silent,
         }
     }
 

@@ -269,11 +269,11 @@ async fn a_damaged_entry_is_noticed_when_it_is_read_and_when_the_log_is_opened()
 #[tokio::test]
 async fn the_highest_commit_timestamp_is_recovered_from_the_log() {
     let stamped = |index, ms| {
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
         let body = Body::Write(Write::default());
         let (range, epoch, keyspace) = (RANGE, Epoch(1), KeyspaceId::DEFAULT);
-        let proposal = Proposal(RangeEntry { stamp, range, epoch, keyspace, body }.encode());
-        (stamp, Entry::new_normal(id(1, index), proposal))
+        let proposal = Proposal(RangeEntry { commit_ts, range, epoch, keyspace, body }.encode());
+        (commit_ts, Entry::new_normal(id(1, index), proposal))
     };
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);

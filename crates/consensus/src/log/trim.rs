@@ -26,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Group {
     /// Purges the log whenever it exceeds its size limit. Returns when the group has stopped.
-    pub fn keep_log_short(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn run_log_trimming(&self) -> impl Future<Output = ()> + Send + use<> {
         let group = self.clone();
         async move {
             loop {
@@ -82,7 +82,7 @@ impl Group {
         let status = self.status();
         let metrics = self.raft.metrics();
         for (replica, matched) in metrics.borrow_watched().replication.iter().flatten() {
-            if *replica != self.replica() && !status.silent.contains(replica) {
+            if *replica != self.replica() && !status.unresponsive.contains(replica) {
                 read_by_all = read_by_all.min(matched.as_ref().map_or(0, |id| id.index));
             }
         }

@@ -28,7 +28,7 @@ use crate::replication::acks::Acks;
 use crate::replication::known_logs::KnownLogs;
 use crate::replication::notices::Notices;
 use crate::replication::spare::{Spare, Spares};
-use crate::replication::thin::{Streams, Thinning};
+use crate::replication::thin::{DeltaSource, Thinning};
 use crate::settings::Settings;
 use crate::snapshot::install::ReplicaStore;
 use crate::snapshot::{SnapshotData, send};
@@ -73,7 +73,7 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
     /// The deltas that the nodes stream to each other. With `None`, all entries are sent in full.
-    fn streams(&self) -> Option<&dyn Streams> {
+    fn delta_source(&self) -> Option<&dyn DeltaSource> {
         None
     }
 
@@ -137,7 +137,7 @@ const THROUGHPUT_MIN: usize = 1 << 20;
 
 /// The extra timeout for a message of this size. Without it, a large message on a slow connection would time
 /// out on every retry.
-pub fn carry_time(bytes: usize) -> Duration {
+pub fn transmit_time(bytes: usize) -> Duration {
     Duration::from_secs_f64(bytes as f64 / THROUGHPUT_MIN as f64)
 }
 
@@ -154,7 +154,7 @@ impl Peer {
         let sent = acks.sending();
         let leads = request.leadership().map(|leadership| (acks.clone(), leadership));
         let body = Bytes::from(wire::encode(request));
-        let timeout = timeout + carry_time(body.len());
+        let timeout = timeout + transmit_time(body.len());
         let reply = transport.call(self.target, *range, class, body);
         let (from, target) = (*from, self.target);
         async move {
@@ -418,7 +418,11 @@ where
         }
         let timeout = self.peer.network.settings.append_timeout();
         let mut wire = Request::from(request);
-        self.peer.thinning.thin_out(self.peer.network.transport.streams(), target.node, &mut wire);
+        self.peer.thinning.thin_out(
+            self.peer.network.transport.delta_source(),
+            target.node,
+            &mut wire,
+        );
         let response = self.peer.call(RPCTypes::AppendEntries, self.peer.class, &wire, timeout);
         let reply = move |response: AppendEntriesResponse<TypeConfig>| {
             if matches!(response, AppendEntriesResponse::Conflict) {

@@ -63,7 +63,7 @@ impl Group {
         };
         // After a transfer has started, appends from this leader would keep its followers from electing
         // another one.
-        if let Some(to) = self.handed_over_to(leadership) {
+        if let Some(to) = self.transfer_target(leadership) {
             return Err(ReadError::NotLeader(Some(to)));
         }
         let others: BTreeSet<_> =
@@ -90,9 +90,9 @@ impl Group {
                 () = sleep_until(overdue), if !spare.is_empty() => probes.extend(spare.drain(..).map(probe)),
                 () = sleep_until(deadline) => {
                     Mark::RoundWithoutQuorum.hit();
-                    let heard = self.network.acks.acked_after(leadership, ticket);
+                    let replied = self.network.acks.acked_after(leadership, ticket);
                     return Err(ReadError::NoQuorum {
-                        heard: heard.into_iter().map(|voter| voter.node).collect(),
+                        replied: replied.into_iter().map(|voter| voter.node).collect(),
                     });
                 }
             }

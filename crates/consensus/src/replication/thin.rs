@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_range::NamedEntry;
+use latitude_range::ThinEntry;
 use latitude_types::{NodeId, RangeId};
 use tokio::time::Instant;
 
@@ -26,13 +26,13 @@ const PAUSE_FACTOR: u32 = 50;
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 
 /// Access to the deltas that nodes stream to each other, which arrive before the log entries that fold them.
-pub trait Streams: Send + Sync {
+pub trait DeltaSource: Send + Sync {
     /// Removes from an encoded entry the deltas that node `to` probably holds. `None`: the entry must be sent
     /// in full.
-    fn name(&self, to: NodeId, entry: &Bytes) -> Option<NamedEntry>;
+    fn thin_out(&self, to: NodeId, entry: &Bytes) -> Option<ThinEntry>;
 
     /// Rebuilds the full entry, if this node holds the deltas that were left out.
-    fn restore(&self, range: RangeId, entry: &NamedEntry) -> Option<Bytes>;
+    fn restore(&self, range: RangeId, entry: &ThinEntry) -> Option<Bytes>;
 }
 
 /// Decides whether one follower receives thin entries.
@@ -45,7 +45,7 @@ impl Thinning {
     /// Replaces the request's entries with thin ones where possible.
     pub(crate) fn thin_out(
         &mut self,
-        streams: Option<&dyn Streams>,
+        streams: Option<&dyn DeltaSource>,
         to: NodeId,
         request: &mut Request,
     ) {
@@ -53,7 +53,7 @@ impl Thinning {
         let Some(streams) = streams.filter(|_| self.paused_until.is_none()) else { return };
         for payload in request.payloads() {
             if let Payload::Normal(entry) = payload
-                && let Some(thin) = streams.name(to, entry)
+                && let Some(thin) = streams.thin_out(to, entry)
             {
                 *payload = Payload::Thin(thin);
             }
@@ -68,7 +68,7 @@ impl Thinning {
 }
 
 /// Restores the request's thin entries, up to the first one that cannot be restored.
-pub(crate) fn restore(streams: Option<&dyn Streams>, range: RangeId, request: &mut Request) {
+pub(crate) fn restore(streams: Option<&dyn DeltaSource>, range: RangeId, request: &mut Request) {
     let mut bytes = 0;
     for payload in request.payloads() {
         let Payload::Thin(thin) = payload else { continue };

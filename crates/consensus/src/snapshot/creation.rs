@@ -103,12 +103,12 @@ impl Creation {
     }
 
     /// Whether the replica exists and can be opened.
-    pub fn is_made(&self) -> bool {
+    pub fn is_created(&self) -> bool {
         self.inner.state.try_lock().is_ok_and(|state| *state == State::Created)
     }
 
     /// Stops accepting snapshots. If one is being installed, waits for it, and the replica then exists.
-    pub async fn give_up(&self) {
+    pub async fn cancel(&self) {
         let mut state = self.inner.state.lock().await;
         if *state == State::Expected {
             *state = State::Cancelled;

@@ -136,7 +136,7 @@ mod tests {
         let replica = |node| ReplicaId { node: NodeId(node), generation: Generation(1) };
         let span = KeySpan::new(b"a", Some(b"m")).unwrap();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
-        meta.last_stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+        meta.last_commit_ts = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
         let id = |index| LogId { leader_id: LeaderId { term: 3, node_id: replica(2) }, index };
         let membership = Membership::new_with_defaults(vec![[replica(1), replica(2)].into()], []);
         let membership = StoredMembership::new(Some(id(7)), membership);

@@ -62,7 +62,7 @@ pub(crate) async fn install(store: &ReplicaStore, header: &Header, set: SetName)
     install_with(store, header, set, batch).await?;
     if before.epoch < header.meta.epoch {
         Mark::SplitSkipped.hit();
-        store.snapshots.bases().divided.notify_one();
+        store.snapshots.bases().on_split.notify_one();
     }
     Ok(())
 }

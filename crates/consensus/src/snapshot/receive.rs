@@ -142,7 +142,7 @@ impl Receiver {
         Ok(taken.unwrap_or_else(|error| {
             let range = self.store.range;
             tracing::warn!(%range, %error, "a snapshot was refused");
-            SnapshotStats::count(&self.store.snapshots.stats.broken, 1);
+            SnapshotStats::count(&self.store.snapshots.stats.failed, 1);
             SnapshotReply::Refused(error.to_string())
         }))
     }

@@ -54,7 +54,7 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
     }
     // Do not count attempts that never began: an unreachable peer is retried indefinitely.
     SnapshotStats::count(&snapshots.stats.sent, u64::from(sent.is_ok()));
-    SnapshotStats::count(&snapshots.stats.broken, u64::from(sent.is_err() && transfer.begun));
+    SnapshotStats::count(&snapshots.stats.failed, u64::from(sent.is_err() && transfer.begun));
     sent
 }
 

@@ -135,8 +135,8 @@ async fn a_complete_stream_replaces_the_base_and_touches_no_delta() {
     for column in [Column::Stream, Column::Overlay] {
         assert_eq!(rows_of(&*engine, column), [("delta".into(), "stays".into())]);
     }
-    let (at, stamp) = group.applied_position();
-    assert_eq!((at.index, at.term, stamp), (9, 2, header.meta.last_stamp));
+    let (at, commit_ts) = group.applied_position();
+    assert_eq!((at.index, at.term, commit_ts), (9, 2, header.meta.last_commit_ts));
     assert_eq!(engine.staged(), Ok(vec![]));
     assert_eq!(group.status().first_index, 10);
     // Sent again: the follower has it already.
@@ -285,7 +285,7 @@ async fn an_altered_stream_is_rejected_and_changes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_stalled_transfer_times_out() {
     let (group, engine) = follower().await;
-    let keep = tokio::spawn(group.keep_log_short());
+    let keep = tokio::spawn(group.run_log_trimming());
     let (_, _, parts) = stream();
     deliver(&group, &parts[..3]).await;
     assert_eq!(engine.staged().map(|sets| sets.len()), Ok(1));

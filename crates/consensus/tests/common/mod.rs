@@ -15,7 +15,7 @@ use latitude_consensus::{
     Transport, TransportError, seed_thread_rng,
 };
 use latitude_range::{
-    AUDIT_FORMAT, Audit, Body, Done, Entry, Op, Operation, RangeMeta, Reader, Reply, Write,
+    AUDIT_FORMAT, Audit, Body, Entry, Op, Operation, RangeMeta, Reader, Reply, Write, WriteResult,
 };
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, View, key};
@@ -255,7 +255,7 @@ impl Expecting {
     /// Stops the node and waits until its engine is closed.
     pub(crate) async fn crash(self) {
         self.powered.run.abort();
-        self.powered.registry.expect_no_more(RANGE).await;
+        self.powered.registry.stop_expecting(RANGE).await;
         let engine = Arc::downgrade(&self.powered.engine);
         drop(self);
         while engine.strong_count() > 0 {
@@ -397,8 +397,8 @@ impl Cluster {
         let silent = group.clone();
         let run = [
             run,
-            tokio::spawn(group.keep_log_short()),
-            tokio::spawn(group.make_audits()),
+            tokio::spawn(group.run_log_trimming()),
+            tokio::spawn(group.run_audits()),
             tokio::spawn(registry.clone().drive(self.settings, 0)),
             tokio::spawn(async move { silent.end_silence().await }),
         ];
@@ -433,7 +433,7 @@ impl Cluster {
     pub(crate) async fn open_created(&mut self, expecting: Expecting) {
         let Expecting { node, powered, made } = expecting;
         made.notified().await;
-        powered.registry.expect_no_more(RANGE).await;
+        powered.registry.stop_expecting(RANGE).await;
         self.open(node, powered).await.expect("it was just created");
     }
 
@@ -544,10 +544,10 @@ impl Cluster {
     pub(crate) fn entry(&self, key: &str, value: &str) -> (CommitTimestamp, Bytes) {
         let mut clock = self.clock.lock();
         *clock += 1;
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(*clock), node: NodeId(1) };
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(*clock), node: NodeId(1) };
         let operation = Operation {
             id: OperationId {
-                birth: stamp.time,
+                birth: commit_ts.time,
                 client: ClientId([9; 16]),
                 sequence: *clock,
                 kind: OperationKind::Log,
@@ -556,27 +556,27 @@ impl Cluster {
             level: Level::Strict,
             key: Key::new(key.as_bytes()).expect("a short key"),
             op: Op::Put { value: Bytes::copy_from_slice(value.as_bytes()) },
-            named: vec![],
-            need: OriginTimestamps::default(),
-            past: Dependencies::default(),
+            removed_ids: vec![],
+            must_fold: OriginTimestamps::default(),
+            deps: Dependencies::default(),
             extensions: vec![],
         };
         let entry = Entry {
-            stamp,
+            commit_ts,
             range: RANGE,
             epoch: Epoch(1),
             keyspace: KeyspaceId::DEFAULT,
             body: Body::Write(Write { segments: vec![], operations: vec![operation] }),
         };
-        (stamp, entry.encode())
+        (commit_ts, entry.encode())
     }
 
     /// An audit entry, with the next commit timestamp.
     pub(crate) fn audit_entry(&self) -> Bytes {
-        let (stamp, _) = self.entry("k", "never proposed");
+        let (commit_ts, _) = self.entry("k", "never proposed");
         let body = Body::Audit(Audit { format: AUDIT_FORMAT });
         let (epoch, keyspace) = (Epoch(1), KeyspaceId::DEFAULT);
-        Entry { stamp, range: RANGE, epoch, keyspace, body }.encode()
+        Entry { commit_ts, range: RANGE, epoch, keyspace, body }.encode()
     }
 
     /// Proposes a put at a node and waits for its outcome.
@@ -614,6 +614,6 @@ impl Cluster {
 pub(crate) fn written(appended: &Appended) -> bool {
     matches!(
         &appended.applied.replies[..],
-        [Reply { result: Ok(Done::Written { .. }), duplicate: false, .. }]
+        [Reply { result: Ok(WriteResult::Written { .. }), duplicate: false, .. }]
     )
 }

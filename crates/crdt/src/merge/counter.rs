@@ -28,7 +28,7 @@ pub(super) fn merge<I: Ids>(
     // commute. A reset or a delete has a log position. If it lists adds that are not folded yet, they never
     // count.
     if write.op.traits().removes_observed.contains(&ValueType::Counter) {
-        write.named.iter().try_for_each(|id| spend(id, ids))?;
+        write.removed_ids.iter().try_for_each(|id| spend(id, ids))?;
     }
     state.raise_version(write.time());
     if !takes_effect(write, ids)? {

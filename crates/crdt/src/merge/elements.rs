@@ -19,7 +19,7 @@ pub(super) fn merge<I: Ids>(
         Content::Live(elements) => elements,
         Content::Plain(_) | Content::Counter(_) => return Err(MergeError::Content(value_type)),
     };
-    remove_listed(&mut live, write.named, ids)?;
+    remove_listed(&mut live, write.removed_ids, ids)?;
     if write.logged.is_some() {
         remove_replaced(&mut live, value_type, write);
     }
@@ -41,10 +41,10 @@ pub(super) fn merge<I: Ids>(
 /// A live id needs no new record when it is removed: it has had one since it took effect, or no copy of it can arrive.
 fn remove_listed<I: Ids>(
     live: &mut Vec<Element>,
-    named: &[OperationId],
+    removed_ids: &[OperationId],
     ids: &mut I,
 ) -> Result<(), MergeError<I::Error>> {
-    let mut not_live: BTreeSet<_> = named.iter().collect();
+    let mut not_live: BTreeSet<_> = removed_ids.iter().collect();
     if not_live.is_empty() {
         return Ok(());
     }
@@ -60,7 +60,7 @@ fn remove_listed<I: Ids>(
 fn remove_replaced(live: &mut Vec<Element>, value_type: ValueType, write: &Write<'_>) {
     match write.op {
         Op::Put { .. } => {}
-        Op::Delete if value_type == ValueType::Siblings && !write.named.is_empty() => {}
+        Op::Delete if value_type == ValueType::Siblings && !write.removed_ids.is_empty() => {}
         Op::Delete => live.clear(),
         Op::SetAdd { .. }
         | Op::SetRemove { .. }

@@ -34,7 +34,7 @@ pub struct Write<'a> {
     /// The operation.
     pub op: &'a Op,
     /// The ids that the write removes wherever it is merged. Ignored for registers and for adds to counters.
-    pub named: &'a [OperationId],
+    pub removed_ids: &'a [OperationId],
 }
 
 /// The result of merging a write.
@@ -76,8 +76,8 @@ pub enum MergeError<E> {
 
 impl<'a> Write<'a> {
     /// A local write: a delta in an overlay or in a fold.
-    pub fn local(id: &'a OperationId, op: &'a Op, named: &'a [OperationId]) -> Self {
-        Self { id, logged: None, op, named }
+    pub fn local(id: &'a OperationId, op: &'a Op, removed_ids: &'a [OperationId]) -> Self {
+        Self { id, logged: None, op, removed_ids }
     }
 
     /// A log write at its log position.
@@ -85,9 +85,9 @@ impl<'a> Write<'a> {
         id: &'a OperationId,
         at: WritePosition,
         op: &'a Op,
-        named: &'a [OperationId],
+        removed_ids: &'a [OperationId],
     ) -> Self {
-        Self { id, logged: Some(at), op, named }
+        Self { id, logged: Some(at), op, removed_ids }
     }
 
     /// The time that decides between concurrent writes.

@@ -60,7 +60,9 @@ fn is_lost(added: &Event<'_>, visible: &State, removers: &[Remover]) -> bool {
 fn events(world: &World) -> Vec<Event<'_>> {
     let in_log = world.log.iter().flat_map(|entry| match entry {
         Entry::Fold { deltas, .. } => deltas.iter().map(Event::Local).collect::<Vec<_>>(),
-        Entry::Write { stamp, id, op, named } => vec![Event::Log(*stamp, *id, op, named)],
+        Entry::Write { commit_ts, id, op, removed_ids } => {
+            vec![Event::Log(*commit_ts, *id, op, removed_ids)]
+        }
     });
     in_log.chain(world.overlay(0, 0).into_iter().map(Event::Local)).collect()
 }
@@ -69,7 +71,7 @@ impl Event<'_> {
     fn time(&self) -> WriteTime {
         match self {
             Self::Local(delta) => WriteTime::of_local_write(&delta.id),
-            Self::Log(stamp, ..) => WriteTime::of_log_write(*stamp, 0),
+            Self::Log(commit_ts, ..) => WriteTime::of_log_write(*commit_ts, 0),
         }
     }
 
@@ -87,10 +89,10 @@ impl Event<'_> {
         }
     }
 
-    fn named(&self) -> &[OperationId] {
+    fn removed_ids(&self) -> &[OperationId] {
         match self {
-            Self::Local(delta) => &delta.named,
-            Self::Log(_, _, _, named) => named,
+            Self::Local(delta) => &delta.removed_ids,
+            Self::Log(_, _, _, removed_ids) => removed_ids,
         }
     }
 }
@@ -123,20 +125,20 @@ fn live_ids(events: &[Event<'_>]) -> BTreeSet<OperationId> {
     let mut added: BTreeMap<OperationId, (usize, Bytes)> = BTreeMap::new();
     let mut removed: BTreeSet<OperationId> = BTreeSet::new();
     for (index, event) in events.iter().enumerate() {
-        removed.extend(event.named());
+        removed.extend(event.removed_ids());
         let sibling = matches!(event.op(), Op::Put { .. }).then(Bytes::new);
         if let Some(name) = name_if_adding(event.op()).or(sibling) {
             added.entry(event.id()).or_insert((index, name));
         }
     }
     for (index, event) in events.iter().enumerate() {
-        let Event::Log(_, own, op, named) = event else { continue };
+        let Event::Log(_, own, op, removed_ids) = event else { continue };
         let is_removed = |name: &Bytes| match op {
             Op::Put { .. } => false,
             Op::SetAdd { element } | Op::SetRemove { element } => name == element,
             Op::MapPut { field, .. } | Op::MapRemove { field } => name == field,
             // A delete with a context removes only the siblings that it lists.
-            Op::Delete if !named.is_empty() => !name.is_empty(),
+            Op::Delete if !removed_ids.is_empty() => !name.is_empty(),
             _ => true,
         };
         let before =

@@ -39,10 +39,10 @@ pub(crate) struct Base {
     pub(crate) state: State,
     pub(crate) ids: BTreeMap<OperationId, IdStatus>,
     pub(crate) folded: [Timestamp; NODES],
-    last_stamp: CommitTimestamp,
+    last_commit_ts: CommitTimestamp,
     /// Whether a tombstone, and with it the version, was ever dropped.
     pub(crate) dropped: bool,
-    row_stamp: CommitTimestamp,
+    row_commit_ts: CommitTimestamp,
 }
 
 /// The table of ids under the given rules.
@@ -93,38 +93,38 @@ impl Base {
     /// tombstones.
     pub(crate) fn apply(&mut self, rules: Rules, value_type: ValueType, entry: &Entry) {
         let before = self.state.clone();
-        let stamp = match entry {
-            Entry::Fold { stamp, origin, to, deltas } => {
+        let commit_ts = match entry {
+            Entry::Fold { commit_ts, origin, to, deltas } => {
                 let folded = self.folded[*origin];
                 for delta in deltas.iter().filter(|delta| delta.origin_ts > folded) {
                     self.fold(rules, value_type, delta);
                 }
                 self.folded[*origin] = folded.max(*to);
-                *stamp
+                *commit_ts
             }
-            Entry::Write { stamp, id, op, named } => {
-                let at = WritePosition { stamp: *stamp, ordinal: 0 };
-                let write = Write::log(id, at, op, named);
+            Entry::Write { commit_ts, id, op, removed_ids } => {
+                let at = WritePosition { commit_ts: *commit_ts, ordinal: 0 };
+                let write = Write::log(id, at, op, removed_ids);
                 rules.merge(value_type, &mut self.state, &write, &mut self.ids);
-                *stamp
+                *commit_ts
             }
         };
-        self.last_stamp = stamp;
+        self.last_commit_ts = commit_ts;
         if rules == Rules::DropDots {
             self.drop_dots();
         }
         if self.state != before {
-            self.row_stamp = stamp;
+            self.row_commit_ts = commit_ts;
         }
         let horizon = self.horizon(rules);
-        let least = self.folded.iter().fold(self.last_stamp.time, |a, b| a.min(*b));
+        let least = self.folded.iter().fold(self.last_commit_ts.time, |a, b| a.min(*b));
         self.ids.retain(|id, _| match rules {
             Rules::DropIdsEarly => least < id.birth,
             _ => !horizon.can_drop_id(id.birth),
         });
         let can_drop = match rules {
             Rules::DropDeletedEarly => true,
-            _ => horizon.can_drop_tombstone(self.row_stamp),
+            _ => horizon.can_drop_tombstone(self.row_commit_ts),
         };
         if can_drop && !self.state.exists() && self.state.version.is_some() {
             self.state = State::default();
@@ -136,13 +136,13 @@ impl Base {
         let mut folded = self.folded;
         folded.sort();
         let least = usize::from(rules == Rules::WithoutIdle);
-        Horizon::new(self.last_stamp, folded[least..].iter().copied())
+        Horizon::new(self.last_commit_ts, folded[least..].iter().copied())
     }
 
     pub(crate) fn fold(&mut self, rules: Rules, value_type: ValueType, delta: &Delta) {
         let mut delta = delta.clone();
-        if rules == Rules::DropDots && !delta.named.is_empty() {
-            delta.named.push(dotless());
+        if rules == Rules::DropDots && !delta.removed_ids.is_empty() {
+            delta.removed_ids.push(dotless());
         }
         rules.merge(value_type, &mut self.state, &delta.write(), &mut self.ids);
         if rules == Rules::DropDots {

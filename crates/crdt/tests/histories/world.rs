@@ -47,20 +47,20 @@ pub(crate) struct Delta {
     pub(crate) origin_ts: Timestamp,
     pub(crate) id: OperationId,
     pub(crate) op: Op,
-    pub(crate) named: Vec<OperationId>,
+    pub(crate) removed_ids: Vec<OperationId>,
 }
 
 impl Delta {
     pub(crate) fn write(&self) -> Write<'_> {
-        Write::local(&self.id, &self.op, &self.named)
+        Write::local(&self.id, &self.op, &self.removed_ids)
     }
 }
 
 /// An entry of the log: a fold or a log write.
 #[derive(Clone, Debug)]
 pub(crate) enum Entry {
-    Fold { stamp: CommitTimestamp, origin: usize, to: Timestamp, deltas: Vec<Delta> },
-    Write { stamp: CommitTimestamp, id: OperationId, op: Op, named: Vec<OperationId> },
+    Fold { commit_ts: CommitTimestamp, origin: usize, to: Timestamp, deltas: Vec<Delta> },
+    Write { commit_ts: CommitTimestamp, id: OperationId, op: Op, removed_ids: Vec<OperationId> },
 }
 
 impl Entry {
@@ -73,7 +73,7 @@ impl Entry {
 
     fn written(&self) -> Option<(&OperationId, &[OperationId])> {
         match self {
-            Self::Write { id, named, .. } => Some((id, named)),
+            Self::Write { id, removed_ids, .. } => Some((id, removed_ids)),
             Self::Fold { .. } => None,
         }
     }
@@ -213,20 +213,20 @@ impl World {
         self.accept(at, id, op, context);
     }
 
-    fn named_by(&self, at: usize, id: &OperationId, op: &Op) -> Vec<OperationId> {
+    fn ids_removed_by(&self, at: usize, id: &OperationId, op: &Op) -> Vec<OperationId> {
         let view = self.view(at, 0);
-        let named = view.named_by(id, op);
+        let removed_ids = view.ids_removed_by(id, op);
         let adding = name_if_adding(op).filter(|_| self.rules == Rules::RemoveAllSeen);
         let replaced =
             view.elements().iter().filter(|element| adding.as_ref() == Some(&element.name));
-        named.into_iter().chain(replaced.map(|element| element.id)).collect()
+        removed_ids.into_iter().chain(replaced.map(|element| element.id)).collect()
     }
 
     fn accept(&mut self, at: usize, id: OperationId, op: Op, context: Option<Vec<OperationId>>) {
-        let named = context.unwrap_or_else(|| self.named_by(at, &id, &op));
+        let removed_ids = context.unwrap_or_else(|| self.ids_removed_by(at, &id, &op));
         self.removers.push(Remover { op: op.clone(), known: self.known_at(at).collect() });
         let origin_ts = self.tick();
-        self.streams[at].push(Delta { origin_ts, id, op, named });
+        self.streams[at].push(Delta { origin_ts, id, op, removed_ids });
         self.nodes[at].held[at] = origin_ts;
     }
 
@@ -245,7 +245,7 @@ impl World {
     }
 
     fn fold(&mut self, leader: usize, origin: usize, share: u8) {
-        let stamp = self.lead(leader);
+        let commit_ts = self.lead(leader);
         let node = &self.nodes[leader];
         let from = node.base.folded[origin];
         let held: Vec<_> = self.streams[origin]
@@ -262,24 +262,24 @@ impl World {
             Some(last) => last.origin_ts,
             None => from,
         };
-        self.log.push(Entry::Fold { stamp, origin, to, deltas });
+        self.log.push(Entry::Fold { commit_ts, origin, to, deltas });
         self.apply(leader, self.log.len());
     }
 
     fn log_write(&mut self, leader: usize, choice: u8, name: u8, seen: u8) {
         let id = self.id(OperationKind::Log, 0);
         let op = self.op(OperationKind::Log, choice, name);
-        let stamp = self.lead(leader);
+        let commit_ts = self.lead(leader);
         let mut known: BTreeSet<_> = self.known_at(leader).collect();
-        let named = match usize::from(seen) {
+        let removed_ids = match usize::from(seen) {
             seen if seen < NODES => {
                 known.extend(self.known_at(seen));
-                self.view(seen, 0).named_by(&id, &op)
+                self.view(seen, 0).ids_removed_by(&id, &op)
             }
             _ => Vec::new(),
         };
         self.removers.push(Remover { op: op.clone(), known });
-        self.log.push(Entry::Write { stamp, id, op, named });
+        self.log.push(Entry::Write { commit_ts, id, op, removed_ids });
         self.apply(leader, self.log.len());
     }
 
@@ -359,7 +359,8 @@ impl World {
                 return Err(Violation::Rules(format!("n{at} shows {view:?}, folded {folded:?}")));
             }
         }
-        let removed: BTreeSet<_> = self.writes_at(at).flat_map(|(_, named)| named).collect();
+        let removed: BTreeSet<_> =
+            self.writes_at(at).flat_map(|(_, removed_ids)| removed_ids).collect();
         match view.elements().iter().find(|element| removed.contains(&element.id)) {
             Some(back) => Err(Violation::Rules(format!("n{at} shows {back:?}, which was removed"))),
             None => Ok(()),
@@ -371,7 +372,7 @@ impl World {
         let applied = &self.log[..self.nodes[at].applied];
         let deltas = applied.iter().flat_map(Entry::deltas).chain(self.overlay(at, 0));
         deltas
-            .map(|delta| (&delta.id, delta.named.as_slice()))
+            .map(|delta| (&delta.id, delta.removed_ids.as_slice()))
             .chain(applied.iter().filter_map(Entry::written))
     }
 

@@ -93,8 +93,8 @@ fn a_replica_moves_and_its_generation_never_returns() {
 fn a_cancelled_change_leaves_its_new_replica_to_be_removed_and_never_returns() {
     let before = record(&[(1, 1), (2, 1), (3, 1)]);
     let begun = begin(&before, &[(1, 1), (2, 1), (4, 2)]).unwrap();
-    assert_eq!(begin(&begun, &[(1, 1)]), Err(ChangeError::UnderWay));
-    assert_eq!(begun.prefer(NodeId(2), CHANGES_LEVEL), Err(ChangeError::UnderWay));
+    assert_eq!(begin(&begun, &[(1, 1)]), Err(ChangeError::InProgress));
+    assert_eq!(begun.prefer(NodeId(2), CHANGES_LEVEL), Err(ChangeError::InProgress));
     let cancelled = begun.cancel().unwrap();
     assert_eq!(cancelled.leaving(), replicas(&[(4, 2)]));
     assert_eq!(cancelled.voters, before.voters);
@@ -121,7 +121,9 @@ fn a_change_adds_one_replica_of_the_next_generation_on_a_node_that_is_up() {
         (&[(1, 1), (4, 2), (5, 2)], "more than one replica is new"),
         (&[(1, 1), (4, 3)], "n4g3 does not have the next generation"),
     ] {
-        let Err(ChangeError::Unfit(message)) = begin(&record, next) else { panic!("{next:?}") };
+        let Err(ChangeError::InvalidPlacement(message)) = begin(&record, next) else {
+            panic!("{next:?}")
+        };
         assert_eq!(message, why);
     }
     assert_eq!(begin(&record, &[(1, 1), (9, 2)]), Err(ChangeError::NotUp(NodeId(9))));
@@ -178,8 +180,8 @@ fn the_first_record_of_version_4_waits_for_the_last_old_node() {
 
 #[test]
 fn a_node_of_unknown_version_is_not_reported_as_old() {
-    assert_eq!(node(1).leave(0), Err(ChangeError::UnheardNode));
-    assert_eq!(node(1).forget(0), Err(ChangeError::UnheardNode));
+    assert_eq!(node(1).leave(0), Err(ChangeError::VersionUnknown));
+    assert_eq!(node(1).forget(0), Err(ChangeError::VersionUnknown));
 }
 
 /// An older node looks for the meta range only on the founding nodes, and would lose it after a move.

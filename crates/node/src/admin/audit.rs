@@ -113,11 +113,11 @@ async fn serve_locally(
             replicas.report_damage(&handle, &why);
             Some(Outcome::Unreadable(why))
         }
-        Some(AuditOutcome::NotMade(why)) => Some(Outcome::NotMade(why)),
+        Some(AuditOutcome::Skipped(why)) => Some(Outcome::NotMade(why)),
         None if applied_index >= index => Some(Outcome::NotMade(
             "it restarted during the audit, or installed a later snapshot".into(),
         )),
-        Some(AuditOutcome::UnderWay) | None => None,
+        Some(AuditOutcome::InProgress) | None => None,
     };
     Ok(pb::AuditAnswer { index, applied_index, role: handle.role() as i32, outcome })
 }

@@ -56,7 +56,7 @@ fn held_back(
     let leadership = handle.group.leadership();
     if leadership.token.is_some() {
         let status = handle.group.status();
-        let silent = status.silent_voters();
+        let silent = status.unresponsive_voters();
         return match status.voters.len() - silent.len() > status.voters.len() / 2 {
             true => (HeldBack::BeingFolded, Vec::new()),
             false => (HeldBack::NoQuorum, silent),

@@ -56,7 +56,7 @@ pub(crate) async fn set_node(
         },
     };
     let changed = changed.map_err(|error| match error {
-        ChangeError::UnheardNode => version_unknown(oldest),
+        ChangeError::VersionUnknown => version_unknown(oldest),
         error => invalid(error.to_string()),
     })?;
     if changed != *record {

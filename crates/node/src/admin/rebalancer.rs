@@ -36,7 +36,7 @@ pub(crate) async fn plan_moves(
         leaving.ok_or_else(unknown)?.is_leaving = true;
     }
     // Ignore cooldowns: they only delay a move.
-    cluster.ranges.values_mut().for_each(|range| range.rests = false);
+    cluster.ranges.values_mut().for_each(|range| range.in_cooldown = false);
     let mut stuck = stuck_removals(&cluster, &directory);
     if let Some(old) = outdated_planner(&control.replicas, &directory) {
         for (id, range) in cluster.ranges.iter_mut().filter(|(_, range)| !range.damaged.is_empty())
@@ -83,7 +83,7 @@ fn stuck_removals(cluster: &Cluster, directory: &Directory) -> Vec<Blocked> {
     if plan::meta_lacks_quorum(cluster) {
         return Vec::new();
     }
-    let is_down = |node: &Node| matches!(node.health, Health::Silent | Health::Dead);
+    let is_down = |node: &Node| matches!(node.health, Health::Unreachable | Health::Dead);
     let mut stuck = Vec::new();
     for (id, node) in cluster.nodes.iter().filter(|(_, node)| is_down(node)) {
         let why = format!(
@@ -119,7 +119,7 @@ fn join(
         let node = Node {
             region: region.clone(),
             zone: format!("new {last}"),
-            health: Health::Answers,
+            health: Health::Reachable,
             ..Node::default()
         };
         cluster.nodes.insert(last, node);

@@ -111,9 +111,9 @@ fn with<T>(
 pub(crate) async fn take(auth: &Arc<Auth>, limit: &Limit, tokens: u64) -> Result<Allowance, Error> {
     let allowance = match with(auth, limit, |escrow, now| escrow.take(now, tokens))? {
         Step::Done(allowance) => allowance,
-        Step::Ask(fetch) => {
+        Step::Fetch(fetch) => {
             let grant = fetch_grant(auth, limit, fetch).await?;
-            with(auth, limit, |escrow, now| escrow.answered(now, fetch, grant))?
+            with(auth, limit, |escrow, now| escrow.on_grant(now, fetch, grant))?
         }
     };
     refill(auth, limit)?;

@@ -88,7 +88,7 @@ pub(crate) struct History {
     starts: u32,
     incarnations: Vec<Incarnation>,
     /// The current creation time of the store's files.
-    made_at: Option<u64>,
+    created_at: Option<u64>,
     /// The files were copied after the last confirmed incarnation.
     copied: bool,
 }
@@ -104,21 +104,21 @@ impl History {
         let mut incarnations = vec![Incarnation { id, held: engine.durable() }];
         for number in (1..starts).rev().take(INCARNATIONS_MAX - 1) {
             // Releases without incarnation ids left no row.
-            let row = engine.get(Column::Node, &key::node::life(number))?;
+            let row = engine.get(Column::Node, &key::node::incarnation(number))?;
             let entry = row
                 .map(|row| decode_incarnation(&row).ok_or_else(|| damaged("an incarnation")))
                 .transpose()?;
             incarnations.push(entry.unwrap_or_default());
         }
-        let made_at = engine.made_at();
-        let known = match engine.get(Column::Node, &key::node::made_at())? {
+        let created_at = engine.created_at();
+        let known = match engine.get(Column::Node, &key::node::created_at())? {
             Some(row) => {
                 Some(number(&row).ok_or_else(|| damaged("the creation time of the files"))?)
             }
             None => None,
         };
-        let copied = known.is_some() && made_at.is_some() && known != made_at;
-        Ok(Self { starts, incarnations, made_at, copied })
+        let copied = known.is_some() && created_at.is_some() && known != created_at;
+        Ok(Self { starts, incarnations, created_at, copied })
     }
 
     /// Stages the rows that must be durable before a peer learns of this incarnation.
@@ -126,11 +126,11 @@ impl History {
         let Incarnation { id, held } = self.incarnations[0];
         batch.put(
             Column::Node,
-            key::node::life(self.starts),
+            key::node::incarnation(self.starts),
             [id.to_be_bytes(), held.to_be_bytes()].concat(),
         );
         if let Some(old) = self.starts.checked_sub(INCARNATIONS_MAX as u32) {
-            batch.delete(Column::Node, key::node::life(old));
+            batch.delete(Column::Node, key::node::incarnation(old));
         }
         if !self.copied {
             self.stage_made_at(batch);
@@ -138,8 +138,8 @@ impl History {
     }
 
     fn stage_made_at(&self, batch: &mut Batch) {
-        if let Some(made_at) = self.made_at {
-            batch.put(Column::Node, key::node::made_at(), made_at.to_be_bytes().to_vec());
+        if let Some(created_at) = self.created_at {
+            batch.put(Column::Node, key::node::created_at(), created_at.to_be_bytes().to_vec());
         }
     }
 }

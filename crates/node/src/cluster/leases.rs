@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use latitude_clock::PhysicalClock;
 use latitude_consensus::{Group, ReadError};
-use latitude_consistency::{ClockLook, Grant, LeaseRule, silence_after_start};
+use latitude_consistency::{ClockReading, Grant, LeaseRule, silence_after_start};
 use latitude_storage::{Batch, Column, Engine, Kind, key};
 use latitude_types::{NodeId, Timestamp};
 use parking_lot::Mutex;
@@ -147,7 +147,7 @@ impl Leases {
         drop(peers);
         if let Some(rule) = &self.inner.rule {
             let mut rule = rule.lock();
-            rule.promised(node, starts, Duration::from_micros(lease_us), self.read_clocks());
+            rule.on_promise(node, starts, Duration::from_micros(lease_us), self.read_clocks());
         }
     }
 
@@ -191,7 +191,7 @@ impl Leases {
     }
 
     /// Reads the clocks. Call it under the rule's lock, so that the rule receives readings in order.
-    fn read_clocks(&self) -> ClockLook {
+    fn read_clocks(&self) -> ClockReading {
         read_clocks(&*self.inner.physical, &self.inner.clock)
     }
 }
@@ -199,7 +199,7 @@ impl Leases {
 /// Reads the hybrid clock first, because the reading claims that it had this value *by* the monotonic time.
 /// In the other order, a message could leave between the two reads with a lower hybrid timestamp. Its
 /// acknowledgement would then wrongly prove that the peer has received the higher one.
-fn read_clocks(physical: &dyn PhysicalClock, clock: &Clock) -> ClockLook {
+fn read_clocks(physical: &dyn PhysicalClock, clock: &Clock) -> ClockReading {
     let hybrid = clock.hybrid().peek();
-    ClockLook { wall_us: physical.wall_us(), monotonic_us: physical.monotonic_us(), hybrid }
+    ClockReading { wall_us: physical.wall_us(), monotonic_us: physical.monotonic_us(), hybrid }
 }

@@ -22,7 +22,7 @@ use latitude_clock::{OffsetQuorum, Reading};
 use latitude_consensus::Class;
 use latitude_directory::{CHANGES_LEVEL, LEVEL};
 use latitude_rpc::pb::peer::{Frame, Greeting, Message};
-use latitude_streams::Silences;
+use latitude_streams::Reachability;
 use latitude_types::{Generation, NodeId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{SetOnce, mpsc};
@@ -93,7 +93,7 @@ struct Inner {
     addresses: Mutex<BTreeMap<NodeId, ReportedAddress>>,
     /// Throttles the logging of refusals by peers.
     refusals: LogThrottle<(NodeId, String)>,
-    silences: Mutex<Silences>,
+    silences: Mutex<Reachability>,
     offsets: Mutex<OffsetQuorum>,
     /// When this node's clock last disagreed with the majority.
     last_disagreement: Mutex<Option<Instant>>,
@@ -131,7 +131,7 @@ impl Peers {
     }
 
     /// The peers that each node suspects to be down.
-    pub(crate) fn silences(&self) -> MutexGuard<'_, Silences> {
+    pub(crate) fn silences(&self) -> MutexGuard<'_, Reachability> {
         self.inner.silences.lock()
     }
 

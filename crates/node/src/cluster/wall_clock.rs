@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use latitude_clock::{BOUND_RESERVE, OtherClocks, WallVerdict, judge_wall, majority_time};
+use latitude_clock::{BOUND_RESERVE, PeerClocks, WallVerdict, check_wall_clock, majority_time};
 use latitude_directory::NodeRecord;
 use latitude_rpc::pb::peer::{IdentifyReply, IdentifyRequest};
 use tokio::time::{Instant, sleep, timeout};
@@ -46,8 +46,8 @@ pub(crate) async fn settle(cluster: &Cluster) {
     loop {
         let reported = read_peer_clocks(&cluster.host, &others).await;
         // This incarnation has issued no timestamp yet, so it can start from the current wall clock.
-        clock.go_by(clock.wall_us());
-        match judge_wall(&reported, size, clock.max_offset() / 2) {
+        clock.set_physical_us(clock.wall_us());
+        match check_wall_clock(&reported, size, clock.max_offset() / 2) {
             WallVerdict::Wrong { ahead_us } => {
                 let why = format!(
                     "this host's clock is {} those of most nodes",
@@ -56,11 +56,11 @@ pub(crate) async fn settle(cluster: &Cluster) {
                 wait(cluster, why, CHECK_INTERVAL).await;
                 continue;
             }
-            WallVerdict::Open if began.elapsed() < MAJORITY_TIMEOUT => {
+            WallVerdict::Undecided if began.elapsed() < MAJORITY_TIMEOUT => {
                 sleep(CHECK_INTERVAL / 5).await;
                 continue;
             }
-            WallVerdict::Open | WallVerdict::Right => {}
+            WallVerdict::Undecided | WallVerdict::Right => {}
         }
         let own = clock.ahead_us();
         if let Some(ahead_us) = majority_time(&reported, Some(own), size)
@@ -70,7 +70,7 @@ pub(crate) async fn settle(cluster: &Cluster) {
                 "the cluster's time is {} the wall clock: this node uses the cluster's time",
                 describe_offset(ahead_us)
             );
-            clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
+            clock.set_physical_us(clock.wall_us().saturating_add_signed(ahead_us));
         }
         // A restarted clock resumes at its durable bound. Peers would refuse it until real time is close to
         // that.
@@ -135,12 +135,14 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let reported = read_peer_clocks(&cluster.host, &others).await;
         let size = others.len() + 1;
         let lasts = jumped.is_some_and(|(_, since)| since.elapsed() >= ALONE_AFTER);
-        if judge_wall(&reported, size, limit) != WallVerdict::Right || others.is_empty() && !lasts {
+        if check_wall_clock(&reported, size, limit) != WallVerdict::Right
+            || others.is_empty() && !lasts
+        {
             continue;
         }
         if let Some(ahead_us) = majority_time(&reported, None, size).filter(|_| is_unsynced) {
             // Adopt the time of the majority that disagrees with this node.
-            clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
+            clock.set_physical_us(clock.wall_us().saturating_add_signed(ahead_us));
         } else if jump.is_some() {
             tracing::info!("the jump of the wall clock is confirmed: the node follows it");
             clock.follow_wall();
@@ -182,16 +184,16 @@ pub(crate) fn join(host: &Host, member: &IdentifyReply) {
     let limit_us = (clock.max_offset() / 2).as_micros() as u64;
     // If the wall clocks differ, one of them is wrong, and only a majority can decide which.
     if ahead_us > limit_us && member.wall_us.abs_diff(clock.wall_us()) <= 2 * limit_us {
-        clock.go_by(clock.wall_us().saturating_add(ahead_us));
+        clock.set_physical_us(clock.wall_us().saturating_add(ahead_us));
     }
 }
 
-async fn read_peer_clocks(host: &Host, others: &[NodeRecord]) -> Vec<OtherClocks> {
+async fn read_peer_clocks(host: &Host, others: &[NodeRecord]) -> Vec<PeerClocks> {
     let sent = others.iter().map(|node| timeout(REQUEST_TIMEOUT, read_peer_clock(host, node)));
     join_all(sent).await.into_iter().filter_map(|reported| reported.ok()?).collect()
 }
 
-async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<OtherClocks> {
+async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<PeerClocks> {
     let mut client = unary_peer(host, node.address.seen_from(&host.config.region)).ok()?;
     // The first call includes the connection setup, so only the second measures the round trip.
     client.identify(IdentifyRequest {}).await.ok()?;
@@ -203,7 +205,7 @@ async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<OtherClocks> 
     }
     let then_us = host.clock.hybrid().wall_us().saturating_sub(uncertainty_us);
     let ahead = |of: u64| of.wrapping_sub(then_us) as i64;
-    Some(OtherClocks {
+    Some(PeerClocks {
         wall_ahead_us: ahead(reported.wall_us),
         time_ahead_us: ahead(reported.time_us),
         uncertainty_us,

@@ -226,7 +226,7 @@ fn transfer_target(
     };
     let voters = status.voters.iter().copied().filter(can_lead);
     // Keep the target of a transfer in flight. Two targets would compete in the election.
-    let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
+    let begun = status.leadership.token.and_then(|token| group.transfer_target(token));
     begun
         .filter(can_lead)
         .or(voters.max_by_key(|voter| (has_space(control, voter.node), group.matched(*voter))))

@@ -248,7 +248,7 @@ impl ChangeState {
         // An initial replica that was never created needs a snapshot, like later ones.
         let missing = actual.peers.iter().filter(|(replica, peer)| {
             replica.generation == Generation(1)
-                && peer.answers
+                && peer.is_reachable
                 && self.answers.get(replica).is_some_and(|answer| !answer.exists)
         });
         steps.extend(missing.map(|(replica, _)| Step::SendSnapshot(*replica)));
@@ -328,7 +328,7 @@ impl ChangeState {
         origins: &Origins,
     ) -> (Desired, Actual) {
         let desired = Desired {
-            at_rest: Replicas { voters: record.voters.clone(), learners: record.learners.clone() },
+            current: Replicas { voters: record.voters.clone(), learners: record.learners.clone() },
             next: record.next().map(to_replicas),
             leaving: record.leaving().to_vec(),
             log_only: !handle.has_streams(),
@@ -348,12 +348,12 @@ impl ChangeState {
             let matched = handle.group.matched(replica);
             let is_member = configuration.members().contains(&replica);
             let answers = match is_member {
-                true => !status.silent.contains(&replica),
+                true => !status.unresponsive.contains(&replica),
                 false => cluster.is_live(replica.node),
             };
             Peer {
-                answers,
-                exists: answer.map_or(matched.is_some(), |answer| answer.exists),
+                is_reachable: answers,
+                has_data: answer.map_or(matched.is_some(), |answer| answer.exists),
                 is_caught_up: matched.is_some_and(|matched| matched >= caught_up),
                 may_lead,
                 applied: answer.map_or(0, |answer| answer.applied),
@@ -379,7 +379,7 @@ impl ChangeState {
             leader,
             voters: configuration.voters.clone(),
             learners: configuration.learners.clone(),
-            at: configuration.at(),
+            config_index: configuration.at(),
             synced: self.answers.get(&leader).map_or(0, |answer| answer.applied),
             peers,
             origins,

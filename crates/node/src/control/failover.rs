@@ -81,9 +81,9 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
 }
 
 async fn campaign(host: &Host, handle: &Replica, lost: ReplicaId) {
-    let (now, written) = (host.clock.hybrid().peek(), handle.group.stamp_max().time);
+    let (now, written) = (host.clock.hybrid().peek(), handle.group.commit_ts_max().time);
     let logs_may_differ = now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS;
-    if let Err(error) = handle.group.succeed(lost, logs_may_differ).await {
+    if let Err(error) = handle.group.fail_over(lost, logs_may_differ).await {
         tracing::debug!(range = %handle.id(), %error, "the failover election failed");
     }
 }

@@ -44,7 +44,7 @@ pub(crate) async fn run(kv: Arc<Kv>) {
             changed = directory.changed() => if changed.is_err() { return },
             () = kv.replicas.reconcile.notified() => {}
             () = kv.cluster.quarantine_changed.notified() => {}
-            () = kv.replicas.snapshots.bases().divided() => {}
+            () = kv.replicas.snapshots.bases().on_split() => {}
         }
     }
 }
@@ -108,7 +108,7 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
             write_birth(&kv.host, &stored, &directory, replica, record).await?;
         }
         // A snapshot may be creating the replica, or a split has created it instead.
-        kv.replicas.registry.expect_no_more(record.id).await;
+        kv.replicas.registry.stop_expecting(record.id).await;
         if replica.generation == CHILD_GENERATION && !is_synced {
             // The batch of a split is not synced, and Raft relies on the log that it opens.
             kv.host.committer.durable().await.map_err(|error| error.to_string())?;
@@ -182,8 +182,8 @@ async fn cancel_expected(replicas: &Replicas, node: NodeId, directory: &Director
         let (range, replica) = (expected.range(), expected.replica());
         let is_wanted =
             directory.replicas_on(node).any(|(held, of)| (held, of.id) == (replica, range));
-        if !is_wanted || expected.is_made() {
-            replicas.registry.expect_no_more(range).await;
+        if !is_wanted || expected.is_created() {
+            replicas.registry.stop_expecting(range).await;
         }
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn session_of_own_writes(
     let last =
         kv.streams.last_own_unfolded(keyspace.id, request.routing_key(), || request.span())?;
     let mut session = Token::new(kv.cluster.id()?);
-    session.ask_folded(kv.cluster.node().ok()?, last);
+    session.require_folded(kv.cluster.node().ok()?, last);
     Some(session)
 }
 

@@ -24,7 +24,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 pub(crate) fn missing(cluster: &Cluster, handle: &Replica) -> Option<Error> {
     let group = &handle.group;
     if group.leads_without_quorum() {
-        return Some(handle.no_quorum(group.status().silent_voters()));
+        return Some(handle.no_quorum(group.status().unresponsive_voters()));
     }
     if cluster.peers.silences().is_empty() {
         return None;

@@ -61,7 +61,8 @@ impl Serving<'_> {
     /// Serves a linearizable read. After the request arrives, a quorum or the lease confirms that no other
     /// node leads.
     pub(crate) async fn strict_read(&self) -> Result<Answer, Error> {
-        let session_ts = self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::stood);
+        let session_ts =
+            self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::session_ts);
         let barrier = self.handle.strict_read_barrier(session_ts);
         let proof = tokio::select! {
             biased;
@@ -109,11 +110,11 @@ impl Serving<'_> {
             range,
             epoch: meta.epoch,
             stamps: CommitTimestamp::ZERO,
-            past: Dependencies::default(),
+            deps: Dependencies::default(),
         };
         // An absent key depends on the deletions whose tombstones were dropped (pitfalls 16a, B14). So does a
         // key that was written after one of them.
-        observed.dropped(meta.gc_stamp, &meta.gc_past);
+        observed.dropped(meta.gc_commit_ts, &meta.gc_deps);
         let (result, unfolded) = match &self.request.operation {
             Operation::Get { key } => {
                 let row = reader.get(key).map_err(internal)?;
@@ -129,7 +130,7 @@ impl Serving<'_> {
                 // range, use the watermarks from the time of the read, not the current ones.
                 let was_visible = |origin: &Origin| {
                     let shown = evidence.visible_to.of(origin.node).max(origin.folded);
-                    origin.capped(observed.past.seen.of(origin.node)) <= shown
+                    origin.capped(observed.deps.seen.of(origin.node)) <= shown
                 };
                 receipt.not_closed = evidence.session_effect == SessionEffect::Causal
                     && (page.resume.is_some() || !meta.origins.iter().all(was_visible));
@@ -139,16 +140,17 @@ impl Serving<'_> {
                 return Err(Error::new(Reason::Internal, "a write was planned as a read"));
             }
         };
-        let stood = self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::stood);
-        let stands_at = stood.max(meta.last_stamp);
+        let session_ts =
+            self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::session_ts);
+        let new_session_ts = session_ts.max(meta.last_commit_ts);
         if let Some(session) = &mut session {
             match evidence.session_effect {
                 SessionEffect::InLog => {
                     observed.add_to(session);
-                    session.stand_at(stands_at);
+                    session.observe_commit_ts(new_session_ts);
                 }
                 SessionEffect::Causal => observed.add_to(session),
-                SessionEffect::Eventual => session.meet_clock(observed.clock()),
+                SessionEffect::Eventual => session.observe_clock(observed.clock()),
             }
         }
         if self.wants_full_receipt() {
@@ -160,9 +162,9 @@ impl Serving<'_> {
             })?;
             receipt.log = Some(v1::LogPosition { term: at.term, index: at.index });
             let as_of = if evidence.session_effect == SessionEffect::InLog {
-                stands_at
+                new_session_ts
             } else {
-                meta.last_stamp
+                meta.last_commit_ts
             };
             receipt.as_of = as_of.time.0;
             receipt.closed = evidence.closed.map_or(0, |closed| closed.0);
@@ -173,7 +175,7 @@ impl Serving<'_> {
             let waited_for =
                 self.request.session.as_ref().and_then(|s| match evidence.session_effect {
                     SessionEffect::InLog => Some(s.own()),
-                    SessionEffect::Causal => Some(&s.past().seen),
+                    SessionEffect::Causal => Some(&s.deps().seen),
                     SessionEffect::Eventual => None,
                 });
             receipt.capped = waited_for.map_or_else(Vec::new, |p| capped_to_wire(&meta.origins, p));
@@ -188,28 +190,28 @@ pub(crate) struct Observed {
     range: RangeId,
     epoch: Epoch,
     stamps: CommitTimestamp,
-    past: Dependencies,
+    deps: Dependencies,
 }
 
 impl Observed {
     fn row(&mut self, row: &ValueRow) {
-        self.stamps = self.stamps.max(row.stamp);
-        self.past.join(&row.past);
+        self.stamps = self.stamps.max(row.commit_ts);
+        self.deps.join(&row.deps);
     }
 
-    fn dropped(&mut self, stamp: CommitTimestamp, past: &Dependencies) {
-        self.stamps = self.stamps.max(stamp);
-        self.past.join(past);
+    fn dropped(&mut self, commit_ts: CommitTimestamp, deps: &Dependencies) {
+        self.stamps = self.stamps.max(commit_ts);
+        self.deps.join(deps);
     }
 
     /// An upper bound of all observed timestamps.
     fn clock(&self) -> Timestamp {
-        self.stamps.time.max(self.past.seen.highest()).max(self.past.log_highest().time)
+        self.stamps.time.max(self.deps.seen.highest()).max(self.deps.log_highest().time)
     }
 
     fn add_to(mut self, session: &mut Token) {
-        self.past.add_log(self.range, self.epoch, self.stamps);
-        session.meet_past(&self.past);
+        self.deps.add_log(self.range, self.epoch, self.stamps);
+        session.observe_deps(&self.deps);
     }
 }
 
@@ -226,8 +228,11 @@ fn unfolded_to_wire(unfolded: Unfolded) -> Vec<v1::Unfolded> {
 }
 
 /// The origins for which the request waited for less than these origin timestamps.
-pub(crate) fn capped_to_wire(origins: &[Origin], positions: &OriginTimestamps) -> Vec<v1::Capped> {
-    capped(origins, positions)
+pub(crate) fn capped_to_wire(
+    origins: &[Origin],
+    origin_timestamps: &OriginTimestamps,
+) -> Vec<v1::Capped> {
+    capped(origins, origin_timestamps)
         .map(|(node, last)| v1::Capped { node: node.0, last: last.0 })
         .collect()
 }
@@ -245,8 +250,8 @@ fn read_scan(
         bytes_max: scan.bytes_max,
         keys_only: scan.keys_only,
     })?;
-    observed.past.join(&page.past);
-    observed.stamps = observed.stamps.max(page.stamp);
+    observed.deps.join(&page.deps);
+    observed.stamps = observed.stamps.max(page.commit_ts);
     let range = &reader.meta().span;
     let resume = if page.more {
         page.reached.map(|key| {

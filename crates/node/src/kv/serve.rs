@@ -74,7 +74,9 @@ pub(crate) async fn serve(
     if let Some(session) = &mut answer.session {
         let here = &kv.streams;
         let replicas = here.applied_by_all();
-        session.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
+        session.forget_stable(&here.all_stable(), |range, _, commit_ts| {
+            replicas.have(range, commit_ts)
+        });
     }
     Ok(answer)
 }
@@ -91,11 +93,13 @@ impl Serving<'_> {
     /// Returns the session's dependencies for a write, without those that are stable on all replicas.
     pub(super) fn session_deps(&self) -> Dependencies {
         let Some(session) = &self.request.session else { return Dependencies::default() };
-        let mut past = session.past().clone();
+        let mut deps = session.deps().clone();
         let here = &self.kv.streams;
         let replicas = here.applied_by_all();
-        past.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
-        past
+        deps.forget_stable(&here.all_stable(), |range, _, commit_ts| {
+            replicas.have(range, commit_ts)
+        });
+        deps
     }
 
     /// The time at which to stop waiting: one round trip before the deadline, so that the error reaches the
@@ -146,7 +150,7 @@ impl Serving<'_> {
         let handle = self.handle;
         let status = handle.group.status();
         let needed = status.voters.len() / 2 + 1;
-        let silent = status.silent_voters();
+        let silent = status.unresponsive_voters();
         let error = if status.leadership.token.is_none() {
             not_leader(handle.id(), status.leadership.leader)
         } else if status.voters.len() - silent.len() < needed {

@@ -6,7 +6,7 @@ mod local;
 mod log;
 
 use latitude_probe::Mark;
-use latitude_range::{Done, Op, Returns};
+use latitude_range::{Op, Returns, WriteResult};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, OperationId, OperationKind, RangeId, Reason, Timestamp};
@@ -79,29 +79,31 @@ fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
 }
 
 /// The version written or, after a failed comparison, the version found.
-fn version_of(done: &Done) -> Option<v1::Version> {
+fn version_of(done: &WriteResult) -> Option<v1::Version> {
     match done {
-        Done::Written { version } | Done::Added { version, .. } => Some(version.to_wire()),
-        Done::Mismatch { found } => found.as_ref().map(ToWire::to_wire),
-        Done::OutOfBounds { .. } => None,
+        WriteResult::Written { version } | WriteResult::Added { version, .. } => {
+            Some(version.to_wire())
+        }
+        WriteResult::Mismatch { found } => found.as_ref().map(ToWire::to_wire),
+        WriteResult::OutOfBounds { .. } => None,
     }
 }
 
 /// Builds the result that the client receives.
-fn result_of(op: &Op, done: &Done) -> v1::reply::Result {
+fn result_of(op: &Op, done: &WriteResult) -> v1::reply::Result {
     use v1::reply::Result;
     let version = version_of(done);
     match op.traits().returns {
         Returns::Comparison => {
-            let applied = matches!(done, Done::Written { .. });
+            let applied = matches!(done, WriteResult::Written { .. });
             Result::CompareAndSet(v1::CompareAndSetResult { applied, version })
         }
         Returns::Sum => {
             let (applied, sum) = match done {
-                Done::OutOfBounds { found } => (false, Some(*found)),
-                Done::Added { sum, .. } => (true, Some(*sum)),
+                WriteResult::OutOfBounds { found } => (false, Some(*found)),
+                WriteResult::Added { sum, .. } => (true, Some(*sum)),
                 // A local write does not know the sum.
-                Done::Written { .. } | Done::Mismatch { .. } => (true, None),
+                WriteResult::Written { .. } | WriteResult::Mismatch { .. } => (true, None),
             };
             Result::CounterAdd(v1::CounterAddResult { applied, version, sum })
         }

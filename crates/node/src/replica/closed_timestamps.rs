@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use latitude_consensus::LogPosition;
-use latitude_consistency::{Closed, ClosedTimes, LogPlace};
+use latitude_consistency::{AppliedPosition, Closed, ClosedTimes};
 use latitude_types::{CommitTimestamp, Error, RangeId, Reason, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -107,17 +107,17 @@ impl ClosedTimestamps {
 }
 
 impl State {
-    fn usage(&mut self, last_stamp: CommitTimestamp, now: Instant) -> Usage {
+    fn usage(&mut self, last_commit_ts: CommitTimestamp, now: Instant) -> Usage {
         let recent = |at: Instant| now.saturating_duration_since(at) < IN_USE;
         // On the first pass, the last applied entry counts as just written.
-        let moved = self.written.is_none_or(|(stamp, _)| stamp != last_stamp);
+        let moved = self.written.is_none_or(|(commit_ts, _)| commit_ts != last_commit_ts);
         if moved {
-            self.written = Some((last_stamp, now));
+            self.written = Some((last_commit_ts, now));
         }
         if self.read.is_some_and(recent) {
             Usage::Read
         } else if !moved
-            && last_stamp > CommitTimestamp::ZERO
+            && last_commit_ts > CommitTimestamp::ZERO
             && self.written.is_some_and(|(_, at)| recent(at))
         {
             Usage::Written
@@ -127,8 +127,8 @@ impl State {
     }
 }
 
-fn place(position: LogPosition) -> LogPlace {
-    LogPlace { term: position.term, index: position.index }
+fn place(position: LogPosition) -> AppliedPosition {
+    AppliedPosition { term: position.term, index: position.index }
 }
 
 /// The periodic job that refreshes the closed timestamps of the ranges in use.
@@ -137,8 +137,8 @@ pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
     move || {
         let (now, mut read, mut unread) = (Instant::now(), Vec::new(), Vec::new());
         for handle in replicas.awake() {
-            let (_, last_stamp) = handle.group.applied_position();
-            let usage = handle.closed_timestamps.state().usage(last_stamp, now);
+            let (_, last_commit_ts) = handle.group.applied_position();
+            let usage = handle.closed_timestamps.state().usage(last_commit_ts, now);
             match usage {
                 Usage::Read => read.push(handle),
                 Usage::Written => unread.push(handle),
@@ -174,7 +174,7 @@ async fn request_from_leader(replicas: &Replicas, range: RangeId) -> Result<Clos
             .map_err(|error| Error::new(Reason::Unreachable, error.0))?,
         None => return Err(not_leader(range, None)),
     };
-    Ok(Closed { at: place(at), time, asked })
+    Ok(Closed { at: place(at), time, requested_at: asked })
 }
 
 /// Closes a timestamp of a range that this node leads. Concurrent callers share one round.

@@ -75,7 +75,7 @@ impl Replica {
         let leadership = self.group.leadership();
         if leadership.token.is_some() {
             let status = self.group.status();
-            return status.silent_voters().len() * 2 < status.voters.len();
+            return status.unresponsive_voters().len() * 2 < status.voters.len();
         }
         leadership.leader.is_some_and(|leader| cluster.is_live(leader.node))
     }
@@ -199,14 +199,14 @@ impl Replica {
     fn read_error(&self, error: ReadError) -> Error {
         match error {
             ReadError::NotLeader(leader) => not_leader(self.id(), leader),
-            ReadError::NoQuorum { heard } => {
+            ReadError::NoQuorum { replied } => {
                 let own = self.group.replica().node;
                 let silent = self
                     .group
                     .voters()
                     .into_iter()
                     .map(|replica| replica.node)
-                    .filter(|node| *node != own && !heard.contains(node));
+                    .filter(|node| *node != own && !replied.contains(node));
                 self.no_quorum(silent.collect())
             }
             ReadError::Stopped => {

@@ -49,7 +49,7 @@ const FAST_COMMIT: Duration = Duration::from_millis(5);
 pub(crate) struct Written {
     pub(crate) reply: Reply,
     pub(crate) at: LogPosition,
-    pub(crate) stamp: CommitTimestamp,
+    pub(crate) commit_ts: CommitTimestamp,
 }
 
 /// A proposal that is queued for the next log entry.
@@ -139,7 +139,7 @@ impl Proposer {
     pub(crate) async fn settled(&self, barrier: Barrier) -> Result<(), Error> {
         let mut settled = self.settled.clone();
         if settled.borrow().count < barrier.proposed {
-            Mark::SectionWaits.hit();
+            Mark::BarrierWaits.hit();
         }
         let now = settled.wait_for(|settled| settled.count >= barrier.proposed).await;
         // An entry lost under an earlier leadership either precedes this leader's first entry or will never
@@ -281,10 +281,10 @@ async fn run(
             Body::Sweep(_) => {}
             // Requests wait until followers apply these entries. Until then, the child of a split has no
             // quorum.
-            _ => stamper.group.hurry(),
+            _ => stamper.group.pause_batching(),
         }
         match stamper.append(body).await {
-            Ok((stamp, done)) => {
+            Ok((commit_ts, done)) => {
                 let started = Instant::now();
                 let (entry, token) = (stamper.proposed, stamper.stamped_under);
                 stamper.proposed += 1;
@@ -294,7 +294,7 @@ async fn run(
                     async move {
                         let (took, lost) = match done.await {
                             Ok(appended) => {
-                                answers.succeed(appended, stamp);
+                                answers.succeed(appended, commit_ts);
                                 (Some(started.elapsed()), None)
                             }
                             Err(error) => {
@@ -333,9 +333,9 @@ struct Answers {
 }
 
 impl Answers {
-    fn succeed(self, appended: Appended, stamp: CommitTimestamp) {
+    fn succeed(self, appended: Appended, commit_ts: CommitTimestamp) {
         for (answer, reply) in self.operations.into_iter().zip(appended.applied.replies) {
-            drop(answer.send(Ok(Written { reply, at: appended.at, stamp })));
+            drop(answer.send(Ok(Written { reply, at: appended.at, commit_ts })));
         }
         self.others.into_iter().for_each(|answer| drop(answer.send(Ok(appended.at))));
     }
@@ -429,7 +429,7 @@ impl Stamper {
         if status.leadership.token.is_none() {
             return Some(not_leader(range, status.leadership.leader));
         }
-        let heard = status.voters.len() - status.silent_voters().len();
+        let heard = status.voters.len() - status.unresponsive_voters().len();
         let has_quorum = heard > status.voters.len() / 2;
         (!has_quorum).then(|| into_error(range, ProposeError::NoQuorum))
     }
@@ -457,7 +457,7 @@ impl Stamper {
             // Raft rejects a new leader's entries until a quorum has replied to it. Wait for that round
             // instead of failing the client's request.
             let first_round = async { group.applied(group.read_index(FIRST_ROUND).await?).await };
-            let late = |_| ReadError::NoQuorum { heard: Vec::new() };
+            let late = |_| ReadError::NoQuorum { replied: Vec::new() };
             let first_round = timeout(FIRST_ROUND, first_round).await.map_err(late).flatten();
             first_round.map_err(|error| match error {
                 ReadError::NotLeader(leader) => not_leader(group.range(), leader),
@@ -466,28 +466,33 @@ impl Stamper {
             })?;
             // A new leader advances its clock past every commit timestamp in its log before it assigns one
             // (INV-3 ii).
-            clock.merge(group.stamp_max().time).await?;
+            clock.merge(group.commit_ts_max().time).await?;
             *stamped_under = Some(token);
         }
         // Births and session clocks were merged when the requests arrived, so the commit timestamp is above
         // them.
         let time = match &body {
             Body::Write(Write { operations, .. })
-                if InjectedBug::StampOutsideSection.is_on() && !operations.is_empty() =>
+                if InjectedBug::TimestampOutsideBarrier.is_on() && !operations.is_empty() =>
             {
                 let births = operations.iter().map(|operation| operation.id.birth);
-                births.fold(group.stamp_max().time, Timestamp::max).next()
+                births.fold(group.commit_ts_max().time, Timestamp::max).next()
             }
             _ => clock.now().await?,
         };
-        let stamp = CommitTimestamp { time, node: *node };
-        let entry =
-            Entry { stamp, range: group.range(), epoch: group.epoch(), keyspace: *keyspace, body };
+        let commit_ts = CommitTimestamp { time, node: *node };
+        let entry = Entry {
+            commit_ts,
+            range: group.range(),
+            epoch: group.epoch(),
+            keyspace: *keyspace,
+            body,
+        };
         let done = group
             .propose(token, entry.encode())
             .await
             .map_err(|error| into_error(group.range(), error))?;
-        Ok((stamp, done))
+        Ok((commit_ts, done))
     }
 }
 

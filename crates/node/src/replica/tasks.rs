@@ -61,8 +61,8 @@ impl Replica {
             spawn_detached("learn closed timestamp", learn_closed),
             spawn_detached("group failure", handle_failure(Arc::clone(replicas), group.clone())),
             spawn_detached("end of silence", end_silence),
-            spawn_detached("log truncation", group.keep_log_short()),
-            spawn_detached("audit", group.make_audits()),
+            spawn_detached("log truncation", group.run_log_trimming()),
+            spawn_detached("audit", group.run_audits()),
             spawn_detached("election count", host.metrics.count_elections(group.clone())),
         ];
         let campaign = campaigns_first.then(|| {

@@ -47,7 +47,7 @@ pub(crate) struct AppliedByAll(BTreeMap<RangeId, CommitTimestamp>);
 impl AppliedByAll {
     /// Whether every replica of a range has applied its log up to this commit timestamp.
     pub(crate) fn have(&self, range: RangeId, at: CommitTimestamp) -> bool {
-        self.0.get(&range).is_some_and(|stamp| at <= *stamp)
+        self.0.get(&range).is_some_and(|commit_ts| at <= *commit_ts)
     }
 }
 
@@ -115,7 +115,7 @@ impl Logs {
         // Keep reports for ranges that are still behind, because peers send each report only once.
         reported.retain(|range| persisted.contains_key(&range) || behind.contains_key(&range));
         for (range, (_, persisted)) in &*persisted {
-            reported.hear(*range, here, *persisted);
+            reported.on_report(*range, here, *persisted);
         }
         let of = |range: &RangeId| {
             let replicas =
@@ -143,7 +143,7 @@ impl Streams {
     /// node.
     pub(crate) fn nodes_applied(&self, range: RangeId, at: CommitTimestamp) -> Vec<NodeId> {
         let mut nodes = BTreeSet::from([self.inner.node]);
-        nodes.extend(self.state().checkpoint.logs.reported.have(range, at));
+        nodes.extend(self.state().checkpoint.logs.reported.nodes_at(range, at));
         nodes.into_iter().collect()
     }
 
@@ -162,8 +162,8 @@ impl Streams {
     pub(super) fn on_applied_report(&self, from: NodeId, logs: &[pb::AppliedLog]) {
         let mut state = self.state();
         for log in logs {
-            let stamp = CommitTimestamp { time: Timestamp(log.time), node: NodeId(log.node) };
-            state.checkpoint.logs.reported.hear(RangeId(log.range_id), from, stamp);
+            let commit_ts = CommitTimestamp { time: Timestamp(log.time), node: NodeId(log.node) };
+            state.checkpoint.logs.reported.on_report(RangeId(log.range_id), from, commit_ts);
             state.checkpoint.logs.invalidate();
         }
     }
@@ -202,12 +202,12 @@ fn encode(CommitTimestamp { time, node }: CommitTimestamp) -> Vec<u8> {
 }
 
 fn decode(row: &[u8]) -> Result<CommitTimestamp, String> {
-    let stamp = row.split_first_chunk::<8>().and_then(|(time, node)| {
+    let commit_ts = row.split_first_chunk::<8>().and_then(|(time, node)| {
         let node = <[u8; 4]>::try_from(node).ok()?;
         let time = Timestamp(u64::from_be_bytes(*time));
         Some(CommitTimestamp { time, node: NodeId(u32::from_be_bytes(node)) })
     });
-    stamp.ok_or_else(|| "a stored commit timestamp has the wrong length".into())
+    commit_ts.ok_or_else(|| "a stored commit timestamp has the wrong length".into())
 }
 
 #[cfg(test)]
@@ -216,18 +216,18 @@ mod tests {
 
     const RANGE: RangeId = RangeId(4);
 
-    fn stamp(at: u64) -> CommitTimestamp {
+    fn commit_ts(at: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp(at), node: NodeId(3) }
     }
 
     fn applied(at: u64) -> BTreeMap<RangeId, CommitTimestamp> {
-        BTreeMap::from([(RANGE, stamp(at))])
+        BTreeMap::from([(RANGE, commit_ts(at))])
     }
 
     #[test]
     fn commit_timestamps_round_trip() {
-        assert_eq!(decode(&encode(stamp(u64::MAX - 7))), Ok(stamp(u64::MAX - 7)));
-        assert!(decode(&encode(stamp(1))[1..]).is_err());
+        assert_eq!(decode(&encode(commit_ts(u64::MAX - 7))), Ok(commit_ts(u64::MAX - 7)));
+        assert!(decode(&encode(commit_ts(1))[1..]).is_err());
     }
 
     #[test]

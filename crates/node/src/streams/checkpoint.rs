@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_streams::{Members, Spans, Told};
+use latitude_streams::{Members, Report, Spans};
 use latitude_types::{
     CommitTimestamp, Error, KeyspaceId, NodeId, OriginTimestamps, RangeId, Timestamp,
 };
@@ -78,11 +78,11 @@ impl Checkpoint {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
             let origin = key::node::decode_visible(&row_key)
                 .ok_or("the store has a corrupt key of a visible timestamp")?;
-            checkpoint.persisted.raise(origin, position(&row)?);
+            checkpoint.persisted.advance(origin, origin_ts(&row)?);
         }
-        for row in rows(key::node::all_marks()) {
+        for row in rows(key::node::all_watermarks()) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
-            let range = key::node::decode_marks(&row_key)
+            let range = key::node::decode_watermarks(&row_key)
                 .ok_or("the store has a corrupt key of a range's watermarks")?;
             checkpoint.restored.insert(range, decode_watermarks(&row)?);
         }
@@ -91,10 +91,10 @@ impl Checkpoint {
             let range = key::node::decode_replica(&row_key)
                 .ok_or("the store has a corrupt key of a replica")?;
             if range != RangeId::META {
-                checkpoint.members.expect(range);
+                checkpoint.members.set_unknown(range);
             }
         }
-        checkpoint.peers = checkpoint.members.sharers(|_| true);
+        checkpoint.peers = checkpoint.members.peers(|_| true);
         Ok(checkpoint)
     }
 
@@ -104,17 +104,17 @@ impl Checkpoint {
     }
 
     /// Records that a delta has arrived, so that the next checkpoint covers it.
-    pub(super) fn on_delta(&mut self, range: RangeId, origin: NodeId, position: Timestamp) {
+    pub(super) fn on_delta(&mut self, range: RangeId, origin: NodeId, origin_ts: Timestamp) {
         let received = self.received.entry(origin).or_default();
-        if position > *received {
-            *received = position;
+        if origin_ts > *received {
+            *received = origin_ts;
         }
         self.dirty.insert(range);
     }
 
     /// Marks the members of a range as unknown.
     pub(super) fn set_unknown(&mut self, range: RangeId) {
-        self.members.expect(range);
+        self.members.set_unknown(range);
         self.logs.invalidate();
         self.peers = None;
     }
@@ -129,7 +129,7 @@ impl Checkpoint {
     pub(super) fn leave(&mut self, range: RangeId) {
         self.members.forget(range);
         self.logs.invalidate();
-        self.peers = self.members.sharers(|_| true);
+        self.peers = self.members.peers(|_| true);
     }
 
     /// Overrides the set of nodes that share a range with this node.
@@ -175,7 +175,7 @@ impl Streams {
         let Checkpoint { members, peers, logs, .. } = &mut self.state().checkpoint;
         logs.invalidate();
         if members.applied(range, at, nodes) {
-            *peers = members.sharers(|_| true);
+            *peers = members.peers(|_| true);
         }
     }
 
@@ -199,7 +199,7 @@ impl Streams {
             let state = &mut *state;
             let Checkpoint { persisted, received, dirty, .. } = &mut state.checkpoint;
             let visible = &state.visible;
-            received.retain(|origin, position| *position > persisted.of(*origin));
+            received.retain(|origin, origin_ts| *origin_ts > persisted.of(*origin));
             let shown: Vec<_> = received
                 .keys()
                 .map(|origin| (*origin, visible.of(*origin)))
@@ -227,14 +227,14 @@ impl Streams {
             }
             for range in &dirty {
                 let watermarks = encode_watermarks(state.watermarks.of_range(*range));
-                batch.put(Column::Node, key::node::marks(*range), watermarks);
+                batch.put(Column::Node, key::node::watermarks(*range), watermarks);
             }
             (shown, dirty, logs, batch)
         };
         self.store(batch).await?;
         let mut state = self.state();
         for (origin, shown) in shown {
-            state.checkpoint.persisted.raise(origin, shown);
+            state.checkpoint.persisted.advance(origin, shown);
         }
         state.checkpoint.logs.on_persisted(logs);
         // A range may have left during the write. A later replica must not find its old watermarks.
@@ -249,7 +249,7 @@ impl Streams {
     /// its deltas.
     pub(super) fn delete_watermarks(&self, range: RangeId) {
         let mut batch = Batch::new();
-        batch.delete(Column::Node, key::node::marks(range));
+        batch.delete(Column::Node, key::node::watermarks(range));
         if let Err(error) = self.inner.engine.write(batch) {
             tracing::warn!(%range, %error, "cannot delete the watermarks of a range that left this node");
         }
@@ -269,7 +269,7 @@ impl Streams {
     /// its session has seen needs this, because a stable delta may still be unfolded.
     pub(crate) fn all_it_may_have_seen(&self, seen: &OriginTimestamps) -> OriginTimestamps {
         let mut all = self.with_implied(seen);
-        all.raise(self.inner.node, self.state().frontier_of_writes());
+        all.advance(self.inner.node, self.state().frontier_of_writes());
         all
     }
 
@@ -285,7 +285,7 @@ impl Streams {
         keyspace: KeyspaceId,
         key: &[u8],
         origin: NodeId,
-        position: Timestamp,
+        origin_ts: Timestamp,
     ) -> Vec<NodeId> {
         let here = self.inner.node;
         let mut holders = BTreeSet::from([here, origin]);
@@ -295,7 +295,7 @@ impl Streams {
                 // That node may have applied more or fewer splits than this one.
                 let Some(range) = keys.at(keyspace, key) else { continue };
                 holders.extend(
-                    state.followers.holders(*range, position).find(|holder| holder == node),
+                    state.followers.holders(*range, origin_ts).find(|holder| holder == node),
                 );
             }
         }
@@ -303,9 +303,9 @@ impl Streams {
     }
 
     /// Records a subscriber's progress on this node's stream.
-    pub(super) fn on_report(&self, from: NodeId, told: Told, keys: Arc<Spans<RangeId>>) {
+    pub(super) fn on_report(&self, from: NodeId, told: Report, keys: Arc<Spans<RangeId>>) {
         let mut state = self.state();
-        state.followers.hear(from, told);
+        state.followers.on_report(from, told);
         state.followed.insert(from, keys);
         drop(state);
         self.inner.reports.send_replace(());
@@ -324,13 +324,13 @@ impl Streams {
     /// Returns [`Self::stable`] for all origins.
     pub(crate) fn all_stable(&self) -> OriginTimestamps {
         let mut stable = self.state().checkpoint.stable.clone();
-        stable.raise(self.inner.node, self.stable(self.inner.node));
+        stable.advance(self.inner.node, self.stable(self.inner.node));
         stable
     }
 
     /// Records a stable timestamp received from the origin or a relay.
     pub(super) fn learn_stable(&self, origin: NodeId, up_to: Timestamp) {
-        self.state().checkpoint.stable.raise(origin, up_to);
+        self.state().checkpoint.stable.advance(origin, up_to);
     }
 
     /// Returns the progress to report to an origin: the minimum W of `ranges`, and the persisted V.
@@ -357,7 +357,7 @@ impl State {
     }
 }
 
-fn position(row: &[u8]) -> Result<Timestamp, String> {
+fn origin_ts(row: &[u8]) -> Result<Timestamp, String> {
     let bytes =
         <[u8; 8]>::try_from(row).map_err(|_| "a stored origin timestamp has the wrong length")?;
     Ok(Timestamp(u64::from_be_bytes(bytes)))
@@ -406,7 +406,8 @@ mod tests {
             streams.open_range(range, &origins(range, &[]), true);
         };
         let report = |node, shown| {
-            let told = Told { shown: Timestamp(shown), held: Timestamp(shown), ..Told::default() };
+            let told =
+                Report { visible: Timestamp(shown), held: Timestamp(shown), ..Report::default() };
             streams.on_report(node, told, Arc::default());
         };
         report(known, 70);

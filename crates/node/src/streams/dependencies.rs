@@ -4,7 +4,7 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use latitude_consistency::{Demand, closed_up_to, demand};
+use latitude_consistency::{RequiredEntries, closed_up_to, required_entries};
 use latitude_directory::{Directory, RangeRecord};
 use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan, RangeId};
 
@@ -13,16 +13,20 @@ use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 
 /// Returns the replicas on this node whose logs do not meet the dependencies yet.
-pub(crate) fn unmet_logs(replicas: &Replicas, past: &Dependencies) -> Vec<Replica> {
-    if past.log.is_empty() && past.log_floor == CommitTimestamp::ZERO {
+pub(crate) fn unmet_logs(replicas: &Replicas, deps: &Dependencies) -> Vec<Replica> {
+    if deps.log.is_empty() && deps.log_floor == CommitTimestamp::ZERO {
         return Vec::new();
     }
-    Logs::here(replicas).unmet(past).collect()
+    Logs::here(replicas).unmet(deps).collect()
 }
 
 /// Returns the entries that the dependencies require of one replica's log.
-pub(crate) fn demand_of(replicas: &Replicas, handle: &Replica, past: &Dependencies) -> Demand {
-    Logs::here(replicas).demand(handle, past)
+pub(crate) fn demand_of(
+    replicas: &Replicas,
+    handle: &Replica,
+    deps: &Dependencies,
+) -> RequiredEntries {
+    Logs::here(replicas).demand(handle, deps)
 }
 
 /// Whether a replica has the first key of a range. That key never changes.
@@ -43,11 +47,11 @@ impl<'a> Logs<'a> {
         Self { replicas, directory: replicas.cluster.catalog.current(), all: OnceCell::new() }
     }
 
-    fn are_met(&self, past: &Dependencies) -> bool {
-        self.unmet(past).next().is_none()
+    fn are_met(&self, deps: &Dependencies) -> bool {
+        self.unmet(deps).next().is_none()
     }
 
-    fn unmet<'b>(&'b self, past: &'b Dependencies) -> Box<dyn Iterator<Item = Replica> + 'b> {
+    fn unmet<'b>(&'b self, deps: &'b Dependencies) -> Box<dyn Iterator<Item = Replica> + 'b> {
         let replicas = self.replicas;
         let is_placed = |range: RangeId| match self.directory.range(range) {
             // No other replica on this node has the keys of a range that was never a child, or of a range
@@ -57,20 +61,20 @@ impl<'a> Logs<'a> {
             Some(record) => !self.is_in_parent(record),
             None => false,
         };
-        if past.log_floor == CommitTimestamp::ZERO
-            && past.log.iter().all(|(range, ..)| is_placed(*range))
+        if deps.log_floor == CommitTimestamp::ZERO
+            && deps.log.iter().all(|(range, ..)| is_placed(*range))
         {
-            let here = past
+            let here = deps
                 .log
                 .iter()
-                .filter_map(move |(range, _, stamp)| Some((replicas.get(*range)?, *stamp)));
-            let unmet = here.filter(|(handle, stamp)| {
-                !has_logs(handle, Demand { own: *stamp, floor: CommitTimestamp::ZERO })
+                .filter_map(move |(range, _, commit_ts)| Some((replicas.get(*range)?, *commit_ts)));
+            let unmet = here.filter(|(handle, commit_ts)| {
+                !has_logs(handle, RequiredEntries { own: *commit_ts, floor: CommitTimestamp::ZERO })
             });
             return Box::new(unmet.map(|(handle, _)| handle));
         }
         let all = self.all.get_or_init(|| replicas.all()).iter();
-        Box::new(all.filter(move |handle| !has_logs(handle, self.demand(handle, past))).cloned())
+        Box::new(all.filter(move |handle| !has_logs(handle, self.demand(handle, deps))).cloned())
     }
 
     /// Whether the nearest preceding replica on this node still has the range's keys, because it has not
@@ -83,8 +87,8 @@ impl<'a> Logs<'a> {
             .is_some_and(|handle| has_start(&handle, record))
     }
 
-    fn demand(&self, handle: &Replica, past: &Dependencies) -> Demand {
-        demand(past, handle.id(), |range| match self.directory.range(range) {
+    fn demand(&self, handle: &Replica, deps: &Dependencies) -> RequiredEntries {
+        required_entries(deps, handle.id(), |range| match self.directory.range(range) {
             Some(record) => Some(has_start(handle, record)),
             None => self.replicas.get(range).map(|_| false),
         })
@@ -98,7 +102,7 @@ pub(crate) fn behind_reported(streams: &Streams, replicas: &Replicas) -> Vec<Rep
     let reported = reported.filter_map(|(range, reported)| Some((replicas.get(range)?, reported)));
     reported
         .filter(|(handle, reported)| {
-            !has_logs(handle, Demand { own: *reported, floor: CommitTimestamp::ZERO })
+            !has_logs(handle, RequiredEntries { own: *reported, floor: CommitTimestamp::ZERO })
         })
         .map(|(handle, _)| handle)
         .collect()
@@ -106,7 +110,7 @@ pub(crate) fn behind_reported(streams: &Streams, replicas: &Replicas) -> Vec<Rep
 
 /// Whether a replica has applied every entry up to the required commit timestamps. A closed timestamp can
 /// prove that no further entry precedes them.
-pub(crate) fn has_logs(handle: &Replica, Demand { own, floor }: Demand) -> bool {
+pub(crate) fn has_logs(handle: &Replica, RequiredEntries { own, floor }: RequiredEntries) -> bool {
     let needed = own.max(floor);
     let (at, applied) = handle.group.applied_position();
     if needed <= applied {
@@ -127,7 +131,7 @@ impl Streams {
             return;
         }
         let logs = Logs::here(replicas);
-        self.advance(|past| logs.are_met(past));
+        self.advance(|deps| logs.are_met(deps));
     }
 }
 
@@ -188,7 +192,7 @@ pub(super) fn unblocker(streams: Streams, replicas: Arc<Replicas>) -> impl FnMut
             return;
         }
         let logs = Logs::here(&replicas);
-        let unmet = blocked.iter().flat_map(|past| logs.unmet(past));
+        let unmet = blocked.iter().flat_map(|deps| logs.unmet(deps));
         unmet
             .chain(behind_reported(&streams, &replicas))
             .for_each(|handle| handle.closed_timestamps.nudge());

@@ -51,7 +51,7 @@ const IN_FLIGHT_MAX: usize = 4;
 /// A request to fold a range's deltas up to the given origin timestamps.
 pub(super) struct FoldRequest {
     range: RangeId,
-    positions: OriginTimestamps,
+    origin_timestamps: OriginTimestamps,
     queued: oneshot::Sender<Result<(), Error>>,
 }
 
@@ -90,13 +90,13 @@ impl Streams {
     pub(crate) async fn propose_fold(
         &self,
         range: RangeId,
-        positions: OriginTimestamps,
+        origin_timestamps: OriginTimestamps,
     ) -> Result<(), Error> {
         let (queued, answer) = oneshot::channel();
         let gone = || Error::new(Reason::ShuttingDown, "the node is stopping");
         self.inner
             .fold_requests
-            .send(FoldRequest { range, positions, queued })
+            .send(FoldRequest { range, origin_timestamps, queued })
             .map_err(|_| gone())?;
         answer.await.unwrap_or_else(|_| Err(gone()))
     }
@@ -229,7 +229,7 @@ impl FoldState {
             handle.group.wake();
             match streams.stopped_at(range, of) {
                 Some(at) if at <= origin.folded => change = Some(Body::Sealed(of, at)),
-                Some(at) => need.raise(origin.node, at),
+                Some(at) => need.advance(origin.node, at),
                 None => {}
             }
         }
@@ -239,7 +239,7 @@ impl FoldState {
             pending.push(async move { Outcome::Origins(range, changed.await) }.boxed());
         }
         self.requests.retain(|need| !need.queued.is_closed());
-        self.requests.iter().for_each(|wanted| need.join(&wanted.positions));
+        self.requests.iter().for_each(|wanted| need.join(&wanted.origin_timestamps));
         self.gathers_until.take_if(|until| *until <= Instant::now());
         let is_due = self.gathers_until.is_none() || self.is_urgent();
         if may_propose && is_due && self.in_flight < IN_FLIGHT_MAX {
@@ -273,7 +273,7 @@ impl FoldState {
         let cursor = &self.cursor;
         let mut waiting = Vec::new();
         for need in self.requests.drain(..) {
-            match cursor.behind(&origins, &need.positions) {
+            match cursor.behind(&origins, &need.origin_timestamps) {
                 None => drop(need.queued.send(Ok(()))),
                 Some(origin) => {
                     streams.nudge(cluster, origin);

@@ -132,7 +132,7 @@ impl Streams {
     pub(crate) fn as_of(&self, range: RangeId, shown: bool) -> Option<(NodeId, Option<Instant>)> {
         let state = self.state();
         let others =
-            state.watermarks.taking_in(range).filter(|(origin, _)| *origin != self.inner.node);
+            state.watermarks.unsealed_in(range).filter(|(origin, _)| *origin != self.inner.node);
         others
             .map(|(origin, held)| {
                 let known = if shown { held.min(state.visible.of(origin)) } else { held };

@@ -21,8 +21,8 @@ const RANGE: RangeId = RangeId(4);
 /// A node with three writes of its own, in a range that has a second origin.
 fn node() -> Streams {
     let engine = MemoryEngine::open(&MemoryDisk::new()).expect("a new store opens");
-    for position in [10, 20, 30] {
-        engine.write(row(HERE, RANGE, position)).expect("the disk has space");
+    for origin_ts in [10, 20, 30] {
+        engine.write(row(HERE, RANGE, origin_ts)).expect("the disk has space");
     }
     let engine: Arc<dyn Engine> = Arc::new(engine);
     let (committer, run) = Committer::new(FlushInline(Arc::clone(&engine)));
@@ -79,7 +79,7 @@ fn pulls() {
 }
 
 fn stretch() -> pb::Stretch {
-    let deltas = [10, 20].map(|position| delta(OTHER, RANGE, position).encode());
+    let deltas = [10, 20].map(|origin_ts| delta(OTHER, RANGE, origin_ts).encode());
     pb::Stretch {
         from: 5,
         to: 25,

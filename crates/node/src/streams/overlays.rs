@@ -66,16 +66,16 @@ mod tests {
     #[test]
     fn the_total_follows_inserts_folds_and_closed_ranges() {
         let mut overlays = Overlays::default();
-        for position in 1..200 {
-            let range = RangeId(position % 5);
-            match position % 7 {
+        for origin_ts in 1..200 {
+            let range = RangeId(origin_ts % 5);
+            match origin_ts % 7 {
                 0 => overlays.close(range),
                 1 => {
                     if let Some(overlay) = overlays.get_mut(&range) {
-                        overlay.prune(&origins(range, &[(HERE, position / 2)]));
+                        overlay.prune(&origins(range, &[(HERE, origin_ts / 2)]));
                     }
                 }
-                _ => assert!(overlays.open(range).insert(Arc::new(delta(HERE, range, position)))),
+                _ => assert!(overlays.open(range).insert(Arc::new(delta(HERE, range, origin_ts)))),
             }
             assert_eq!(overlays.bytes(), overlays.values().map(Overlay::bytes).sum::<usize>());
         }

@@ -85,7 +85,7 @@ impl Streams {
                 if !stays {
                     deltas
                         .iter()
-                        .for_each(|delta| row_index.stored(delta.origin, NOWHERE, delta.position));
+                        .for_each(|delta| row_index.stored(delta.origin, NOWHERE, delta.origin_ts));
                 }
                 stays
             });
@@ -246,7 +246,7 @@ mod tests {
         streams.open_range(CHILD, &origins, true);
         assert_eq!(streams.cut_off_origin(CHILD, &origins[1]), Timestamp(10));
         assert_eq!(
-            streams.state().watermarks.kept(CHILD, other),
+            streams.state().watermarks.stored(CHILD, other),
             Some((Timestamp(5), Timestamp(10)))
         );
     }

@@ -77,19 +77,19 @@ impl Streams {
         let claimed = keys.get(&range).map(|(keyspace, span)| unclaimed.take(*keyspace, span));
         let mut stored = OriginTimestamps::default();
         for delta in claimed.unwrap_or_default() {
-            row_index.stored(delta.origin, range, delta.position);
+            row_index.stored(delta.origin, range, delta.origin_ts);
             let is_known = origins.iter().any(|origin| origin.node == delta.origin);
-            if !is_known && delta.admitted <= origins.stamp {
+            if !is_known && delta.admitted <= origins.commit_ts {
                 // The origin was removed, so the base already includes this delta.
                 removed.insert((range, delta.origin));
                 continue;
             }
             if delta.origin != here {
-                stored.raise(delta.origin, delta.position);
+                stored.advance(delta.origin, delta.origin_ts);
                 visible.hold(
                     range,
                     delta.origin,
-                    delta.position,
+                    delta.origin_ts,
                     receiving::deps_of(&delta, origins),
                 );
             }
@@ -112,7 +112,7 @@ impl Streams {
         let proved = proving.map(|of| (of.node, stored.of(of.node)));
         for (origin, persisted) in checkpoint.take_restored(range).into_iter().chain(proved) {
             let folded = watermarks.of(range, origin).unwrap_or_default();
-            watermarks.lift(range, origin, folded, persisted);
+            watermarks.advance(range, origin, folded, persisted);
         }
         // An earlier incarnation may have deleted any folded delta.
         state.keep_own_above(range, folded_of(origins, here));
@@ -218,7 +218,7 @@ impl Streams {
         let Some(own) = origins.iter().find(|origin| origin.node == *node) else { return };
         let now_ms = clock.hybrid().physical_us() / 1_000;
         for delta in overlay.of_origin(*node, Timestamp::ZERO, own.folded) {
-            let took_ms = now_ms.saturating_sub(delta.position.unix_ms());
+            let took_ms = now_ms.saturating_sub(delta.origin_ts.unix_ms());
             folded_after.observe(took_ms as f64 / 1_000.0);
         }
     }

@@ -257,7 +257,7 @@ impl Streams {
         for range in ranges {
             let refused = refused_below.get(&(origin, *range)).copied().unwrap_or_default();
             let held = watermarks.of(*range, origin).unwrap_or_default();
-            watermarks.go_on_from(*range, origin, refused.max(Timestamp::from_ms(old)).min(held));
+            watermarks.skip_to(*range, origin, refused.max(Timestamp::from_ms(old)).min(held));
         }
     }
 
@@ -265,10 +265,11 @@ impl Streams {
     fn subscribed(&self, origin: NodeId, ranges: &BTreeSet<RangeId>) -> Vec<pb::SubscribedRange> {
         let state = self.state();
         let held = |range: &RangeId| state.watermarks.of(*range, origin).unwrap_or_default().0;
-        let furthest = ranges.iter().map(held).max().filter(|_| InjectedBug::LiftOverGap.is_on());
+        let furthest =
+            ranges.iter().map(held).max().filter(|_| InjectedBug::AdvanceOverGap.is_on());
         // Start where the stream ended, even if the base is ahead: only an interval without gaps can be
         // relayed.
-        let streamed = |range| state.watermarks.kept(range, origin).unwrap_or_default().1.0;
+        let streamed = |range| state.watermarks.stored(range, origin).unwrap_or_default().1.0;
         let after = |range| furthest.unwrap_or_else(|| streamed(range));
         let subscribed = |range: &RangeId| {
             let (keyspace, span) = state.keys.get(range)?;
@@ -296,8 +297,8 @@ impl Streams {
         let mut skipped = BTreeSet::new();
         for of in refused {
             let (range, above) = (RangeId(of.range_id), Timestamp(of.after));
-            if state.watermarks.go_on_from(range, origin, above) {
-                Mark::StreamGoesOnFurther.hit();
+            if state.watermarks.skip_to(range, origin, above) {
+                Mark::StreamResumesAfterGap.hit();
                 continue;
             }
             skipped.insert(range);
@@ -343,7 +344,7 @@ impl Streams {
         let mut rows = Vec::with_capacity(stretch.deltas.len());
         for bytes in &stretch.deltas {
             let delta = Delta::decode(bytes).map_err(|error| damaged(error.to_string()))?;
-            if delta.origin != origin || delta.position <= from || delta.position > to {
+            if delta.origin != origin || delta.origin_ts <= from || delta.origin_ts > to {
                 return Err(damaged(format!(
                     "invalid stretch of {origin}: a delta of {} has the wrong origin or timestamp",
                     delta.origin
@@ -376,9 +377,9 @@ impl Streams {
             *active = Some(Instant::now());
         }
         for (range, delta) in deltas {
-            row_index.stored(origin, range, delta.position);
-            checkpoint.on_delta(range, origin, delta.position);
-            let is_folded = |mark: Timestamp| delta.position <= mark;
+            row_index.stored(origin, range, delta.origin_ts);
+            checkpoint.on_delta(range, origin, delta.origin_ts);
+            let is_folded = |mark: Timestamp| delta.origin_ts <= mark;
             // The base may have folded the delta, or the replica may have left.
             let mark = watermarks.of(range, origin);
             if mark.is_some_and(is_folded) {
@@ -388,19 +389,19 @@ impl Streams {
                 continue;
             }
             if let Some(overlay) = overlays.get_mut(&range) {
-                let past = match InjectedBug::CausesIgnored.is_on() {
+                let deps = match InjectedBug::CausesIgnored.is_on() {
                     true => Dependencies::default(),
                     false => deps_of(&delta, folded.get(&range).map_or(&[], |known| known)),
                 };
-                visible.hold(range, origin, delta.position, past);
+                visible.hold(range, origin, delta.origin_ts, deps);
                 overlay.insert(delta);
                 unfolded.insert(range);
             }
         }
-        let from = if InjectedBug::LiftOverGap.is_on() { Timestamp::ZERO } else { from };
-        let is_contiguous = watermarks.lift_all(ranges, origin, from, to);
+        let from = if InjectedBug::AdvanceOverGap.is_on() { Timestamp::ZERO } else { from };
+        let is_contiguous = watermarks.advance_all(ranges, origin, from, to);
         if visible.of(origin) < to {
-            Mark::HeldAndNotShown.hit();
+            Mark::HeldAndNotVisible.hit();
         }
         drop(state);
         self.notify();
@@ -411,14 +412,14 @@ impl Streams {
 /// Returns the dependencies that must be met before a delta is visible. They include the origin's
 /// readmission, if this replica has not applied that entry yet.
 pub(super) fn deps_of(delta: &Delta, origins: &[Origin]) -> Dependencies {
-    let mut past = delta.past.clone();
+    let mut deps = delta.deps.clone();
     let is_readmitted =
         |origin: &Origin| origin.node == delta.origin && origin.admitted < delta.admitted;
     if origins.iter().any(is_readmitted) {
         // The epoch does not matter: a range on this node is identified by its id alone.
-        past.add_log(delta.range, Epoch(1), delta.admitted);
+        deps.add_log(delta.range, Epoch(1), delta.admitted);
     }
-    past
+    deps
 }
 
 impl State {
@@ -444,9 +445,9 @@ impl State {
     fn wants(&self, subscribed: &BTreeSet<RangeId>, from: Timestamp, delta: &Delta) -> bool {
         let range = self.range_of(delta.keyspace, delta.key.as_bytes());
         let interval =
-            self.watermarks.kept(range, delta.origin).filter(|_| subscribed.contains(&range));
+            self.watermarks.stored(range, delta.origin).filter(|_| subscribed.contains(&range));
         // Store nothing after a gap: a restart treats a stored row as proof that all earlier deltas arrived.
         let follows = self.watermarks.of(range, delta.origin).is_some_and(|mark| from <= mark);
-        follows && interval.is_some_and(|(_, streamed)| delta.position > streamed)
+        follows && interval.is_some_and(|(_, streamed)| delta.origin_ts > streamed)
     }
 }

@@ -106,11 +106,11 @@ impl RowIndex {
     }
 
     /// Records a row that is readable in the store.
-    pub(super) fn stored(&mut self, origin: NodeId, range: RangeId, position: Timestamp) {
-        self.expect(origin, range, position);
+    pub(super) fn stored(&mut self, origin: NodeId, range: RangeId, origin_ts: Timestamp) {
+        self.expect(origin, range, origin_ts);
         if let Some(rows) = self.rows.get_mut(&(origin, range)) {
-            rows.from = position.min(rows.from);
-            rows.stored = Some(rows.stored.map_or(position, |stored| position.min(stored)));
+            rows.from = origin_ts.min(rows.from);
+            rows.stored = Some(rows.stored.map_or(origin_ts, |stored| origin_ts.min(stored)));
         }
     }
 
@@ -253,16 +253,16 @@ impl Streams {
         let span = key::stream::span(*origin, *from..=*to);
         for row in self.inner.engine.scan(Column::Stream, span.into()).take(ROWS_MAX) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
-            let (_, position) =
+            let (_, origin_ts) =
                 key::stream::decode(&row_key).ok_or("the store has a corrupt key of a delta")?;
             let (keyspace, key) = Delta::key_of(&row).map_err(|error| error.to_string())?;
-            (seen, *from) = (seen + 1, position.next());
+            (seen, *from) = (seen + 1, origin_ts.next());
             let mut state = self.state();
             let Some(range) = state.retaining_range(keyspace, key) else { continue };
-            if limits.get(&range).is_some_and(|limit| position <= limit.up_to) {
+            if limits.get(&range).is_some_and(|limit| origin_ts <= limit.up_to) {
                 // Raise the limit before deleting, so that no sender builds a stretch with missing rows.
-                state.mark_dropped(self.inner.node, *origin, range, position);
-                state.row_index.runs(*origin).dropped(position, row.len());
+                state.mark_dropped(self.inner.node, *origin, range, origin_ts);
+                state.row_index.runs(*origin).dropped(origin_ts, row.len());
                 bytes += row.len();
                 batch.delete(Column::Stream, row_key);
             }
@@ -287,8 +287,8 @@ impl State {
     /// Adds the row of a delta to a batch that is about to be written.
     pub(super) fn stage(&mut self, delta: &Delta, row: Bytes, batch: &mut Batch) {
         let range = self.retaining_range(delta.keyspace, delta.key.as_bytes());
-        self.row_index.runs(delta.origin).record(delta.position, range, row.len());
-        batch.put(Column::Stream, key::stream::delta(delta.origin, delta.position), row);
+        self.row_index.runs(delta.origin).record(delta.origin_ts, range, row.len());
+        batch.put(Column::Stream, key::stream::delta(delta.origin, delta.origin_ts), row);
     }
 
     /// Records that this node's own deltas in a range may be missing from the stream up to `up_to`.
@@ -359,8 +359,8 @@ mod tests {
     /// An engine with a delta for each (origin, range, origin timestamp).
     fn engine(of: &[(NodeId, RangeId, u64)]) -> Arc<dyn Engine> {
         let engine = memory();
-        for (origin, range, position) in of {
-            engine.write(row(*origin, *range, *position)).expect("the disk has space");
+        for (origin, range, origin_ts) in of {
+            engine.write(row(*origin, *range, *origin_ts)).expect("the disk has space");
         }
         Arc::new(engine)
     }
@@ -371,8 +371,8 @@ mod tests {
         streams.open_range(range, &origins(range, folded), true);
     }
 
-    fn at(position: u64) -> Timestamp {
-        Timestamp(position)
+    fn at(origin_ts: u64) -> Timestamp {
+        Timestamp(origin_ts)
     }
 
     /// An engine that writes a batch at the end of a scan, like a task that runs between the scan and its
@@ -427,8 +427,8 @@ mod tests {
         fn durable(&self) -> u64 {
             self.memory.durable()
         }
-        fn made_at(&self) -> Option<u64> {
-            self.memory.made_at()
+        fn created_at(&self) -> Option<u64> {
+            self.memory.created_at()
         }
         fn free_space(&self) -> Result<u64> {
             self.memory.free_space()
@@ -449,8 +449,8 @@ mod tests {
     #[tokio::test]
     async fn a_row_of_a_lagging_range_survives_a_concurrent_pass() {
         let engine = Arc::new(WrittenBetween { memory: memory(), write: Mutex::default() });
-        for position in [30, 50] {
-            engine.write(row(OTHER, A, position)).expect("the disk has space");
+        for origin_ts in [30, 50] {
+            engine.write(row(OTHER, A, origin_ts)).expect("the disk has space");
         }
         let store = Arc::clone(&engine) as Arc<dyn Engine>;
         let streams = streams(&store);
@@ -459,14 +459,14 @@ mod tests {
         *engine.write.lock() = Some(row(OTHER, B, 40));
         streams.drop_folded(OTHER).await.expect("the store is writable");
         assert_eq!(rows(&store, OTHER), [40]);
-        assert_eq!(streams.state().watermarks.kept(A, OTHER), Some((at(60), at(60))));
-        assert_eq!(streams.state().watermarks.kept(B, OTHER), Some((at(20), at(20))));
+        assert_eq!(streams.state().watermarks.stored(A, OTHER), Some((at(60), at(60))));
+        assert_eq!(streams.state().watermarks.stored(B, OTHER), Some((at(20), at(20))));
     }
 
     #[tokio::test]
     async fn an_unfolded_delta_retains_no_row_of_another_range() {
         for origin in [OTHER, HERE] {
-            let of = |range, position| (origin, range, position);
+            let of = |range, origin_ts| (origin, range, origin_ts);
             let store = engine(&[of(A, 10), of(B, 20), of(A, 30), of(B, 40), of(B, 60)]);
             let streams = streams(&store);
             open(&streams, A, &[(HERE, 5), (OTHER, 5)]);
@@ -490,15 +490,16 @@ mod tests {
         streams: &Streams,
         origin: NodeId,
         range: RangeId,
-        positions: impl IntoIterator<Item = u64>,
+        origin_timestamps: impl IntoIterator<Item = u64>,
         is_readable: bool,
     ) {
         let (mut state, mut batch) = (streams.state(), Batch::new());
-        for delta in positions.into_iter().map(|position| delta(origin, range, position)) {
+        for delta in origin_timestamps.into_iter().map(|origin_ts| delta(origin, range, origin_ts))
+        {
             let row = if is_readable { delta.encode() } else { "unreadable".into() };
             state.own_bytes += if origin == HERE { row.len() } else { 0 };
             state.stage(&delta, row, &mut batch);
-            state.row_index.stored(origin, range, delta.position);
+            state.row_index.stored(origin, range, delta.origin_ts);
         }
         streams.inner.engine.write(batch).unwrap();
     }
@@ -558,7 +559,7 @@ mod tests {
     async fn all_rows_of_a_range_that_has_left_are_dropped() {
         let (gone, not_yet) = (RangeId(7), RangeId(8));
         for origin in [OTHER, HERE] {
-            let of = |range, position| (origin, range, position);
+            let of = |range, origin_ts| (origin, range, origin_ts);
             let store = engine(&[of(gone, 10), of(A, 20), of(B, 30), of(not_yet, 40)]);
             let streams = streams(&store);
             open(&streams, A, &[(HERE, 5), (OTHER, 5)]);

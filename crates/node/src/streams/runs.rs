@@ -46,25 +46,25 @@ pub(super) struct Taken {
 impl Runs {
     /// Records a row, and the range that controls its retention if that is known. A row that arrives out of
     /// order discards the run that covers it.
-    pub(super) fn record(&mut self, position: Timestamp, range: Option<RangeId>, len: usize) {
-        if position <= self.highest {
-            if let Some(at) = self.find(position) {
+    pub(super) fn record(&mut self, origin_ts: Timestamp, range: Option<RangeId>, len: usize) {
+        if origin_ts <= self.highest {
+            if let Some(at) = self.find(origin_ts) {
                 self.runs.remove(at);
             }
             return;
         }
-        let before = std::mem::replace(&mut self.highest, position);
+        let before = std::mem::replace(&mut self.highest, origin_ts);
         let open = self.runs.pop_if(|run| run.rows < ROWS);
         let Some(range) = range else { return };
         let mut run = open.unwrap_or_else(|| Run { from: before.next(), ..Run::default() });
-        (run.to, run.rows, run.bytes) = (position, run.rows + 1, run.bytes + len);
-        run.last.insert(range, position);
+        (run.to, run.rows, run.bytes) = (origin_ts, run.rows + 1, run.bytes + len);
+        run.last.insert(range, origin_ts);
         self.runs.push(run);
     }
 
     /// Records the deletion of a single row.
-    pub(super) fn dropped(&mut self, position: Timestamp, len: usize) {
-        let Some(at) = self.find(position) else { return };
+    pub(super) fn dropped(&mut self, origin_ts: Timestamp, len: usize) {
+        let Some(at) = self.find(origin_ts) else { return };
         self.runs[at].bytes = self.runs[at].bytes.saturating_sub(len);
         if self.runs[at].bytes == 0 {
             self.runs.remove(at);
@@ -91,8 +91,8 @@ impl Runs {
         taken
     }
 
-    fn find(&self, position: Timestamp) -> Option<usize> {
-        let at = self.runs.partition_point(|run| run.to < position);
-        (self.runs.get(at)?.from <= position).then_some(at)
+    fn find(&self, origin_ts: Timestamp) -> Option<usize> {
+        let at = self.runs.partition_point(|run| run.to < origin_ts);
+        (self.runs.get(at)?.from <= origin_ts).then_some(at)
     }
 }

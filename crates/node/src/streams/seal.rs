@@ -48,15 +48,15 @@ impl Stopped {
     }
 
     fn learn(&mut self, range: RangeId, of: Admission, at: Timestamp) {
-        let known = self.0.entry((range, of.node)).or_insert((of.stamp, at));
-        if of.stamp > known.0 {
-            *known = (of.stamp, at);
+        let known = self.0.entry((range, of.node)).or_insert((of.commit_ts, at));
+        if of.commit_ts > known.0 {
+            *known = (of.commit_ts, at);
         }
     }
 
     fn at(&self, range: RangeId, of: Admission) -> Option<Timestamp> {
         let reported =
-            self.0.get(&(range, of.node)).filter(|(admitted, _)| *admitted == of.stamp)?;
+            self.0.get(&(range, of.node)).filter(|(admitted, _)| *admitted == of.commit_ts)?;
         Some(reported.1)
     }
 }
@@ -156,7 +156,7 @@ impl Streams {
             let range = RangeId(report.range_id);
             let Some(origins) = folded.get(&range) else { continue };
             let (time, node) = (Timestamp(report.admitted), NodeId(report.admitted_by));
-            let of = Admission { node: origin, stamp: CommitTimestamp { time, node } };
+            let of = Admission { node: origin, commit_ts: CommitTimestamp { time, node } };
             stopped.learn(range, of, Timestamp(report.at));
             // The origin may already be sealed or readmitted.
             stopped.retain(range, origins);

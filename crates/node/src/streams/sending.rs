@@ -17,7 +17,7 @@ use latitude_probe::{InjectedBug, Mark};
 use latitude_range::Delta;
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Column, View, key};
-use latitude_streams::{Spans, Told};
+use latitude_streams::{Report, Spans};
 use latitude_types::{KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -82,7 +82,7 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
     let Some(subscriber) = streams.subscriber(from, origin, &pull) else { return unknown() };
     if origin == own {
         let ranges = Arc::clone(&subscriber.ranges);
-        let told = Told { ranges, held: Timestamp(pull.held), shown: Timestamp(pull.shown) };
+        let told = Report { ranges, held: Timestamp(pull.held), visible: Timestamp(pull.shown) };
         streams.on_report(from, told, Arc::clone(&subscriber.by_key));
         streams.on_applied_report(from, &pull.applied);
     }
@@ -138,9 +138,9 @@ fn stored(
 ) -> impl Iterator<Item = Result<(Timestamp, Bytes), String>> {
     view.scan(Column::Stream, key::stream::span(origin, from.next()..=to).into()).map(|row| {
         let (row_key, row) = row.map_err(|error| error.to_string())?;
-        let (_, position) =
+        let (_, origin_ts) =
             key::stream::decode(&row_key).ok_or("the store has a corrupt key of a delta")?;
-        Ok((position, row))
+        Ok((origin_ts, row))
     })
 }
 
@@ -332,10 +332,10 @@ impl Streams {
         let mut bytes = 0;
         let stored = tail.is_none().then(|| stored(&*view, origin, from, to));
         for row in tail.into_iter().flatten().map(Ok).chain(stored.into_iter().flatten()) {
-            let (position, row) = row?;
+            let (origin_ts, row) = row?;
             if bytes >= STRETCH_BYTES_MAX {
                 // The stretch has every delta below this row.
-                stretch.to = position.0 - 1;
+                stretch.to = origin_ts.0 - 1;
                 break;
             }
             let (keyspace, key) = Delta::key_of(&row).map_err(|error| error.to_string())?;
@@ -395,7 +395,7 @@ impl State {
         match origin == here {
             true => self.own_above.get(&range).copied(),
             false if !self.can_follow(origin, range) => None,
-            false => self.watermarks.kept(range, origin).map(|(above, _)| above),
+            false => self.watermarks.stored(range, origin).map(|(above, _)| above),
         }
     }
 
@@ -419,7 +419,7 @@ impl State {
         let (keyspace, span) = wanted.keys.as_ref()?;
         let all = (Timestamp::ZERO, Timestamp(u64::MAX));
         self.owners.covering(*keyspace, span)?.into_iter().try_fold(all, |(from, to), owner| {
-            let (above, streamed) = self.watermarks.kept(owner.range()?, origin)?;
+            let (above, streamed) = self.watermarks.stored(owner.range()?, origin)?;
             Some((from.max(above), to.min(streamed)))
         })
     }
@@ -448,9 +448,9 @@ mod tests {
         let gathered_ms = async |deltas| {
             for _ in 0..deltas {
                 let mut state = streams.state();
-                let position = state.frontier.durable().next();
-                engine.write(row(HERE, range, position.0)).unwrap();
-                state.last_write = state.frontier.lift(position);
+                let origin_ts = state.frontier.durable().next();
+                engine.write(row(HERE, range, origin_ts.0)).unwrap();
+                state.last_write = state.frontier.advance(origin_ts);
             }
             let began = Instant::now();
             assert_eq!(serve(&streams, from, pull.clone()).await.deltas.len(), deltas);

@@ -33,8 +33,8 @@ pub(crate) struct Draft {
     pub(crate) op: Op,
     pub(crate) id: OperationId,
     pub(crate) level: Level,
-    pub(crate) named: Vec<OperationId>,
-    pub(crate) past: Dependencies,
+    pub(crate) removed_ids: Vec<OperationId>,
+    pub(crate) deps: Dependencies,
 }
 
 /// A local write that is accepted and durable.
@@ -73,15 +73,15 @@ impl Streams {
         }
         loop {
             match self.attempt(&draft)? {
-                Attempt::Queued(position, written) => {
+                Attempt::Queued(origin_ts, written) => {
                     self.inner.queued.notify_one();
                     written.await.unwrap_or_else(|_| Err(stopped()))?;
-                    let (delta, admitted) = ((self.inner.node, position), draft.admitted);
+                    let (delta, admitted) = ((self.inner.node, origin_ts), draft.admitted);
                     return Ok(Accepted { delta, admitted, duplicate: false });
                 }
                 Attempt::Known(delta) => {
                     self.durable(&delta).await?;
-                    let (at, admitted) = ((delta.origin, delta.position), delta.admitted);
+                    let (at, admitted) = ((delta.origin, delta.origin_ts), delta.admitted);
                     return Ok(Accepted { delta: at, admitted, duplicate: true });
                 }
                 Attempt::AtBound => drop(self.inner.clock.now().await?),
@@ -127,7 +127,10 @@ impl Streams {
         }
         // Check for a seal under the lock that also fixes the timestamp at which this node stopped (INV-5).
         let own = folded.get(&draft.range).and_then(|origins| {
-            origins.iter().find(|origin| origin.node == self.inner.node).map(Origin::stands)
+            origins
+                .iter()
+                .find(|origin| origin.node == self.inner.node)
+                .map(Origin::admitted_and_state)
         });
         if own != Some((draft.admitted, OriginState::Active)) && !InjectedBug::SealIgnored.is_on() {
             return Err(Error::new(
@@ -153,27 +156,27 @@ impl Streams {
                  which is its limit for all ranges: retry when its ranges have a quorum, or write at level strict"
             )));
         }
-        let position = match self.inner.clock.hybrid().now() {
+        let origin_ts = match self.inner.clock.hybrid().now() {
             // After the id expires, another copy may already be folded and its id swept. This copy would then
             // apply twice.
-            Ok(position) if position > draft.id.expires_at() => {
+            Ok(origin_ts) if origin_ts > draft.id.expires_at() => {
                 return Err(Refusal::IdExpired.into_error());
             }
-            Ok(position) if frontier.give(position) => position,
+            Ok(origin_ts) if frontier.assign(origin_ts) => origin_ts,
             // The clock never repeats a timestamp. Even if it did, the frontier would not assign one twice.
             Ok(_) | Err(ClockError::BeyondBound { .. }) => return Ok(Attempt::AtBound),
             Err(error) => return Err(Error::new(Reason::ClockUnsynced, error.to_string())),
         };
-        let delta = Arc::new(draft.clone().at(self.inner.node, position));
+        let delta = Arc::new(draft.clone().at(self.inner.node, origin_ts));
         if InjectedBug::PublishedEarly.is_on() {
-            frontier.synced(position);
+            frontier.synced(origin_ts);
         }
         overlay.insert(Arc::clone(&delta));
-        (*active, *last_write) = (Some(Instant::now()), position);
+        (*active, *last_write) = (Some(Instant::now()), origin_ts);
         let (reply, written) = oneshot::channel();
         queue.push(Queued { delta, reply });
         state.unfolded.insert(draft.range);
-        Ok(Attempt::Queued(position, written))
+        Ok(Attempt::Queued(origin_ts, written))
     }
 
     /// Waits until a delta in an overlay is durable. Remote deltas are synced before they enter an overlay.
@@ -182,7 +185,7 @@ impl Streams {
             return Ok(());
         }
         let mut changes = self.changes();
-        while self.state().frontier.durable() < delta.position {
+        while self.state().frontier.durable() < delta.origin_ts {
             changes.changed().await.map_err(|_| stopped())?;
         }
         Ok(())
@@ -200,7 +203,7 @@ impl Streams {
                 () = self.inner.queued.notified(), if in_flight.len() < IN_FLIGHT_MAX => {
                     let queue = std::mem::take(&mut self.state().queue);
                     let Some(last) = queue.last() else { continue };
-                    let up_to = last.delta.position;
+                    let up_to = last.delta.origin_ts;
                     let batch = self.rows_of(&queue);
                     let replies = queue.into_iter().map(|queued| queued.reply).collect();
                     // Batches are written in origin timestamp order, without an await in between. So a sync
@@ -219,7 +222,7 @@ impl Streams {
         let (mut state, mut batch) = (self.state(), Batch::new());
         for (delta, row) in rows {
             state.own_bytes += row.len();
-            state.tail.push(delta.position, row.clone());
+            state.tail.push(delta.origin_ts, row.clone());
             state.stage(delta, row, &mut batch);
         }
         batch
@@ -235,7 +238,7 @@ impl Streams {
         let mut state = self.state();
         state.frontier.synced(up_to);
         let durable = state.frontier.durable();
-        state.visible.show_own(self.inner.node, durable);
+        state.visible.advance_own(self.inner.node, durable);
         drop(state);
         self.notify();
         replies.into_iter().for_each(|reply| drop(reply.send(Ok(()))));
@@ -244,12 +247,12 @@ impl Streams {
 }
 
 impl Draft {
-    fn at(self, origin: latitude_types::NodeId, position: Timestamp) -> Delta {
-        let Self { range, admitted, keyspace, key, op, id, level, named, past } = self;
+    fn at(self, origin: latitude_types::NodeId, origin_ts: Timestamp) -> Delta {
+        let Self { range, admitted, keyspace, key, op, id, level, removed_ids, deps } = self;
         let extensions = Vec::new();
         Delta {
             origin,
-            position,
+            origin_ts,
             range,
             admitted,
             keyspace,
@@ -257,9 +260,9 @@ impl Draft {
             op,
             id,
             level,
-            named,
+            removed_ids,
             extensions,
-            past,
+            deps,
         }
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_consensus::LeaderToken;
-use latitude_range::{Body, Looked, Reader, Sweep, SweepCursor, Sweeping};
+use latitude_range::{Body, Reader, Sweep, SweepCursor, SweepPlan, SweepStep};
 use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::time::{sleep, timeout};
 
@@ -42,7 +42,7 @@ struct SweepState {
 
 /// The result of a step that was in flight.
 enum Outcome {
-    Swept(Box<Looked>),
+    Swept(Box<SweepPlan>),
     Failed,
     FoldRequested,
 }
@@ -104,7 +104,7 @@ fn settle(
     };
     sweeps.waiting = false;
     match outcome {
-        Outcome::Swept(looked) => sweeps.cursor.looked(&looked),
+        Outcome::Swept(looked) => sweeps.cursor.complete_step(&looked),
         Outcome::Failed => sweeps.cursor.failed(),
         Outcome::FoldRequested => {}
     }
@@ -120,19 +120,19 @@ impl SweepState {
         stable: &OriginTimestamps,
     ) -> Option<futures::future::BoxFuture<'static, Outcome>> {
         let now = now(host);
-        let (_, last_stamp) = handle.group.applied_position();
+        let (_, last_commit_ts) = handle.group.applied_position();
         let origins = Arc::clone(&handle.group.origins().borrow());
-        match self.cursor.next(now, last_stamp, &origins, stable) {
-            Sweeping::Rest => None,
-            Sweeping::Lift(need) => {
+        match self.cursor.next(now, last_commit_ts, &origins, stable) {
+            SweepStep::Idle => None,
+            SweepStep::Fold(must_fold) => {
                 let (streams, range) = (streams.clone(), handle.id());
                 Some(Box::pin(async move {
                     // If an origin is unreachable, the request times out and a later step retries it.
-                    drop(timeout(TIMEOUT, streams.propose_fold(range, need)).await);
+                    drop(timeout(TIMEOUT, streams.propose_fold(range, must_fold)).await);
                     Outcome::FoldRequested
                 }))
             }
-            Sweeping::Look(sweep) => {
+            SweepStep::Scan(sweep) => {
                 let looked = match plan_sweep(host, handle, now, &sweep) {
                     Ok(looked) => looked,
                     Err(error) => {
@@ -142,7 +142,7 @@ impl SweepState {
                     }
                 };
                 if looked.changes() == 0 {
-                    self.cursor.looked(&looked);
+                    self.cursor.complete_step(&looked);
                     return None;
                 }
                 let (range, looked) = (handle.id(), Box::new(looked));
@@ -169,9 +169,9 @@ fn plan_sweep(
     handle: &Replica,
     now: Timestamp,
     sweep: &Sweep,
-) -> Result<Looked, latitude_range::ApplyError> {
+) -> Result<SweepPlan, latitude_range::ApplyError> {
     let snapshot = host.engine.snapshot();
-    Reader::new(handle.id(), &*snapshot)?.look(now, sweep)
+    Reader::new(handle.id(), &*snapshot)?.plan_sweep(now, sweep)
 }
 
 /// Returns a lower bound on future commit timestamps. Includes the physical time, because the hybrid clock of

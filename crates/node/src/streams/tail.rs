@@ -17,9 +17,9 @@ pub(super) struct Tail {
 
 impl Tail {
     /// Adds the next row of the stream.
-    pub(super) fn push(&mut self, position: Timestamp, row: Bytes) {
+    pub(super) fn push(&mut self, origin_ts: Timestamp, row: Bytes) {
         self.bytes += row.len();
-        self.rows.push_back((position, row));
+        self.rows.push_back((origin_ts, row));
         while let Some((_, old)) = self.rows.pop_front_if(|_| self.bytes > BYTES_MAX) {
             self.bytes -= old.len();
         }
@@ -31,8 +31,8 @@ impl Tail {
         from: Timestamp,
         to: Timestamp,
     ) -> Option<Vec<(Timestamp, Bytes)>> {
-        let first = self.rows.partition_point(|(position, _)| *position <= from);
-        let rows = self.rows.range(first..).take_while(|(position, _)| *position <= to);
+        let first = self.rows.partition_point(|(origin_ts, _)| *origin_ts <= from);
+        let rows = self.rows.range(first..).take_while(|(origin_ts, _)| *origin_ts <= to);
         (first > 0).then(|| rows.cloned().collect())
     }
 }
@@ -46,10 +46,10 @@ mod tests {
         let mut tail = Tail::default();
         let between = |tail: &Tail, from, to| {
             let rows = tail.between(Timestamp(from), Timestamp(to))?;
-            Some(rows.iter().map(|(position, _)| position.0).collect::<Vec<_>>())
+            Some(rows.iter().map(|(origin_ts, _)| origin_ts.0).collect::<Vec<_>>())
         };
-        for position in [10, 20, 30, 40, 50] {
-            tail.push(Timestamp(position), vec![0; BYTES_MAX / 4].into());
+        for origin_ts in [10, 20, 30, 40, 50] {
+            tail.push(Timestamp(origin_ts), vec![0; BYTES_MAX / 4].into());
         }
         assert_eq!(between(&tail, 5, 50), None);
         assert_eq!(between(&tail, 20, 40), Some(vec![30, 40]));

@@ -56,7 +56,7 @@ pub(super) fn origins(range: RangeId, folded: &[(NodeId, u64)]) -> Arc<Origins> 
     let at = folded.iter().map(|(_, folded)| folded).sum();
     Arc::new(Origins {
         at,
-        stamp: CommitTimestamp::ZERO,
+        commit_ts: CommitTimestamp::ZERO,
         keyspace: keyspace(range),
         span: KeySpan::all(),
         epoch: Epoch(1),
@@ -65,42 +65,42 @@ pub(super) fn origins(range: RangeId, folded: &[(NodeId, u64)]) -> Arc<Origins> 
 }
 
 /// Builds a causal put of the key `k`.
-pub(super) fn delta(origin: NodeId, range: RangeId, position: u64) -> Delta {
+pub(super) fn delta(origin: NodeId, range: RangeId, origin_ts: u64) -> Delta {
     Delta {
         origin,
-        position: Timestamp(position),
+        origin_ts: Timestamp(origin_ts),
         range,
         admitted: CommitTimestamp::ZERO,
         keyspace: keyspace(range),
         key: Key::new(b"k").expect("the key is short"),
         op: Op::Put { value: Bytes::from_static(b"v") },
         id: OperationId {
-            birth: Timestamp(position - 1),
+            birth: Timestamp(origin_ts - 1),
             client: ClientId([origin.0 as u8; 16]),
-            sequence: position,
+            sequence: origin_ts,
             kind: OperationKind::Local,
         },
         level: Level::Causal,
-        named: Vec::new(),
+        removed_ids: Vec::new(),
         extensions: Vec::new(),
-        past: Dependencies::default(),
+        deps: Dependencies::default(),
     }
 }
 
 /// Builds a batch that stores [`delta`].
-pub(super) fn row(origin: NodeId, range: RangeId, position: u64) -> Batch {
-    let delta = delta(origin, range, position);
+pub(super) fn row(origin: NodeId, range: RangeId, origin_ts: u64) -> Batch {
+    let delta = delta(origin, range, origin_ts);
     let mut batch = Batch::new();
-    batch.put(Column::Stream, key::stream::delta(origin, delta.position), delta.encode());
+    batch.put(Column::Stream, key::stream::delta(origin, delta.origin_ts), delta.encode());
     batch
 }
 
 /// Returns the origin timestamps of an origin's rows.
 pub(super) fn rows(engine: &Arc<dyn Engine>, origin: NodeId) -> Vec<u64> {
     let rows = engine.scan(Column::Stream, key::stream::span(origin, ..).into());
-    let position = |row: latitude_storage::Result<(Bytes, Bytes)>| {
+    let origin_ts = |row: latitude_storage::Result<(Bytes, Bytes)>| {
         let (row_key, _) = row.expect("the store is readable");
         key::stream::decode(&row_key).expect("the key is valid").1.0
     };
-    rows.map(position).collect()
+    rows.map(origin_ts).collect()
 }

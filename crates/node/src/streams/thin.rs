@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use latitude_consensus::{Class, GroupContext, Transport, TransportError};
 use latitude_probe::Mark;
-use latitude_range::NamedEntry;
+use latitude_range::ThinEntry;
 use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
 
 use super::Streams;
@@ -73,7 +73,7 @@ impl Transport for WithStreams {
         self.peers.call(to, range, class, body)
     }
 
-    fn streams(&self) -> Option<&dyn latitude_consensus::Streams> {
+    fn delta_source(&self) -> Option<&dyn latitude_consensus::DeltaSource> {
         Some(self)
     }
 
@@ -82,16 +82,16 @@ impl Transport for WithStreams {
     }
 }
 
-impl latitude_consensus::Streams for WithStreams {
-    fn name(&self, to: NodeId, entry: &Bytes) -> Option<NamedEntry> {
+impl latitude_consensus::DeltaSource for WithStreams {
+    fn thin_out(&self, to: NodeId, entry: &Bytes) -> Option<ThinEntry> {
         let held = |origin| match origin == to {
             true => Timestamp(u64::MAX),
             false => self.streams.delivered(&self.peers, origin),
         };
-        NamedEntry::of(entry, held).filter(|_| self.peers.state(to).restores_folds)
+        ThinEntry::of(entry, held).filter(|_| self.peers.state(to).restores_folds)
     }
 
-    fn restore(&self, range: RangeId, entry: &NamedEntry) -> Option<Bytes> {
+    fn restore(&self, range: RangeId, entry: &ThinEntry) -> Option<Bytes> {
         let restored = entry.restore(|origin, from, to| {
             let state = self.streams.state();
             let overlay = state.overlays.get(&range);

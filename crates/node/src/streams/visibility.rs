@@ -1,8 +1,8 @@
 //! The deltas that a read may see, and the deltas that a session still lacks on this node.
 
 use latitude_probe::InjectedBug;
-use latitude_range::{Origin, Shown};
-use latitude_streams::Unmet;
+use latitude_range::{Origin, VisibleDeltas};
+use latitude_streams::MissingDependency;
 use latitude_types::{
     Dependencies, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId, RoutingKey,
     Timestamp,
@@ -31,7 +31,7 @@ impl Streams {
 
     /// Returns the dependencies of each origin's first hidden delta.
     pub(crate) fn blocked(&self) -> Vec<Dependencies> {
-        self.state().visible.blocked().map(|(_, _, past)| past.clone()).collect()
+        self.state().visible.blocked().map(|(_, _, deps)| deps.clone()).collect()
     }
 
     /// Returns a dependency that is not readable yet in `range`, or in some range on this node if `range` is
@@ -40,7 +40,7 @@ impl Streams {
         &self,
         range: Option<RangeId>,
         seen: &OriginTimestamps,
-    ) -> Option<Unmet> {
+    ) -> Option<MissingDependency> {
         let seen = self.with_implied(seen);
         let state = self.state();
         state.visible.unreadable(self.inner.node, range, &seen, &state.watermarks)
@@ -50,13 +50,13 @@ impl Streams {
     pub(crate) fn lagging_origin(
         &self,
         range: RangeId,
-        positions: &OriginTimestamps,
+        origin_timestamps: &OriginTimestamps,
     ) -> Option<NodeId> {
         let state = self.state();
         let is_lagging = |(origin, held): &(NodeId, Timestamp)| {
-            *origin != self.inner.node && *held < positions.of(*origin)
+            *origin != self.inner.node && *held < origin_timestamps.of(*origin)
         };
-        state.watermarks.taking_in(range).find(is_lagging).map(|(origin, _)| origin)
+        state.watermarks.unsealed_in(range).find(is_lagging).map(|(origin, _)| origin)
     }
 
     /// Returns the timestamp up to which each unsealed origin's deltas are both stored and visible in
@@ -65,9 +65,9 @@ impl Streams {
         let state = self.state();
         let own = self.inner.node;
         let mut readable = OriginTimestamps::default();
-        for (origin, held) in state.watermarks.taking_in(range) {
+        for (origin, held) in state.watermarks.unsealed_in(range) {
             let shown = state.visible.of(origin);
-            readable.raise(origin, if origin == own { shown } else { shown.min(held) });
+            readable.advance(origin, if origin == own { shown } else { shown.min(held) });
         }
         readable
     }
@@ -80,19 +80,19 @@ impl Streams {
     /// Returns the remote origins of a range that are not sealed.
     pub(crate) fn origins_of(&self, range: RangeId) -> Vec<NodeId> {
         let state = self.state();
-        let origins = state.watermarks.taking_in(range).map(|(origin, _)| origin);
+        let origins = state.watermarks.unsealed_in(range).map(|(origin, _)| origin);
         origins.filter(|origin| *origin != self.inner.node).collect()
     }
 
     /// Returns the deltas in `span` that a causal read sees: those up to each origin's V. Call this before
     /// taking the snapshot of the base.
-    pub(crate) fn causal_deltas(&self, range: RangeId, span: &KeySpan) -> Shown {
+    pub(crate) fn causal_deltas(&self, range: RangeId, span: &KeySpan) -> VisibleDeltas {
         self.state().shown(range, span, |state, origin| state.visible.of(origin))
     }
 
     /// Like [`Self::causal_deltas`] for an eventual read, which sees every delta that is durable on this
     /// node.
-    pub(crate) fn eventual_deltas(&self, range: RangeId, span: &KeySpan) -> Shown {
+    pub(crate) fn eventual_deltas(&self, range: RangeId, span: &KeySpan) -> VisibleDeltas {
         self.state().shown(range, span, |state, origin| match origin == self.inner.node {
             true => state.frontier.durable(),
             false => state.watermarks.of(range, origin).unwrap_or_default(),
@@ -171,9 +171,9 @@ impl State {
         range: RangeId,
         span: &KeySpan,
         limit: impl Fn(&Self, NodeId) -> Timestamp,
-    ) -> Shown {
-        let Some(overlay) = self.overlays.get_mut(&range) else { return Shown::default() };
+    ) -> VisibleDeltas {
+        let Some(overlay) = self.overlays.get_mut(&range) else { return VisibleDeltas::default() };
         overlay.index();
-        self.overlays[&range].shown(span, |origin| limit(self, origin))
+        self.overlays[&range].visible(span, |origin| limit(self, origin))
     }
 }

@@ -19,7 +19,7 @@ fn voters(voters: impl IntoIterator<Item = ReplicaId>) -> Replicas {
 
 /// A record that lists n1, n2 and n3.
 fn desired() -> Desired {
-    Desired { at_rest: voters(old([1, 2, 3])), ..Desired::default() }
+    Desired { current: voters(old([1, 2, 3])), ..Desired::default() }
 }
 
 /// A record that replaces the third replica with one on n4.
@@ -29,13 +29,18 @@ fn moving() -> Desired {
 
 /// A range on n1 (the leader), n2 and n3. All are reachable and caught up, and accept local writes.
 fn actual() -> Actual {
-    let healthy =
-        Peer { answers: true, exists: true, is_caught_up: true, may_lead: true, ..Peer::default() };
+    let healthy = Peer {
+        is_reachable: true,
+        has_data: true,
+        is_caught_up: true,
+        may_lead: true,
+        ..Peer::default()
+    };
     Actual {
         leader: r(1, 1),
         voters: vec![old([1, 2, 3]).into()],
         learners: BTreeSet::new(),
-        at: 0,
+        config_index: 0,
         synced: 9,
         peers: [r(2, 1), r(3, 1)].map(|replica| (replica, healthy)).into(),
         origins: [1, 2, 3].map(|node| (NodeId(node), OriginState::Active)).into(),
@@ -61,14 +66,14 @@ impl Actual {
     /// Makes the node unreachable.
     fn without(mut self, node: u32) -> Self {
         let peers = self.peers.iter_mut().filter(|(replica, _)| replica.node.0 == node);
-        peers.for_each(|(_, peer)| peer.answers = false);
+        peers.for_each(|(_, peer)| peer.is_reachable = false);
         self
     }
 
     fn has(mut self, voters: &[&[ReplicaId]], learners: &[ReplicaId]) -> Self {
         self.voters = voters.iter().map(|voters| set(voters)).collect();
         self.learners = set(learners);
-        self.at = 7;
+        self.config_index = 7;
         self
     }
 
@@ -95,7 +100,7 @@ fn a_range_that_matches_its_record_needs_no_steps() {
 
 #[test]
 fn a_new_replica_gets_the_data_then_follows_then_votes() {
-    let empty = actual().with_n4(|n4| (n4.exists, n4.is_caught_up) = (false, false));
+    let empty = actual().with_n4(|n4| (n4.has_data, n4.is_caught_up) = (false, false));
     assert_eq!(next_steps(&moving(), &empty), [Step::SendSnapshot(r(4, 2))]);
     assert_eq!(next_steps(&moving(), &empty.without(4)), []);
     let behind = actual().with_n4(|n4| n4.is_caught_up = false);
@@ -111,7 +116,7 @@ fn a_new_replica_gets_the_data_then_follows_then_votes() {
 #[test]
 fn an_initial_replica_gets_no_snapshot() {
     let mut actual = actual();
-    actual.peers.insert(r(3, 1), Peer { answers: true, ..Peer::default() });
+    actual.peers.insert(r(3, 1), Peer { is_reachable: true, ..Peer::default() });
     assert_eq!(next_steps(&desired(), &actual), []);
 }
 
@@ -132,7 +137,7 @@ fn a_departing_leader_transfers_leadership_first() {
     );
     // The leader skips a replica to which a transfer could fail, or has just failed.
     for disqualify in [
-        |peer: &mut Peer| peer.answers = false,
+        |peer: &mut Peer| peer.is_reachable = false,
         |peer: &mut Peer| peer.is_caught_up = false,
         |peer: &mut Peer| peer.may_lead = false,
     ] {
@@ -147,7 +152,7 @@ fn a_departing_leader_transfers_leadership_first() {
 
 #[test]
 fn a_leader_that_is_not_an_origin_transfers_leadership() {
-    let desired = Desired { at_rest: voters([r(1, 1), r(2, 1), r(4, 2)]), ..Desired::default() };
+    let desired = Desired { current: voters([r(1, 1), r(2, 1), r(4, 2)]), ..Desired::default() };
     let actual = actual().with_n4(|_| {}).led_by(r(4, 2)).has(&[&[r(1, 1), r(2, 1), r(4, 2)]], &[]);
     assert_eq!(next_steps(&desired, &actual), [Step::Transfer(r(1, 1))]);
     let log_only = Desired { log_only: true, ..desired };
@@ -174,7 +179,7 @@ fn voters_change_only_if_the_loss_of_a_new_one_leaves_a_quorum() {
 #[test]
 fn replacing_all_voters_requires_all_to_be_reachable() {
     let at_rest = voters(old([1]));
-    let desired = Desired { at_rest, next: Some(voters([r(4, 2)])), ..Desired::default() };
+    let desired = Desired { current: at_rest, next: Some(voters([r(4, 2)])), ..Desired::default() };
     let actual = actual().with_n4(|_| {}).has(&[&old([1])], N4);
     assert_eq!(next_steps(&desired, &actual), [configure(&[&old([1]), N4], &[])]);
     assert_eq!(next_steps(&desired, &actual.clone().without(4)), []);
@@ -191,7 +196,7 @@ fn replacing_all_voters_requires_all_to_be_reachable() {
 fn one_unreachable_voter_of_five_does_not_block_a_move() {
     let five = old([1, 2, 3, 5, 6]);
     let next = [r(1, 1), r(2, 1), r(3, 1), r(5, 1), r(4, 2)];
-    let desired = Desired { at_rest: voters(five), next: Some(voters(next)), ..desired() };
+    let desired = Desired { current: voters(five), next: Some(voters(next)), ..desired() };
     let mut actual = actual().with_n4(|_| {}).has(&[&five], N4);
     actual.peers.extend([5, 6].map(|node| (r(node, 1), actual.peers[&r(2, 1)])));
     actual.origins.extend([5, 6].map(|node| (NodeId(node), OriginState::Active)));
@@ -202,7 +207,7 @@ fn one_unreachable_voter_of_five_does_not_block_a_move() {
 #[test]
 fn a_change_is_reverted_although_a_departing_voter_is_unreachable() {
     let five = old([1, 2, 3, 5, 6]);
-    let desired = Desired { at_rest: voters(five), leaving: N4.to_vec(), ..desired() };
+    let desired = Desired { current: voters(five), leaving: N4.to_vec(), ..desired() };
     let now = [r(1, 1), r(2, 1), r(4, 2)];
     let mut actual = actual().with_n4(|_| {}).has(&[&now], &old([3, 5, 6]));
     actual.peers.extend([5, 6].map(|node| (r(node, 1), actual.peers[&r(2, 1)])));
@@ -244,7 +249,7 @@ fn the_voters_of_a_joint_configuration_are_counted_set_by_set() {
 fn a_joint_configuration_ends_with_reachable_voters() {
     let new = [r(4, 2)];
     let at_rest = voters(old([1]));
-    let desired = Desired { at_rest, next: Some(voters(new)), ..Desired::default() };
+    let desired = Desired { current: at_rest, next: Some(voters(new)), ..Desired::default() };
     let actual = actual().with_n4(|_| {}).has(&[&old([1]), &new], &[]);
     assert_eq!(next_steps(&desired, &actual), [configure(&[&new], &old([1]))]);
     assert_eq!(next_steps(&desired, &actual.without(4)), [configure(&[&old([1])], &new)]);
@@ -257,14 +262,14 @@ fn the_record_is_finished_when_its_voters_and_its_learners_are_members() {
     assert_eq!(next_steps(&moving(), &there), [Step::Finish]);
     let learner = Replicas { voters: old([1, 2, 3]).into(), learners: N4.to_vec() };
     let desired = Desired { next: Some(learner), ..desired() };
-    let joining = actual().with_n4(|n4| (n4.exists, n4.is_caught_up) = (false, false));
+    let joining = actual().with_n4(|n4| (n4.has_data, n4.is_caught_up) = (false, false));
     assert_eq!(next_steps(&desired, &joining), [Step::SendSnapshot(r(4, 2))]);
 }
 
 /// After a change: n4 has joined, and n3 is leaving.
 fn moved() -> (Desired, Actual) {
     let new = [r(1, 1), r(2, 1), r(4, 2)];
-    let desired = Desired { at_rest: voters(new), leaving: old([3]).into(), ..Desired::default() };
+    let desired = Desired { current: voters(new), leaving: old([3]).into(), ..Desired::default() };
     (desired, actual().with_n4(|_| {}).has(&[&new], &old([3])))
 }
 
@@ -273,15 +278,15 @@ fn moved() -> (Desired, Actual) {
 #[test]
 fn a_node_takes_local_writes_once_all_other_members_count_it() {
     let (desired, actual) = moved();
-    let ask = Step::Ask { members: old([2, 3]).into(), at: 7 };
+    let ask = Step::ConfirmApplied { members: old([2, 3]).into(), at: 7 };
     assert_eq!(next_steps(&desired, &actual), [ask]);
     let mut one_confirmed = actual.clone();
     one_confirmed.peers.get_mut(&r(2, 1)).unwrap().applied = 7;
-    let ask = Step::Ask { members: old([3]).into(), at: 7 };
+    let ask = Step::ConfirmApplied { members: old([3]).into(), at: 7 };
     assert_eq!(next_steps(&desired, &one_confirmed), [ask]);
     assert_eq!(next_steps(&desired, &actual.clone().confirmed(7)), [Step::Admit(NodeId(4))]);
     let unsynced = Actual { synced: 6, ..actual.clone().confirmed(7) };
-    let ask = Step::Ask { members: old([1]).into(), at: 7 };
+    let ask = Step::ConfirmApplied { members: old([1]).into(), at: 7 };
     assert_eq!(next_steps(&desired, &unsynced), [ask], "after a crash n1 would not count it");
     one_confirmed.peers.get_mut(&r(3, 1)).unwrap().is_gone = true;
     assert_eq!(
@@ -317,7 +322,7 @@ fn a_replica_is_removed_once_its_node_has_stopped_and_all_know() {
     gone.peers.get_mut(&r(3, 1)).unwrap().is_gone = true;
     assert_eq!(next_steps(&desired, &gone), [Step::Seal(NodeId(3))], "n3 never confirms its seal");
     state(&mut actual, OriginState::Sealed(9));
-    let ask = Step::Ask { members: [r(2, 1), r(4, 2)].into(), at: 9 };
+    let ask = Step::ConfirmApplied { members: [r(2, 1), r(4, 2)].into(), at: 9 };
     assert_eq!(next_steps(&desired, &actual.clone().confirmed(8)), [ask]);
     let new = [r(1, 1), r(2, 1), r(4, 2)];
     let actual = actual.confirmed(9);
@@ -341,7 +346,7 @@ fn a_replica_that_took_no_local_writes_is_removed_at_once() {
 /// A leader transfers leadership before it is removed.
 #[test]
 fn a_leader_is_not_removed() {
-    let desired = Desired { at_rest: voters(old([2, 3])), leaving: old([1]).into(), ..desired() };
+    let desired = Desired { current: voters(old([2, 3])), leaving: old([1]).into(), ..desired() };
     let mut actual = actual().has(&[&old([2, 3])], &old([1]));
     actual.origins.insert(NodeId(1), OriginState::Sealed(0));
     actual.peers.values_mut().for_each(|peer| peer.may_lead = false);
@@ -352,7 +357,7 @@ fn a_leader_is_not_removed() {
 #[test]
 fn a_node_with_a_newer_replica_is_not_sealed() {
     let new = [r(1, 1), r(2, 1), r(3, 2)];
-    let desired = Desired { at_rest: voters(new), leaving: old([3]).into(), ..Desired::default() };
+    let desired = Desired { current: voters(new), leaving: old([3]).into(), ..Desired::default() };
     let mut actual = actual().has(&[&new], &old([3]));
     actual.peers.insert(r(3, 2), actual.peers[&r(2, 1)]);
     assert_eq!(next_steps(&desired, &actual), [configure(&[&new], &[])]);

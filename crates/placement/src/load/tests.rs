@@ -36,23 +36,23 @@ fn a_hot_range_splits_after_a_whole_window_at_the_key_that_halves_its_load() {
     // Three quarters of the requests go to keys below 300, so half go to keys below 200.
     let skewed = |n| if n % 4 == 0 { 1000 + n % 9973 } else { n / 4 % 300 };
     let mut run = Run::default();
-    assert_eq!(run.send(3, 3000, skewed), Verdict::Calm);
+    assert_eq!(run.send(3, 3000, skewed), Verdict::NotHot);
     let verdict = run.send(1, 3000, skewed);
     let is_near = |at| (key(170)..key(230)).contains(at);
     assert!(matches!(&verdict, Verdict::SplitAt(at) if is_near(at)), "{verdict:?}");
     assert_eq!(run.meter.hot_keys(&Thresholds::default()), []);
     run.meter.halve();
-    assert_eq!(run.send(3, 3000, skewed), Verdict::Calm);
+    assert_eq!(run.send(3, 3000, skewed), Verdict::NotHot);
 }
 
 #[test]
 fn low_load_a_fair_share_or_a_burst_causes_no_split() {
     let even = |n| n % 1000;
-    assert_eq!(Run::default().send(8, 2400, even), Verdict::Calm);
-    assert_eq!(Run { others: 4, ..Run::default() }.send(8, 3000, even), Verdict::Calm);
+    assert_eq!(Run::default().send(8, 2400, even), Verdict::NotHot);
+    assert_eq!(Run { others: 4, ..Run::default() }.send(8, 3000, even), Verdict::NotHot);
     let mut burst = Run::default();
     burst.send(3, 30_000, even);
-    assert_eq!(burst.send(1, 1000, even), Verdict::Calm);
+    assert_eq!(burst.send(1, 1000, even), Verdict::NotHot);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_hot_key_is_reported_and_causes_no_split() {
 fn rates_approach_the_load_and_decay_without_it() {
     let mut run = Run::default();
     run.send(20, 100, |_| panic!("a range that is not busy samples nothing"));
-    let rate = run.meter.traffic().sent_by("eu", Kind::LED);
+    let rate = run.meter.traffic().sent_by("eu", Kind::LEADER_OPS);
     assert_eq!((rate.recent.round(), rate.mean.round()), (100.0, 63.0));
     run.send(200, 0, |n| n);
     assert!(run.meter.is_idle());
@@ -93,6 +93,6 @@ fn made_up_regions_take_bounded_memory() {
 #[test]
 fn load_splits_create_a_limited_number_of_small_ranges() {
     let thresholds = Thresholds::default();
-    assert!(thresholds.has_room(0, 95, 3) && !thresholds.has_room(0, 96, 3));
-    assert!(thresholds.has_room(64 << 20, 96, 3) && !thresholds.has_room(64 << 20, 1, 1));
+    assert!(thresholds.may_split(0, 95, 3) && !thresholds.may_split(0, 96, 3));
+    assert!(thresholds.may_split(64 << 20, 96, 3) && !thresholds.may_split(64 << 20, 1, 1));
 }

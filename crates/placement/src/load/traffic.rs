@@ -22,7 +22,7 @@ impl Kind {
     /// Every kind.
     pub const ALL: &[Self] = &[Self::LogWrite, Self::StrictRead, Self::LocalWrite, Self::LocalRead];
     /// The operations that need the leader.
-    pub const LED: &[Self] = &[Self::LogWrite, Self::StrictRead];
+    pub const LEADER_OPS: &[Self] = &[Self::LogWrite, Self::StrictRead];
     /// The operations that every replica applies.
     pub const WRITES: &[Self] = &[Self::LogWrite, Self::LocalWrite];
     /// The operations that another replica could serve instead.
@@ -102,9 +102,9 @@ impl Traffic {
     /// The region that sends at least 60 % of the operations that need the leader, by both averages, and at
     /// least one per second.
     pub fn dominant(&self) -> Option<&str> {
-        let all = self.total(Kind::LED);
+        let all = self.total(Kind::LEADER_OPS);
         self.regions().filter(|region| !region.is_empty()).find(|region| {
-            let own = self.sent_by(region, Kind::LED);
+            let own = self.sent_by(region, Kind::LEADER_OPS);
             own.steady() >= 1.0 && own.recent >= 0.6 * all.recent && own.mean >= 0.6 * all.mean
         })
     }

@@ -17,7 +17,7 @@ const KEYS_MIN: usize = 8;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// The range has not been hot for a whole window.
-    Calm,
+    NotHot,
     /// This key halves the load. It is the first key of the upper half, and never the first key of the range.
     SplitAt(Key),
     /// One key has at least half of the load, and a key cannot be split.
@@ -57,7 +57,7 @@ pub(super) fn of(periods: &[Period], thresholds: &Thresholds) -> Verdict {
         period.rate >= thresholds.hot && period.share > SHARE && period.keys.len() >= KEYS_MIN
     };
     if periods.len() < PERIODS || !periods.iter().all(is_hot) {
-        return Verdict::Calm;
+        return Verdict::NotHot;
     }
     let mut keys: Vec<&Key> = periods.iter().flat_map(|period| &period.keys).collect();
     keys.sort_unstable();

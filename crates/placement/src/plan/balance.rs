@@ -31,7 +31,7 @@ pub(super) fn spread(planner: &mut Planner<'_>) {
         let mut best: Option<(SpreadGain, ReplicaId, NodeId)> = None;
         // On a tie, move the replica on the most loaded node, and keep the preferred leader.
         let mut olds: Vec<_> =
-            range.record.at_rest.iter().filter(|old| planner.can_give(old.node)).collect();
+            range.record.current.iter().filter(|old| planner.can_give(old.node)).collect();
         olds.reverse();
         olds.sort_by(|a, b| planner.nodes[&b.node].load.total_cmp(&planner.nodes[&a.node].load));
         for old in olds {
@@ -173,7 +173,7 @@ fn best_replica(
     for id in &planner.nodes[&from].ranges {
         let range = &planner.cluster.ranges[id];
         let load = planner.load(range);
-        let leads = range.record.at_rest.voters.first().is_some_and(|first| first.node == from);
+        let leads = range.record.current.voters.first().is_some_and(|first| first.node == from);
         let left = ((gap - 2.0 * load).abs(), leads);
         let is_better = best.as_ref().is_none_or(|(least, ..)| left < *least);
         if gap > 1.5 * load
@@ -195,7 +195,7 @@ pub(super) fn may_move(
     to: NodeId,
 ) -> Option<Replicas> {
     let range = &planner.cluster.ranges[&id];
-    let old = range.record.at_rest.iter().find(|replica| replica.node == from)?;
+    let old = range.record.current.iter().find(|replica| replica.node == from)?;
     let is_fit = spread_gain(planner, range, old, to)? >= (0, 0)
         && planner.may_improve(id)
         && planner.can_take(to, range).is_ok();
@@ -213,7 +213,7 @@ fn spread_gain(
     old: ReplicaId,
     to: NodeId,
 ) -> Option<SpreadGain> {
-    let Replicas { voters, learners } = &range.record.at_rest;
+    let Replicas { voters, learners } = &range.record.current;
     let votes = voters.contains(&old);
     let may_change_region =
         votes && planner.cluster.keyspaces[&range.keyspace].voters == Policy::Spread;
@@ -237,7 +237,7 @@ fn spread_gain(
 
 /// Whether no two replicas with the same role share a region. This is a fast check for the common case.
 fn is_spread(planner: &Planner<'_>, range: &Range) -> bool {
-    let Replicas { voters, learners } = &range.record.at_rest;
+    let Replicas { voters, learners } = &range.record.current;
     [voters, learners].into_iter().all(|kind| {
         let regions: Vec<_> =
             kind.iter().map(|one| Some(planner.nodes.get(&one.node)?.region)).collect();

@@ -43,13 +43,13 @@ pub struct Node {
 pub enum Health {
     /// The node is reachable.
     #[default]
-    Answers,
+    Reachable,
     /// The node has been unreachable for longer than a restart takes. Nothing is moved to it.
-    Silent,
+    Unreachable,
     /// The node has been unreachable for so long that its replicas must be replaced.
     Dead,
     /// The node was dead and has just returned. Its replicas need no replacement.
-    Back,
+    Returned,
 }
 
 /// The placement requirements of a keyspace.
@@ -95,7 +95,7 @@ pub struct Range {
     /// Whether `traffic` may be far too low, because the range has just split off or a node has not reported.
     pub is_unmeasured: bool,
     /// Whether only required changes are allowed, because the range has just moved or is about to split.
-    pub rests: bool,
+    pub in_cooldown: bool,
 }
 
 impl Cluster {
@@ -113,11 +113,11 @@ impl Cluster {
             }
             Action::Cancel => {
                 let next = range.record.next.take().unwrap_or_default();
-                let old = &range.record.at_rest;
+                let old = &range.record.current;
                 let new = next.iter().filter(|new| old.iter().all(|old| old != *new));
                 range.record.leaving.extend(new);
             }
-            Action::Prefer(node) => range.record.at_rest = range.led_by(*node),
+            Action::Prefer(node) => range.record.current = range.led_by(*node),
         }
     }
 
@@ -131,11 +131,11 @@ impl Cluster {
                 range.record.leaving.clear();
                 continue;
             };
-            let is_new = |new: &ReplicaId| range.record.at_rest.iter().all(|old| old != *new);
+            let is_new = |new: &ReplicaId| range.record.current.iter().all(|old| old != *new);
             if !next.iter().filter(is_new).all(answers) {
                 continue;
             }
-            let (new, old) = (next.clone(), range.record.at_rest.clone());
+            let (new, old) = (next.clone(), range.record.current.clone());
             for (from, to, sign) in [(&old, &new, -1), (&new, &old, 1)] {
                 for moved in from.iter().filter(|replica| to.iter().all(|other| other != *replica))
                 {
@@ -146,27 +146,27 @@ impl Cluster {
                 }
             }
             range.record =
-                Desired { at_rest: new, log_only: range.record.log_only, ..Desired::default() };
+                Desired { current: new, log_only: range.record.log_only, ..Desired::default() };
         }
     }
 }
 
 impl Health {
     pub(super) fn answers(self) -> bool {
-        matches!(self, Self::Answers | Self::Back)
+        matches!(self, Self::Reachable | Self::Returned)
     }
 }
 
 impl Range {
     /// The target replicas of the change in progress, or else the current replicas.
     pub(super) fn target(&self) -> &Replicas {
-        self.record.next.as_ref().unwrap_or(&self.record.at_rest)
+        self.record.next.as_ref().unwrap_or(&self.record.current)
     }
 
     /// The current replicas with `old` replaced by `new`. The new replica comes last, so that an existing
     /// voter leads.
     pub(super) fn with_moved(&self, old: ReplicaId, new: ReplicaId) -> Replicas {
-        let mut next = self.record.at_rest.clone();
+        let mut next = self.record.current.clone();
         for kind in [&mut next.voters, &mut next.learners] {
             if let Some(at) = kind.iter().position(|replica| *replica == old) {
                 kind.remove(at);
@@ -179,7 +179,7 @@ impl Range {
     /// The current replicas with the one on `old` replaced by one on `new`. The new replica takes the same
     /// position, so it leads if the old one did.
     pub(super) fn with_replaced(&self, old: NodeId, new: NodeId) -> Replicas {
-        let mut next = self.record.at_rest.clone();
+        let mut next = self.record.current.clone();
         let all = next.voters.iter_mut().chain(&mut next.learners);
         all.filter(|replica| replica.node == old).for_each(|replica| *replica = self.new_on(new));
         next
@@ -187,14 +187,14 @@ impl Range {
 
     /// The current replicas with `node` as the preferred leader.
     pub(super) fn led_by(&self, node: NodeId) -> Replicas {
-        let mut next = self.record.at_rest.clone();
+        let mut next = self.record.current.clone();
         next.voters.sort_by_key(|voter| voter.node != node);
         next
     }
 
     /// The node of the preferred leader.
     pub(super) fn leader(&self) -> Option<NodeId> {
-        self.record.at_rest.voters.first().map(|leader| leader.node)
+        self.record.current.voters.first().map(|leader| leader.node)
     }
 
     pub(super) fn new_on(&self, node: NodeId) -> ReplicaId {

@@ -48,7 +48,7 @@ fn reasons(cluster: &Cluster, range: &Range) -> Vec<String> {
         (_, _, None) => "Any voter may lead: leaders are balanced by load and by count.".into(),
     };
     let mut reasons = vec![voters, leader];
-    for node in range.record.at_rest.learners.iter().map(|learner| learner.node) {
+    for node in range.record.current.learners.iter().map(|learner| learner.node) {
         let Some(region) = cluster.nodes.get(&node).map(|node| &node.region) else { continue };
         if keyspace.learners.iter().any(|(demanded, _)| demanded == region) {
             reasons.push(format!("{node} is a learner that the keyspace places in {region}."));
@@ -58,7 +58,7 @@ fn reasons(cluster: &Cluster, range: &Range) -> Vec<String> {
     }
     if range.record.next.is_some() || !range.record.leaving.is_empty() {
         reasons.push("The range's replicas are changing: see `latitude admin moves`.".into());
-    } else if range.rests {
+    } else if range.in_cooldown {
         reasons.push(
             "The range stays in place for now: it has just moved, or is about to split.".into(),
         );
@@ -79,7 +79,7 @@ fn proposed(proposal: &Proposal) -> String {
 }
 
 fn advice(cluster: &Cluster, range: &Range, name: &str) -> Vec<String> {
-    let (keyspace, at_rest) = (&cluster.keyspaces[&range.keyspace], &range.record.at_rest);
+    let (keyspace, at_rest) = (&cluster.keyspaces[&range.keyspace], &range.record.current);
     let set = |flag: &str| format!("`latitude admin keyspace set {name} {flag}`");
     let has_node = |region: &str| cluster.nodes.values().any(|node| node.region == region);
     let mut advice = Vec::new();
@@ -90,10 +90,11 @@ fn advice(cluster: &Cluster, range: &Range, name: &str) -> Vec<String> {
             ));
         }
     }
-    let leads_in = |region: &str| range.leader().is_some_and(|node| cluster.is_in(node, region));
-    if let Some(region) = range.traffic.dominant().filter(|region| !leads_in(region)) {
-        let share =
-            range.traffic.sent_by(region, Kind::LED).mean / range.traffic.total(Kind::LED).mean;
+    let leader_region =
+        |region: &str| range.leader().is_some_and(|node| cluster.is_in(node, region));
+    if let Some(region) = range.traffic.dominant().filter(|region| !leader_region(region)) {
+        let share = range.traffic.sent_by(region, Kind::LEADER_OPS).mean
+            / range.traffic.total(Kind::LEADER_OPS).mean;
         let fact =
             format!("{region} sends {:.0} % of the operations that need the leader", share * 100.0);
         if !has_node(region) {

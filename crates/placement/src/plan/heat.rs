@@ -45,7 +45,7 @@ pub(super) fn propose(planner: &mut Planner<'_>) {
 }
 
 fn cooler_leader(planner: &Planner<'_>, range: &Range) -> Option<(NodeId, f64)> {
-    let (from, moved) = (range.leader()?, range.traffic.total(Kind::LED).steady());
+    let (from, moved) = (range.leader()?, range.traffic.total(Kind::LEADER_OPS).steady());
     let gains = lead::candidates(planner.cluster, range)
         .filter_map(|to| Some((to, gain(planner, from, to, moved)?)));
     gains.min_by(|(a, _), (b, _)| planner.nodes[a].heat.total_cmp(&planner.nodes[b].heat))
@@ -53,7 +53,7 @@ fn cooler_leader(planner: &Planner<'_>, range: &Range) -> Option<(NodeId, f64)> 
 
 /// Finds a move of a replica to a cooler node. The replica stays in its region, near its clients.
 fn cooler_replica(planner: &Planner<'_>, id: RangeId, range: &Range) -> Option<(Replicas, f64)> {
-    let sources = shares(planner.cluster, range, &range.record.at_rest).into_iter();
+    let sources = shares(planner.cluster, range, &range.record.current).into_iter();
     let moves = sources.filter(|(from, _)| planner.can_give(*from)).filter_map(|(from, moved)| {
         let mut targets = planner.nodes_in(&planner.nodes[&from].node.region);
         targets.sort_by(|a, b| {
@@ -80,7 +80,7 @@ fn gain(planner: &Planner<'_>, from: NodeId, to: NodeId, moved: f64) -> Option<f
 /// Whether changing the replicas to `next` would make the heat of the nodes less even.
 pub(super) fn worsens_balance(planner: &Planner<'_>, range: &Range, next: &Replicas) -> bool {
     let mut changes: BTreeMap<_, _> = shares(planner.cluster, range, next).into_iter().collect();
-    for (node, heat) in shares(planner.cluster, range, &range.record.at_rest) {
+    for (node, heat) in shares(planner.cluster, range, &range.record.current) {
         *changes.entry(node).or_default() -= heat;
     }
     let heat = |node| planner.nodes.get(node).map_or(0.0, |stats| stats.heat);
@@ -98,7 +98,7 @@ pub(super) fn shares(cluster: &Cluster, range: &Range, replicas: &Replicas) -> V
     let writes = traffic.total(Kind::WRITES).steady();
     let mut shares: Vec<_> = replicas.iter().map(|replica| (replica.node, writes)).collect();
     if let Some((_, leader)) = shares.first_mut() {
-        *leader += traffic.total(Kind::LED).steady();
+        *leader += traffic.total(Kind::LEADER_OPS).steady();
     }
     for region in traffic.regions() {
         let is_remote = !readers::has_replica_in(cluster, replicas, region);

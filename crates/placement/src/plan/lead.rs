@@ -46,12 +46,12 @@ pub(super) fn region<'a>(cluster: &'a Cluster, range: &'a Range) -> Option<&'a s
     match &keyspace.prefer {
         Some(Prefer::Region(region)) => Some(region),
         Some(Prefer::FollowLoad)
-            if range.is_unmeasured || range.traffic.total(Kind::LED).peak() >= IN_USE =>
+            if range.is_unmeasured || range.traffic.total(Kind::LEADER_OPS).peak() >= IN_USE =>
         {
             let present = || Some(cluster.nodes.get(&range.leader()?)?.region.as_str());
             range.traffic.dominant().filter(|_| !range.is_unmeasured).or_else(present)
         }
-        _ => keyspace.voters.leads_in(),
+        _ => keyspace.voters.leader_region(),
     }
 }
 
@@ -61,12 +61,12 @@ pub(super) fn candidates<'a>(
     range: &'a Range,
 ) -> impl Iterator<Item = NodeId> + Clone + 'a {
     let region = region(cluster, range).filter(|region| votes_in(cluster, range, region));
-    let voters = range.record.at_rest.voters.iter().map(|voter| voter.node);
+    let voters = range.record.current.voters.iter().map(|voter| voter.node);
     voters.filter(move |node| region.is_none_or(|region| cluster.is_in(*node, region)))
 }
 
 pub(super) fn votes_in(cluster: &Cluster, range: &Range, region: &str) -> bool {
-    range.record.at_rest.voters.iter().any(|voter| cluster.is_in(voter.node, region))
+    range.record.current.voters.iter().any(|voter| cluster.is_in(voter.node, region))
 }
 
 fn better_leader(planner: &Planner<'_>, range: &Range) -> Option<(NodeId, f64)> {
@@ -91,7 +91,7 @@ fn voter_for_region(planner: &Planner<'_>, range: &Range) -> Option<Replicas> {
     let keyspace = &cluster.keyspaces[&range.keyspace];
     let is_worthwhile =
         keyspace.prefer != Some(Prefer::FollowLoad) || heat::is_busy(cluster, range);
-    let mut next = range.record.at_rest.clone();
+    let mut next = range.record.current.clone();
     let old = next.voters.pop()?;
     if keyspace.voters != Policy::Spread || !is_worthwhile || !planner.can_give(old.node) {
         return None;

@@ -91,15 +91,15 @@ impl<'a> Planner<'a> {
         };
         for (id, range) in &cluster.ranges {
             let load = planner.load(range);
-            for replica in range.record.at_rest.iter() {
+            for replica in range.record.current.iter() {
                 if let Some(node) = planner.nodes.get_mut(&replica.node) {
                     node.load += load;
                     node.ranges.insert(*id);
                 }
             }
-            planner.count(range, &range.record.at_rest, 1);
+            planner.count(range, &range.record.current, 1);
             if let Some(next) = &range.record.next {
-                planner.shift(*id, &range.record.at_rest, next);
+                planner.shift(*id, &range.record.current, next);
             }
         }
         planner
@@ -151,7 +151,7 @@ impl<'a> Planner<'a> {
 
     pub(super) fn begin(&mut self, id: RangeId, next: Replicas, reason: Reason, gain: f64) {
         let range = &self.cluster.ranges[&id];
-        let before = &range.record.at_rest;
+        let before = &range.record.current;
         let only_in = |one: &Replicas, other: &Replicas| {
             one.iter().find(|replica| other.iter().all(|kept| kept != *replica))
         };
@@ -176,7 +176,7 @@ impl<'a> Planner<'a> {
 
     pub(super) fn prefer(&mut self, id: RangeId, node: NodeId, reason: Reason, gain: f64) {
         let range = &self.cluster.ranges[&id];
-        self.count(range, &range.record.at_rest, -1);
+        self.count(range, &range.record.current, -1);
         self.count(range, &range.led_by(node), 1);
         self.busy.insert(id);
         self.propose(id, reason, Action::Prefer(node), gain);
@@ -248,7 +248,7 @@ impl<'a> Planner<'a> {
     pub(super) fn can_take(&self, id: NodeId, range: &Range) -> Result<(), Rejection> {
         let stats = &self.nodes[&id];
         let is_there = |replica: &ReplicaId| replica.node == id;
-        let at_rest = range.record.at_rest.iter().find(is_there);
+        let at_rest = range.record.current.iter().find(is_there);
         let size = stats.node.disk_size;
         let is_full = match at_rest {
             // A rebuild needs room only for the snapshot, which is stored twice while it is installed.
@@ -277,11 +277,11 @@ impl<'a> Planner<'a> {
     pub(super) fn may_improve(&self, id: RangeId) -> bool {
         let range = &self.cluster.ranges[&id];
         let record = &range.record;
-        !range.rests
+        !range.in_cooldown
             && !self.is_busy(id)
             && record.leaving.iter().all(|replica| self.answers(*replica))
-            && record.at_rest.iter().all(|replica| self.is_healthy(range, replica))
-            && record.at_rest.iter().all(|replica| self.answers(replica))
+            && record.current.iter().all(|replica| self.is_healthy(range, replica))
+            && record.current.iter().all(|replica| self.answers(replica))
     }
 
     /// Whether a replica is healthy, meaning that it needs no replacement.

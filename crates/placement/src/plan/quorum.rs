@@ -20,7 +20,7 @@ pub fn meta_lacks_quorum(cluster: &Cluster) -> bool {
 /// Whether a range has lost its quorum. During a change, the log may have the old or the new voters, so both
 /// sets must lack a majority.
 fn is_lost(cluster: &Cluster, range: &Range) -> bool {
-    [&range.record.at_rest.voters, &range.target().voters].into_iter().all(|voters| {
+    [&range.record.current.voters, &range.target().voters].into_iter().all(|voters| {
         voters.iter().filter(|voter| can_vote(cluster, range, **voter)).count() * 2 <= voters.len()
     })
 }
@@ -31,7 +31,7 @@ pub(super) fn explain_lost_quorum(cluster: &Cluster, range: &Range) -> Option<St
         return None;
     }
     let (mut missing, mut unreachable) = (Vec::new(), Vec::new());
-    for voter in range.record.at_rest.voters.iter().filter(|one| !can_vote(cluster, range, **one)) {
+    for voter in range.record.current.voters.iter().filter(|one| !can_vote(cluster, range, **one)) {
         let node = voter.node;
         if !cluster.nodes.contains_key(&node) {
             missing.push(format!("{node} has left"));

@@ -18,7 +18,7 @@ pub(super) fn propose(planner: &mut Planner<'_>) {
                 && planner.may_improve(*id)
                 && let Some(to) = least_loaded(planner, range, &planner.nodes_in(region))
             {
-                let mut next = range.record.at_rest.clone();
+                let mut next = range.record.current.clone();
                 next.learners.push(range.new_on(to));
                 planner.begin(*id, next, Reason::Readers, reads);
             }
@@ -37,7 +37,7 @@ pub(super) fn remote_regions<'a>(
         let reads = traffic.sent_by(region, Kind::LOCAL_READS).steady();
         let is_worthwhile =
             reads >= cluster.thresholds.busy() && reads > traffic.total(Kind::WRITES).peak();
-        (is_worthwhile && !has_replica_in(cluster, &range.record.at_rest, region))
+        (is_worthwhile && !has_replica_in(cluster, &range.record.current, region))
             .then_some((region, reads))
     })
 }

@@ -26,11 +26,11 @@ pub(super) fn propose(planner: &mut Planner<'_>) {
         planner.block(*id, Reason::Repair, why);
     }
     let is_healthy =
-        |range: &Range| range.record.at_rest.iter().all(|r| planner.is_healthy(range, r));
+        |range: &Range| range.record.current.iter().all(|r| planner.is_healthy(range, r));
     let (healthy, mut degraded): (Vec<_>, Vec<_>) =
         available.into_iter().partition(|(_, range)| is_healthy(range));
     degraded.sort_by_key(|(_, range)| {
-        Requirements { planner, range }.lost_voters(&range.record.at_rest) == 0
+        Requirements { planner, range }.lost_voters(&range.record.current) == 0
     });
     for (id, range) in degraded {
         propose_for(planner, *id, range, Reason::Repair);
@@ -41,8 +41,8 @@ pub(super) fn propose(planner: &mut Planner<'_>) {
         if keyspace.voters == Policy::Spread
             && keyspace.learners.iter().next().is_none()
             && record.next.is_none()
-            && record.at_rest.learners.is_empty()
-            && record.at_rest.voters.len() == (Requirements { planner, range }).spread_voter_count()
+            && record.current.learners.is_empty()
+            && record.current.voters.len() == (Requirements { planner, range }).spread_voter_count()
         {
             continue;
         }
@@ -65,17 +65,17 @@ fn propose_for(planner: &mut Planner<'_>, id: RangeId, range: &Range, reason: Re
     };
     let step = wanted.as_ref().ok().map(|wanted| requirements.first_step(wanted));
     // Replacing one replica may be possible even if the step towards the desired replicas is not.
-    let is_urgent = blocked.is_some() || requirements.lost_voters(&range.record.at_rest) > 0;
+    let is_urgent = blocked.is_some() || requirements.lost_voters(&range.record.current) > 0;
     let replacement = is_urgent.then(|| requirements.replace_one()).flatten();
     let next = step.into_iter().chain(replacement).min_by_key(|next| {
         (requirements.lacks_quorum(next).is_some(), requirements.lost_voters(next))
     });
     let is_last = blocked.is_some() || next.as_ref() == wanted.as_ref().ok();
     let is_waiting = next.is_none() && blocked.is_none();
-    let next = next.filter(|next| *next != range.record.at_rest);
+    let next = next.filter(|next| *next != range.record.current);
     let quorum_error = next.as_ref().and_then(|next| requirements.lacks_quorum(next));
     let can_give = next.iter().flat_map(|next| {
-        range.record.at_rest.iter().filter(|old| next.iter().all(|new| new != *old))
+        range.record.current.iter().filter(|old| next.iter().all(|new| new != *old))
     });
     let has_capacity =
         planner.has_capacity() && can_give.into_iter().all(|old| planner.can_give(old.node));
@@ -110,11 +110,11 @@ impl Requirements<'_> {
     /// Whether to cancel the change in progress: its new replica is unreachable or damaged, the replaced node
     /// has returned, or the change cannot finish because another replica is lost.
     fn should_cancel(&self) -> bool {
-        let (old, new) = (&self.range.record.at_rest, self.range.target());
+        let (old, new) = (&self.range.record.current, self.range.target());
         let is_in = |replicas: &Replicas, one: ReplicaId| replicas.iter().any(|other| other == one);
         let has_returned = |replica: ReplicaId| {
             let node = self.planner.cluster.nodes.get(&replica.node);
-            node.is_some_and(|node| node.health == Health::Back)
+            node.is_some_and(|node| node.health == Health::Returned)
                 && self.planner.is_healthy(self.range, replica)
         };
         let joining = new.iter().find(|replica| !is_in(old, *replica));
@@ -137,7 +137,7 @@ impl Requirements<'_> {
     /// have the next generation.
     fn replicas(&self) -> Result<Replicas, Shortage> {
         let keyspace = &self.planner.cluster.keyspaces[&self.range.keyspace];
-        let Replicas { voters, learners } = &self.range.record.at_rest;
+        let Replicas { voters, learners } = &self.range.record.current;
         let mut next = Replicas::default();
         match &keyspace.voters {
             Policy::Spread => {
@@ -177,7 +177,7 @@ impl Requirements<'_> {
     /// The number of voters under the `spread` policy. A cluster of fewer than three nodes starts with one. A
     /// cluster that shrinks below three nodes keeps the number that it had, up to three.
     fn spread_voter_count(&self) -> usize {
-        let now = self.range.record.at_rest.voters.len();
+        let now = self.range.record.current.voters.len();
         if self.planner.staying < REPLICAS_DEFAULT {
             now.clamp(1, REPLICAS_DEFAULT)
         } else if self.planner.cluster.keyspaces[&self.range.keyspace].is_meta {
@@ -249,8 +249,8 @@ impl Requirements<'_> {
         if candidates.is_empty() {
             return Err(Shortage::Nodes(explain(region, &rejections)));
         }
-        let is_other = |id| self.range.record.at_rest.iter().all(|old| old.node != id);
-        if !self.range.record.at_rest.iter().all(|replica| self.exists(replica)) {
+        let is_other = |id| self.range.record.current.iter().all(|old| old.node != id);
+        if !self.range.record.current.iter().all(|replica| self.exists(replica)) {
             candidates.retain(|(id, is_free)| *is_free || !is_other(*id));
         }
         let best = candidates.into_iter().min_by(|(a, _), (b, _)| {
@@ -282,7 +282,7 @@ impl Requirements<'_> {
     /// one. If none departs, it first joins as a learner, so that the number of voters never becomes even on
     /// the way.
     fn first_step(&self, wanted: &Replicas) -> Replicas {
-        let at_rest = &self.range.record.at_rest;
+        let at_rest = &self.range.record.current;
         let is_new = |one: &ReplicaId| at_rest.iter().all(|old| old != *one);
         let mut new: Vec<_> = wanted.iter().filter(is_new).collect();
         // Voters first, and among them one that rebuilds a damaged replica in place.
@@ -309,7 +309,7 @@ impl Requirements<'_> {
 
     /// Replaces the most urgent replica for which a node is available now.
     fn replace_one(&self) -> Option<Replicas> {
-        let at_rest = &self.range.record.at_rest;
+        let at_rest = &self.range.record.current;
         let mut unsound: Vec<_> =
             at_rest.iter().filter(|old| !self.planner.is_healthy(self.range, *old)).collect();
         unsound.sort_by_key(|old| (!at_rest.voters.contains(old), self.urgency(*old)));
@@ -324,7 +324,7 @@ impl Requirements<'_> {
     /// The regions in which a replica may be replaced. `None` means any region.
     fn regions_to_replace(&self, old: ReplicaId) -> Vec<Option<&str>> {
         let keyspace = &self.planner.cluster.keyspaces[&self.range.keyspace];
-        let at_rest = &self.range.record.at_rest;
+        let at_rest = &self.range.record.current;
         let (demanded, present) = match (&keyspace.voters, at_rest.voters.contains(&old)) {
             (Policy::Spread, true) => return vec![None],
             (Policy::PerRegion(regions), true) => (regions, &at_rest.voters),
@@ -344,7 +344,7 @@ impl Requirements<'_> {
     /// Explains why the voters cannot change to `next` now. Returns `None` if they can.
     fn lacks_quorum(&self, next: &Replicas) -> Option<String> {
         let answers = |replica| quorum::can_vote(self.planner.cluster, self.range, replica);
-        let old = &self.range.record.at_rest.voters;
+        let old = &self.range.record.current.voters;
         if keeps_quorum(&set(old), &set(&next.voters), answers) {
             return None;
         }

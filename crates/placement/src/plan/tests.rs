@@ -34,7 +34,7 @@ impl Cluster {
             let at_rest = Replicas { voters, learners: Vec::new() };
             let range = Range {
                 keyspace: KEYSPACE,
-                record: Desired { at_rest, ..Desired::default() },
+                record: Desired { current: at_rest, ..Desired::default() },
                 next_generation: Generation(2),
                 ..Range::default()
             };
@@ -116,11 +116,11 @@ fn the_meta_range_has_five_replicas_where_there_are_five_nodes() {
 fn replicas_on_lost_nodes_are_replaced_but_not_on_briefly_unreachable_ones() {
     let mut cluster =
         nodes(&[(1, "eu"), (2, "eu"), (3, "eu"), (4, "eu")]).with_ranges(1, &[3, 1, 2]);
-    cluster.node(3).health = Health::Silent;
+    cluster.node(3).health = Health::Unreachable;
     assert_eq!(cluster.plan(), [""; 0]);
     cluster.node(3).health = Health::Dead;
     assert_eq!(cluster.plan(), ["r1 repair 1 2 4"]);
-    cluster.node(3).health = Health::Answers;
+    cluster.node(3).health = Health::Reachable;
     cluster.node(3).is_leaving = true;
     assert_eq!(cluster.plan(), ["r1 repair 1 2 4"]);
     cluster.node(3).is_leaving = false;
@@ -142,12 +142,12 @@ fn a_change_is_cancelled_if_its_target_is_unreachable_or_the_lost_node_returns()
     let first = plan(&cluster, &Limits::default());
     cluster.apply(&first.next[0]);
     assert_eq!(cluster.plan(), [""; 0], "the change is in progress");
-    cluster.node(3).health = Health::Back;
+    cluster.node(3).health = Health::Returned;
     assert_eq!(cluster.plan(), ["r1 repair cancel"]);
     cluster.node(3).health = Health::Dead;
-    cluster.node(4).health = Health::Silent;
+    cluster.node(4).health = Health::Unreachable;
     assert_eq!(cluster.plan(), ["r1 repair cancel"]);
-    (cluster.node(3).health, cluster.node(4).health) = (Health::Answers, Health::Answers);
+    (cluster.node(3).health, cluster.node(4).health) = (Health::Reachable, Health::Reachable);
     assert_eq!(cluster.plan(), [""; 0]);
     // If n2 is lost, 1 2 3 cannot become 1 2 4, and n2 must be replaced first.
     cluster.node(2).health = Health::Dead;
@@ -165,8 +165,8 @@ fn a_blocked_change_explains_its_obstacle() {
     // The blocked region does not delay a repair in another region.
     cluster.node(4).is_leaving = true;
     assert_eq!(cluster.plan(), ["r1 repair 1 2 3 5 6", ap]);
-    cluster.node(5).health = Health::Silent;
-    cluster.node(2).health = Health::Silent;
+    cluster.node(5).health = Health::Unreachable;
+    cluster.node(2).health = Health::Unreachable;
     let quorum =
         "r1 repair its voters cannot change safely while these nodes are unreachable: n2, n5";
     assert_eq!(cluster.plan(), [quorum]);
@@ -222,7 +222,7 @@ fn load_moves_only_if_the_gap_is_wide() {
     assert_eq!(hot.plan(), [""; 0]);
     // A range that has just changed, or has an unreachable node, is not moved for balance.
     let mut resting = three().with_ranges(3, &[1]);
-    (2..=4).for_each(|id| resting.range(id).rests = true);
+    (2..=4).for_each(|id| resting.range(id).in_cooldown = true);
     assert_eq!(resting.plan(), [""; 0]);
 }
 

@@ -45,7 +45,7 @@ impl Range {
         let replica = |node| ReplicaId { node: NodeId(node), generation: Generation(1) };
         let voters: Vec<_> = (1..=voters).map(replica).collect();
         let record = Desired {
-            at_rest: Replicas { voters: voters.clone(), learners: Vec::new() },
+            current: Replicas { voters: voters.clone(), learners: Vec::new() },
             log_only,
             ..Desired::default()
         };
@@ -66,7 +66,7 @@ impl Range {
         self.generation += 1;
         let new =
             |node: u32| ReplicaId { node: NodeId(node), generation: Generation(self.generation) };
-        let at_rest = &self.record.at_rest;
+        let at_rest = &self.record.current;
         let replica = |node: &u32| {
             let old = at_rest.iter().find(|old| old.node.0 == *node && renewed != Some(*node));
             old.unwrap_or(new(*node))
@@ -85,7 +85,7 @@ impl Range {
     }
 
     fn is_current(&self, replica: ReplicaId) -> bool {
-        self.record.at_rest.iter().any(|other| other == replica)
+        self.record.current.iter().any(|other| other == replica)
     }
 
     /// Removes a node permanently, unless the range would lose its quorum.
@@ -186,8 +186,8 @@ impl Range {
         let known = named.chain(self.stored.keys().copied()).chain(self.members());
         let peer = |replica| {
             let peer = Peer {
-                answers: self.is_up(replica),
-                exists: self.stored.contains_key(&replica),
+                is_reachable: self.is_up(replica),
+                has_data: self.stored.contains_key(&replica),
                 is_caught_up: self.stored.get(&replica) == Some(&self.last),
                 may_lead: true,
                 applied: self.reported.get(&replica).copied().unwrap_or(0),
@@ -199,7 +199,7 @@ impl Range {
             leader,
             voters: self.voters.clone(),
             learners: self.learners.clone(),
-            at: self.at,
+            config_index: self.at,
             synced: self.reported.get(&leader).copied().unwrap_or(0),
             peers: known.filter(|other| *other != leader).map(peer).collect(),
             origins: self.origins.clone(),
@@ -249,7 +249,7 @@ impl Range {
                     self.stored.insert(*to, self.last);
                 }
             }
-            Step::Ask { members, .. } => {
+            Step::ConfirmApplied { members, .. } => {
                 let answer = members.iter().filter(|member| self.is_up(**member));
                 let answers: Vec<_> = answer
                     .filter_map(|member| Some((*member, *self.stored.get(member)?)))
@@ -270,7 +270,7 @@ impl Range {
         let next = self.record.next.take().expect("a change is in progress");
         assert_eq!(self.voters, [set(&next.voters)]);
         assert!(self.learners.is_superset(&set(&next.learners)));
-        let before = std::mem::replace(&mut self.record.at_rest, next);
+        let before = std::mem::replace(&mut self.record.current, next);
         let old: Vec<_> = before.iter().filter(|old| !self.is_current(*old)).collect();
         self.record.leaving.extend(old);
         self.read_record();
@@ -294,7 +294,7 @@ impl Range {
         let serves = |replica: ReplicaId| self.origins.contains_key(&replica.node);
         let is_gone = self.gone.contains(&node);
         assert!(
-            is_gone || self.seen.at_rest.iter().all(serves),
+            is_gone || self.seen.current.iter().all(serves),
             "clients of {node} would have no nearby origin"
         );
         let at = self.append();

@@ -48,7 +48,7 @@ impl World {
             let at_rest = Replicas { voters: voters.into(), learners: Vec::new() };
             let range = Range {
                 keyspace: KEYSPACE,
-                record: Desired { at_rest, ..Desired::default() },
+                record: Desired { current: at_rest, ..Desired::default() },
                 next_generation: Generation(2),
                 bytes: (256 + world.below(256)) << 20,
                 ..Range::default()
@@ -111,7 +111,7 @@ impl World {
     pub(crate) fn replicas(&self) -> BTreeMap<NodeId, usize> {
         let live = self.cluster.nodes.iter().filter(|(_, node)| node.health != Health::Dead);
         let mut held: BTreeMap<_, _> = live.map(|(id, _)| (*id, 0)).collect();
-        for voter in self.cluster.ranges.values().flat_map(|range| &range.record.at_rest.voters) {
+        for voter in self.cluster.ranges.values().flat_map(|range| &range.record.current.voters) {
             held.entry(voter.node).and_modify(|held| *held += 1);
         }
         held
@@ -142,5 +142,5 @@ impl World {
 }
 
 fn leader(range: &Range) -> NodeId {
-    range.record.at_rest.voters[0].node
+    range.record.current.voters[0].node
 }

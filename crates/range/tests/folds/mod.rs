@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_range::{
-    Body, Carried, Content, Delta, Entry, FoldCursor, Op, Operation, Overlay, RangeMeta, Refusal,
-    ScanRequest, Segment, ValueRow, ValueType, Write,
+    Body, Content, Delta, Entry, FoldCursor, Op, Operation, Overlay, RangeMeta, Refusal,
+    ScanRequest, Segment, SegmentDelta, ValueRow, ValueType, Write,
 };
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
@@ -27,12 +27,12 @@ fn ms(ms: u64) -> Timestamp {
     Timestamp::from_ms(ms)
 }
 
-fn stamp(at: u64) -> CommitTimestamp {
+fn commit_ts(at: u64) -> CommitTimestamp {
     CommitTimestamp { time: ms(at), node: NodeId(1) }
 }
 
 fn entry(at: u64, body: Body) -> Entry {
-    Entry { stamp: stamp(at), range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body }
+    Entry { commit_ts: commit_ts(at), range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body }
 }
 
 fn fold(at: u64, segments: Vec<Segment>) -> Entry {
@@ -43,20 +43,20 @@ fn id(kind: OperationKind, birth: u64, sequence: u64) -> OperationId {
     OperationId { birth: ms(birth), client: ClientId([1; 16]), sequence, kind }
 }
 
-fn delta(origin: u32, position: u64, birth: u64, name: &str, op: Op) -> Delta {
+fn delta(origin: u32, origin_ts: u64, birth: u64, name: &str, op: Op) -> Delta {
     Delta {
         origin: NodeId(origin),
-        position: ms(position),
+        origin_ts: ms(origin_ts),
         range: RANGE,
-        admitted: stamp(2),
+        admitted: commit_ts(2),
         keyspace: KEYSPACE,
         key: key(name),
         op,
-        id: id(OperationKind::Local, birth, position),
+        id: id(OperationKind::Local, birth, origin_ts),
         level: Level::Causal,
-        named: vec![],
+        removed_ids: vec![],
         extensions: vec![],
-        past: Dependencies::default(),
+        deps: Dependencies::default(),
     }
 }
 
@@ -66,29 +66,29 @@ fn put(value: u64) -> Op {
 
 fn segment(origin: u32, from: u64, to: u64, deltas: &[Delta]) -> Segment {
     let within = |delta: &&Delta| {
-        delta.origin == NodeId(origin) && delta.position > ms(from) && delta.position <= ms(to)
+        delta.origin == NodeId(origin) && delta.origin_ts > ms(from) && delta.origin_ts <= ms(to)
     };
     Segment {
         origin: NodeId(origin),
         from: ms(from),
         to: ms(to),
         span: KeySpan::all(),
-        deltas: deltas.iter().filter(within).map(|d| Carried::Whole(d.encode())).collect(),
+        deltas: deltas.iter().filter(within).map(|d| SegmentDelta::Whole(d.encode())).collect(),
     }
 }
 
-fn log_write(need: &[(u32, u64)], sequence: u64, birth: u64, op: Op) -> Operation {
-    let mut positions = OriginTimestamps::default();
-    need.iter().for_each(|(node, at)| positions.raise(NodeId(*node), ms(*at)));
+fn log_write(must_fold: &[(u32, u64)], sequence: u64, birth: u64, op: Op) -> Operation {
+    let mut origin_timestamps = OriginTimestamps::default();
+    must_fold.iter().for_each(|(node, at)| origin_timestamps.advance(NodeId(*node), ms(*at)));
     Operation {
         id: id(OperationKind::Log, birth, sequence),
         answered_below: 1,
         level: Level::Strict,
         key: key("a"),
         op,
-        named: vec![],
-        need: positions,
-        past: Dependencies::default(),
+        removed_ids: vec![],
+        must_fold: origin_timestamps,
+        deps: Dependencies::default(),
         extensions: vec![],
     }
 }
@@ -130,9 +130,9 @@ proptest! {
     ) {
         let names = ["a", "b"];
         let deltas: Vec<_> = births.iter().enumerate().map(|(i, (origin, before, name, deletes))| {
-            let position = 10 + i as u64;
-            let op = if *deletes { Op::Delete } else { put(position) };
-            delta(*origin, position, position - before.min(&(position - 1)), names[*name], op)
+            let origin_ts = 10 + i as u64;
+            let op = if *deletes { Op::Delete } else { put(origin_ts) };
+            delta(*origin, origin_ts, origin_ts - before.min(&(origin_ts - 1)), names[*name], op)
         }).collect();
         let mut replica = replica();
         let mut f = BTreeMap::from([(1, 1), (2, 2)]);
@@ -148,7 +148,7 @@ proptest! {
         }
         for name in names {
             let winner = deltas.iter()
-                .filter(|d| d.position <= ms(f[&d.origin.0]) && d.key.as_bytes() == name.as_bytes())
+                .filter(|d| d.origin_ts <= ms(f[&d.origin.0]) && d.key.as_bytes() == name.as_bytes())
                 .max_by_key(|d| d.time());
             let row = row(&replica, name);
             prop_assert_eq!(row.as_ref().map(|row| row.version), winner.map(Delta::time));
@@ -172,11 +172,11 @@ proptest! {
         let names = ["a", "b", "c"];
         let mut deltas: Vec<Delta> = Vec::new();
         for (i, (origin, name, amount, retry)) in writes.iter().enumerate() {
-            let position = 10 + 2 * i as u64;
-            let op = if is_counter { Op::Add { amount: *amount } } else { put(position) };
-            let first = delta(*origin, position, position - 1, names[*name], op);
+            let origin_ts = 10 + 2 * i as u64;
+            let op = if is_counter { Op::Add { amount: *amount } } else { put(origin_ts) };
+            let first = delta(*origin, origin_ts, origin_ts - 1, names[*name], op);
             if *retry {
-                deltas.push(Delta { origin: NodeId(3 - origin), position: ms(position + 1), ..first.clone() });
+                deltas.push(Delta { origin: NodeId(3 - origin), origin_ts: ms(origin_ts + 1), ..first.clone() });
             }
             deltas.push(first);
         }
@@ -190,8 +190,8 @@ proptest! {
             overlay.insert(Arc::new(delta.clone()));
         }
         let seen = |replica: &Replica, overlay: &Overlay| -> Vec<_> {
-            let shown = overlay.shown(&KeySpan::all(), |_| ms(1_000));
-            let reader = replica.reader().unwrap().with_deltas(shown);
+            let visible = overlay.visible(&KeySpan::all(), |_| ms(1_000));
+            let reader = replica.reader().unwrap().with_deltas(visible);
             names.map(|name| reader.get(&key(name)).unwrap().map(|row| (row.version, row.content))).into()
         };
         let before = seen(&replica, &overlay);
@@ -246,8 +246,8 @@ proptest! {
             overlay.insert(Arc::new(delta(1, at, at - 1, name, put(2))));
         }
         let span = KeySpan::new(b"b", Some(b"h")).unwrap();
-        let shown = overlay.shown(&span, |_| ms(1_000));
-        let reader = replica.reader().unwrap().with_deltas(shown);
+        let visible = overlay.visible(&span, |_| ms(1_000));
+        let reader = replica.reader().unwrap().with_deltas(visible);
         let request = ScanRequest { span, reverse, limit: 100, bytes_max: 10_000, keys_only: false };
         let page = reader.scan(&request).unwrap();
         let found: Vec<_> = page.rows.iter().map(|row| String::from_utf8_lossy(&row.key).into_owned()).collect();
@@ -262,11 +262,11 @@ proptest! {
     /// A cursor over an overlay proposes each delta once per leadership, without a gap, in stretches that apply.
     #[test]
     fn a_cursor_folds_everything_once(
-        positions in prop::collection::btree_set(10u64..80, 0..40),
+        origin_timestamps in prop::collection::btree_set(10u64..80, 0..40),
         bytes_max in 1usize..2_000,
     ) {
         let deltas: Vec<_> =
-            positions.iter().map(|at| delta(1 + *at as u32 % 2, *at, *at - 1, "a", put(*at))).collect();
+            origin_timestamps.iter().map(|at| delta(1 + *at as u32 % 2, *at, *at - 1, "a", put(*at))).collect();
         let mut overlay = Overlay::default();
         for delta in &deltas {
             prop_assert!(overlay.insert(delta.clone().into()));
@@ -276,15 +276,15 @@ proptest! {
         let mut entries = 0;
         loop {
             let origins = replica.range().meta().origins.clone();
-            let need = OriginTimestamps::default();
+            let must_fold = OriginTimestamps::default();
             let watermarks = |_| Some(ms(90));
             let segments =
-                cursor.next(&origins, &KeySpan::all(), &overlay, watermarks, &need, bytes_max);
+                cursor.next(&origins, &KeySpan::all(), &overlay, watermarks, &must_fold, bytes_max);
             if segments.is_empty() {
                 break;
             }
             // Deltas in flight are not proposed again before they are applied.
-            let again = cursor.clone().next(&origins, &KeySpan::all(), &overlay, watermarks, &need, usize::MAX);
+            let again = cursor.clone().next(&origins, &KeySpan::all(), &overlay, watermarks, &must_fold, usize::MAX);
             let twice = again.iter().any(|next| segments.iter().any(|s| s.origin == next.origin && next.from < s.to));
             prop_assert!(!twice);
             replica.apply(&[fold(100 + entries, segments)]).unwrap();
@@ -305,9 +305,9 @@ fn p3_overlapping_folds_count_once_and_a_gap_folds_nothing() {
     let mut replica = replica();
     let first = [fold(200, vec![segment(1, 1, 150, &deltas)])];
     replica.apply(&first).unwrap();
-    let stamped = row(&replica, "a").unwrap().stamp;
+    let stamped = row(&replica, "a").unwrap().commit_ts;
     replica.apply(&[fold(201, vec![segment(1, 1, 160, &deltas)])]).unwrap();
-    assert_eq!(row(&replica, "a").unwrap().stamp, stamped, "folded once, by the first");
+    assert_eq!(row(&replica, "a").unwrap().commit_ts, stamped, "folded once, by the first");
     assert_eq!(folded(&replica)[&NodeId(1)], ms(160));
     replica.apply(&[fold(202, vec![segment(1, 170, 180, &deltas)])]).unwrap();
     assert_eq!(folded(&replica)[&NodeId(1)], ms(160), "(160, 170] would be lost");
@@ -345,8 +345,8 @@ fn a_local_write_born_before_a_log_write_loses_to_it_wherever_it_is_folded() {
     replica.apply(&[entry(150, body)]).unwrap();
     replica.apply(&[fold(200, vec![segment(1, 1, 120, &deltas)])]).unwrap();
     let kept = row(&replica, "a").unwrap();
-    assert_eq!(kept.version, WriteTime::of_log_write(stamp(150), 0));
-    assert_eq!(kept.stamp, stamp(200), "the row's dependencies changed");
+    assert_eq!(kept.version, WriteTime::of_log_write(commit_ts(150), 0));
+    assert_eq!(kept.commit_ts, commit_ts(200), "the row's dependencies changed");
     replica.apply(&[fold(201, vec![segment(2, 2, 170, &deltas)])]).unwrap();
     assert_eq!(row(&replica, "a").unwrap().version, deltas[1].time());
 }
@@ -386,9 +386,9 @@ fn a_fold_stays_small_and_takes_turns() {
     for at in 10..20 {
         overlay.insert(large(1, 2 * at));
         overlay.insert(large(2, 2 * at + 1));
-        let (need, watermarks) = (OriginTimestamps::default(), |_| Some(ms(90)));
+        let (must_fold, watermarks) = (OriginTimestamps::default(), |_| Some(ms(90)));
         let segments =
-            cursor.next(&origins, &KeySpan::all(), &overlay, watermarks, &need, 256 << 10);
+            cursor.next(&origins, &KeySpan::all(), &overlay, watermarks, &must_fold, 256 << 10);
         assert!(segments.iter().map(Segment::size).sum::<usize>() < 2 << 20);
         for segment in segments {
             *folded.get_mut(&segment.origin.0).unwrap() += segment.deltas.len();

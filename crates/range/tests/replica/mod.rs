@@ -43,12 +43,12 @@ impl Replica {
         let mut staged = Staged::new(&engine);
         Range::create(meta, &mut staged);
         let row = ValueRow {
-            stamp: CommitTimestamp::ZERO,
+            commit_ts: CommitTimestamp::ZERO,
             ordinal: 0,
             version: WriteTime::of_log_write(CommitTimestamp::ZERO, 0),
             content: Content::Plain(Bytes::from_static(b"a neighbour's")),
             extensions: Vec::new(),
-            past: Dependencies::default(),
+            deps: Dependencies::default(),
         };
         for (keyspace, key) in neighbours {
             staged.put(value_key(*keyspace, key), row.encode());

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_range::{
-    Applied, Body, Carried, Delta, Entry, Expected, Op, Operation, Origin, OriginState, Overlay,
-    RangeMeta, Reader, Remaining, ScanRequest, Segment, Sweep, Value, ValueRow, ValueType, Write,
+    Applied, Body, Delta, Entry, Expected, Op, Operation, Origin, OriginState, Overlay, RangeMeta,
+    Reader, Remaining, ScanRequest, Segment, SegmentDelta, Sweep, Value, ValueRow, ValueType,
+    Write,
 };
 use latitude_storage::key::base::RowKind;
 use latitude_types::{
@@ -283,33 +284,35 @@ impl World {
         if overlay.of_id(&id).is_some() {
             return Ok(());
         }
-        let position = self.tick();
-        if position > id.expires_at() {
+        let origin_ts = self.tick();
+        if origin_ts > id.expires_at() {
             return Ok(());
         }
         let node_ = &self.nodes[at];
-        let knows = |replica: &Replica| reader(replica)?.knows(&key, &id).map_err(fault);
+        let knows = |replica: &Replica| reader(replica)?.knows_id(&key, &id).map_err(fault);
         let known = same("the status of an id", knows(&node_.swept)?, knows(&node_.plain)?)?;
         if known {
             return Ok(());
         }
-        let named = |replica| -> Result<_, String> {
+        let removed_ids = |replica| -> Result<_, String> {
             let row = get(replica, &key, Some(&overlay))?;
-            Ok(row.map(|row| row.state().named_by(&id, &op)).unwrap_or_default())
+            Ok(row.map(|row| row.state().ids_removed_by(&id, &op)).unwrap_or_default())
         };
-        let named = match context {
+        let removed_ids = match context {
             Some(context) => context,
-            None => {
-                same("the ids that a write removes", named(&node_.swept)?, named(&node_.plain)?)?
-            }
+            None => same(
+                "the ids that a write removes",
+                removed_ids(&node_.swept)?,
+                removed_ids(&node_.plain)?,
+            )?,
         };
         // Its session has read something from another range, and from some stream.
-        let mut past = Dependencies::default();
-        past.seen.raise(node((at + 1) % NODES), Timestamp(position.0 - 7));
-        past.add_log(ELSEWHERE, Epoch(1), stamp(Timestamp(position.0 - 5)));
+        let mut deps = Dependencies::default();
+        deps.seen.advance(node((at + 1) % NODES), Timestamp(origin_ts.0 - 7));
+        deps.add_log(ELSEWHERE, Epoch(1), commit_ts(Timestamp(origin_ts.0 - 5)));
         let delta = Delta {
             origin: node(at),
-            position,
+            origin_ts,
             range: RANGE,
             admitted,
             keyspace: KEYSPACE,
@@ -317,12 +320,12 @@ impl World {
             op,
             id,
             level: Level::Causal,
-            named,
+            removed_ids,
             extensions: vec![],
-            past,
+            deps,
         };
         self.streams[at].push(Arc::new(delta));
-        self.nodes[at].held[at] = position;
+        self.nodes[at].held[at] = origin_ts;
         Ok(())
     }
 
@@ -349,10 +352,10 @@ impl World {
                 replies.map(|reply| (reply.result.clone(), reply.duplicate)).collect()
             };
             same("the replies of an entry", results(&swept), results(&plain))?;
-            let follows = |applied: Vec<Applied>| {
-                applied.into_iter().flat_map(|applied| applied.replies).map(|reply| reply.follows)
+            let deps = |applied: Vec<Applied>| {
+                applied.into_iter().flat_map(|applied| applied.replies).map(|reply| reply.deps)
             };
-            for (swept, plain) in follows(swept).zip(follows(plain)) {
+            for (swept, plain) in deps(swept).zip(deps(plain)) {
                 let checked = matches!(self.rule, Rule::Right);
                 if checked && !self.covers(&plain, &swept) {
                     return Err(format!(
@@ -365,8 +368,14 @@ impl World {
     }
 
     fn propose(&mut self, leader: usize, body: Body) -> Checked {
-        let at = stamp(self.tick());
-        self.log.push(Entry { stamp: at, range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body });
+        let at = commit_ts(self.tick());
+        self.log.push(Entry {
+            commit_ts: at,
+            range: RANGE,
+            epoch: Epoch(1),
+            keyspace: KEYSPACE,
+            body,
+        });
         self.apply(leader, self.log.len())
     }
 
@@ -417,18 +426,19 @@ impl World {
         let Node { swept, held, .. } = &self.nodes[leader];
         let folded = swept.range().meta().origins.iter().find(|o| o.node == node(origin));
         let Some(from) = folded.map(|origin| origin.folded) else { return Ok(()) };
-        let within = |delta: &&Arc<Delta>| delta.position > from && delta.position <= held[origin];
+        let within =
+            |delta: &&Arc<Delta>| delta.origin_ts > from && delta.origin_ts <= held[origin];
         let there: Vec<_> = self.streams[origin].iter().filter(within).collect();
         let deltas: Vec<_> = there.iter().take(there.len() * (share + 64) / 256).collect();
         let to = match deltas.last() {
             _ if deltas.len() == there.len() => held[origin],
-            Some(last) => last.position,
+            Some(last) => last.origin_ts,
             None => from,
         };
         if to <= from {
             return Ok(());
         }
-        let deltas = deltas.iter().map(|delta| Carried::Whole(delta.encode())).collect();
+        let deltas = deltas.iter().map(|delta| SegmentDelta::Whole(delta.encode())).collect();
         let segment = Segment { origin: node(origin), from, to, span: KeySpan::all(), deltas };
         self.propose(leader, write(vec![segment], vec![]))
     }
@@ -451,21 +461,21 @@ impl World {
         self.apply(leader, self.log.len())?;
         let id = self.id(OperationKind::Log, 0);
         let (key, op) = self.op(OperationKind::Log, choice, name);
-        let named = match self.view(seen % NODES, &key)? {
-            Some(row) if seen < NODES => row.state().named_by(&id, &op),
+        let removed_ids = match self.view(seen % NODES, &key)? {
+            Some(row) if seen < NODES => row.state().ids_removed_by(&id, &op),
             _ => Vec::new(),
         };
-        let mut past = Dependencies::default();
-        past.add_log(ELSEWHERE, Epoch(1), stamp(Timestamp(id.birth.0 - 3)));
+        let mut deps = Dependencies::default();
+        deps.add_log(ELSEWHERE, Epoch(1), commit_ts(Timestamp(id.birth.0 - 3)));
         Ok(Operation {
             id,
             answered_below: 0,
             level: Level::Strict,
             key,
             op,
-            named,
-            need: OriginTimestamps::default(),
-            past,
+            removed_ids,
+            must_fold: OriginTimestamps::default(),
+            deps,
             extensions: vec![],
         })
     }
@@ -481,21 +491,21 @@ impl World {
             // Like a leader, plan the sweep first and then propose it.
             let now = self.tick();
             let look = |replica: &Replica, now, sweep: &Sweep| {
-                reader(replica)?.look(now, sweep).map_err(fault)
+                reader(replica)?.plan_sweep(now, sweep).map_err(fault)
             };
-            let looked = look(&self.nodes[leader].swept, now, &sweep)?;
-            kept.join(looked.kept());
+            let plan = look(&self.nodes[leader].swept, now, &sweep)?;
+            kept.join(plan.remaining());
             self.propose(leader, Body::Sweep(sweep.clone()))?;
             if self.rule == Rule::Right {
                 let after = look(&self.nodes[leader].swept, now, &sweep)?;
-                let narrower = Sweep { work_max: looked.changes() as u32, ..sweep.clone() };
+                let narrower = Sweep { work_max: plan.changes() as u32, ..sweep.clone() };
                 let left = look(&self.nodes[leader].swept, now, &narrower)?.changes();
-                if looked.next().is_none() && after.changes() > 0 || left > looked.changes() {
+                if plan.next().is_none() && after.changes() > 0 || left > plan.changes() {
                     return Err(format!("a sweep left rows that it could drop: {after:?}"));
                 }
             }
             // Either one entry, or all of them.
-            match looked.next().filter(|_| work == 0) {
+            match plan.next().filter(|_| work == 0) {
                 Some((key, birth)) => {
                     sweep.span = KeySpan::new(key.as_bytes(), None).expect("no end");
                     sweep.ids_from = *birth;
@@ -510,7 +520,7 @@ impl World {
         let mut stable = OriginTimestamps::default();
         for origin in 0..NODES {
             let shown = self.nodes.iter().map(|node| node.held[origin]).min();
-            stable.raise(node(origin), shown.unwrap_or_default());
+            stable.advance(node(origin), shown.unwrap_or_default());
         }
         stable
     }
@@ -559,7 +569,7 @@ impl World {
         let Node { swept, held, .. } = &self.nodes[at];
         let mut overlay = Overlay::default();
         for origin in 0..NODES {
-            let held = self.streams[origin].iter().filter(|delta| delta.position <= held[origin]);
+            let held = self.streams[origin].iter().filter(|delta| delta.origin_ts <= held[origin]);
             for delta in held {
                 overlay.insert(Arc::clone(delta));
             }
@@ -600,39 +610,39 @@ impl World {
     /// depends on the deletion and its dependencies, even if the tombstone was dropped.
     fn check_deps(&self, at: usize, swept: &Option<ValueRow>, plain: &Option<ValueRow>) -> Checked {
         let meta = self.nodes[at].swept.range().meta();
-        let (mut stamp, mut past) = match self.rule {
+        let (mut commit_ts, mut deps) = match self.rule {
             Rule::WithoutGcMetadata => (CommitTimestamp::ZERO, Dependencies::default()),
             // These drop rows without the range's knowledge, which the reads must show.
             Rule::MinuteEarly | Rule::WithoutIdle | Rule::WithoutLastStamp => return Ok(()),
-            Rule::Right => (meta.gc_stamp, meta.gc_past.clone()),
+            Rule::Right => (meta.gc_commit_ts, meta.gc_deps.clone()),
         };
         if let Some(row) = swept {
-            stamp = stamp.max(row.stamp);
-            past.join(&row.past);
+            commit_ts = commit_ts.max(row.commit_ts);
+            deps.join(&row.deps);
         }
         let Some(row) = plain else { return Ok(()) };
-        if stamp < row.stamp {
+        if commit_ts < row.commit_ts {
             return Err(format!(
-                "a reader at n{at} depends on {stamp}, which does not cover {}",
-                row.stamp
+                "a reader at n{at} depends on {commit_ts}, which does not cover {}",
+                row.commit_ts
             ));
         }
-        if !self.covers(&row.past, &past) {
+        if !self.covers(&row.deps, &deps) {
             return Err(format!(
-                "a reader at n{at} depends on {past:?}, which does not cover {:?}",
-                row.past
+                "a reader at n{at} depends on {deps:?}, which does not cover {:?}",
+                row.deps
             ));
         }
         Ok(())
     }
 
     /// Whether the dependencies include everything in `wanted` that is not stable.
-    fn covers(&self, wanted: &Dependencies, past: &Dependencies) -> bool {
+    fn covers(&self, wanted: &Dependencies, deps: &Dependencies) -> bool {
         let stable = self.stable();
-        let has = |(node, position): &(NodeId, Timestamp)| {
-            past.seen.of(*node) >= *position || stable.of(*node) >= *position
+        let has = |(node, origin_ts): &(NodeId, Timestamp)| {
+            deps.seen.of(*node) >= *origin_ts || stable.of(*node) >= *origin_ts
         };
-        wanted.seen.by_node.iter().all(has) && past.log_highest() >= wanted.log_highest()
+        wanted.seen.by_node.iter().all(has) && deps.log_highest() >= wanted.log_highest()
     }
 }
 
@@ -640,7 +650,7 @@ fn node(at: usize) -> NodeId {
     NodeId(at as u32 + 1)
 }
 
-fn stamp(time: Timestamp) -> CommitTimestamp {
+fn commit_ts(time: Timestamp) -> CommitTimestamp {
     CommitTimestamp { time, node: NodeId(1) }
 }
 
@@ -672,7 +682,7 @@ fn get(
     key: &Key,
     overlay: Option<&Overlay>,
 ) -> Result<Option<ValueRow>, String> {
-    let shown = overlay.map(|o| o.shown(&KeySpan::of_key(key), |_| Timestamp::MAX));
+    let shown = overlay.map(|o| o.visible(&KeySpan::of_key(key), |_| Timestamp::MAX));
     reader(replica)?.with_deltas(shown.unwrap_or_default()).get(key).map_err(fault)
 }
 
@@ -680,7 +690,7 @@ type Rows = Vec<(Key, WriteTime, Value)>;
 
 fn scan(replica: &Replica, overlay: Option<&Overlay>) -> Result<(Rows, Dependencies), String> {
     let span = KeySpan::all();
-    let shown = overlay.map(|o| o.shown(&span, |_| Timestamp::MAX)).unwrap_or_default();
+    let shown = overlay.map(|o| o.visible(&span, |_| Timestamp::MAX)).unwrap_or_default();
     let request =
         ScanRequest { span, reverse: false, limit: 100, bytes_max: 10_000, keys_only: false };
     let page = reader(replica)?.with_deltas(shown).scan(&request).map_err(fault)?;
@@ -689,7 +699,7 @@ fn scan(replica: &Replica, overlay: Option<&Overlay>) -> Result<(Rows, Dependenc
         let key = Key::new(&row.key).expect("it is a key");
         (key, row.version, row.value.expect("the scan requested values"))
     };
-    Ok((rows.map(row).collect(), page.past))
+    Ok((rows.map(row).collect(), page.deps))
 }
 
 /// Drops the rows that a replica with a wrong horizon would drop.
@@ -701,7 +711,7 @@ fn drop_wrongly(rule: Rule, replica: &mut Replica) -> Checked {
         folded.remove(0);
     }
     if rule != Rule::WithoutLastStamp {
-        folded.push(meta.last_stamp.time);
+        folded.push(meta.last_commit_ts.time);
     }
     let mut least = folded.into_iter().min().unwrap_or(Timestamp::MAX);
     if rule == Rule::MinuteEarly {
@@ -711,7 +721,7 @@ fn drop_wrongly(rule: Rule, replica: &mut Replica) -> Checked {
     let lost = replica.lose(|kind, row| match kind {
         RowKind::Id(id) => can_drop(id.birth),
         RowKind::Value => {
-            ValueRow::decode(row).is_ok_and(|row| !row.exists() && can_drop(row.stamp.time))
+            ValueRow::decode(row).is_ok_and(|row| !row.exists() && can_drop(row.commit_ts.time))
         }
     });
     lost.map_err(fault)

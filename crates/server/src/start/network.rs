@@ -12,7 +12,7 @@ use latitude_cli::address::Address;
 pub(super) fn tls(settings: &Settings) -> anyhow::Result<Option<Tls>> {
     let Some(certs) = &settings.certs else { return Ok(None) };
     let tls = Tls::open(latitude_tls::Options {
-        files: latitude_tls::Files::of_node(certs)?,
+        files: latitude_tls::Files::for_node(certs)?,
         node_name: settings.node_cert_name.clone(),
         allow_plaintext: settings.allow_plaintext,
     })?;

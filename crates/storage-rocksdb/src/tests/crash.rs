@@ -263,12 +263,12 @@ fn writes_reported_as_durable_survive_a_restart() {
 fn a_copied_store_is_distinguished_from_a_moved_one() {
     let parent = tempfile::tempdir().unwrap();
     let (here, there) = (parent.path().join("here"), parent.path().join("there"));
-    let made_at =
-        |path: &Path| open(path).made_at().expect("the file system records creation times");
-    let made = made_at(&here);
+    let created_at =
+        |path: &Path| open(path).created_at().expect("the file system records creation times");
+    let made = created_at(&here);
     fs::rename(&here, &there).unwrap();
-    assert_eq!(made_at(&there), made);
-    assert_ne!(made_at(copied(&there).path()), made);
+    assert_eq!(created_at(&there), made);
+    assert_ne!(created_at(copied(&there).path()), made);
 }
 
 #[test]

@@ -31,13 +31,13 @@ fn a_store_keeps_its_rows_its_count_and_its_identity() {
     for was_interrupted in [false, true] {
         let path = tempfile::tempdir().unwrap();
         let directory = format_1(path.path());
-        let made_at = directory.made_at();
+        let created_at = directory.created_at();
         if was_interrupted {
             directory.upgrade().unwrap();
         }
         drop(directory);
         let engine = open(path.path());
-        assert_eq!((engine.damage(), engine.durable(), engine.made_at()), (None, 2, made_at));
+        assert_eq!((engine.damage(), engine.durable(), engine.created_at()), (None, 2, created_at));
         assert_eq!(engine.was_migrated(), !was_interrupted);
         assert_eq!(fs::read_to_string(path.path().join("LATITUDE")).unwrap(), identity(3, STORE));
         put(&engine, "b");

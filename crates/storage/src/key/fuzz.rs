@@ -21,7 +21,7 @@ fn seeds() -> Vec<Vec<u8>> {
         local::id_window(range, client),
         node::peer(origin),
         node::visible(origin),
-        node::marks(range),
+        node::watermarks(range),
         node::applied(range),
         node::replica(range),
     ]
@@ -40,7 +40,7 @@ fn again(row: &[u8]) -> Vec<Vec<u8>> {
         local::decode_id_window(row).map(|(range, client)| local::id_window(range, client)),
         node::decode_peer(row).map(node::peer),
         node::decode_visible(row).map(node::visible),
-        node::decode_marks(row).map(node::marks),
+        node::decode_watermarks(row).map(node::watermarks),
         node::decode_applied(row).map(node::applied),
         node::decode_replica(row).map(node::replica),
     ];

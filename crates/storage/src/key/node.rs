@@ -10,10 +10,10 @@ const REPLICA: u8 = 3;
 const VISIBLE: u8 = 4;
 const INSTALLING: u8 = 5;
 const LEASE: u8 = 6;
-const MARKS: u8 = 7;
+const WATERMARKS: u8 = 7;
 const APPLIED: u8 = 8;
 const DIRECTORY: u8 = 9;
-const LIFE: u8 = 10;
+const INCARNATION: u8 = 10;
 const MADE_AT: u8 = 11;
 const PEER: u8 = 12;
 const CLUSTER: u8 = 13;
@@ -55,14 +55,14 @@ pub fn cluster() -> Vec<u8> {
 }
 
 /// The incarnation that began with a start of the node.
-pub fn life(start: u32) -> Vec<u8> {
-    let mut out = vec![LIFE];
+pub fn incarnation(start: u32) -> Vec<u8> {
+    let mut out = vec![INCARNATION];
     out.extend_from_slice(&start.to_be_bytes());
     out
 }
 
 /// When the files of the store were created.
-pub fn made_at() -> Vec<u8> {
+pub fn created_at() -> Vec<u8> {
     vec![MADE_AT]
 }
 
@@ -92,18 +92,18 @@ pub fn visibles() -> Span {
 }
 
 /// The watermarks up to which the node holds the streams of a range's origins.
-pub fn marks(range: RangeId) -> Vec<u8> {
-    of_range(MARKS, range)
+pub fn watermarks(range: RangeId) -> Vec<u8> {
+    of_range(WATERMARKS, range)
 }
 
-/// All [`marks`] rows.
-pub fn all_marks() -> Span {
-    Span { start: vec![MARKS], end: vec![MARKS + 1] }
+/// All [`watermarks`] rows.
+pub fn all_watermarks() -> Span {
+    Span { start: vec![WATERMARKS], end: vec![WATERMARKS + 1] }
 }
 
-/// Decodes the key of a [`marks`] row. `None` for any other row.
-pub fn decode_marks(row: &[u8]) -> Option<RangeId> {
-    decode_of_range(MARKS, row)
+/// Decodes the key of a [`watermarks`] row. `None` for any other row.
+pub fn decode_watermarks(row: &[u8]) -> Option<RangeId> {
+    decode_of_range(WATERMARKS, row)
 }
 
 /// The applied position that the node has reported for a range.
@@ -193,22 +193,29 @@ mod tests {
         assert_eq!(decode_visible(&visible), Some(NodeId(u32::MAX)));
         assert_eq!((decode_replica(&visible), decode_visible(&replica)), (None, None));
         assert!(replicas().contains(&replica) && visibles().contains(&visible));
-        let marks = marks(RangeId(u64::MAX));
-        assert_eq!(decode_marks(&marks), Some(RangeId(u64::MAX)));
-        assert_eq!((decode_marks(&visible), decode_visible(&marks)), (None, None));
-        assert!(all_marks().contains(&marks) && !visibles().contains(&marks));
+        let marks = watermarks(RangeId(u64::MAX));
+        assert_eq!(decode_watermarks(&marks), Some(RangeId(u64::MAX)));
+        assert_eq!((decode_watermarks(&visible), decode_visible(&marks)), (None, None));
+        assert!(all_watermarks().contains(&marks) && !visibles().contains(&marks));
         let applied = applied(RangeId(u64::MAX));
         assert_eq!(decode_applied(&applied), Some(RangeId(u64::MAX)));
-        assert_eq!((decode_applied(&marks), decode_marks(&applied)), (None, None));
-        assert!(all_applied().contains(&applied) && !all_marks().contains(&applied));
+        assert_eq!((decode_applied(&marks), decode_watermarks(&applied)), (None, None));
+        assert!(all_applied().contains(&applied) && !all_watermarks().contains(&applied));
         let installing = installing(RangeId(u64::MAX));
         assert!(installings().contains(&installing) && !installings().contains(&visible));
         let peer = peer(NodeId(u32::MAX));
         assert_eq!(decode_peer(&peer), Some(NodeId(u32::MAX)));
         assert_eq!((decode_peer(&visible), decode_visible(&peer)), (None, None));
         assert!(peers().contains(&peer) && !visibles().contains(&peer));
-        let single =
-            [ident(), clock_bound(), lease(), directory(), cluster(), made_at(), life(u32::MAX)];
+        let single = [
+            ident(),
+            clock_bound(),
+            lease(),
+            directory(),
+            cluster(),
+            created_at(),
+            incarnation(u32::MAX),
+        ];
         for row in single.into_iter().chain([visible, installing, peer]) {
             assert!(!replicas().contains(&row));
         }

@@ -27,7 +27,7 @@ pub(crate) struct Node {
 #[derive(Default)]
 pub(crate) struct Persisted {
     /// V.
-    pub(crate) shown: OriginTimestamps,
+    pub(crate) visible: OriginTimestamps,
     /// W.
     held: BTreeMap<RangeId, Vec<(NodeId, Timestamp)>>,
     pub(crate) logs: BTreeMap<RangeId, CommitTimestamp>,
@@ -81,8 +81,8 @@ impl Node {
 
     pub(crate) fn advance_frontier(&mut self, here: NodeId) -> Timestamp {
         let now = self.tick();
-        let durable = self.frontier.lift(now);
-        self.visible.show_own(here, durable);
+        let durable = self.frontier.advance(now);
+        self.visible.advance_own(here, durable);
         durable
     }
 
@@ -119,7 +119,7 @@ impl Node {
         let persisted = self.persisted.held.get(&range).filter(|_| begins);
         for (origin, persisted) in persisted.into_iter().flatten() {
             let folded = self.watermarks.of(range, *origin).unwrap_or_default();
-            self.watermarks.lift(range, *origin, folded, *persisted);
+            self.watermarks.advance(range, *origin, folded, *persisted);
         }
         self.advance(here);
     }
@@ -131,7 +131,7 @@ impl Node {
     /// Persists the node's progress, which it may then report.
     pub(crate) fn persist(&mut self, states: impl Fn(RangeId, usize) -> CommitTimestamp) {
         for origin in self.watermarks.origins() {
-            self.persisted.shown.raise(origin, self.visible.of(origin));
+            self.persisted.visible.advance(origin, self.visible.of(origin));
         }
         for (range, replica) in self.replicas.iter_mut().filter(|(_, replica)| replica.is_open) {
             replica.synced = replica.applied;
@@ -155,7 +155,7 @@ impl Node {
         for (range, replica) in &mut self.replicas {
             (replica.is_open, replica.follows) = (false, false);
             replica.applied = replica.synced;
-            self.members.expect(*range);
+            self.members.set_unknown(*range);
         }
         self.advance_frontier(here);
     }
@@ -176,7 +176,7 @@ impl Node {
 
     /// The origin timestamps up to which tokens may omit writes, as far as this node knows.
     pub(crate) fn omitted(&self) -> OriginTimestamps {
-        let mut omitted = self.persisted.shown.clone();
+        let mut omitted = self.persisted.visible.clone();
         omitted.join(&self.stable);
         omitted
     }

@@ -7,7 +7,7 @@ use super::program::{Program, Source};
 use super::walk::{AbsentReads, Anomaly, Replaced, before, walk};
 use crate::history::Outcome;
 use crate::linearizable::register::{Action, show};
-use crate::{Cited, Violation};
+use crate::{CitedOperation, Violation};
 
 /// The reason why one step precedes another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -293,9 +293,9 @@ impl<'p, 'a> Explain<'p, 'a> {
         Violation { key: self.key(at), rule, operations: self.cite(cited), why }
     }
 
-    fn cite(&self, steps: impl IntoIterator<Item = usize>) -> Vec<Cited> {
+    fn cite(&self, steps: impl IntoIterator<Item = usize>) -> Vec<CitedOperation> {
         let steps = steps.into_iter().map(|at| &self.program.steps[at]);
-        let mut cited: Vec<_> = steps.map(|step| Cited::across(step.source)).collect();
+        let mut cited: Vec<_> = steps.map(|step| CitedOperation::across(step.source)).collect();
         cited.sort();
         cited.dedup();
         cited

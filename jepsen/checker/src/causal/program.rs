@@ -11,8 +11,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::Doubt;
-use crate::Cited;
+use super::UnknownReason;
+use crate::CitedOperation;
 use crate::history::{Operation, Outcome, Version};
 use crate::levels::Level;
 use crate::linearizable::register::{Action, State, action};
@@ -124,7 +124,7 @@ pub(super) struct Program<'a> {
 
 impl<'a> Program<'a> {
     /// Builds the program from the operations of a history, in invocation order.
-    pub(super) fn new(operations: &'a [Operation]) -> Result<Self, Doubt> {
+    pub(super) fn new(operations: &'a [Operation]) -> Result<Self, UnknownReason> {
         let order = SessionOrder::new(operations);
         let mut program = Self {
             operations,
@@ -173,18 +173,18 @@ impl<'a> Program<'a> {
         }
     }
 
-    fn take_steps(&mut self, order: &SessionOrder) -> Result<(), Doubt> {
+    fn take_steps(&mut self, order: &SessionOrder) -> Result<(), UnknownReason> {
         let mut keys: BTreeMap<&str, usize> = BTreeMap::new();
         let mut eventual = Vec::new();
         for (at, source) in self.operations.iter().enumerate() {
             let level = Level::of(source, Level::Causal);
-            let level = level.map_err(|level| Doubt::Level {
+            let level = level.map_err(|level| UnknownReason::Level {
                 line: source.invoke_line,
                 level: level.to_owned(),
             })?;
-            let does = action(source).ok_or_else(|| Doubt::NotARegister {
+            let does = action(source).ok_or_else(|| UnknownReason::NotARegister {
                 line: source.invoke_line,
-                text: Cited::across(source).text,
+                text: CitedOperation::across(source).text,
             })?;
             let key = *keys.entry(source.micro_ops[0].key()).or_insert_with_key(|key| {
                 self.keys.push(*key);
@@ -230,7 +230,7 @@ impl<'a> Program<'a> {
     }
 
     /// Finds the write that each step read. This also determines which indeterminate writes happened.
-    fn find_sources(&mut self) -> Result<(), Doubt> {
+    fn find_sources(&mut self) -> Result<(), UnknownReason> {
         let mut writers: HashMap<(usize, i64), usize> = HashMap::new();
         let mut deletes: BTreeMap<(usize, &Version), Option<usize>> = BTreeMap::new();
         let mut deleted = vec![false; self.keys.len()];
@@ -241,7 +241,7 @@ impl<'a> Program<'a> {
                         let mut lines = [other, at].map(|at| self.steps[at].source.invoke_line);
                         lines.sort_unstable();
                         let key = self.keys[step.key].to_owned();
-                        return Err(Doubt::WrittenTwice { key, lines: lines.into() });
+                        return Err(UnknownReason::WrittenTwice { key, lines: lines.into() });
                     }
                 }
                 Some(None) => {

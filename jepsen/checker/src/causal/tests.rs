@@ -460,7 +460,7 @@ fn an_uncheckable_history_is_unknown_with_a_reason() {
     let unclear = (0..200).any(|seed| {
         let workload = Workload { operations: 40, keys: 1, clients: 6, ..workload };
         let report = check_operations(&simulate(seed, workload), Budget { operations: 0 });
-        matches!(report.verdict, Verdict::Unknown(Doubt::Absent { .. }))
+        matches!(report.verdict, Verdict::Unknown(UnknownReason::Absent { .. }))
     });
     assert!(unclear);
 }

@@ -221,7 +221,7 @@ fn the_sum_that_an_addition_returns_includes_that_addition() {
 fn a_deleted_counter_gives_the_verdict_unknown() {
     let steps = run(&[(0, "strict", MicroOp::Delete { key: "c".to_owned() })]);
     let verdict = check_operations(&steps, Level::Strict).verdict;
-    let doubt = Doubt::NotOfType { line: 1, text: "c: delete".to_owned() };
+    let doubt = UnknownReason::NotOfType { line: 1, text: "c: delete".to_owned() };
     assert_eq!(verdict, Verdict::Unknown(doubt));
 }
 

@@ -15,7 +15,7 @@ pub(super) mod bounds;
 
 use std::fmt;
 
-use super::Doubt;
+use super::UnknownReason;
 use super::kind::doubt;
 use super::object::{Object, Step};
 use crate::history::{MicroOp, Operation, Outcome, Value};
@@ -86,7 +86,7 @@ pub(super) struct Counter<'a> {
 
 impl<'a> Counter<'a> {
     /// Takes the operations on `key`, in invocation order.
-    pub(super) fn new(key: &'a str, operations: &[&'a Operation]) -> Result<Self, Doubt> {
+    pub(super) fn new(key: &'a str, operations: &[&'a Operation]) -> Result<Self, UnknownReason> {
         let mut steps = Vec::new();
         for &operation in operations {
             if !operation.micro_ops.iter().all(is_of_counter) {

@@ -1,7 +1,7 @@
 //! Infers the type of a key from the operations on it.
 
-use super::{Doubt, counter, list, register};
-use crate::Cited;
+use super::{UnknownReason, counter, list, register};
+use crate::CitedOperation;
 use crate::history::Operation;
 
 /// The types that can be checked.
@@ -19,7 +19,7 @@ pub(super) enum Kind {
 impl Kind {
     /// Returns the first type that supports all the operations, including failed ones. So a key that is only
     /// read as absent is a register.
-    pub(super) fn of(key: &str, operations: &[&Operation]) -> Result<Self, Doubt> {
+    pub(super) fn of(key: &str, operations: &[&Operation]) -> Result<Self, UnknownReason> {
         let mut kinds = vec![Self::Register, Self::Counter, Self::List];
         for operation in operations {
             kinds.retain(|kind| kind.has(key, operation));
@@ -41,8 +41,12 @@ impl Kind {
 }
 
 /// The reason to report for a key whose type cannot be inferred.
-pub(super) fn doubt(key: &str, operation: &Operation) -> Doubt {
+pub(super) fn doubt(key: &str, operation: &Operation) -> UnknownReason {
     let is_alone = operation.micro_ops.iter().all(|op| op.key() == key);
-    let cited = if is_alone { Cited::new(key, operation) } else { Cited::across(operation) };
-    Doubt::NoObject { line: operation.invoke_line, text: cited.text }
+    let cited = if is_alone {
+        CitedOperation::new(key, operation)
+    } else {
+        CitedOperation::across(operation)
+    };
+    UnknownReason::UnsupportedType { line: operation.invoke_line, text: cited.text }
 }

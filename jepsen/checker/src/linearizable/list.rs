@@ -13,7 +13,7 @@ mod prefixes;
 
 use std::collections::{HashMap, HashSet};
 
-use super::Doubt;
+use super::UnknownReason;
 use super::kind::doubt;
 use super::object::{Step, cite};
 use crate::Violation;
@@ -82,7 +82,7 @@ pub(super) struct List<'a> {
 
 impl<'a> List<'a> {
     /// Takes the operations on `key`, in invocation order.
-    pub(super) fn new(key: &'a str, operations: &[&'a Operation]) -> Result<Self, Doubt> {
+    pub(super) fn new(key: &'a str, operations: &[&'a Operation]) -> Result<Self, UnknownReason> {
         let mut list = Self { key, steps: Vec::new(), failed: HashMap::new() };
         for &operation in operations {
             if !operation.micro_ops.iter().all(is_of_list) {

@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 
 use crate::history::{Operation, Outcome, Version};
-use crate::{Cited, Violation};
+use crate::{CitedOperation, Violation};
 
 /// Finds the first reply whose version is below one that was returned before its operation was invoked. Takes
 /// O(n log n), to sort the lines.
@@ -50,7 +50,7 @@ fn went_down(
     Violation {
         key: key.to_owned(),
         rule: "the version went down",
-        operations: vec![Cited::new(key, source), Cited::new(key, operation)],
+        operations: vec![CitedOperation::new(key, source), CitedOperation::new(key, operation)],
         why: format!(
             "line {} was invoked after an operation on the key had returned version {newer}, but it returned \
              version {version}",

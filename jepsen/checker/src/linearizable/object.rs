@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::hash::Hash;
 
-use crate::Cited;
+use crate::CitedOperation;
 use crate::history::Operation;
 
 /// The return line of an indeterminate operation, which may take effect at any later time.
@@ -88,8 +88,8 @@ pub(super) trait Object: Clone {
 }
 
 /// Formats operations on a key for a violation, in invocation order and without duplicates.
-pub(super) fn cite(key: &str, operations: &[&Operation]) -> Vec<Cited> {
-    let mut cited: Vec<_> = operations.iter().map(|op| Cited::new(key, op)).collect();
+pub(super) fn cite(key: &str, operations: &[&Operation]) -> Vec<CitedOperation> {
+    let mut cited: Vec<_> = operations.iter().map(|op| CitedOperation::new(key, op)).collect();
     cited.sort();
     cited.dedup();
     cited

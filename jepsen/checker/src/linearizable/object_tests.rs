@@ -290,7 +290,10 @@ fn equivalent_orders_are_tried_once() {
 fn too_many_indeterminate_additions_give_the_verdict_unknown() {
     let operations = concurrent(40, false, |at| add(1 << at), &[sum(7)]);
     let report = check_operations(&operations, Budget { configurations: 10_000 });
-    assert_eq!(report.verdict, Verdict::Unknown { key: "k".to_owned(), doubt: Doubt::OutOfBudget });
+    assert_eq!(
+        report.verdict,
+        Verdict::Unknown { key: "k".to_owned(), doubt: UnknownReason::OutOfBudget }
+    );
 }
 
 #[test]
@@ -303,7 +306,9 @@ fn a_key_with_several_types_is_unknown_at_the_first_conflicting_operation() {
         let at = |(at, ops): (usize, &&[MicroOp])| operation(2 * at + 1, Some(2 * at + 2), ops);
         let operations: Vec<_> = micro_ops.iter().enumerate().map(at).collect();
         match check_operations(&operations, Budget::default()).verdict {
-            Verdict::Unknown { doubt: Doubt::NoObject { line, text }, .. } => Some((line, text)),
+            Verdict::Unknown { doubt: UnknownReason::UnsupportedType { line, text }, .. } => {
+                Some((line, text))
+            }
             _ => None,
         }
     };

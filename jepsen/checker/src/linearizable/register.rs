@@ -4,10 +4,10 @@ mod numbered;
 
 use std::collections::{HashMap, HashSet};
 
-use super::Doubt;
+use super::UnknownReason;
 use super::kind::doubt;
 use super::object::{Step, cite};
-use crate::Cited;
+use crate::CitedOperation;
 use crate::history::{MicroOp, Operation, Outcome, Value};
 pub(super) use numbered::Numbered;
 
@@ -58,7 +58,7 @@ pub(crate) struct Register<'a> {
 
 impl<'a> Register<'a> {
     /// Takes the operations on `key`, in invocation order.
-    pub(crate) fn new(key: &'a str, operations: &[&'a Operation]) -> Result<Self, Doubt> {
+    pub(crate) fn new(key: &'a str, operations: &[&'a Operation]) -> Result<Self, UnknownReason> {
         let mut register = Self { key, steps: Vec::new(), failed: HashMap::new() };
         for &operation in operations {
             let action = action(operation).ok_or_else(|| doubt(key, operation))?;
@@ -117,7 +117,7 @@ impl<'a> Register<'a> {
     }
 
     /// Formats operations for a violation, in invocation order and without duplicates.
-    pub(crate) fn cite(&self, operations: &[&Operation]) -> Vec<Cited> {
+    pub(crate) fn cite(&self, operations: &[&Operation]) -> Vec<CitedOperation> {
         cite(self.key, operations)
     }
 }

@@ -290,7 +290,10 @@ fn a_search_that_exceeds_its_budget_gives_the_verdict_unknown() {
     let workload =
         Workload { clients: 4, operations: 50, mix: SWAPS, values: Some(3), failure_percent: 0 };
     let report = check_operations(&simulate(3, workload), Budget { configurations: 5 });
-    assert_eq!(report.verdict, Verdict::Unknown { key: "k".to_owned(), doubt: Doubt::OutOfBudget });
+    assert_eq!(
+        report.verdict,
+        Verdict::Unknown { key: "k".to_owned(), doubt: UnknownReason::OutOfBudget }
+    );
 }
 
 fn operation(lines: (usize, usize), key: &str, micro_op: impl Fn(String) -> MicroOp) -> Operation {
@@ -309,7 +312,7 @@ fn an_unsupported_type_is_unknown_and_does_not_hide_a_violation_elsewhere() {
     let enable = operation((1, 2), "a", |key| MicroOp::Enable { key });
     let thin_air = operation((3, 4), "b", |key| MicroOp::Read { key, value: Value::Integer(9) });
     let report = check_operations(std::slice::from_ref(&enable), Budget::default());
-    let doubt = Doubt::NoObject { line: 1, text: "enable".to_owned() };
+    let doubt = UnknownReason::UnsupportedType { line: 1, text: "enable".to_owned() };
     assert_eq!(report.verdict, Verdict::Unknown { key: "a".to_owned(), doubt });
     let report = check_operations(&[enable, thin_air], Budget::default());
     assert!(matches!(report.verdict, Verdict::Violation(violation) if violation.key == "b"));

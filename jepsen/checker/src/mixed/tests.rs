@@ -306,7 +306,7 @@ fn the_replies_suffice_to_check_the_strict_projection() {
         }
         // As in a real store, the versions of log writes and local writes are comparable: both begin with the
         // time.
-        let operations = strict(&world.operations, &shown(&world.operations));
+        let operations = strict(&world.operations, &infer_folds(&world.operations));
         let report = linearizable::check_operations(&operations, linearizable::Budget::default());
         let checked = report.verdict == linearizable::Verdict::Linearizable;
         let expected = world.some_order_exists(true);

@@ -2,7 +2,7 @@
 //! model.
 //!
 //! A test runs the sessions of a [`Litmus`] concurrently against a database, repeatedly and on fresh keys. It
-//! passes each outcome to [`Litmus::judge`], which decides from the definition. The forbidden outcomes listed
+//! passes each outcome to [`Litmus::check`], which decides from the definition. The forbidden outcomes listed
 //! here are the classic ones. They serve as documentation and as tests of the checker.
 //!
 //! ```text
@@ -34,7 +34,7 @@ pub struct Litmus {
     /// The name used in the literature.
     pub name: &'static str,
     /// The anomaly that the forbidden outcomes demonstrate.
-    pub shows: &'static str,
+    pub anomaly: &'static str,
     /// The steps of each session. All keys start absent, and each value is written once.
     pub sessions: &'static [&'static [Step]],
     /// Outcomes that sequential consistency forbids, as the results of each session's reads.
@@ -47,25 +47,25 @@ use Step::{Read, Write};
 pub const ALL: &[Litmus] = &[
     Litmus {
         name: "SB (store buffering)",
-        shows: "a session's read overtook its own earlier write of another key",
+        anomaly: "a session's read overtook its own earlier write of another key",
         sessions: &[&[Write("x", 1), Read("y")], &[Write("y", 1), Read("x")]],
         forbidden: &[&[&[None], &[None]]],
     },
     Litmus {
         name: "MP (message passing)",
-        shows: "a later write was seen, and an earlier one of the same session was not",
+        anomaly: "a later write was seen, and an earlier one of the same session was not",
         sessions: &[&[Write("x", 1), Write("y", 1)], &[Read("y"), Read("x")]],
         forbidden: &[&[&[], &[Some(1), None]]],
     },
     Litmus {
         name: "LB (load buffering)",
-        shows: "each of two reads saw a write that was made after the other read",
+        anomaly: "each of two reads saw a write that was made after the other read",
         sessions: &[&[Read("x"), Write("y", 1)], &[Read("y"), Write("x", 1)]],
         forbidden: &[&[&[Some(1)], &[Some(1)]]],
     },
     Litmus {
         name: "IRIW (independent reads of independent writes, long fork)",
-        shows: "two observers saw two writes in opposite orders",
+        anomaly: "two observers saw two writes in opposite orders",
         sessions: &[
             &[Write("x", 1)],
             &[Write("y", 1)],
@@ -76,19 +76,19 @@ pub const ALL: &[Litmus] = &[
     },
     Litmus {
         name: "WRC (write-to-read causality)",
-        shows: "a write was seen, and one that its writer had seen before was not",
+        anomaly: "a write was seen, and one that its writer had seen before was not",
         sessions: &[&[Write("x", 1)], &[Read("x"), Write("y", 1)], &[Read("y"), Read("x")]],
         forbidden: &[&[&[], &[Some(1)], &[Some(1), None]]],
     },
     Litmus {
         name: "CoRR (coherence of two reads)",
-        shows: "a session saw a write and then the state before it",
+        anomaly: "a session saw a write and then the state before it",
         sessions: &[&[Write("x", 1)], &[Read("x"), Read("x")]],
         forbidden: &[&[&[], &[Some(1), None]]],
     },
     Litmus {
         name: "CoRR2 (coherence for two observers)",
-        shows: "two observers saw two writes of one key in opposite orders",
+        anomaly: "two observers saw two writes of one key in opposite orders",
         sessions: &[
             &[Write("x", 1)],
             &[Write("x", 2)],
@@ -102,7 +102,7 @@ pub const ALL: &[Litmus] = &[
     },
     Litmus {
         name: "CoWR (coherence of a write and a read)",
-        shows: "a session did not see its own write, nor one that replaced it",
+        anomaly: "a session did not see its own write, nor one that replaced it",
         sessions: &[&[Write("x", 1), Read("x")], &[Write("x", 2), Read("x")]],
         forbidden: &[
             &[&[None], &[Some(2)]],
@@ -114,13 +114,13 @@ pub const ALL: &[Litmus] = &[
     },
     Litmus {
         name: "CoRW (coherence of a read and a write)",
-        shows: "a session's write came before one that the session had seen",
+        anomaly: "a session's write came before one that the session had seen",
         sessions: &[&[Read("x"), Write("x", 1)], &[Write("x", 2)], &[Read("x"), Read("x")]],
         forbidden: &[&[&[Some(1)], &[], &[None, None]], &[&[Some(2)], &[], &[Some(1), Some(2)]]],
     },
     Litmus {
         name: "2+2W (two writers of two keys)",
-        shows: "two sessions each had their first write replaced by the other's last",
+        anomaly: "two sessions each had their first write replaced by the other's last",
         sessions: &[
             &[Write("x", 1), Write("y", 2), Read("y")],
             &[Write("y", 1), Write("x", 2), Read("x")],
@@ -196,7 +196,7 @@ impl Litmus {
 
     /// Checks an outcome against the definition. Returns `None` if the number of values does not match the
     /// number of reads.
-    pub fn judge(&self, outcome: &[Vec<Option<i64>>]) -> Option<Report> {
+    pub fn check(&self, outcome: &[Vec<Option<i64>>]) -> Option<Report> {
         Some(check_operations(&self.operations(outcome)?, Budget::default()))
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Doubt;
-use crate::Cited;
+use super::UnknownReason;
+use crate::CitedOperation;
 use crate::history::{MicroOp, Operation, Outcome};
 use crate::linearizable::register::{Action, State, action};
 
@@ -65,7 +65,7 @@ pub(super) struct Program<'a> {
 
 impl<'a> Program<'a> {
     /// Builds the program from the operations of a history, in invocation order.
-    pub(super) fn new(operations: &'a [Operation]) -> Result<Self, Doubt> {
+    pub(super) fn new(operations: &'a [Operation]) -> Result<Self, UnknownReason> {
         Self::mixed(operations, &BTreeMap::new())
     }
 
@@ -75,7 +75,7 @@ impl<'a> Program<'a> {
     pub(super) fn mixed(
         operations: &'a [Operation],
         local: &BTreeMap<usize, bool>,
-    ) -> Result<Self, Doubt> {
+    ) -> Result<Self, UnknownReason> {
         let local = local.clone();
         let mut program = Self { operations, local, keys: Vec::new(), steps: Vec::new() };
         let mut keys: BTreeMap<&str, usize> = BTreeMap::new();
@@ -160,9 +160,9 @@ impl<'a> Program<'a> {
     }
 
     /// Formats steps for a violation, in invocation order and without duplicates.
-    pub(super) fn cite(&self, steps: &[usize]) -> Vec<Cited> {
+    pub(super) fn cite(&self, steps: &[usize]) -> Vec<CitedOperation> {
         let mut cited: Vec<_> =
-            steps.iter().map(|&step| Cited::across(self.steps[step].source)).collect();
+            steps.iter().map(|&step| CitedOperation::across(self.steps[step].source)).collect();
         cited.sort();
         cited.dedup();
         cited
@@ -170,7 +170,7 @@ impl<'a> Program<'a> {
 }
 
 /// Whether the operation's level guarantees it a position in the order.
-fn is_checked(operation: &Operation) -> Result<bool, Doubt> {
+fn is_checked(operation: &Operation) -> Result<bool, UnknownReason> {
     match operation.extras.level.as_deref() {
         None | Some("strict" | "sequential") => return Ok(true),
         Some("causal" | "eventual") => {
@@ -182,12 +182,12 @@ fn is_checked(operation: &Operation) -> Result<bool, Doubt> {
         Some(_) => {}
     }
     let level = operation.extras.level.clone().unwrap_or_default();
-    Err(Doubt::Level { line: operation.invoke_line, level })
+    Err(UnknownReason::Level { line: operation.invoke_line, level })
 }
 
-fn single(operation: &Operation) -> Result<Action, Doubt> {
-    action(operation).ok_or_else(|| Doubt::NotARegister {
+fn single(operation: &Operation) -> Result<Action, UnknownReason> {
+    action(operation).ok_or_else(|| UnknownReason::NotARegister {
         line: operation.invoke_line,
-        text: Cited::across(operation).text,
+        text: CitedOperation::across(operation).text,
     })
 }

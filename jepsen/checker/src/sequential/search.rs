@@ -27,7 +27,7 @@ use super::Budget;
 use super::program::Program;
 use crate::history::{Operation, Outcome};
 use crate::linearizable::register::{State, show};
-use crate::{Cited, Violation};
+use crate::{CitedOperation, Violation};
 
 /// The result of a search.
 #[derive(Debug)]
@@ -398,7 +398,7 @@ fn explain(program: &Program<'_>, budget: Budget) -> Violation {
     Violation {
         key: last.micro_ops[0].key().to_owned(),
         rule: "no legal order of all sessions",
-        operations: cited.map(Cited::across).collect(),
+        operations: cited.map(CitedOperation::across).collect(),
         why,
     }
 }

@@ -367,7 +367,7 @@ fn a_litmus_outcome_is_accepted_exactly_if_an_interleaving_produces_it() {
             let operations = litmus.operations(outcome).unwrap();
             let expected = possible.contains(outcome);
             assert_eq!(some_order_exists(&operations), expected, "{}: {outcome:?}", litmus.name);
-            let report = litmus.judge(outcome).unwrap();
+            let report = litmus.check(outcome).unwrap();
             assert_eq!(
                 report.verdict == Verdict::Sequential,
                 expected,
@@ -389,8 +389,8 @@ fn a_litmus_outcome_is_accepted_exactly_if_an_interleaving_produces_it() {
 
 #[test]
 fn an_outcome_of_another_program_gets_no_verdict() {
-    assert_eq!(ALL[0].judge(&[vec![None]]), None);
-    assert_eq!(ALL[0].judge(&[vec![None], vec![]]), None);
+    assert_eq!(ALL[0].check(&[vec![None]]), None);
+    assert_eq!(ALL[0].check(&[vec![None], vec![]]), None);
 }
 
 proptest! {
@@ -496,7 +496,7 @@ fn an_indeterminate_write_explains_at_most_one_cas() {
 fn a_search_that_exceeds_its_budget_gives_the_verdict_unknown() {
     let operations = simulate(1, Workload { operations: 60, ..LONG });
     let report = check_values(&operations, Budget { configurations: 5 });
-    assert_eq!(report.verdict, Verdict::Unknown(Doubt::OutOfBudget));
+    assert_eq!(report.verdict, Verdict::Unknown(UnknownReason::OutOfBudget));
     assert_eq!(report.method, Some(Method::Search));
 }
 
@@ -517,15 +517,18 @@ fn unsupported_operations_and_levels_give_the_verdict_unknown() {
     let write = |key: &str| MicroOp::Write { key: key.to_owned(), value: 1 };
     let verdict = |operation: Operation| check_operations(&[operation], Budget::default());
     let both = verdict(operation(3, None, &[write("x"), write("y")]));
-    let doubt = Doubt::NotARegister { line: 3, text: "x: write 1, y: write 1".to_owned() };
+    let doubt = UnknownReason::NotARegister { line: 3, text: "x: write 1, y: write 1".to_owned() };
     assert_eq!(both.verdict, Verdict::Unknown(doubt));
     assert_eq!(both.method, None);
     let append = MicroOp::Append { key: "x".to_owned(), value: 1 };
     let append = verdict(operation(1, None, &[append]));
-    assert!(matches!(append.verdict, Verdict::Unknown(Doubt::NotARegister { line: 1, .. })));
+    assert!(matches!(
+        append.verdict,
+        Verdict::Unknown(UnknownReason::NotARegister { line: 1, .. })
+    ));
     for level in ["causal", "eventual", "Strict"] {
         let local = verdict(operation(1, Some(level), &[write("x")]));
-        let doubt = Doubt::Level { line: 1, level: level.to_owned() };
+        let doubt = UnknownReason::Level { line: 1, level: level.to_owned() };
         assert_eq!(local.verdict, Verdict::Unknown(doubt));
     }
     for level in ["strict", "sequential"] {

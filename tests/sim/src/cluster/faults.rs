@@ -335,7 +335,7 @@ impl Cluster {
 
     /// Undoes [`Cluster::fail_next_sync`], if no sync has failed yet.
     pub fn cancel_sync_failure(&mut self, node: u32) {
-        self.sim_node(node).disk.spare_next_sync();
+        self.sim_node(node).disk.cancel_sync_failure();
     }
 
     /// Makes each sync of a node's disk take up to this much longer.

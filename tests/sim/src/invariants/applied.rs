@@ -82,8 +82,8 @@ impl AppliedEntries {
             let command = row.entry.command.as_ref().filter(|_| is_first);
             if let Some(Ok(entry)) = command.map(|command| Entry::decode(command)) {
                 let commit_timestamps = self.commit_timestamps.entry(range).or_default();
-                if commit_timestamps.last().is_none_or(|last| *last < entry.stamp) {
-                    commit_timestamps.insert(entry.stamp);
+                if commit_timestamps.last().is_none_or(|last| *last < entry.commit_ts) {
+                    commit_timestamps.insert(entry.commit_ts);
                 }
                 first.push(FirstApplied {
                     range,

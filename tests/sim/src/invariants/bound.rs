@@ -51,10 +51,10 @@ impl Bounds {
 
     pub(crate) fn violation(&self, host: &Arc<str>, after: &RangeMeta) -> Option<Violation> {
         let bound = self.0.get(host).copied().unwrap_or_default().synced;
-        let stamp = after.last_stamp;
-        (stamp.time > bound).then(|| {
+        let commit_ts = after.last_commit_ts;
+        (commit_ts.time > bound).then(|| {
             Check::Bound
-                .found(format!("{} applies {stamp}, above the durable bound {bound}", after.id))
+                .found(format!("{} applies {commit_ts}, above the durable bound {bound}", after.id))
         })
     }
 }
@@ -69,7 +69,7 @@ mod tests {
     fn a_bound_covers_applied_entries_only_once_it_is_synced() {
         let host: Arc<str> = "node-1".into();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
-        meta.last_stamp = CommitTimestamp { time: Timestamp(90), node: NodeId(1) };
+        meta.last_commit_ts = CommitTimestamp { time: Timestamp(90), node: NodeId(1) };
         let mut batch = Batch::new();
         batch.put(Column::Node, key::node::clock_bound(), 100u64.to_be_bytes().to_vec());
         let mut bounds = Bounds::default();

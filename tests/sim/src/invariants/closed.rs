@@ -31,12 +31,12 @@ impl Closed {
         &mut self,
         range: RangeId,
         index: u64,
-        stamp: CommitTimestamp,
+        commit_ts: CommitTimestamp,
     ) -> Option<Violation> {
         let about = self.ranges.entry(range).or_default();
-        about.applied.insert(index, stamp);
+        about.applied.insert(index, commit_ts);
         let claimed = about.claimed.range(..index).map(|(index, time)| (*time, *index)).max()?;
-        (stamp.time < claimed.0).then(|| violation(range, index, stamp, claimed))
+        (commit_ts.time < claimed.0).then(|| violation(range, index, commit_ts, claimed))
     }
 
     /// A receipt claims that every entry with a commit timestamp below `time` is at or before `index`.
@@ -51,8 +51,8 @@ impl Closed {
         let known = about.claimed.entry(index).or_default();
         *known = time.max(*known);
         // Commit timestamps increase, so the next entry has the lowest.
-        let (next, stamp) = about.applied.range(index + 1..).next()?;
-        (stamp.time < time).then(|| violation(range, *next, *stamp, (time, index)))
+        let (next, commit_ts) = about.applied.range(index + 1..).next()?;
+        (commit_ts.time < time).then(|| violation(range, *next, *commit_ts, (time, index)))
     }
 
     /// The number of receipts checked.
@@ -64,12 +64,12 @@ impl Closed {
 fn violation(
     range: RangeId,
     index: u64,
-    stamp: CommitTimestamp,
+    commit_ts: CommitTimestamp,
     claimed: (Timestamp, u64),
 ) -> Violation {
     let (time, upto) = claimed;
     Check::Closed.found(format!(
-        "{range} has entry {index} at {stamp}, but a receipt claimed that everything below {time} was among \
+        "{range} has entry {index} at {commit_ts}, but a receipt claimed that everything below {time} was among \
          the entries up to {upto}"
     ))
 }
@@ -82,20 +82,20 @@ mod tests {
 
     const RANGE: RangeId = RangeId(4);
 
-    fn stamp(ms: u64) -> CommitTimestamp {
+    fn commit_ts(ms: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
     }
 
     #[test]
     fn an_entry_below_a_closed_timestamp_is_found_in_either_order() {
         let mut closed = Closed::default();
-        assert_eq!(closed.applied(RANGE, 1, stamp(10)), None);
+        assert_eq!(closed.applied(RANGE, 1, commit_ts(10)), None);
         assert_eq!(closed.on_receipt(RANGE, 1, Timestamp::from_ms(30)), None);
-        assert_eq!(closed.applied(RANGE, 2, stamp(20)).unwrap().check, Check::Closed);
+        assert_eq!(closed.applied(RANGE, 2, commit_ts(20)).unwrap().check, Check::Closed);
 
         let mut closed = Closed::default();
-        assert_eq!(closed.applied(RANGE, 1, stamp(10)), None);
-        assert_eq!(closed.applied(RANGE, 2, stamp(20)), None);
+        assert_eq!(closed.applied(RANGE, 1, commit_ts(10)), None);
+        assert_eq!(closed.applied(RANGE, 2, commit_ts(20)), None);
         assert_eq!(closed.on_receipt(RANGE, 2, Timestamp::from_ms(30)), None);
         assert_eq!(closed.on_receipt(RANGE, 1, Timestamp::from_ms(20)), None);
         assert_eq!(

@@ -9,9 +9,9 @@ use crate::violation::{Check, Violation};
 /// Entries without a commit timestamp (blank, membership) leave the last commit timestamp as it is, so equal is
 /// allowed.
 pub(crate) fn violation(before: Option<&RangeMeta>, after: &RangeMeta) -> Option<Violation> {
-    let before = before?.last_stamp;
-    (after.last_stamp < before).then(|| {
-        Check::Stamps.found(format!("{} applies {} after {before}", after.id, after.last_stamp))
+    let before = before?.last_commit_ts;
+    (after.last_commit_ts < before).then(|| {
+        Check::Stamps.found(format!("{} applies {} after {before}", after.id, after.last_commit_ts))
     })
 }
 
@@ -25,7 +25,7 @@ mod tests {
     fn a_commit_timestamp_below_the_last_one_is_a_violation() {
         let range = |ms| {
             let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
-            meta.last_stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+            meta.last_commit_ts = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
             meta
         };
         assert_eq!(violation(None, &range(5)), None);

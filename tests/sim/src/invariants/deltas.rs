@@ -47,7 +47,7 @@ pub(crate) struct Base {
     keyspace: KeyspaceId,
     span: KeySpan,
     folded: BTreeMap<NodeId, Timestamp>,
-    pub(crate) last_stamp: CommitTimestamp,
+    pub(crate) last_commit_ts: CommitTimestamp,
 }
 
 impl Base {
@@ -57,7 +57,7 @@ impl Base {
             keyspace: meta.keyspace,
             span: meta.span.clone(),
             folded,
-            last_stamp: meta.last_stamp,
+            last_commit_ts: meta.last_commit_ts,
         }
     }
 
@@ -93,16 +93,16 @@ impl Disk {
 
     /// Whether a delta is durable here, or in the base.
     pub(crate) fn has(&self, delta: &Delta) -> bool {
-        self.held.contains(&(delta.origin, delta.position)) || self.has_folded(delta)
+        self.held.contains(&(delta.origin, delta.origin_ts)) || self.has_folded(delta)
     }
 
     /// Whether a delta is in the base.
     pub(crate) fn has_folded(&self, delta: &Delta) -> bool {
         let base = self.range_of(delta).and_then(|range| self.bases.get(&range));
         base.is_some_and(|base| match base.folded.get(&delta.origin) {
-            Some(folded) => delta.position <= *folded,
+            Some(folded) => delta.origin_ts <= *folded,
             // Its origin was admitted there and has been removed, which happens only once all its writes are folded.
-            None => delta.admitted < base.last_stamp,
+            None => delta.admitted < base.last_commit_ts,
         })
     }
 }
@@ -139,9 +139,9 @@ impl Deltas {
                     events.extend(key::stream::decode(row).map(Event::Drops));
                 }
                 Write::DeleteRange { column: Column::Stream, start, end } => {
-                    let name = |origin, position| key::stream::delta(origin, position);
-                    let within = |(origin, position): &&(NodeId, Timestamp)| {
-                        let row = name(*origin, *position);
+                    let name = |origin, origin_ts| key::stream::delta(origin, origin_ts);
+                    let within = |(origin, origin_ts): &&(NodeId, Timestamp)| {
+                        let row = name(*origin, *origin_ts);
                         **start <= row[..] && row[..] < **end
                     };
                     events.extend(disk.held.iter().filter(within).copied().map(Event::Drops));
@@ -182,10 +182,10 @@ impl Deltas {
         let node = node_of(host);
         let disk = self.disks.entry(Arc::clone(host)).or_default();
         for delta in deltas {
-            disk.held.insert((delta.origin, delta.position));
+            disk.held.insert((delta.origin, delta.origin_ts));
             if node == Some(delta.origin) {
                 self.ids.insert(id_of(&delta.id));
-                self.accepted.entry(delta.origin).or_default().insert(delta.position, delta);
+                self.accepted.entry(delta.origin).or_default().insert(delta.origin_ts, delta);
             }
         }
     }
@@ -213,7 +213,7 @@ impl Deltas {
     pub(crate) fn first_unsynced(&self, origin: NodeId) -> Option<&Arc<Delta>> {
         let host = format!("node-{}", origin.0);
         let written = &self.disks.get(&*host)?.written;
-        written.iter().filter(|d| d.origin == origin).min_by_key(|delta| delta.position)
+        written.iter().filter(|d| d.origin == origin).min_by_key(|delta| delta.origin_ts)
     }
 
     /// Whether a local write with that id was ever durable at its origin.
@@ -251,31 +251,35 @@ pub(crate) mod tests {
 
     pub(crate) const RANGE: RangeId = RangeId(4);
 
-    pub(crate) fn delta(origin: u32, position: u64) -> Delta {
+    pub(crate) fn delta(origin: u32, origin_ts: u64) -> Delta {
         Delta {
             origin: NodeId(origin),
-            position: Timestamp(position),
+            origin_ts: Timestamp(origin_ts),
             range: RANGE,
             admitted: CommitTimestamp::ZERO,
             keyspace: KeyspaceId(16),
             key: Key::new(b"k").unwrap(),
             op: Op::Put { value: Bytes::from_static(b"v") },
             id: OperationId {
-                birth: Timestamp(position - 1),
+                birth: Timestamp(origin_ts - 1),
                 client: ClientId([origin as u8; 16]),
-                sequence: position,
+                sequence: origin_ts,
                 kind: OperationKind::Local,
             },
             level: Level::Causal,
-            named: vec![],
+            removed_ids: vec![],
             extensions: vec![],
-            past: Dependencies::default(),
+            deps: Dependencies::default(),
         }
     }
 
     pub(crate) fn row(delta: &Delta) -> Batch {
         let mut batch = Batch::new();
-        batch.put(Column::Stream, key::stream::delta(delta.origin, delta.position), delta.encode());
+        batch.put(
+            Column::Stream,
+            key::stream::delta(delta.origin, delta.origin_ts),
+            delta.encode(),
+        );
         batch
     }
 
@@ -307,7 +311,7 @@ pub(crate) mod tests {
         let one = delta(1, 10);
         assert!(matches!(&deltas.writes(&a, &row(&one))[..], [Event::Accepts(_)]));
         assert!(deltas.is_empty());
-        assert_eq!(deltas.first_unsynced(NodeId(1)).unwrap().position, Timestamp(10));
+        assert_eq!(deltas.first_unsynced(NodeId(1)).unwrap().origin_ts, Timestamp(10));
         deltas.synced(&a);
         assert!(deltas.first_unsynced(NodeId(1)).is_none() && deltas.knows(&id_of(&one.id)));
         assert_eq!(deltas.accepted(NodeId(1), Timestamp(9), Timestamp(10)).count(), 1);
@@ -338,7 +342,7 @@ pub(crate) mod tests {
         deltas.opened(&host, &engine, &[]);
         let all: Vec<_> = deltas.accepted(NodeId(1), Timestamp(0), Timestamp(99)).collect();
         assert_eq!(all.len(), 1);
-        assert_eq!(all[0].position, Timestamp(8));
+        assert_eq!(all[0].origin_ts, Timestamp(8));
         assert!(deltas.first_unsynced(NodeId(1)).is_none());
     }
 }

@@ -15,11 +15,11 @@ const AHEAD_MAX: Duration = MAX_CLOCK_OFFSET_DEFAULT.saturating_mul(3);
 
 pub(crate) fn violation(clock: &SimClock, after: &RangeMeta) -> Option<Violation> {
     let now_ms = clock.wall_us() / 1000;
-    let ahead_ms = after.last_stamp.time.unix_ms().saturating_sub(now_ms);
+    let ahead_ms = after.last_commit_ts.time.unix_ms().saturating_sub(now_ms);
     (u128::from(ahead_ms) > AHEAD_MAX.as_millis()).then(|| {
-        let stamp = after.last_stamp;
+        let commit_ts = after.last_commit_ts;
         let id = after.id;
-        Check::Clocks.found(format!("{id} applies {stamp}, {ahead_ms} ms ahead of true time"))
+        Check::Clocks.found(format!("{id} applies {commit_ts}, {ahead_ms} ms ahead of true time"))
     })
 }
 
@@ -35,7 +35,7 @@ mod tests {
         let now_ms = clock.wall_us() / 1000;
         let ahead = |ms| {
             let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
-            meta.last_stamp =
+            meta.last_commit_ts =
                 CommitTimestamp { time: Timestamp::from_unix_ms(now_ms + ms), node: NodeId(1) };
             violation(&clock, &meta)
         };

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use latitude_range::{Body, Carried, Content, Delta, Entry, FOLDED, RangeMeta, ValueRow};
+use latitude_range::{Body, Content, Delta, Entry, FOLDED, RangeMeta, SegmentDelta, ValueRow};
 use latitude_storage::{Batch, Column, Write, key};
 use latitude_types::{CommitTimestamp, Key, NodeId, RangeId, Timestamp, WriteTime, Writer};
 
@@ -53,25 +53,25 @@ impl Folds {
         if write.segments.is_empty() {
             return None;
         }
-        self.places.insert(entry.stamp, (range, index));
+        self.places.insert(entry.commit_ts, (range, index));
         let carried = write.segments.iter().flat_map(|segment| &segment.deltas);
         let carried = carried.filter_map(|carried| match carried {
-            Carried::Whole(bytes) => Delta::decode(bytes).ok(),
-            Carried::Stripped(..) => None,
+            SegmentDelta::Whole(bytes) => Delta::decode(bytes).ok(),
+            SegmentDelta::Stripped(..) => None,
         });
         let mut found = None;
         let mut rows = Vec::new();
         for delta in carried {
-            let before = Timestamp(delta.position.0.saturating_sub(1));
-            let accepted = deltas.accepted(delta.origin, before, delta.position).next();
+            let before = Timestamp(delta.origin_ts.0.saturating_sub(1));
+            let accepted = deltas.accepted(delta.origin, before, delta.origin_ts).next();
             if accepted.is_none_or(|accepted| **accepted != delta) {
                 found = Some(Check::Ids.found(format!(
                     "{range} folds a local write of {} at {}, which is missing or different on the disk of {}",
-                    delta.origin, delta.position, delta.origin
+                    delta.origin, delta.origin_ts, delta.origin
                 )));
             }
             let row = key::base::value_key(delta.keyspace, &delta.key);
-            rows.push((delta.origin, delta.position, row));
+            rows.push((delta.origin, delta.origin_ts, row));
         }
         self.ranges.entry(range).or_default().entries.insert(index, rows);
         found
@@ -101,10 +101,10 @@ impl Folds {
                 continue;
             }
             let entries = known.entries.range(from + 1..=to).flat_map(|(_, rows)| rows);
-            let is_new = |position: Timestamp| was < position && position <= origin.folded;
-            let folded = entries.filter(|(of, position, _)| *of == node && is_new(*position));
-            for (_, position, _) in folded {
-                let at = known.effects.entry((node, *position)).or_insert((from, to));
+            let is_new = |origin_ts: Timestamp| was < origin_ts && origin_ts <= origin.folded;
+            let folded = entries.filter(|(of, origin_ts, _)| *of == node && is_new(*origin_ts));
+            for (_, origin_ts, _) in folded {
+                let at = known.effects.entry((node, *origin_ts)).or_insert((from, to));
                 *at = (at.0.max(from), at.1.min(to));
             }
             // A split is the last entry of its batch.
@@ -112,13 +112,13 @@ impl Folds {
                 d.keyspace == before.keyspace && before.span.contains(d.key.as_bytes())
             });
             for delta in accepted {
-                if !known.effects.contains_key(&(node, delta.position)) {
+                if !known.effects.contains_key(&(node, delta.origin_ts)) {
                     return Some(Check::Ids.found(format!(
                         "{} has folded {node} up to {}, but the local write at {} was in none of entries \
                          {} to {to}",
                         after.id,
                         origin.folded,
-                        delta.position,
+                        delta.origin_ts,
                         from + 1
                     )));
                 }
@@ -135,13 +135,13 @@ impl Folds {
             // Skip rows of other kinds, which do not decode as values.
             let Ok(row) = ValueRow::decode(value) else { continue };
             if row.ordinal == FOLDED {
-                found = found.or_else(|| self.folded_twice(row_key, row.stamp));
+                found = found.or_else(|| self.folded_twice(row_key, row.commit_ts));
             }
             if matches!(row.version.writer, Writer::Client(_))
                 && let Some((_, key)) = key::base::key_of_value(row_key)
             {
                 // A row is also written when a delta is folded into it and does not win.
-                let new = (key, row.content, row.stamp);
+                let new = (key, row.content, row.commit_ts);
                 let first = self.winners.entry(row.version).or_insert_with(|| new.clone());
                 first.2 = first.2.min(new.2);
             }
@@ -154,14 +154,17 @@ impl Folds {
     pub(crate) fn winners(
         &self,
     ) -> impl Iterator<Item = (&WriteTime, &Key, &Content, CommitTimestamp)> {
-        self.winners.iter().map(|(version, (key, content, stamp))| (version, key, content, *stamp))
+        self.winners
+            .iter()
+            .map(|(version, (key, content, commit_ts))| (version, key, content, *commit_ts))
     }
 
-    fn folded_twice(&self, row: &[u8], stamp: CommitTimestamp) -> Option<Violation> {
-        let (range, index) = self.places.get(&stamp)?;
+    fn folded_twice(&self, row: &[u8], commit_ts: CommitTimestamp) -> Option<Violation> {
+        let (range, index) = self.places.get(&commit_ts)?;
         let known = self.ranges.get(range)?;
         let here = known.entries.get(index)?.iter().filter(|(.., of)| of == row);
-        let mut at = here.clone().map(|(node, position, _)| known.effects.get(&(*node, *position)));
+        let mut at =
+            here.clone().map(|(node, origin_ts, _)| known.effects.get(&(*node, *origin_ts)));
         let is_new = at.any(|at| at.is_some_and(|(from, to)| from < index && index <= to));
         (!is_new).then(|| {
             let names: Vec<_> = here.map(|(node, at, _)| format!("{at} of {node}")).collect();
@@ -185,12 +188,15 @@ mod tests {
     use super::super::deltas::tests::{RANGE, delta, meta, store};
     use super::*;
 
-    fn stamp(at: u64) -> CommitTimestamp {
+    fn commit_ts(at: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp(at), node: NodeId(1) }
     }
 
-    fn entry(at: u64, positions: &[u64]) -> Entry {
-        let carried = positions.iter().map(|at| Carried::Whole(delta(1, *at).encode())).collect();
+    fn entry(at: u64, origin_timestamps: &[u64]) -> Entry {
+        let carried = origin_timestamps
+            .iter()
+            .map(|at| SegmentDelta::Whole(delta(1, *at).encode()))
+            .collect();
         let segment = Segment {
             origin: NodeId(1),
             from: Timestamp::ZERO,
@@ -199,7 +205,7 @@ mod tests {
             deltas: carried,
         };
         Entry {
-            stamp: stamp(at),
+            commit_ts: commit_ts(at),
             range: RANGE,
             epoch: Epoch(1),
             keyspace: KeyspaceId(16),
@@ -242,12 +248,12 @@ mod tests {
         let (mut folds, deltas) = folded();
         let row = |at| {
             let row = ValueRow {
-                stamp: stamp(at),
+                commit_ts: commit_ts(at),
                 ordinal: FOLDED,
-                version: WriteTime::of_log_write(stamp(at), 0),
+                version: WriteTime::of_log_write(commit_ts(at), 0),
                 content: Content::Deleted,
                 extensions: vec![],
-                past: Dependencies::default(),
+                deps: Dependencies::default(),
             };
             let mut batch = Batch::new();
             let key = key::base::value_key(KeyspaceId(16), &delta(1, 10).key);

@@ -31,20 +31,20 @@ impl Frontiers {
     ) -> Option<Violation> {
         let reported = self.reported.entry(origin).or_default();
         *reported = up_to.max(*reported);
-        let unsynced = deltas.first_unsynced(origin).filter(|delta| delta.position <= up_to)?;
+        let unsynced = deltas.first_unsynced(origin).filter(|delta| delta.origin_ts <= up_to)?;
         Some(Check::Frontier.found(format!(
             "{origin} reports its local writes as durable up to {up_to}, but the one at {} is not synced",
-            unsynced.position
+            unsynced.origin_ts
         )))
     }
 
     /// A node accepts a local write.
     pub(crate) fn accepts(&self, delta: &Delta) -> Option<Violation> {
         let reported = self.reported.get(&delta.origin).copied().unwrap_or_default();
-        (delta.position <= reported).then(|| {
+        (delta.origin_ts <= reported).then(|| {
             Check::Frontier.found(format!(
                 "{} accepts a local write at {}, but has reported its stream as complete up to {reported}",
-                delta.origin, delta.position
+                delta.origin, delta.origin_ts
             ))
         })
     }

@@ -30,7 +30,7 @@ impl Ids {
     pub(crate) fn applied(&mut self, entry: &Entry) {
         let Body::Write(write) = &entry.body else { return };
         let ids = write.operations.iter().map(|operation| operation.id).collect();
-        self.applied.insert(entry.stamp, ids);
+        self.applied.insert(entry.commit_ts, ids);
     }
 
     /// A host writes a batch: every row of a value is the effect of one id.
@@ -45,8 +45,8 @@ impl Ids {
     }
 
     fn effect(&mut self, row: &ValueRow) -> Option<Violation> {
-        let place = (row.stamp, row.ordinal);
-        let id = self.applied.get(&row.stamp)?.get(row.ordinal as usize)?;
+        let place = (row.commit_ts, row.ordinal);
+        let id = self.applied.get(&row.commit_ts)?.get(row.ordinal as usize)?;
         let first = *self.effects.entry((id.birth.0, id.client.0, id.sequence)).or_insert(place);
         (first != place).then(|| {
             Check::Ids
@@ -57,8 +57,8 @@ impl Ids {
     /// A write with this version was acknowledged to a client.
     pub(crate) fn acknowledged(&self, version: &WriteTime) -> Option<Violation> {
         let Writer::Node(node) = version.writer else { return None };
-        let stamp = CommitTimestamp { time: version.time, node };
-        let operations = self.applied.get(&stamp).map_or(0, Vec::len) as u64;
+        let commit_ts = CommitTimestamp { time: version.time, node };
+        let operations = self.applied.get(&commit_ts).map_or(0, Vec::len) as u64;
         (operations <= version.sequence).then(|| {
             let message = format!(
                 "a write was acknowledged at {version:?}, but no such operation was applied"
@@ -79,7 +79,7 @@ mod tests {
 
     use super::*;
 
-    fn stamp(ms: u64) -> CommitTimestamp {
+    fn commit_ts(ms: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
     }
 
@@ -95,13 +95,13 @@ mod tests {
             level: Level::Strict,
             key: Key::new(b"k").unwrap(),
             op: Op::Put { value: Bytes::from_static(b"v") },
-            named: Vec::new(),
-            need: OriginTimestamps::default(),
-            past: Dependencies::default(),
+            removed_ids: Vec::new(),
+            must_fold: OriginTimestamps::default(),
+            deps: Dependencies::default(),
             extensions: Vec::new(),
         };
         Entry {
-            stamp: stamp(ms),
+            commit_ts: commit_ts(ms),
             range: RangeId(4),
             epoch: Epoch(1),
             keyspace: KeyspaceId(16),
@@ -114,12 +114,12 @@ mod tests {
 
     fn row(ms: u64) -> Batch {
         let row = ValueRow {
-            stamp: stamp(ms),
+            commit_ts: commit_ts(ms),
             ordinal: 0,
-            version: WriteTime::of_log_write(stamp(ms), 0),
+            version: WriteTime::of_log_write(commit_ts(ms), 0),
             content: Content::Plain(Bytes::from_static(b"v")),
             extensions: Vec::new(),
-            past: Dependencies::default(),
+            deps: Dependencies::default(),
         };
         let mut batch = Batch::new();
         batch.put(Column::Base, "k", row.encode());
@@ -140,9 +140,9 @@ mod tests {
     fn an_acknowledged_write_was_applied() {
         let mut ids = Ids::default();
         ids.applied(&entry(5));
-        assert_eq!(ids.acknowledged(&WriteTime::of_log_write(stamp(5), 0)), None);
-        let lost = ids.acknowledged(&WriteTime::of_log_write(stamp(6), 0));
+        assert_eq!(ids.acknowledged(&WriteTime::of_log_write(commit_ts(5), 0)), None);
+        let lost = ids.acknowledged(&WriteTime::of_log_write(commit_ts(6), 0));
         assert_eq!(lost.unwrap().check, Check::Durability);
-        assert!(ids.acknowledged(&WriteTime::of_log_write(stamp(5), 1)).is_some());
+        assert!(ids.acknowledged(&WriteTime::of_log_write(commit_ts(5), 1)).is_some());
     }
 }

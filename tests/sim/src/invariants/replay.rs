@@ -125,7 +125,8 @@ impl Replays {
         let before = replay.range.meta().clone();
         let mut staged = Staged::new(&replay.rows);
         let mut applied =
-            match replay.range.apply(&entry.clone().under(replay.members_at), &mut staged) {
+            match replay.range.apply(&entry.clone().for_membership(replay.members_at), &mut staged)
+            {
                 Ok(applied) => applied,
                 Err(error) => {
                     self.0.remove(&range);
@@ -248,7 +249,7 @@ fn is_same(expected: Option<&Bytes>, found: Option<&Bytes>) -> bool {
         return true;
     }
     let content = |row: &Bytes| {
-        ValueRow::decode(row).ok().map(|row| ValueRow { past: Dependencies::default(), ..row })
+        ValueRow::decode(row).ok().map(|row| ValueRow { deps: Dependencies::default(), ..row })
     };
     match (expected.and_then(content), found.and_then(content)) {
         (Some(expected), Some(found)) => expected == found,
@@ -289,13 +290,13 @@ mod tests {
             level: Level::Strict,
             key: Key::new(key.as_bytes()).unwrap(),
             op: Op::Put { value: Bytes::from_static(b"v") },
-            named: Vec::new(),
-            need: OriginTimestamps::default(),
-            past: Dependencies::default(),
+            removed_ids: Vec::new(),
+            must_fold: OriginTimestamps::default(),
+            deps: Dependencies::default(),
             extensions: Vec::new(),
         };
         Entry {
-            stamp: CommitTimestamp { time: Timestamp::from_ms(sequence + 1), node: NodeId(1) },
+            commit_ts: CommitTimestamp { time: Timestamp::from_ms(sequence + 1), node: NodeId(1) },
             range: RANGE,
             epoch: Epoch(1),
             keyspace: KeyspaceId(16),

@@ -83,7 +83,7 @@ pub(crate) fn violation(
     let mut accepted = deltas
         .accepted(*origin, Timestamp(stretch.from), Timestamp(stretch.to))
         .filter(|delta| {
-            ranges.iter().any(|range| covers(range, delta) && delta.position.0 > range.after)
+            ranges.iter().any(|range| covers(range, delta) && delta.origin_ts.0 > range.after)
         })
         .peekable();
     accepted.peek()?;
@@ -91,14 +91,14 @@ pub(crate) fn violation(
         .deltas
         .iter()
         .filter_map(|bytes| Delta::decode(bytes).ok())
-        .map(|delta| delta.position)
+        .map(|delta| delta.origin_ts)
         .collect();
-    let left_out = accepted.find(|delta| !sent.contains(&delta.position))?;
+    let left_out = accepted.find(|delta| !sent.contains(&delta.origin_ts))?;
     Some(Check::Held.found(format!(
         "a stretch of {origin} above {} up to {} omits the local write at {} in {}",
         Timestamp(stretch.from),
         Timestamp(stretch.to),
-        left_out.position,
+        left_out.origin_ts,
         left_out.range
     )))
 }

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use latitude_range::{
-    Applied, Body, Carried, Content, Delta, Done, Entry, Op, Operation, RangeMeta, ValueRow,
-    ValueType,
+    Applied, Body, Content, Delta, Entry, Op, Operation, RangeMeta, SegmentDelta, ValueRow,
+    ValueType, WriteResult,
 };
 use latitude_storage::key;
 use latitude_types::{CommitTimestamp, Key, OperationId, WriteTime};
@@ -66,12 +66,12 @@ impl Model {
 
     /// Folds a local write, of which another copy may have been folded before.
     fn fold(&mut self, delta: &Delta) {
-        self.write(&delta.id, delta.time(), &delta.op, &delta.named);
+        self.write(&delta.id, delta.time(), &delta.op, &delta.removed_ids);
     }
 
     /// Applies a log write; `done` is its result.
-    fn log(&mut self, at: WriteTime, operation: &Operation, done: &Done) {
-        if !matches!(done, Done::Written { .. } | Done::Added { .. }) {
+    fn log(&mut self, at: WriteTime, operation: &Operation, done: &WriteResult) {
+        if !matches!(done, WriteResult::Written { .. } | WriteResult::Added { .. }) {
             return;
         }
         if let Self::Live(elements) = &mut *self {
@@ -81,15 +81,15 @@ impl Model {
                 | Op::MapPut { field: name, .. }
                 | Op::MapRemove { field: name } => elements.end(|_, (other, _)| other == name),
                 Op::Enable | Op::Disable => elements.end(|_, _| true),
-                Op::Delete if elements.are_siblings && !operation.named.is_empty() => {}
+                Op::Delete if elements.are_siblings && !operation.removed_ids.is_empty() => {}
                 Op::Delete => elements.end(|_, _| true),
                 _ => {}
             }
         }
-        self.write(&operation.id, at, &operation.op, &operation.named);
+        self.write(&operation.id, at, &operation.op, &operation.removed_ids);
     }
 
-    fn write(&mut self, id: &OperationId, time: WriteTime, op: &Op, named: &[OperationId]) {
+    fn write(&mut self, id: &OperationId, time: WriteTime, op: &Op, removed_ids: &[OperationId]) {
         match (&mut *self, op) {
             (Self::Register(best), Op::Put { .. } | Op::Delete | Op::CompareAndSet { .. }) => {
                 let left = match op {
@@ -107,11 +107,11 @@ impl Model {
                 }
             }
             (Self::Counter(ended, sum), Op::Reset | Op::Delete) => {
-                ended.extend(named);
+                ended.extend(removed_ids);
                 *sum = matches!(op, Op::Reset).then_some(0);
             }
             (Self::Live(elements), op) => {
-                elements.ended.extend(named);
+                elements.ended.extend(removed_ids);
                 elements.end(|_, _| false);
                 let none = Bytes::new;
                 let added = match op {
@@ -158,11 +158,12 @@ impl Model {
     }
 
     /// Whether the reply to the last operation matches this content.
-    fn matches_reply(&self, done: &Done) -> bool {
+    fn matches_reply(&self, done: &WriteResult) -> bool {
         match (self, done) {
             (
                 Self::Counter(_, sum),
-                Done::Added { sum: returned, .. } | Done::OutOfBounds { found: returned },
+                WriteResult::Added { sum: returned, .. }
+                | WriteResult::OutOfBounds { found: returned },
             ) => i128::from(*returned) == sum.unwrap_or_default(),
             _ => true,
         }
@@ -234,16 +235,16 @@ impl Values {
             origin.map(|origin| origin.folded).unwrap_or_default()
         };
         let mut touched = BTreeSet::new();
-        let mut positions = BTreeSet::new();
+        let mut origin_timestamps = BTreeSet::new();
         let carried = write.segments.iter().flat_map(|segment| &segment.deltas);
         for carried in carried {
-            let Carried::Whole(bytes) = carried else { continue };
+            let SegmentDelta::Whole(bytes) = carried else { continue };
             let Ok(delta) = Delta::decode(bytes) else { continue };
             let (from, to) = (folded(before, delta.origin), folded(after, delta.origin));
-            let is_new = from < delta.position
-                && delta.position <= to
+            let is_new = from < delta.origin_ts
+                && delta.origin_ts <= to
                 && before.span.contains(delta.key.as_bytes());
-            if !is_new || !positions.insert((delta.origin, delta.position)) {
+            if !is_new || !origin_timestamps.insert((delta.origin, delta.origin_ts)) {
                 continue;
             }
             let row = key::base::value_key(keyspace, &delta.key);
@@ -254,7 +255,7 @@ impl Values {
                 && *time == delta.time()
             {
                 let content = left.clone().map_or(Content::Deleted, Content::Plain);
-                self.winners.push((*time, delta.key.clone(), content, entry.stamp));
+                self.winners.push((*time, delta.key.clone(), content, entry.commit_ts));
             }
             touched.insert(row);
         }
@@ -264,7 +265,7 @@ impl Values {
                 continue;
             };
             let row = key::base::value_key(keyspace, &operation.key);
-            let at = WriteTime::of_log_write(entry.stamp, ordinal);
+            let at = WriteTime::of_log_write(entry.commit_ts, ordinal);
             let model = self.keys.entry(row.clone());
             let model = model.or_insert_with(|| Model::of(after.value_type));
             model.log(at, operation, done);
@@ -272,7 +273,7 @@ impl Values {
                 return Some(Check::Answers.found(format!(
                     "{:?} in entry {} of {} returns {done:?}, but the model has {}",
                     operation.op,
-                    entry.stamp,
+                    entry.commit_ts,
                     after.id,
                     model.describe()
                 )));
@@ -282,10 +283,10 @@ impl Values {
         touched.iter().find_map(|name| {
             let found = row(name).and_then(|row| ValueRow::decode(&row).ok());
             let model = self.keys.get(name)?;
-            (!model.is(found.as_ref(), entry.stamp)).then(|| {
+            (!model.is(found.as_ref(), entry.commit_ts)).then(|| {
                 Check::Ids.found(format!(
                     "after entry {} of {} the row {} has {:?}, but the model has {}",
-                    entry.stamp,
+                    entry.commit_ts,
                     after.id,
                     name.escape_ascii(),
                     found.map(|row| row.content),
@@ -304,8 +305,8 @@ mod tests {
     use super::*;
 
     fn row(content: Content, version: WriteTime) -> ValueRow {
-        let (stamp, past) = (CommitTimestamp::ZERO, latitude_types::Dependencies::default());
-        ValueRow { stamp, ordinal: 0, version, content, extensions: vec![], past }
+        let (commit_ts, deps) = (CommitTimestamp::ZERO, latitude_types::Dependencies::default());
+        ValueRow { commit_ts, ordinal: 0, version, content, extensions: vec![], deps }
     }
 
     fn is(model: &Model, content: Content, version: WriteTime) -> bool {
@@ -339,11 +340,11 @@ mod tests {
         model.fold(&Delta { origin: latitude_types::NodeId(2), ..add.clone() });
         assert!(is(&model, Content::Counter(3), add.time()));
         assert!(!is(&model, Content::Counter(6), add.time()));
-        let added = |sum| Done::Added { version: add.time(), sum };
+        let added = |sum| WriteResult::Added { version: add.time(), sum };
         assert!(model.matches_reply(&added(3)) && !model.matches_reply(&added(4)));
-        assert!(!model.matches_reply(&Done::OutOfBounds { found: 2 }));
+        assert!(!model.matches_reply(&WriteResult::OutOfBounds { found: 2 }));
         let late = delta(1, 20);
-        let reset = |op| Delta { op, named: vec![late.id], ..delta(2, 30) };
+        let reset = |op| Delta { op, removed_ids: vec![late.id], ..delta(2, 30) };
         model.fold(&reset(Op::Reset));
         assert!(is(&model, Content::Counter(0), add.time()));
         model.fold(&Delta { op: Op::Add { amount: 5 }, ..late.clone() });
@@ -364,9 +365,9 @@ mod tests {
         let add =
             |at| Delta { op: Op::SetAdd { element: Bytes::from_static(b"e") }, ..delta(1, at) };
         let (a, b) = (add(10), add(20));
-        let remove = |named: &[&Delta]| Delta {
+        let remove = |removed_ids: &[&Delta]| Delta {
             op: Op::SetRemove { element: Bytes::from_static(b"e") },
-            named: named.iter().map(|delta| delta.id).collect(),
+            removed_ids: removed_ids.iter().map(|delta| delta.id).collect(),
             ..delta(2, 30)
         };
         let mut model = Model::of(ValueType::Set);

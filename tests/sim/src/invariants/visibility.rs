@@ -89,31 +89,31 @@ impl HostState<'_> {
         let found = |cause: String| {
             Check::Shown.found(format!(
                 "the local write of {} at {} is visible, but {cause}",
-                delta.origin, delta.position
+                delta.origin, delta.origin_ts
             ))
         };
         if !disk.has(delta) {
             return Some(found("the node does not store it".into()));
         }
         for (origin, visible) in *now {
-            let mut causes = deltas.accepted(*origin, *visible, delta.past.seen.of(*origin));
-            let is_before = |d: &Delta| d.origin == delta.origin && d.position <= delta.position;
+            let mut causes = deltas.accepted(*origin, *visible, delta.deps.seen.of(*origin));
+            let is_before = |d: &Delta| d.origin == delta.origin && d.origin_ts <= delta.origin_ts;
             let hidden = causes
                 .find(|cause| self.serves(cause) && !disk.has_folded(cause) && !is_before(cause));
             if let Some(cause) = hidden {
                 return Some(found(format!(
                     "its dependency of {} at {} in {} is not",
-                    cause.origin, cause.position, cause.range
+                    cause.origin, cause.origin_ts, cause.range
                 )));
             }
         }
         let ranges: BTreeSet<_> = served.iter().map(|(range, _)| range).collect();
         ranges.into_iter().find_map(|range| {
-            let exact = delta.past.log.iter().find(|(of, ..)| of == range);
-            let exact = exact.map(|(.., stamp)| *stamp).unwrap_or_default();
+            let exact = delta.deps.log.iter().find(|(of, ..)| of == range);
+            let exact = exact.map(|(.., commit_ts)| *commit_ts).unwrap_or_default();
             let needed =
-                last_commit_ts(*range, delta.past.log_floor).unwrap_or_default().max(exact);
-            let applied = disk.base(*range)?.last_stamp;
+                last_commit_ts(*range, delta.deps.log_floor).unwrap_or_default().max(exact);
+            let applied = disk.base(*range)?.last_commit_ts;
             (applied < needed).then(|| {
                 found(format!("it depends on entry {needed} of {range}, which is at {applied}"))
             })
@@ -152,7 +152,7 @@ mod tests {
         store(&mut deltas, &hosts[2], &cause);
         store(&mut deltas, &hosts[2], &effect);
         let mut base = meta(&[(1, 0), (2, 0)]);
-        base.last_stamp = CommitTimestamp { time: Timestamp(last), node: X };
+        base.last_commit_ts = CommitTimestamp { time: Timestamp(last), node: X };
         deltas.applies(&hosts[2], &base);
         let mut visible = Visibility::default();
         let floor = CommitTimestamp { time: Timestamp(6), node: X };
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_delta_is_visible_only_with_the_local_writes_it_depends_on() {
-        let after_x = |effect: &mut Delta| effect.past.seen.raise(X, Timestamp(10));
+        let after_x = |effect: &mut Delta| effect.deps.seen.advance(X, Timestamp(10));
         assert_eq!(shows(0, 19, after_x, 0), None, "not visible yet");
         assert_eq!(shows(9, 20, after_x, 0), Some(Check::Shown));
         assert_eq!(shows(10, 20, after_x, 0), None);
@@ -177,14 +177,15 @@ mod tests {
 
     #[test]
     fn a_delta_is_visible_only_with_the_entries_it_depends_on() {
-        let stamp = |at| CommitTimestamp { time: Timestamp(at), node: X };
-        let after = |effect: &mut Delta| effect.past.add_log(RANGE, Epoch(1), stamp(7));
+        let commit_ts = |at| CommitTimestamp { time: Timestamp(at), node: X };
+        let after = |effect: &mut Delta| effect.deps.add_log(RANGE, Epoch(1), commit_ts(7));
         assert_eq!(shows(0, 20, after, 6), Some(Check::Shown));
         assert_eq!(shows(0, 20, after, 7), None);
-        let floor = |effect: &mut Delta| effect.past.log_floor = stamp(8);
+        let floor = |effect: &mut Delta| effect.deps.log_floor = commit_ts(8);
         assert_eq!(shows(0, 20, floor, 5), Some(Check::Shown));
         assert_eq!(shows(0, 20, floor, 6), None, "there is no other up to the floor");
-        let elsewhere = |effect: &mut Delta| effect.past.add_log(RangeId(9), Epoch(1), stamp(7));
+        let elsewhere =
+            |effect: &mut Delta| effect.deps.add_log(RangeId(9), Epoch(1), commit_ts(7));
         assert_eq!(shows(0, 20, elsewhere, 0), None, "a range that is not here");
     }
 }

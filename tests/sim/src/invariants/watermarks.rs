@@ -62,16 +62,16 @@ impl Watermarks {
     /// A host drops a delta from its store.
     pub(crate) fn drops(
         host: &Arc<str>,
-        (origin, position): (NodeId, Timestamp),
+        (origin, origin_ts): (NodeId, Timestamp),
         deltas: &Deltas,
     ) -> Option<Violation> {
         let disk = deltas.disk(host)?;
-        let before = Timestamp(position.0.saturating_sub(1));
-        let delta = deltas.accepted(origin, before, position).next()?;
+        let before = Timestamp(origin_ts.0.saturating_sub(1));
+        let delta = deltas.accepted(origin, before, origin_ts).next()?;
         let is_lost = disk.base(disk.range_of(delta)?).is_some() && !disk.has_folded(delta);
         is_lost.then(|| {
             Check::Held.found(format!(
-                "the local write of {origin} at {position} is dropped, but is not in the base of {}",
+                "the local write of {origin} at {origin_ts} is dropped, but is not in the base of {}",
                 delta.range
             ))
         })
@@ -91,7 +91,7 @@ fn lacks(
     let lacked = of_range.find(|delta| !disk.has(delta))?;
     Some(Check::Held.found(format!(
         "the watermark of {origin} in {range} is {to}, but the node lacks the local write at {}",
-        lacked.position
+        lacked.origin_ts
     )))
 }
 

@@ -302,7 +302,7 @@ fn version(version: &WriteTime) -> Option<Version> {
 
 /// Converts the log positions of folded local writes for the history.
 pub(super) fn folded(winners: Vec<(WriteTime, Key, Content, CommitTimestamp)>) -> Vec<Folded> {
-    let of = |(at, (written, key, content, stamp)): (
+    let of = |(at, (written, key, content, commit_ts)): (
         usize,
         (WriteTime, Key, Content, CommitTimestamp),
     )| {
@@ -311,7 +311,7 @@ pub(super) fn folded(winners: Vec<(WriteTime, Key, Content, CommitTimestamp)>) -
             Content::Deleted => None,
             Content::Live(_) | Content::Counter(_) => return None,
         };
-        let place = vec![stamp.time.0, 1, u64::from(stamp.node.0), 0, at as u64];
+        let place = vec![commit_ts.time.0, 1, u64::from(commit_ts.node.0), 0, at as u64];
         let key = String::from_utf8_lossy(key.as_bytes()).into_owned();
         Some(Folded { key, value, version: version(&written)?, place: Version(place) })
     };

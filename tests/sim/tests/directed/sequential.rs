@@ -206,7 +206,7 @@ fn no_litmus_program_has_a_forbidden_outcome() {
             }
             let outcome: Vec<_> =
                 running.into_iter().map(|client| client.take().unwrap().unwrap()).collect();
-            let report = program.judge(&outcome).expect("a value for each read");
+            let report = program.check(&outcome).expect("a value for each read");
             assert_eq!(report.verdict, Verdict::Sequential, "{}: {outcome:?}", program.name);
             outcomes += 1;
         }
@@ -322,7 +322,8 @@ fn b6_a_strict_read_waits_for_entries_below_its_session_timestamp() {
             cluster.step().unwrap();
         }
         let (read, token) = reader.take().unwrap().unwrap();
-        let session_ts = Token::decode(&BASE64.decode(token.unwrap()).unwrap()).unwrap().stood();
+        let session_ts =
+            Token::decode(&BASE64.decode(token.unwrap()).unwrap()).unwrap().session_ts();
         if let Ok(written) = writer.take().unwrap() {
             let below = written.value.time < session_ts.time;
             seen[usize::from(below)] += 1;
@@ -378,7 +379,7 @@ fn p8_a_reelected_leader_appends_no_entry_below_a_closed_timestamp() {
             session.token().context("the session has no token")
         });
         assert_eq!(near.get(), 1);
-        let session_ts = Token::decode(&BASE64.decode(&token).unwrap()).unwrap().stood();
+        let session_ts = Token::decode(&BASE64.decode(&token).unwrap()).unwrap().session_ts();
         cluster.heal();
         run_near(&mut cluster, old, move |host| async move {
             let admin = host.client.admin();
@@ -422,7 +423,7 @@ fn tokens_from_the_future_and_from_elsewhere_are_refused() {
         let at = |cluster, ahead_ms| {
             let mut token = Token::new(cluster);
             let time = Timestamp::from_ms(about.clock.ms() + ahead_ms);
-            token.stand_at(CommitTimestamp { time, node: NodeId(1) });
+            token.observe_commit_ts(CommitTimestamp { time, node: NodeId(1) });
             Session::from_token(&BASE64.encode(token.encode()))
         };
         let with = |session| {

@@ -20,7 +20,7 @@ use crate::local::{KEYS, cluster};
 fn seen_of(session: &Session, node: u32) -> anyhow::Result<Timestamp> {
     let token = session.token().context("the session has no token")?;
     let token = Token::decode(&BASE64.decode(token)?)?;
-    Ok(token.past().seen.of(NodeId(node)))
+    Ok(token.deps().seen.of(NodeId(node)))
 }
 
 /// The result of a condition, met or not, and a returned sum are reads of the key. So is a read of the value

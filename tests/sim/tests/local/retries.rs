@@ -88,8 +88,8 @@ fn the_reply_to_a_retry_depends_on_the_admission_of_the_first_origin() {
         let (second, again) = added(&host, leader, "c", id).await?;
         ensure!(second.duplicate() == wire::Duplicate::Yes, "{second:?}");
         let admitted = |token: &Token| {
-            let mut entries = token.past().log.iter();
-            entries.find(|(of, ..)| *of == range).map(|(.., stamp)| *stamp)
+            let mut entries = token.deps().log.iter();
+            entries.find(|(of, ..)| *of == range).map(|(.., commit_ts)| *commit_ts)
         };
         ensure!(again.own() == token.own(), "{again:?}, {token:?}");
         ensure!(admitted(&token).is_some(), "{token:?}");

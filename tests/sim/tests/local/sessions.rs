@@ -188,16 +188,16 @@ fn an_eventual_read_reports_whether_it_covers_its_session_and_adds_no_dependency
             }
             let after = session.token().context("the session has no token")?;
             let (before, after) = (decoded(&token).1, decoded(&after).1);
-            ensure!(after.past().seen == before.past().seen, "{after:?}");
+            ensure!(after.deps().seen == before.deps().seen, "{after:?}");
             // It may list fewer log entries, because every replica has them.
-            let mut log = after.past().log.iter();
-            ensure!(log.all(|entry| before.past().log.contains(entry)), "{after:?}");
+            let mut log = after.deps().log.iter();
+            ensure!(log.all(|entry| before.deps().log.contains(entry)), "{after:?}");
             ensure!(after.own() == before.own(), "{after:?}");
             // A causal read would have added a dependency.
             let session = Session::new();
             causal.with_session(session.clone()).get(KEYS[1]).await?;
             let after = decoded(&session.token().context("the session has no token")?).1;
-            ensure!(after.past().seen.of(NodeId(y)) > before.past().seen.of(NodeId(y)));
+            ensure!(after.deps().seen.of(NodeId(y)) > before.deps().seen.of(NodeId(y)));
             // It would also wait for the missing write.
             let refused = get_at(&host, y, Level::Causal, KEYS[0], &decoded(&token).0).await;
             let refused = refused.map(drop).unwrap_err();

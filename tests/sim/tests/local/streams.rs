@@ -390,11 +390,11 @@ fn a_token_omits_writes_that_are_visible_everywhere() {
 /// The number of log entries in a token.
 fn log_deps(token: &str) -> usize {
     let token = Token::decode(&BASE64.decode(token).unwrap()).unwrap();
-    token.past().log.len()
+    token.deps().log.len()
 }
 
 /// The local writes that a token depends on.
 fn seen(token: &str) -> Vec<(NodeId, latitude_types::Timestamp)> {
     let token = Token::decode(&BASE64.decode(token).unwrap()).unwrap();
-    token.past().seen.by_node.clone()
+    token.deps().seen.by_node.clone()
 }

@@ -64,7 +64,7 @@ fn sessions(cluster: &mut Cluster) -> (String, String) {
         session.token().context("the session has no token")
     });
     assert_eq!(
-        decoded(&wrote).1.past().seen.by_node.len(),
+        decoded(&wrote).1.deps().seen.by_node.len(),
         1,
         "the write is not visible everywhere yet"
     );
@@ -148,7 +148,7 @@ fn a_token_keeps_its_own_write_although_it_is_visible_everywhere() {
         let mut cluster = cluster(seed);
         let (token, _) = sessions(&mut cluster);
         let read = decoded(&token).1;
-        assert_eq!(read.past().seen.by_node, [], "the write is visible everywhere: {read:?}");
+        assert_eq!(read.deps().seen.by_node, [], "the write is visible everywhere: {read:?}");
         let own: Vec<_> = read.own().by_node.iter().map(|(node, _)| *node).collect();
         assert_eq!(own, [NodeId(LEARNER)], "no log has it: {read:?}");
         let get = Operation::Get(wire::Get { key: KEY.as_bytes().into() });
@@ -166,7 +166,7 @@ fn a_reset_also_removes_observed_adds_that_its_token_omits() {
         let mut cluster = cluster(seed);
         let (_, token) = sessions(&mut cluster);
         let read = decoded(&token).1;
-        assert_eq!(read.past().seen.by_node, [], "the write is visible everywhere: {read:?}");
+        assert_eq!(read.deps().seen.by_node, [], "the write is visible everywhere: {read:?}");
         assert_eq!(read.own().by_node, [], "it is not its own: {read:?}");
         let key = KEY.as_bytes().into();
         let reset = Operation::CounterReset(wire::CounterReset { key });

@@ -127,7 +127,7 @@ const COUNTERS: &[Reading] = &[
         at.services.replicas.snapshots.stats().installed()
     }),
     ("broken_snapshots", "Failed snapshot transfers to or from this node", |at| {
-        at.services.replicas.snapshots.stats().broken()
+        at.services.replicas.snapshots.stats().failed()
     }),
     ("sent_snapshot_bytes", "Bytes of snapshots sent", |at| {
         at.services.replicas.snapshots.stats().bytes_sent()

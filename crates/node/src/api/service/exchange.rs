@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use latitude_clock::{Judge, Reading};
+use latitude_clock::{CheckedBy, Reading};
 use latitude_rpc::pb::peer::{self as pb, Frame, Message, MessageKind};
 use latitude_types::{Generation, NodeId, RangeId, Timestamp};
 use prost::Message as _;
@@ -118,7 +118,7 @@ impl Peer {
         cluster.peers.on_request(self.id);
         let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
         let verdict = host.clock.receive(reading).await;
-        cluster.peers.observe_refusal(self.id, Judge::Us, verdict.is_err());
+        cluster.peers.observe_refusal(self.id, CheckedBy::Us, verdict.is_err());
         let refusal = verdict.err().map(|refusal| format!("{CLOCK_REFUSED}{refusal}"));
         for message in frame.messages {
             let call = Call::of(&message);
@@ -174,7 +174,7 @@ impl Peer {
         let replicas = Arc::clone(&self.control.replicas);
         // Reads on the peer wait until it has applied the log up to the closed timestamp.
         if let Some(replica) = replicas.get(call.range) {
-            replica.group.hurry();
+            replica.group.pause_batching();
         }
         Reply::Later(Box::pin(async move {
             let closed = closed_timestamps::close_here(&replicas, call.range).await;

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use latitude_clock::{Judge, Reading};
-use latitude_consensus::{Class, TransportError, carry_time};
+use latitude_clock::{CheckedBy, Reading};
+use latitude_consensus::{Class, TransportError, transmit_time};
 use latitude_probe::Mark;
 use latitude_rpc::net;
 use latitude_rpc::pb::peer::{self as pb, Frame, Message};
@@ -169,7 +169,7 @@ impl Peers {
             // A connection with outstanding replies that receives nothing is broken, even if TCP keeps it
             // open.
             let awaits_replies = !calls.is_empty();
-            let connection_timeout = self.inner.connection_timeout + carry_time(calls.bytes);
+            let connection_timeout = self.inner.connection_timeout + transmit_time(calls.bytes);
             tokio::select! {
                 biased;
                 received = incoming.message() => match received {
@@ -215,7 +215,7 @@ impl Peers {
     ) -> Result<(), TransportError> {
         let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
         let verdict = self.inner.host.clock.receive(reading).await;
-        self.observe_refusal(node, Judge::Us, verdict.is_err());
+        self.observe_refusal(node, CheckedBy::Us, verdict.is_err());
         if let Err(refusal) = verdict {
             return Err(TransportError(format!("{node}: {refusal}")));
         }
@@ -236,7 +236,7 @@ impl Peers {
         }
         for message in frame.messages {
             let refused_for_clock = message.failure.starts_with(CLOCK_REFUSED);
-            self.observe_refusal(node, Judge::Peer, refused_for_clock);
+            self.observe_refusal(node, CheckedBy::Peer, refused_for_clock);
             calls.reply(message);
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use latitude_clock::Judge;
+use latitude_clock::CheckedBy;
 use latitude_types::NodeId;
 use tokio::time::Instant;
 
@@ -31,17 +31,17 @@ impl Peers {
     }
 
     /// Records whether a message to or from a peer was refused because of its clock. Logs each change.
-    pub(crate) fn observe_refusal(&self, node: NodeId, judge: Judge, refused: bool) {
+    pub(crate) fn observe_refusal(&self, node: NodeId, judge: CheckedBy, refused: bool) {
         let changed = self.inner.offsets.lock().observe(node, judge, refused);
         if refused && self.disagrees_with_majority() {
             *self.inner.last_disagreement.lock() = Some(Instant::now());
         }
         match (changed, refused, judge) {
             (false, ..) => {}
-            (true, true, Judge::Us) => {
+            (true, true, CheckedBy::Us) => {
                 tracing::warn!(peer = %node, "the peer's clock is too far ahead: its messages are refused");
             }
-            (true, true, Judge::Peer) => {
+            (true, true, CheckedBy::Peer) => {
                 tracing::warn!(peer = %node, "the peer refuses this node's messages: this node's clock is too far ahead of the peer's");
             }
             (true, false, _) => {

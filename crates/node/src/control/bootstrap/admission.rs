@@ -72,7 +72,7 @@ pub(super) async fn assign_node_id(
     store: StoreId,
     deadline: Instant,
 ) -> Result<NodeId, Error> {
-    let key = directory_key::number_of(store);
+    let key = directory_key::node_id_of(store);
     loop {
         if let Some(given) = meta::get_number(kv, &key, deadline).await? {
             return Ok(NodeId(given as u32));

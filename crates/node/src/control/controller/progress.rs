@@ -5,7 +5,7 @@ use latitude_types::{NodeId, ReplicaId};
 
 /// The step that the change waits for. `None` if no change is needed.
 pub(super) fn describe(desired: &Desired, actual: &Actual) -> Option<String> {
-    let target = desired.next.as_ref().unwrap_or(&desired.at_rest);
+    let target = desired.next.as_ref().unwrap_or(&desired.current);
     let arrives = || target.iter().find_map(|replica| arrival(desired, actual, replica));
     let leaves = || desired.leaving.iter().find_map(|replica| leave(desired, actual, *replica));
     match desired.next {
@@ -19,7 +19,7 @@ fn is_member(actual: &Actual, replica: ReplicaId) -> bool {
 }
 
 fn is_reachable(actual: &Actual, replica: ReplicaId) -> bool {
-    replica == actual.leader || actual.peers.get(&replica).is_some_and(|peer| peer.answers)
+    replica == actual.leader || actual.peers.get(&replica).is_some_and(|peer| peer.is_reachable)
 }
 
 /// Why a new replica does not serve yet.
@@ -30,10 +30,10 @@ fn arrival(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Str
     if replica == actual.leader || is_member(actual, replica) && serves {
         return None;
     }
-    let Some(peer) = peer.filter(|peer| peer.answers) else {
+    let Some(peer) = peer.filter(|peer| peer.is_reachable) else {
         return Some(format!("{node} is unreachable"));
     };
-    if !peer.exists {
+    if !peer.has_data {
         Some(format!("{node} is receiving a snapshot"))
     } else if !peer.is_caught_up {
         Some(format!("{node} is catching up"))
@@ -79,7 +79,7 @@ fn voters(actual: &Actual, target: &Replicas) -> String {
 /// Why an old replica is not removed yet.
 fn leave(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<String> {
     let node = replica.node;
-    let stays = desired.at_rest.iter().any(|other| other.node == node);
+    let stays = desired.current.iter().any(|other| other.node == node);
     let state = actual.origins.get(&node).filter(|_| !stays && !desired.log_only);
     Some(match state {
         Some(OriginState::Active | OriginState::Sealing) if !is_reachable(actual, replica) => {

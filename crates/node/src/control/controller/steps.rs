@@ -48,7 +48,7 @@ impl Context<'_> {
     ) -> Option<(Work, BoxFuture<'static, Outcome>)> {
         let (kv, handle) = (Arc::clone(self.kv), self.handle.clone());
         Some(match step {
-            Step::Ask { .. } => return None,
+            Step::ConfirmApplied { .. } => return None,
             Step::Configure { voters, learners } => {
                 let seen = Arc::clone(self.configuration);
                 let change = async move {
@@ -58,11 +58,12 @@ impl Context<'_> {
                 (Work::Log, change.boxed())
             }
             Step::Transfer(to) => {
-                let transfer = async move { outcome(handle.group.hand_over(to).await) };
+                let transfer = async move { outcome(handle.group.start_transfer(to).await) };
                 (Work::Transfer, transfer.boxed())
             }
             Step::SendSnapshot(replica) => {
-                let make = async move { outcome(handle.group.make_replica(token, replica).await) };
+                let make =
+                    async move { outcome(handle.group.create_replica(token, replica).await) };
                 (Work::Create(replica), make.boxed())
             }
             Step::Admit(node) => {
@@ -142,7 +143,7 @@ async fn admit(
         let mut missing = OriginTimestamps::default();
         for origin in origins.borrow_and_update().iter() {
             if origin.state < OriginState::Sealed && origin.folded < clock {
-                missing.raise(origin.node, clock);
+                missing.advance(origin.node, clock);
             }
         }
         if missing == OriginTimestamps::default() {

@@ -49,7 +49,7 @@ fn replica(host: &Host, handle: &Replica) -> RunningReplica {
         LeaderView {
             term: token.term,
             voters: status.voters.iter().map(|voter| voter.node.0).collect(),
-            silent: status.silent.iter().map(|member| member.node.0).collect(),
+            silent: status.unresponsive.iter().map(|member| member.node.0).collect(),
         }
     });
     RunningReplica {

@@ -82,7 +82,7 @@ pub(crate) fn why_no_split(
     let thresholds = &host.config.thresholds;
     let has_room = || {
         let ranges = directory.ranges_in(record.keyspace, &KeySpan::all()).count();
-        thresholds.has_room(bytes, ranges, directory.nodes().count())
+        thresholds.may_split(bytes, ranges, directory.nodes().count())
     };
     if !host.config.auto_split {
         Some("--auto-split is off")
@@ -115,7 +115,7 @@ async fn hand_over(kv: &Kv, directory: &Directory, record: &RangeRecord, handle:
         && offset <= kv.host.config.max_clock_offset
         && !kv.cluster.leases.may_be_silent(to.node)
         && !handle.group.status().joint
-        && let Err(error) = handle.group.hand_over(to).await
+        && let Err(error) = handle.group.start_transfer(to).await
     {
         tracing::debug!(range = %record.id, %error, "leadership transfer failed");
     }

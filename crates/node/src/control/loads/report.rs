@@ -31,7 +31,7 @@ pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
         let load = ranges.entry(id).or_default();
         (load.range_id, load.traffic) = (id.0, to_wire(&meter.traffic()));
         load.heat = match meter.verdict(thresholds) {
-            Verdict::Calm => Heat::Unspecified,
+            Verdict::NotHot => Heat::Unspecified,
             Verdict::SplitAt(_) => Heat::Divisible,
             Verdict::OneKey => Heat::OneKey,
             Verdict::Moving => Heat::Moving,

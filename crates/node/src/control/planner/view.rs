@@ -24,7 +24,7 @@ const DIVISIBLE_BYTES: u64 = 64 << 20;
 /// The cluster as this node sees it.
 pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -> Cluster {
     let thresholds = control.host.config.thresholds;
-    let moves = Moves::of(directory, now_ms(&control.host), thresholds.rest());
+    let moves = Moves::of(directory, now_ms(&control.host), thresholds.cooldown());
     let node = |record: &NodeRecord| {
         let (disk_used, disk_size) = loads.disk(record.id);
         Node {
@@ -47,7 +47,7 @@ pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -
         damaged: record.held().filter(|held| is_damaged(&reported, record.id, *held)).collect(),
         keyspace: record.keyspace,
         record: Desired {
-            at_rest: Replicas { voters: record.voters.clone(), learners: record.learners.clone() },
+            current: Replicas { voters: record.voters.clone(), learners: record.learners.clone() },
             next: record.next().map(to_replicas),
             leaving: record.leaving().to_vec(),
             log_only: record.log_only,
@@ -56,7 +56,7 @@ pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -
         bytes: loads.bytes(record.id),
         traffic: loads.ranges.get(&record.id).map(|of| of.traffic.clone()).unwrap_or_default(),
         is_unmeasured: is_unmeasured(record, loads),
-        rests: moves.recent.contains(&record.id) || splits_first(record),
+        in_cooldown: moves.recent.contains(&record.id) || splits_first(record),
     };
     let mut keyspaces: BTreeMap<_, _> =
         directory.keyspaces().map(|record| (record.id, keyspace(directory, record))).collect();
@@ -118,12 +118,12 @@ fn health(control: &Control, node: NodeId, moves: &Moves) -> Health {
     match control.cluster.is_live(node) {
         // Its replicas never vote again, so there is nothing to wait for.
         _ if has_damaged_store(control, node) => Health::Dead,
-        true if moves.replaced.contains(&node) => Health::Back,
-        true => Health::Answers,
+        true if moves.replaced.contains(&node) => Health::Returned,
+        true => Health::Reachable,
         false if control.cluster.time_since_reply(node) >= control.host.config.replace_after => {
             Health::Dead
         }
-        false => Health::Silent,
+        false => Health::Unreachable,
     }
 }
 

@@ -28,7 +28,7 @@ impl Elections {
         while let Ok(now) = group.leadership_changed(&seen).await {
             if now.token != seen.token {
                 self.won.inc_by(u64::from(now.token.is_some()));
-                if seen.token.is_some_and(|lost| group.handed_over_to(lost).is_none()) {
+                if seen.token.is_some_and(|lost| group.transfer_target(lost).is_none()) {
                     let mut deposed = self.deposed.lock();
                     let times = deposed.entry(group.range()).or_default();
                     times.retain(|at| at.elapsed() < WINDOW);

@@ -82,15 +82,15 @@ impl Serving<'_> {
     pub(crate) async fn wait_for_deps(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
-            let mut logs = unmet_logs(&self.kv.replicas, session.past());
+            let mut logs = unmet_logs(&self.kv.replicas, session.deps());
             logs.extend(behind_reported(&self.kv.streams, &self.kv.replicas));
             if !logs.is_empty() {
                 return Some(Unmet::Logs(logs));
             }
-            for (range, ..) in &session.past().log {
+            for (range, ..) in &session.deps().log {
                 self.kv.replicas.get(*range).iter().for_each(|handle| self.sync_origins(handle));
             }
-            let unseen = self.kv.streams.unreadable(None, &session.past().seen);
+            let unseen = self.kv.streams.unreadable(None, &session.deps().seen);
             unseen.map(|unseen| Unmet::Stream(unseen.origin))
         };
         self.wait_until_met(unmet).await
@@ -99,20 +99,20 @@ impl Serving<'_> {
     /// Checks INV-7 for this range: its origins' streams are visible as far as the session has seen, and its
     /// log has reached the session's entry and floor.
     fn unmet_in_range(&self, session: Option<&Token>) -> Option<Unmet> {
-        let past = session.filter(|_| !InjectedBug::SeenIgnored.is_on())?.past();
-        self.unmet_logs_of_range(past).or_else(|| {
-            let unseen = self.kv.streams.unreadable(Some(self.handle.id()), &past.seen);
+        let deps = session.filter(|_| !InjectedBug::SeenIgnored.is_on())?.deps();
+        self.unmet_logs_of_range(deps).or_else(|| {
+            let unseen = self.kv.streams.unreadable(Some(self.handle.id()), &deps.seen);
             unseen.map(|unseen| Unmet::Stream(unseen.origin))
         })
     }
 
     /// Checks that this range's log is applied as far as the session requires. The set of origins is then
     /// known.
-    fn unmet_logs_of_range(&self, past: &Dependencies) -> Option<Unmet> {
+    fn unmet_logs_of_range(&self, deps: &Dependencies) -> Option<Unmet> {
         let handle = self.handle;
 
         // Check the log first, because it defines the set of origins (pitfall 12).
-        let mut demand = demand_of(&self.kv.replicas, handle, past);
+        let mut demand = demand_of(&self.kv.replicas, handle, deps);
         // Include the entries that tokens may omit.
         demand.own = demand.own.max(self.kv.streams.reported_commit_ts(handle.id()));
         if !has_logs(handle, demand) {
@@ -127,7 +127,7 @@ impl Serving<'_> {
     pub(crate) async fn wait_for_own_writes(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
-            self.unmet_logs_of_range(session.past()).or_else(|| {
+            self.unmet_logs_of_range(session.deps()).or_else(|| {
                 let lacked = self.kv.streams.lagging_origin(self.handle.id(), session.own());
                 lacked.map(Unmet::Stream)
             })
@@ -220,7 +220,7 @@ impl Serving<'_> {
 
     fn answer_with(
         &self,
-        shown: latitude_range::Shown,
+        shown: latitude_range::VisibleDeltas,
         age: Option<Duration>,
         evidence: ReadEvidence,
     ) -> Result<Answer, Error> {

@@ -6,11 +6,11 @@
 //!          └── apply the log up to it ◀── request a closed timestamp ──┘
 //! ```
 //!
-//! `latitude_consistency::Known` explains why this is correct.
+//! `latitude_consistency::ReplicaState` explains why this is correct.
 
 use std::time::Duration;
 
-use latitude_consistency::{Known, SequentialRead, Token, closed_up_to, staleness};
+use latitude_consistency::{ReplicaState, SequentialRead, Token, closed_up_to, staleness};
 use latitude_probe::{InjectedBug, Mark};
 use latitude_rpc::pb::v1;
 use latitude_types::{CommitTimestamp, Error, Reason};
@@ -130,9 +130,9 @@ impl Serving<'_> {
         if InjectedBug::TwoSnapshots.is_on() {
             sleep(Duration::from_millis(5)).await;
             let later = self.kv.host.engine.snapshot();
-            reader.stand_where(&*later).map_err(internal)?;
+            reader.take_meta_from(&*later).map_err(internal)?;
         }
-        let last_stamp = reader.meta().last_stamp;
+        let last_commit_ts = reader.meta().last_commit_ts;
         let clock = self.kv.host.clock.hybrid();
         let is_synced = !self.kv.cluster.peers.is_unsynced();
         let now = self.kv.host.started.elapsed();
@@ -140,16 +140,18 @@ impl Serving<'_> {
         // give an estimate for the receipt.
         let age = closed.map(|closed| closed.age(now));
         let max_offset = is_synced.then(|| clock.max_offset());
-        let staleness = staleness(closed, now, last_stamp, clock.physical_us(), max_offset);
+        let staleness = staleness(closed, now, last_commit_ts, clock.physical_us(), max_offset);
         let session =
             self.request.session.as_ref().filter(|_| !InjectedBug::SessionIgnored.is_on());
-        let stood = session.map_or(CommitTimestamp::ZERO, Token::stood);
+        let session_ts = session.map_or(CommitTimestamp::ZERO, Token::session_ts);
         let most = self.request.staleness_max;
-        match (Known { last_stamp, closed, staleness: age }.sequential_read(stood, most)) {
-            SequentialRead::Answer { .. } => {}
+        match (ReplicaState { last_commit_ts, closed, staleness: age }
+            .sequential_read(session_ts, most))
+        {
+            SequentialRead::Serve { .. } => {}
             SequentialRead::Behind { up_to } => {
                 let message = format!(
-                    "the replica is only current up to {up_to}, but the session is at {stood}"
+                    "the replica is only current up to {up_to}, but the session is at {session_ts}"
                 );
                 return Ok(Err(Shortfall { reason: Reason::ReplicaBehind, message }));
             }
@@ -169,7 +171,7 @@ impl Serving<'_> {
             return Ok(Err(Shortfall { reason: Reason::NotFolded, message }));
         }
         let staleness_ms = staleness.map(|bound| bound.as_micros().div_ceil(1000) as u64);
-        let closed = Some(closed_up_to(last_stamp, closed).time);
+        let closed = Some(closed_up_to(last_commit_ts, closed).time);
         let evidence = ReadEvidence::in_log(v1::Proof::ClosedTime);
         self.read_from(&reader, ReadEvidence { staleness_ms, closed, ..evidence }).map(Ok)
     }

@@ -14,7 +14,7 @@ const CLUSTER: ClusterIdentity = ClusterIdentity { id: ClusterId([1; 16]), incar
 
 fn commands() -> Vec<Vec<u8>> {
     let mut token = Token::new(CLUSTER);
-    token.meet_entry(
+    token.observe_entry(
         RangeId(7),
         Epoch(1),
         CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) },

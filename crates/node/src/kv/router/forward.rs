@@ -22,7 +22,7 @@ pub(super) async fn forward(
 ) -> Result<v1::Reply, Error> {
     let sent = send_command(cluster, target, command, deadline, attempt_timeout).await;
     let reply = sent.inspect_err(|error| {
-        Mark::PassedOnInVain.hit();
+        Mark::ForwardUnanswered.hit();
         tracing::debug!(%target, %error, "cannot forward a command");
     })?;
     match reply.result {
@@ -34,7 +34,7 @@ pub(super) async fn forward(
             Err(error)
         }
         _ => {
-            Mark::PassedOn.hit();
+            Mark::Forwarded.hit();
             cluster.host.metrics.observe_forwarded();
             Ok(reply)
         }

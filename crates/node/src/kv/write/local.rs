@@ -3,7 +3,7 @@
 
 use latitude_consensus::Summary;
 use latitude_probe::{InjectedBug, Mark};
-use latitude_range::{Done, Op, Origin, OriginState, ValueType};
+use latitude_range::{Op, Origin, OriginState, ValueType, WriteResult};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
@@ -31,7 +31,7 @@ struct Found {
     /// The version of a register, if it was read.
     current_version: Option<WriteTime>,
     /// The ids that the write removes.
-    named: Vec<OperationId>,
+    removed_ids: Vec<OperationId>,
 }
 
 impl Found {
@@ -45,10 +45,10 @@ impl Found {
             && meta.span.contains(key.as_bytes());
         is_new.then(|| Self {
             epoch: meta.epoch,
-            base: meta.last_stamp,
+            base: meta.last_commit_ts,
             in_base: false,
             current_version: None,
-            named: Vec::new(),
+            removed_ids: Vec::new(),
         })
     }
 }
@@ -78,7 +78,7 @@ impl Serving<'_> {
             self.wait_for_own_writes().await?;
         }
         let covers_session = is_causal || self.wants_full_receipt() && self.deps_are_met();
-        let Found { epoch, base, in_base, current_version, named } =
+        let Found { epoch, base, in_base, current_version, removed_ids } =
             self.find(key, op, context, &id)?;
         let draft = Draft {
             range: handle.id(),
@@ -88,8 +88,8 @@ impl Serving<'_> {
             op: op.clone(),
             id,
             level: request.plan.level,
-            named,
-            past: if is_causal { self.session_deps() } else { Dependencies::default() },
+            removed_ids,
+            deps: if is_causal { self.session_deps() } else { Dependencies::default() },
         };
         if id.expires_at() < kv.host.clock.hybrid().peek() {
             return Err(latitude_range::Refusal::IdExpired.into_error());
@@ -104,9 +104,9 @@ impl Serving<'_> {
         };
         let durable_on = match taken {
             Some(taken) => {
-                let (node, position) = taken.delta;
+                let (node, origin_ts) = taken.delta;
                 let holders =
-                    || kv.streams.holders(handle.record.keyspace, key.as_bytes(), node, position);
+                    || kv.streams.holders(handle.record.keyspace, key.as_bytes(), node, origin_ts);
                 self.wait_for_acks(holders).await?
             }
             // Every node that has applied the log as far as this one has the write.
@@ -134,16 +134,16 @@ impl Serving<'_> {
         let session = self.session().map(|mut session| {
             match taken {
                 Some(taken) => {
-                    let (origin_node, position) = taken.delta;
-                    session.meet_own_write(origin_node, position);
+                    let (origin_node, origin_ts) = taken.delta;
+                    session.observe_own_write(origin_node, origin_ts);
                     // A node that has applied the admission knows this origin.
-                    session.meet_entry(handle.id(), epoch, taken.admitted);
+                    session.observe_entry(handle.id(), epoch, taken.admitted);
                 }
-                None => session.meet_entry(handle.id(), epoch, base),
+                None => session.observe_entry(handle.id(), epoch, base),
             }
             session
         });
-        let result = result_of(op, &Done::Written { version });
+        let result = result_of(op, &WriteResult::Written { version });
         Ok(Answer { result, receipt, session })
     }
 
@@ -180,8 +180,8 @@ impl Serving<'_> {
         if !reader.meta().span.contains(key.as_bytes()) {
             return Err(latitude_range::Refusal::Moved.into_error());
         }
-        let base = reader.meta().last_stamp;
-        let in_base = reader.knows(key, id).map_err(internal)?;
+        let base = reader.meta().last_commit_ts;
+        let in_base = reader.knows_id(key, id).map_err(internal)?;
         let reader = reader.with_deltas(shown);
         let seen = reader.get(key).map_err(internal)?;
         // A put of siblings replaces those that its client has read. Any other write removes the state
@@ -191,24 +191,24 @@ impl Serving<'_> {
             _ => None,
         };
         let seen = seen.map(|row| row.state()).unwrap_or_default();
-        let named = match value_type {
+        let removed_ids = match value_type {
             ValueType::Siblings if !context.is_empty() => context.to_vec(),
-            _ => seen.named_by(id, op),
+            _ => seen.ids_removed_by(id, op),
         };
         // A retry of an accepted write must succeed like the original.
         let is_known = in_base || in_overlay;
-        if !is_known && named.len() > REMOVED_IDS_MAX {
+        if !is_known && removed_ids.len() > REMOVED_IDS_MAX {
             let message = format!(
                 "the write would remove {} earlier writes to the key, but a causal or eventual \
                  write can remove at most {REMOVED_IDS_MAX}: use level strict, which has no such limit",
-                named.len()
+                removed_ids.len()
             );
             return Err(Error::new(Reason::ValueTooLarge, message));
         }
-        if !is_known && !seen.has_room_for(value_type, op, &named) {
+        if !is_known && !seen.has_room_for(value_type, op, &removed_ids) {
             return Err(latitude_range::Refusal::Full.into_error());
         }
-        Ok(Found { epoch, base, in_base, current_version, named })
+        Ok(Found { epoch, base, in_base, current_version, removed_ids })
     }
 
     /// Whether the write removes the state visible here. A write of siblings with a context removes only
@@ -285,7 +285,7 @@ mod tests {
     fn only_a_register_write_that_cannot_be_folded_yet_skips_the_read() {
         let span = KeySpan::new(b"a", Some(b"m")).unwrap();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
-        meta.last_stamp.time = Timestamp::from_ms(20);
+        meta.last_commit_ts.time = Timestamp::from_ms(20);
         let reads = |meta: &RangeMeta, key: &[u8], birth| {
             let base = Summary { meta: meta.clone().into(), folded_up_to: Timestamp::from_ms(9) };
             Found::without_reading(&base, &Key::new(key).unwrap(), Timestamp::from_ms(birth))

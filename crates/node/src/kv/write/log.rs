@@ -38,22 +38,22 @@ impl Serving<'_> {
             .retry_after(Duration::from_millis(100)));
         }
         with_deadline(self.give_up_at(), kv.host.clock.admit(write.latest_birth())).await?;
-        let mut need =
+        let mut must_fold =
             request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
         // A log write does not name the values that it removes, so all that its session saw must be folded first
         // (pitfall B9).
         let removes_observed = op.traits().removes_observed.contains(&handle.record.value_type);
         if let Some(session) = request.session.as_ref().filter(|_| removes_observed) {
-            need.join(&kv.streams.all_it_may_have_seen(&session.past().seen));
+            must_fold.join(&kv.streams.all_it_may_have_seen(&session.deps().seen));
             let origins = Arc::clone(&handle.group.origins().borrow());
             let own = handle.group.replica().node;
             if handle.has_streams() && !origins.iter().any(|origin| origin.node == own) {
                 // This node is not an origin, so it has no reports of the stable writes that tokens omit. The
                 // session's clock is an upper bound for them.
-                origins.iter().for_each(|origin| need.raise(origin.node, session.clock()));
+                origins.iter().for_each(|origin| must_fold.advance(origin.node, session.clock()));
             }
         }
-        let past = if InjectedBug::LogPastDropped.is_on() {
+        let deps = if InjectedBug::LogDepsDropped.is_on() {
             Dependencies::default()
         } else {
             self.session_deps()
@@ -64,21 +64,21 @@ impl Serving<'_> {
             level: request.plan.level,
             key: key.clone(),
             op: op.clone(),
-            named: context.to_vec(),
-            need: need.clone(),
-            past,
+            removed_ids: context.to_vec(),
+            must_fold: must_fold.clone(),
+            deps,
             extensions: Vec::new(),
         };
         // Once the write is with the proposer, its outcome is unknown until a quorum returns.
         if let Some(error) = self.missing_quorum() {
             return Err(error);
         }
-        self.propose_fold_first(&need).await?;
+        self.propose_fold_first(&must_fold).await?;
         if request.ack_replicas > 1 {
             // The quorum may have fewer replicas.
-            handle.group.hurry();
+            handle.group.pause_batching();
         }
-        let Written { reply, at, stamp } =
+        let Written { reply, at, commit_ts } =
             match timeout_at(self.give_up_at(), handle.proposer.propose(operation)).await {
                 Ok(written) => written.map_err(|error| with_unreachable_voters(handle, error))?,
                 Err(_) => return Err(self.timeout_error()),
@@ -87,16 +87,16 @@ impl Serving<'_> {
         let result = result_of(op, &done);
         // The original dependencies of a duplicate are not stored. The current row includes them, unless it
         // was overwritten.
-        let follows = match reply.duplicate && op.traits().reads_value() {
+        let result_deps = match reply.duplicate && op.traits().reads_value() {
             true => self.row_deps(key)?,
-            false => reply.follows,
+            false => reply.deps,
         };
         let durable_on = self.wait_for_acks(|| handle.group.durable_on(at)).await?;
         let mut receipt = self.receipt();
         receipt.version = version_of(&done);
         if self.wants_full_receipt() {
             receipt.log = Some(v1::LogPosition { term: at.term, index: at.index });
-            receipt.as_of = stamp.time.0;
+            receipt.as_of = commit_ts.time.0;
             receipt.set_proof(v1::Proof::Committed);
             receipt.set_duplicate(if reply.duplicate {
                 v1::Duplicate::Yes
@@ -106,13 +106,13 @@ impl Serving<'_> {
             receipt.retry_safe = request.id.is_some();
             receipt.durable_on = durable_on.into_iter().map(|node| node.0).collect();
             receipt.covers_session = true;
-            receipt.capped = capped_to_wire(&handle.group.origins().borrow(), &need);
+            receipt.capped = capped_to_wire(&handle.group.origins().borrow(), &must_fold);
             receipt.server_us = self.started.elapsed().as_micros() as u64;
         }
         // A result that reveals the stored value counts as a read at the entry's position.
         let session = self.session().map(|mut session| {
-            session.meet_entry(handle.id(), handle.group.epoch(), stamp);
-            session.meet_past(&follows);
+            session.observe_entry(handle.id(), handle.group.epoch(), commit_ts);
+            session.observe_deps(&result_deps);
             session
         });
         Ok(Answer { result, receipt, session })
@@ -122,9 +122,9 @@ impl Serving<'_> {
     fn row_deps(&self, key: &Key) -> Result<Dependencies, Error> {
         let snapshot = self.kv.host.engine.snapshot();
         let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
-        let mut past = reader.meta().gc_past.clone();
-        reader.get(key).map_err(internal)?.iter().for_each(|row| past.join(&row.past));
-        Ok(past)
+        let mut deps = reader.meta().gc_deps.clone();
+        reader.get(key).map_err(internal)?.iter().for_each(|row| deps.join(&row.deps));
+        Ok(deps)
     }
 }
 
@@ -133,5 +133,8 @@ fn with_unreachable_voters(handle: &Replica, error: Error) -> Error {
     if error.reason != Reason::NoQuorum {
         return error;
     }
-    Error { outcome: error.outcome, ..handle.no_quorum(handle.group.status().silent_voters()) }
+    Error {
+        outcome: error.outcome,
+        ..handle.no_quorum(handle.group.status().unresponsive_voters())
+    }
 }

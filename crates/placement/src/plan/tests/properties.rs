@@ -11,10 +11,10 @@ pub(super) const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 
 fn node() -> impl Strategy<Value = Node> {
     let health = prop_oneof![
-        8 => Just(Health::Answers),
-        1 => Just(Health::Silent),
+        8 => Just(Health::Reachable),
+        1 => Just(Health::Unreachable),
         1 => Just(Health::Dead),
-        1 => Just(Health::Back),
+        1 => Just(Health::Returned),
     ];
     let place = (prop::sample::select(&REGIONS[..]), 0..3u32);
     let disk = prop_oneof![3 => Just(0u64), 1 => 200..1000u64];
@@ -78,13 +78,13 @@ pub(super) fn clusters() -> impl Strategy<Value = Cluster> {
                 }
                 let range = Range {
                     keyspace: KeyspaceId(keyspace as u32),
-                    record: Desired { at_rest, ..Desired::default() },
+                    record: Desired { current: at_rest, ..Desired::default() },
                     next_generation: Generation(2),
                     damaged,
                     bytes,
                     traffic,
                     is_unmeasured: false,
-                    rests: false,
+                    in_cooldown: false,
                 };
                 cluster.ranges.insert(RangeId(id), range);
             }
@@ -103,7 +103,7 @@ pub(super) fn meets_policy(cluster: &Cluster, range: &Range) -> bool {
         let there = replicas.iter().filter(|replica| cluster.nodes[&replica.node].region == region);
         there.filter(is_healthy).count()
     };
-    let Replicas { voters, learners } = &range.record.at_rest;
+    let Replicas { voters, learners } = &range.record.current;
     let keyspace = &cluster.keyspaces[&range.keyspace];
     let votes = match &keyspace.voters {
         Policy::Spread => {
@@ -135,7 +135,7 @@ proptest! {
                 if let Action::Begin(next) = &proposal.action {
                     let nodes: BTreeSet<_> = next.iter().map(|replica| replica.node).collect();
                     prop_assert_eq!(nodes.len(), next.iter().count(), "one on each node");
-                    let new = next.iter().filter(|new| range.record.at_rest.iter().all(|old| old != *new));
+                    let new = next.iter().filter(|new| range.record.current.iter().all(|old| old != *new));
                     let new: Vec<_> = new.collect();
                     prop_assert!(new.len() <= 1 && !next.voters.is_empty());
                     prop_assert!(new.iter().all(|new| new.generation == range.next_generation));
@@ -223,7 +223,7 @@ fn min_copies(cluster: &Cluster, region: &str) -> usize {
     let held = |id: &NodeId| {
         let ranges = cluster.ranges.values();
         ranges
-            .filter(|range| range.record.at_rest.iter().any(|replica| replica.node == *id))
+            .filter(|range| range.record.current.iter().any(|replica| replica.node == *id))
             .count()
     };
     let (leaving, staying): (Vec<_>, Vec<_>) = cluster

@@ -62,13 +62,13 @@ fn a_rebuild_is_cancelled_only_if_its_new_replica_is_lost() {
     let rebuild = plan(&cluster, &Limits::default()).next.remove(0);
     cluster.apply(&rebuild);
     cluster.range(1).damaged.clear();
-    for health in [Health::Answers, Health::Silent, Health::Back] {
+    for health in [Health::Reachable, Health::Unreachable, Health::Returned] {
         cluster.node(3).health = health;
         assert_eq!(cluster.plan(), [""; 0], "{health:?}");
     }
     cluster.node(3).health = Health::Dead;
     assert_eq!(cluster.plan(), ["r1 repair cancel"]);
-    cluster.node(3).health = Health::Answers;
+    cluster.node(3).health = Health::Reachable;
     cluster.range(1).damaged.insert(ReplicaId { generation: Generation(2), ..replica(3) });
     assert_eq!(cluster.plan(), ["r1 repair cancel"]);
 }
@@ -77,7 +77,7 @@ fn a_rebuild_is_cancelled_only_if_its_new_replica_is_lost() {
 fn a_damaged_replica_stays_while_its_range_has_no_quorum() {
     let mut cluster = in_one_region(4).with_ranges(1, &[1, 2, 3]);
     cluster.range(1).damaged.insert(replica(3));
-    cluster.node(2).health = Health::Silent;
+    cluster.node(2).health = Health::Unreachable;
     let why = "r1 repair the range has no quorum (n2 is unreachable, the replica on n3 is damaged), so its \
                replicas cannot change. Restart n2 with the same store. If the stores are lost, save the surviving \
                rows with `latitude export --level eventual`, then drop the keyspace and import them";
@@ -90,7 +90,7 @@ fn nothing_is_planned_while_the_meta_range_has_no_quorum() {
     cluster = cluster.with_ranges(1, &[2, 3, 4]);
     cluster.keyspaces.insert(KeyspaceId::META, Keyspace { is_meta: true, ..Keyspace::default() });
     cluster.range(1).keyspace = KeyspaceId::META;
-    (cluster.node(2).health, cluster.node(3).health) = (Health::Silent, Health::Dead);
+    (cluster.node(2).health, cluster.node(3).health) = (Health::Unreachable, Health::Dead);
     let [why] = &previewed(cluster)[..] else { panic!("only the meta range is blocked") };
     assert!(why.contains("no range can be repaired or moved. Restart n2 or n3 with"), "{why}");
 }
@@ -141,12 +141,12 @@ proptest! {
         let mut cluster = with_failures(cluster, &fates);
         settle(&mut cluster);
         // A node is only temporarily unreachable: it either returns or counts as dead.
-        for node in cluster.nodes.values_mut().filter(|node| node.health == Health::Silent) {
-            node.health = if returns { Health::Answers } else { Health::Dead };
+        for node in cluster.nodes.values_mut().filter(|node| node.health == Health::Unreachable) {
+            node.health = if returns { Health::Reachable } else { Health::Dead };
         }
         prop_assert_eq!(settle(&mut cluster), []);
         for range in cluster.ranges.values() {
-            for replica in range.record.at_rest.iter() {
+            for replica in range.record.current.iter() {
                 prop_assert!(quorum::can_vote(&cluster, range, replica), "{:?}", range);
                 prop_assert!(!cluster.nodes[&replica.node].is_leaving, "{:?}", range);
             }

@@ -121,7 +121,7 @@ impl World {
         let is_origin = range.log.now().state_of(leader).is_some();
         let has_folded = if is_origin || self.leaves_out(Rule::NonOriginFoldsAll) {
             let mut seen: OriginTimestamps = of_leader.omitted();
-            seen.raise(leader, of_leader.frontier.durable());
+            seen.advance(leader, of_leader.frontier.durable());
             self.has_folded(at, |origin| seen.of(origin))
         } else {
             // The leader does not know which writes tokens omit, but all are below the session's clock.

@@ -125,9 +125,9 @@ impl World {
         }
         for (origin, durable) in durable {
             for (here, node) in &self.nodes {
-                let shown = node.visible.of(origin);
-                if node.watermarks.taking().contains(&origin) && shown < durable {
-                    return Err(format!("at {here}, V of {origin} is stuck at {shown}"));
+                let visible = node.visible.of(origin);
+                if node.watermarks.unsealed().contains(&origin) && visible < durable {
+                    return Err(format!("at {here}, V of {origin} is stuck at {visible}"));
                 }
             }
             let stable = self.compute_stable(origin);

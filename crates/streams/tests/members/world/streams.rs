@@ -1,6 +1,6 @@
 //! Local writes in the model: their replication, and the reports that their origins receive.
 
-use latitude_streams::Told;
+use latitude_streams::Report;
 use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
 use super::controller::Change;
@@ -10,7 +10,7 @@ use crate::members::rule::Rule;
 
 pub(super) enum Message {
     /// A node's progress in the stream and the logs of another.
-    Report { from: NodeId, report: Told, logs: Vec<(RangeId, CommitTimestamp)> },
+    Report { from: NodeId, report: Report, logs: Vec<(RangeId, CommitTimestamp)> },
     /// A piece of an origin's stream.
     Stretch {
         origin: NodeId,
@@ -46,9 +46,9 @@ impl World {
             return;
         }
         let origin_ts = of_node.tick();
-        assert!(of_node.frontier.give(origin_ts));
+        assert!(of_node.frontier.assign(origin_ts));
         of_node.frontier.synced(origin_ts);
-        of_node.visible.show_own(node, origin_ts);
+        of_node.visible.advance_own(node, origin_ts);
         let admitted = range.admitted[&node];
         range.writes.entry(node).or_default().insert(origin_ts, admitted);
     }
@@ -77,7 +77,7 @@ impl World {
         let to = self.node(origin).frontier.durable();
         let stable = self.compute_stable(origin);
         let (of_node, of_origin) = (&self.nodes[&node], &self.nodes[&origin]);
-        let kept = |range| Some((range, of_node.watermarks.kept(range, origin)?.1));
+        let kept = |range| Some((range, of_node.watermarks.stored(range, origin)?.1));
         let wanted: Vec<_> = of_origin.replicas.keys().filter_map(|range| kept(*range)).collect();
         let Some(from) = wanted.iter().map(|(_, streamed)| *streamed).min() else { return };
         let ranges = wanted.into_iter().map(|(range, _)| range).collect();
@@ -108,8 +108,8 @@ impl World {
         for to in (1..=NODES).map(NodeId).filter(|to| *to != from) {
             if self.can_reach(to, from) && self.chance(2, 3) {
                 let of_node = &self.nodes[&from];
-                let shown = of_node.persisted.shown.of(to);
-                let report = Told { shown, ..Told::default() };
+                let visible = of_node.persisted.visible.of(to);
+                let report = Report { visible, ..Report::default() };
                 let logs = of_node.persisted.logs.iter().map(|(range, at)| (*range, *at)).collect();
                 self.messages.push((to, of_node.clock, Message::Report { from, report, logs }));
             }
@@ -130,15 +130,15 @@ impl World {
         node.merge(clock);
         match message {
             Message::Report { from, report, logs } => {
-                node.followers.hear(from, report);
-                logs.into_iter().for_each(|(range, at)| node.applied.hear(range, from, at));
+                node.followers.on_report(from, report);
+                logs.into_iter().for_each(|(range, at)| node.applied.on_report(range, from, at));
             }
             Message::Stretch { origin, ranges, from, to: up_to, stable } => {
                 for range in ranges {
-                    node.watermarks.lift(range, origin, from, up_to);
+                    node.watermarks.advance(range, origin, from, up_to);
                 }
                 node.advance(to);
-                node.stable.raise(origin, stable);
+                node.stable.advance(origin, stable);
             }
         }
     }
@@ -165,13 +165,13 @@ impl World {
             }
         }
         let has_streams = |id| self.ranges.iter().any(|range| range.id == id && !range.log_only);
-        let stable = of_node.own_stable(node, members.sharers(has_streams));
+        let stable = of_node.own_stable(node, members.peers(has_streams));
         let all_omit = self.leaves_out(Rule::LogOnlyStaysInTokens);
         for range in self.ranges.iter_mut().filter(|range| all_omit || !range.log_only) {
             let Some(members) = members.of(range.id) else { continue };
             let of_node = self.nodes.get_mut(&node).expect("the node exists");
             let own = of_node.persisted.logs.get(&range.id).copied().unwrap_or_default();
-            of_node.applied.hear(range.id, node, own);
+            of_node.applied.on_report(range.id, node, own);
             let by_all = of_node.applied.by_all(range.id, members.iter().copied());
             range.by_all = by_all.max(range.by_all);
         }
