@@ -7,7 +7,7 @@ mod elections;
 use std::time::Duration;
 
 use latitude_consensus::Group;
-use latitude_directory::CHANGES_LEVEL;
+use latitude_directory::LEVEL;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Level, RangeId};
@@ -136,7 +136,7 @@ impl Metrics {
             self.load_splits.clone(),
         );
         let build = [("version", env!("CARGO_PKG_VERSION").to_string())];
-        let build = build.into_iter().chain([("feature_level", CHANGES_LEVEL.to_string())]);
+        let build = build.into_iter().chain([("feature_level", LEVEL.to_string())]);
         registry.register(
             "build",
             "The version and feature level of this node",
