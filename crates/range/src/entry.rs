@@ -6,8 +6,8 @@
 //!   └─────────┴──────┴───────────┴───────┴───────┴──────────┴────────────────────────────┘
 //! ```
 //!
-//! The kind is must-understand: a replica stops at a kind it does not know. A kind is enabled by the range's
-//! feature level, which only rises through the log, so no leader proposes an entry that a voter cannot apply.
+//! The kind is must-understand: a replica stops at a kind it does not know. A leader proposes a new kind
+//! only once every node of the cluster has the feature level for it, so every voter can apply the entry.
 
 use bytes::Bytes;
 use latitude_crdt::Op;

@@ -92,6 +92,6 @@ fn leave(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Strin
         Some(OriginState::Sealed(_)) if unreachable(actual, node).is_some() => {
             unreachable(actual, node)?
         }
-        _ => format!("the old replica is leaving {node}"),
+        _ => format!("the old replica is being removed from {node}"),
     })
 }
