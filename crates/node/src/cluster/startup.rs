@@ -50,7 +50,7 @@ impl StartupPhase {
             Self::WaitingForClock(_) => Reason::ClockUnsynced,
             _ => Reason::NoLeader,
         };
-        Error::new(reason, format!("not ready: {}", self.why())).retry_after(RETRY_AFTER)
+        Error::new(reason, self.why()).retry_after(RETRY_AFTER)
     }
 }
 
