@@ -33,7 +33,7 @@ Exit codes:
      before you retry.
   3  Temporarily unavailable: no node or quorum replied in time, or a node is overloaded. A write
      was not applied and never will be, so it is safe to retry.
-  4  The outcome of a write is unknown: it may have been applied, or may still be. Read the key
+  4  The outcome of a write is unknown: it may have been applied, or may still be. Check the result
      before you retry.
   5  An internal error, or a failure of this machine. See the message.
 

@@ -145,7 +145,7 @@ impl Failure {
         };
         if error.may_have_applied() {
             return Some(
-                "the write may have been applied, or may still be: read the key before you retry"
+                "the write may have been applied, or may still be: check the result before you retry"
                     .to_string(),
             );
         }

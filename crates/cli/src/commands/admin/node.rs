@@ -213,7 +213,7 @@ async fn can_stop(
             "problems": health.problems,
         }))?,
         (Format::Text, []) => {
-            output.line(&format!("yes: every range keeps its quorum without {node}"))?;
+            output.line(&format!("yes: no range loses its quorum if {node} stops"))?;
         }
         (Format::Text, [first, ..]) => {
             let (count, first) = (count(ranges.len() as u64, "range"), RangeId(*first));

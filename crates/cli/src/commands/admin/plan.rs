@@ -78,7 +78,8 @@ fn plan_text(plan: &PlanReply) -> String {
     let replicas = replicas.count() as u64;
     if replicas > 0 {
         let sum = count(replicas, "replica");
-        text += &format!("{sum} would move ({}, about {}).", size(bytes), span(plan.takes_ms));
+        let data = if bytes == 0 { String::new() } else { format!("{}, ", size(bytes)) };
+        text += &format!("{sum} would move ({data}about {}).", span(plan.takes_ms));
     }
     for blocked in blocked_lines(&plan.blocked) {
         text += &format!("\ncannot move: {blocked}");
