@@ -6,4 +6,3 @@ mod common;
 mod directed;
 mod local;
 mod seeds;
-mod thin_entries;

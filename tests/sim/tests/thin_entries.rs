@@ -2,9 +2,13 @@
 //!
 //! There is only one test, because marks are counted for the whole process.
 
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
+
+mod common;
+
 use std::time::Duration;
 
-use crate::common::run_near;
+use common::run_near;
 use futures::future::try_join_all;
 use latitude_client::{Level, wire};
 use latitude_probe::Mark;
