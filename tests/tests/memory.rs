@@ -70,6 +70,24 @@ impl Load {
         (0..self.ranges.div_ceil(KEYSPACE_RANGES)).map(keyspace).collect()
     }
 
+    /// Waits until the first node accepts causal writes for every range. A new replica needs a quorum for that,
+    /// and it serves causal reads from the same moment.
+    async fn wait_until_admitted(&self, fixture: &Fixture) -> Result<()> {
+        let first = fixture.number(0).await?;
+        for range in 0..self.ranges {
+            eventually("the first node serves causal reads", async || {
+                // A new client, because a client avoids a replica that has refused it.
+                let causal = self.keyspaces(&fixture.client("eu"), Level::Causal, TIMEOUT);
+                let got = causal[range / KEYSPACE_RANGES].get(format!("{range:05}/")).await?;
+                let node = got.receipt.context("the reply has no receipt")?.node;
+                ensure!(node.0 == first, "served by {node}");
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
     /// Writes every range, kills two nodes, and sends causal writes to the third until it refuses one.
     async fn run(&self, fixture: &Fixture) -> Result<Outcome> {
         let client = fixture.client("eu");
@@ -81,6 +99,7 @@ impl Load {
             .try_collect::<()>()
             .await?;
 
+        self.wait_until_admitted(fixture).await?;
         fixture.cluster().node(1).kill9().await?;
         fixture.cluster().node(2).kill9().await?;
         let causal = self.keyspaces(&client, Level::Causal, Duration::from_secs(self.timeout_s));
