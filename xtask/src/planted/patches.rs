@@ -129,7 +129,7 @@ pub(super) const ALL: &[Patch] = &[
         name: "m32-delta-under-parent",
         file: "crates/node/src/streams/ranges.rs",
         right: "unclaimed.take(*keyspace, span)",
-        wrong: "unclaimed.take(*keyspace, &KeySpan::all())",
+        wrong: "unclaimed.take(*keyspace, &latitude_types::KeySpan::all())",
         program: "-p latitude-node --lib",
         test: "m32_after_a_restart_a_delta_belongs_to_the_range_of_its_key",
     },
