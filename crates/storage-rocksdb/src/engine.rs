@@ -8,8 +8,8 @@ use std::thread::Builder;
 use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{
-    Batch, Column, Damage, Done, Engine, Error, Kind, OnFailure, Result, Rows, Scan, SetName,
-    Staging, Usage, View,
+    Batch, Column, Damage, Done, Engine, Error, Job, Kind, Lane, OnFailure, Result, Rows, Scan,
+    SetName, Staging, Usage, View,
 };
 use latitude_types::StoreId;
 use parking_lot::Mutex;
@@ -19,10 +19,16 @@ use crate::collector::Collector;
 use crate::directory::Directory;
 use crate::marker::{Marker, Trail};
 use crate::options::is_transient;
+use crate::pool::Pool;
 use crate::staging::StagingArea;
 use crate::store::Store;
 use crate::ticker::Ticker;
 use crate::{Options, database, recovery, status};
+
+/// The maximum number of reads that wait for the disk at the same time.
+const FOREGROUND_THREADS: usize = 16;
+/// The maximum number of background jobs that run at the same time.
+const BACKGROUND_THREADS: usize = 4;
 
 /// Runs an operation that may block for a long time.
 pub type Wait = fn(&mut dyn FnMut());
@@ -32,6 +38,8 @@ pub type Wait = fn(&mut dyn FnMut());
 /// Dropping it records the synced sequence number in the marker and closes RocksDB, which flushes. A running
 /// replacement keeps RocksDB open until it ends.
 pub struct RocksEngine {
+    foreground: Pool,
+    background: Pool,
     staging: StagingArea,
     options: Options,
     /// Locked during a sync, so that the recorded sequence numbers ascend.
@@ -111,6 +119,8 @@ impl RocksEngine {
             Some(_) => None,
         };
         Ok(Self {
+            foreground: Pool::new("storage-read", FOREGROUND_THREADS),
+            background: Pool::new("storage-work", BACKGROUND_THREADS),
             staging: StagingArea::new(directory.path()),
             options: options.clone(),
             trail: Mutex::new(marker.trail()),
@@ -258,6 +268,13 @@ impl Engine for RocksEngine {
 
     fn on_failure(&self, report: OnFailure) {
         self.store.status.on_failure(report);
+    }
+
+    fn spawn(&self, lane: Lane, job: Job) {
+        match lane {
+            Lane::Foreground => self.foreground.spawn(job),
+            Lane::Background => self.background.spawn(job),
+        }
     }
 }
 

@@ -38,6 +38,7 @@ mod engine;
 mod journal;
 mod marker;
 mod options;
+mod pool;
 mod recovery;
 mod staging;
 mod status;

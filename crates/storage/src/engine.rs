@@ -137,6 +137,24 @@ pub trait Engine: View + 'static {
     /// Registers a callback for the store's first fatal failure, in a write, a sync or background work. It
     /// runs at once if the store has already failed. An engine that fails only in `sync` need not call it.
     fn on_failure(&self, _report: OnFailure) {}
+
+    /// Runs a job on a thread that may wait for the disk. See [`offload`](crate::offload). By default the job
+    /// runs on the calling thread, which keeps a simulation deterministic.
+    fn spawn(&self, _lane: Lane, job: Job) {
+        job();
+    }
+}
+
+/// Work that may wait for the disk. It must not wait for a job that was spawned later.
+pub type Job = Box<dyn FnOnce() + Send>;
+
+/// The class of a job. Each lane has its own threads, so background work cannot delay a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Lane {
+    /// Short reads that a request or a Raft log waits for.
+    Foreground,
+    /// Work that reads or writes much of a range: snapshots, sweeps and audits.
+    Background,
 }
 
 /// The disk space that a store takes.

@@ -19,7 +19,7 @@
 //! 4. All data that is readable when a store opens is durable, whether it was synced before or not.
 //! 5. Staged rows replace existing rows atomically and durably, even if unsynced writes are lost.
 //!
-//! All calls are synchronous: the caller decides where it may block, and for how long. This crate does not
+//! The calls of an engine are synchronous. [`offload`] runs them on the engine's threads. This crate does not
 //! depend on RocksDB, Raft, or the meaning of values.
 
 mod batch;
@@ -31,9 +31,13 @@ mod error;
 pub mod key;
 pub mod memory;
 mod midpoint;
+mod offload;
 
 pub use batch::{Batch, Write};
 pub use column::Column;
-pub use engine::{Damage, Done, Engine, OnFailure, Rows, Scan, SetName, Staging, Usage, View};
+pub use engine::{
+    Damage, Done, Engine, Job, Lane, OnFailure, Rows, Scan, SetName, Staging, Usage, View,
+};
 pub use error::{Error, Kind, Result};
 pub use midpoint::middle_key;
+pub use offload::offload;
