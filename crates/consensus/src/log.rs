@@ -61,6 +61,8 @@ struct Shared {
 }
 
 struct State {
+    /// The vote that was last read from the store or saved.
+    vote: Option<Vote>,
     purged: Option<LogId>,
     /// The index of the first entry, or of the next one if the log is empty.
     first: u64,
@@ -101,6 +103,7 @@ impl RangeLog {
         };
         let first = purged.as_ref().map_or(0, |id| id.index + 1);
         let mut state = State {
+            vote: None,
             purged,
             first,
             last: purged,
@@ -151,6 +154,14 @@ impl RangeLog {
     pub(crate) fn raise_commit_ts_max(&self, commit_ts: CommitTimestamp) {
         let mut state = self.state();
         state.commit_ts_max = state.commit_ts_max.max(commit_ts);
+    }
+
+    /// The replica's vote, and the id of its last entry.
+    ///
+    /// The vote changes here before it is written, and so before the replica grants it or campaigns with it.
+    pub(crate) fn vote_and_last(&self) -> (Option<Vote>, Option<LogId>) {
+        let state = self.state();
+        (state.vote, state.last)
     }
 
     /// The approximate size of the log's entries, in bytes.
@@ -472,10 +483,11 @@ impl RaftLogReader<TypeConfig> for RangeLog {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        match self.read_vote_row()? {
-            Some(row) => Ok(Some(wire::decode::<wire::Vote>(&row)?.into())),
-            None => Ok(None),
-        }
+        let Some(row) = self.read_vote_row()? else { return Ok(None) };
+        let vote = wire::decode::<wire::Vote>(&row)?.into();
+        // openraft reads the vote when it starts. A vote in memory is never older than the stored one.
+        self.state().vote.get_or_insert(vote);
+        Ok(Some(vote))
     }
 }
 
@@ -492,6 +504,7 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.state().vote = Some(*vote);
         let mut batch = Batch::new();
         let key = key::log::vote(self.shared.range, self.shared.generation);
         batch.put(Column::Log, key, wire::encode(&wire::Vote::from(vote)));
