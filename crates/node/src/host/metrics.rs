@@ -1,8 +1,9 @@
 //! The counters and histograms that the layers update. Each node has its own: several nodes can share a process.
 //!
-//! `docs/operating/monitoring.md` lists them all. A name that was released stays.
+//! `docs/reference/metrics.md` lists them all. A name that was released stays.
 
 mod elections;
+mod traffic;
 
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use self::elections::Elections;
+use self::traffic::Traffic;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabels {
@@ -83,6 +85,7 @@ impl CommandLabels {
 pub(crate) struct Metrics {
     pub(crate) size_splits: Counter,
     pub(crate) load_splits: Counter,
+    pub(crate) traffic: Traffic,
     operations: Family<ResultLabels, Counter>,
     operation_seconds: Family<OperationLabels, Histogram>,
     forwarded: Counter,
@@ -107,6 +110,7 @@ impl Metrics {
         Self {
             size_splits: Counter::default(),
             load_splits: Counter::default(),
+            traffic: Traffic::new(),
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latencies),
             forwarded: Counter::default(),
@@ -135,6 +139,7 @@ impl Metrics {
             "Hot ranges that this node has split",
             self.load_splits.clone(),
         );
+        self.traffic.register(registry);
         let build = [("version", env!("CARGO_PKG_VERSION").to_string())];
         let build = build.into_iter().chain([("feature_level", LEVEL.to_string())]);
         registry.register(

@@ -56,12 +56,14 @@ impl Peer {
     /// Serves the stream until the peer closes it or is refused.
     pub(super) async fn serve(
         self,
+        class: pb::Class,
         mut incoming: Streaming<Frame>,
         frames: mpsc::Sender<Result<Frame, Status>>,
     ) {
         let (from, cluster) = (self.id, &self.control.cluster);
         let mut in_flight: FuturesUnordered<BoxFuture<'static, Message>> = FuturesUnordered::new();
         let mut ready: Vec<Message> = Vec::new();
+        let sent = self.control.host.metrics.traffic.of(class);
         let mut open = true;
         let mut last_sent = Instant::now();
         let keepalive_interval = cluster.peers.connection_timeout() / 2;
@@ -74,6 +76,7 @@ impl Peer {
                 permit = frames.reserve(), if !ready.is_empty() => match permit {
                     Ok(permit) => {
                         permit.send(Ok(cluster.peers.frame(take_frame_messages(&mut ready))));
+                        sent.frames.inc();
                         last_sent = Instant::now();
                     }
                     Err(_) => return,
@@ -99,8 +102,10 @@ impl Peer {
                     match frames.try_send(Ok(cluster.peers.frame(Vec::new()))) {
                         Err(TrySendError::Closed(_)) => return,
                         // A full queue needs no keepalive.
-                        Ok(()) | Err(TrySendError::Full(_)) => last_sent = Instant::now(),
+                        Err(TrySendError::Full(_)) => {}
+                        Ok(()) => _ = sent.frames.inc(),
                     }
+                    last_sent = Instant::now();
                 }
                 else => return,
             }

@@ -44,7 +44,7 @@ impl Peer for Services {
         frames.send(Ok(hello)).await.map_err(|_| Status::internal("the connection is closed"))?;
         let peer =
             exchange::Peer { id: from, auth: Arc::clone(&self.auth), control: Arc::clone(control) };
-        self.host.tasks.spawn("peer connection", peer.serve(incoming, frames));
+        self.host.tasks.spawn("peer connection", peer.serve(greeting.class(), incoming, frames));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 

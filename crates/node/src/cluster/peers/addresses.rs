@@ -22,8 +22,10 @@ pub(super) struct ReportedAddress {
 }
 
 impl Peers {
-    /// A channel for unary calls to an address. It is kept until a connection to the node there breaks.
+    /// A channel for one unary call to an address, which is counted here. The connection is kept until a
+    /// connection to the node there breaks.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, TransportError> {
+        self.inner.host.metrics.traffic.observe_unary();
         let mut channels = self.inner.channels.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
@@ -75,7 +77,7 @@ impl Peers {
         }
     }
 
-    /// A client for unary calls to a node.
+    /// A client for one unary call to a node.
     pub(crate) fn client(&self, node: NodeId) -> Result<PeerClient<Channel>, TransportError> {
         let address = self
             .address_of(node)

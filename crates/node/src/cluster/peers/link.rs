@@ -123,7 +123,7 @@ impl Peers {
             Err(error) => return broken("invalid address", &error),
         };
         let (frames, outgoing) = mpsc::channel::<Frame>(8);
-        if frames.send(self.greeting_frame(node, class_to_wire(class))).await.is_err() {
+        if frames.send(self.greeting_frame(node, class_to_wire(class) as i32)).await.is_err() {
             return TransportError(format!(
                 "{node}: the connection closed before the greeting was sent"
             ));
@@ -162,6 +162,7 @@ impl Peers {
                 ));
             }
         };
+        let sent = self.inner.host.metrics.traffic.of(class_to_wire(class));
         let mut silent_since = Instant::now();
         loop {
             calls.gather(queue);
@@ -186,7 +187,12 @@ impl Peers {
                     }
                 },
                 permit = frames.reserve(), if ready => match permit {
-                    Ok(permit) => permit.send(self.frame(take_frame_messages(&mut calls.unsent))),
+                    Ok(permit) => {
+                        let messages = take_frame_messages(&mut calls.unsent);
+                        sent.requests.inc_by(messages.len() as u64);
+                        sent.frames.inc();
+                        permit.send(self.frame(messages));
+                    }
                     Err(_) => return TransportError(format!("{node}: the connection is closed")),
                 },
                 call = queue.recv(), if !ready => match call {
@@ -252,13 +258,13 @@ fn nothing_listens(status: &tonic::Status) -> bool {
     })
 }
 
-fn class_to_wire(class: Class) -> i32 {
-    (match class {
+fn class_to_wire(class: Class) -> pb::Class {
+    match class {
         Class::Heartbeat => pb::Class::Heartbeat,
         Class::Raft => pb::Class::Raft,
         Class::Bulk => pb::Class::Bulk,
         Class::Stream => pb::Class::Stream,
-    }) as i32
+    }
 }
 
 /// The calls of one connection that await replies.
