@@ -148,6 +148,12 @@ impl Group {
         self.log.bytes()
     }
 
+    /// Whether committed entries wait for the state machine, or are being applied.
+    pub fn is_applying(&self) -> bool {
+        let committed = self.raft.metrics().borrow_watched().local_committed;
+        committed.is_some_and(|id| id.index > self.progress.borrow().index)
+    }
+
     /// The voters of the effective configuration.
     pub fn voters(&self) -> BTreeSet<ReplicaId> {
         self.raft.voter_ids().collect()
