@@ -15,12 +15,15 @@
 //! the transfer starts, and its applied row gives its log position. That position may be later than the
 //! placeholder's, but never earlier. A transfer pins no data while it waits for its turn.
 //!
-//! A failed transfer leaves no data behind and starts over. [`install`] explains how an installation survives
-//! a crash.
+//! A transfer survives a broken connection or a timeout: both ends keep their state for [`RESUMABLE_FOR`], and
+//! the sender repeats the parts that had no reply. It starts over after a restart of either node, or under
+//! another leader. A failed transfer leaves no data behind. [`install`] explains how an installation survives a
+//! crash.
 
 mod header;
 pub(crate) mod install;
 mod pace;
+mod parts;
 pub(crate) mod receive;
 mod recipients;
 pub(crate) mod send;
@@ -33,7 +36,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_storage::{Column, Engine, SetName, key};
+use futures::future::BoxFuture;
+use latitude_range::image_spans;
+use latitude_storage::{Column, Done, Engine, Lane, SetName, Staging, key};
 use latitude_types::RangeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -49,6 +54,11 @@ use crate::wire;
 /// The bounds of the chunk size, unless a single row is larger. Within them, a chunk takes an eighth of a
 /// second to send.
 const CHUNK_BYTES: (u64, u64) = (4 << 10, 1 << 20);
+
+/// How long a sender tries to resume an interrupted transfer. Its engine snapshot pins files meanwhile.
+const RESUMABLE_FOR: Duration = Duration::from_secs(300);
+/// The maximum number of a node's outgoing transfers that continue after an interruption.
+const INTERRUPTED_MAX: usize = 3;
 
 /// The size limits of the logs, and the rate limit of snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -146,6 +156,9 @@ pub struct Snapshots {
     pub(crate) failpoints: Arc<dyn Failpoints>,
     /// Limits the node to one outgoing transfer at a time.
     pub(crate) outgoing: Arc<Semaphore>,
+    /// Limits the outgoing transfers that an interruption has taken out of that order.
+    interrupted: Arc<Semaphore>,
+    installations: receive::Installations,
     pub(crate) pace: Arc<Pace>,
     bases: Bases,
     /// The fold cache of all replicas. A replica starts a new section of it whenever it installs a snapshot.
@@ -185,6 +198,8 @@ impl Snapshots {
             recipients: Default::default(),
             failpoints,
             outgoing: Arc::new(Semaphore::new(1)),
+            interrupted: Arc::new(Semaphore::new(INTERRUPTED_MAX)),
+            installations: Default::default(),
             recent: Arc::default(),
             log_cache: Arc::new(CacheBudget::new(settings.log_cache_bytes)),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
@@ -234,11 +249,33 @@ impl Installing {
 pub(crate) struct StagedSet {
     engine: Arc<dyn Engine>,
     set: Option<SetName>,
+    /// `None` once the set is finished.
+    staging: Option<Box<dyn Staging>>,
 }
 
 impl StagedSet {
-    pub(crate) fn new(engine: Arc<dyn Engine>, set: SetName) -> Self {
-        Self { engine, set: Some(set) }
+    /// Starts an empty set for the rows of a snapshot. Waits for the disk.
+    fn begin(engine: &Arc<dyn Engine>, set: SetName, header: &Header) -> io::Result<Self> {
+        let mut staged = Self { engine: Arc::clone(engine), set: Some(set), staging: None };
+        let staging = engine.stage(set, Column::Base, image_spans(&header.meta));
+        staged.staging = Some(staging.map_err(io::Error::other)?);
+        Ok(staged)
+    }
+
+    /// Adds rows at once. The future resolves when these and all earlier rows are staged.
+    fn put(&mut self, rows: Vec<(Bytes, Bytes)>) -> impl Future<Output = io::Result<()>> + use<> {
+        wait_for_callback(|done| {
+            if let Some(staging) = &mut self.staging {
+                staging.put(rows, done);
+            }
+        })
+    }
+
+    /// Makes the set complete and durable.
+    async fn finish(&mut self) -> io::Result<()> {
+        let staging = self.staging.take();
+        let staging = staging.ok_or_else(|| io::Error::other("the set is already finished"))?;
+        wait_for_callback(|done| staging.finish(done)).await
     }
 
     /// Returns the set's name, and keeps the set from being discarded.
@@ -249,10 +286,15 @@ impl StagedSet {
 
 impl Drop for StagedSet {
     fn drop(&mut self) {
-        if let Some(set) = self.set {
+        let Some(set) = self.set else { return };
+        let (engine, staging) = (Arc::clone(&self.engine), self.staging.take());
+        let discard = move || {
+            // This waits for the last write to the set's files.
+            drop(staging);
             // If it cannot be removed now, the next start removes it.
-            let _ = self.engine.discard(set);
-        }
+            let _ = engine.discard(set);
+        };
+        self.engine.spawn(Lane::Background, Box::new(discard));
     }
 }
 
@@ -269,17 +311,19 @@ pub(crate) enum SnapshotData {
     },
 }
 
-/// Waits for an operation that reports its result through a callback.
-pub(crate) async fn wait_for_callback(call: impl FnOnce(latitude_storage::Done)) -> io::Result<()> {
+/// Starts an operation that reports its result through a callback. The future resolves with that result.
+pub(crate) fn wait_for_callback(call: impl FnOnce(Done)) -> BoxFuture<'static, io::Result<()>> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     call(Box::new(move |result| {
         // A caller that stopped waiting does not need the result.
         let _ = sender.send(result);
     }));
-    match receiver.await {
-        Ok(result) => result.map_err(io::Error::other),
-        Err(_) => Err(io::Error::other("the store dropped the operation without a result")),
-    }
+    Box::pin(async {
+        match receiver.await {
+            Ok(result) => result.map_err(io::Error::other),
+            Err(_) => Err(io::Error::other("the store dropped the operation without a result")),
+        }
+    })
 }
 
 pub(crate) mod creation;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::common::{Cluster, RANGE, replica, written};
 use bytes::Bytes;
-use latitude_consensus::{LeaderToken, SnapshotSettings, Step, TransferError};
+use latitude_consensus::{LeaderToken, SnapshotSettings, SnapshotStats, Step, TransferError};
 use latitude_range::Reader;
 use latitude_storage::{Column, Engine, Scan, View, key};
-use latitude_types::{Generation, Key, NodeId};
-use tokio::time::Instant;
+use latitude_types::{Generation, Key, NodeId, ReplicaId};
+use tokio::time::{Instant, sleep};
 
 const WAIT: Duration = Duration::from_secs(10);
 const SMALL: SnapshotSettings = SnapshotSettings {
@@ -81,7 +81,7 @@ async fn a_follower_behind_a_purge_is_caught_up_by_one_snapshot_and_can_lead() {
     assert_eq!(cluster.group(3).commit_ts_max(), cluster.group(1).commit_ts_max());
     let caught_up = || cluster.group(1).transfer_leader(NodeId(3));
     while caught_up().await.is_err() {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
     }
     let (leader, token) = cluster.leader_other_than(1).await;
     assert_eq!(leader, 3);
@@ -109,7 +109,7 @@ async fn a_short_absence_needs_no_snapshot() {
     fill(&cluster, 1, token, "before", 100).await;
     cluster.net.isolate(3);
     fill(&cluster, 1, token, "key", 10).await;
-    tokio::time::sleep(Duration::from_secs(30)).await;
+    sleep(Duration::from_secs(30)).await;
     cluster.net.heal();
     cluster.applied_everywhere(cluster.group(1).status().applied_index).await;
     assert_eq!(cluster.node(1).context.snapshots.stats().sent(), 0);
@@ -157,7 +157,7 @@ async fn a_snapshot_respects_the_rate_limit() {
     cluster.net.heal();
     while cluster.node(3).context.snapshots.stats().installed() == 0 {
         assert!(begun.elapsed() < Duration::from_secs(600));
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        sleep(Duration::from_secs(1)).await;
     }
     let bytes = cluster.node(1).context.snapshots.stats().bytes_sent();
     let seconds = bytes / slow.bytes_per_second;
@@ -206,7 +206,7 @@ async fn crash_twice_at(step: Step) {
         }
         assert!(round < 600, "{crashes} crashes at {step}, and no end");
         write_some(&cluster, &mut acknowledged, round).await;
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
     }
     crashes += cluster.restart_crashed().await;
     assert_eq!(crashes, 2, "{step}");
@@ -214,7 +214,7 @@ async fn crash_twice_at(step: Step) {
     let read = loop {
         match cluster.group(leader).read_index(WAIT).await {
             Ok(index) => break index,
-            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            Err(_) => sleep(Duration::from_millis(100)).await,
         }
     };
     cluster.applied_everywhere(read).await;
@@ -262,4 +262,118 @@ async fn a_register_is_read_as_it_is_stored_before_during_and_after_an_installat
     assert!(cluster.group(3).summary().is_some(), "reads need no snapshot");
     cluster.group(3).stop().await;
     assert_eq!(cluster.group(3).summary(), None, "its rows may be deleted now");
+}
+
+/// A snapshot of [`behind`] takes ten seconds, in about 50 chunks.
+const SLOW: SnapshotSettings = SnapshotSettings { bytes_per_second: 32 << 10, ..SMALL };
+const NEW: ReplicaId = ReplicaId { node: NodeId(4), generation: Generation(2) };
+
+fn stats(cluster: &Cluster, node: u32) -> &SnapshotStats {
+    cluster.node(node).context.snapshots.stats()
+}
+
+async fn has_sent(cluster: &Cluster, bytes: u64) {
+    let has = || (stats(cluster, 1).bytes_sent() >= bytes).then_some(());
+    cluster.wait("the leader sends rows", has).await;
+}
+
+/// A cluster in which node 3 has received about half of a snapshot.
+async fn half_sent() -> (Cluster, LeaderToken) {
+    let (cluster, token) = Cluster::with(Duration::from_millis(5), SLOW).await.lead().await;
+    behind(&cluster, token).await;
+    cluster.net.heal();
+    has_sent(&cluster, 150_000).await;
+    (cluster, token)
+}
+
+/// Waits until node 3 has the leader's base. Returns the leader's complete and failed transfers.
+async fn caught_up(cluster: &Cluster) -> (u64, u64) {
+    cluster.applied_everywhere(cluster.group(1).status().applied_index).await;
+    assert_eq!(rows(cluster, 3), rows(cluster, 1));
+    let knows = || cluster.group(1).status().caught_up.contains(&replica(3)).then_some(());
+    cluster.wait("the leader knows", knows).await;
+    assert_eq!(cluster.node(3).engine.staged(), Ok(vec![]));
+    (stats(cluster, 1).sent(), stats(cluster, 1).failed())
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_parts_lost_replies_and_timeouts_repeat_no_staged_row() {
+    let (cluster, token) = half_sent().await;
+    cluster.net.isolate(3);
+    // More than the log's limit, so the log must last for the follower.
+    fill(&cluster, 1, token, "meanwhile", 60).await;
+    sleep(Duration::from_secs(200)).await;
+    cluster.net.heal();
+    has_sent(&cluster, 200_000).await;
+    cluster.net.cut(3, 1);
+    sleep(Duration::from_secs(5)).await;
+    cluster.net.heal();
+    has_sent(&cluster, 250_000).await;
+    cluster.net.set_detour(3, Duration::from_secs(40));
+    sleep(Duration::from_secs(2)).await;
+    cluster.net.set_detour(3, Duration::ZERO);
+    assert_eq!(caught_up(&cluster).await, (1, 0));
+    let received = stats(&cluster, 3).bytes_received();
+    assert_eq!(received, stats(&cluster, 1).bytes_sent());
+    assert!((310_000..350_000).contains(&received), "155 values of 2 kB: {received}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_ends_abandon_a_transfer_after_a_long_interruption() {
+    let (cluster, _) = half_sent().await;
+    cluster.net.isolate(3);
+    sleep(Duration::from_secs(400)).await;
+    assert_eq!(stats(&cluster, 1).failed(), 1);
+    assert_eq!(cluster.node(3).engine.staged(), Ok(vec![]));
+    cluster.net.heal();
+    assert_eq!(caught_up(&cluster).await, (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_starts_over_if_the_receiver_has_lost_it() {
+    let (mut cluster, _) = half_sent().await;
+    cluster.crash(3).await;
+    sleep(Duration::from_secs(5)).await;
+    cluster.start(3).await.expect("the replica is intact");
+    assert_eq!(caught_up(&cluster).await, (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_starts_over_if_the_log_has_not_lasted() {
+    let (cluster, token) = half_sent().await;
+    cluster.net.isolate(3);
+    let last = cluster.group(1).status().last_index;
+    fill(&cluster, 1, token, "meanwhile", 260).await;
+    purged(&cluster, 1, last).await;
+    sleep(Duration::from_secs(2)).await;
+    cluster.net.heal();
+    assert_eq!(caught_up(&cluster).await, (1, 1), "the outdated snapshot is not completed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_transfer_delays_no_other() {
+    let (mut cluster, token) = half_sent().await;
+    cluster.net.isolate(3);
+    let _expecting = cluster.expect(NEW);
+    cluster.group(1).create_replica(token, NEW).await.expect("the node expects it");
+    cluster.net.heal();
+    assert_eq!(caught_up(&cluster).await, (2, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_replica_that_has_opened_repeats_the_lost_reply_to_its_snapshot() {
+    let (mut cluster, token) = cluster().await;
+    fill(&cluster, 1, token, "key", 20).await;
+    cluster.net.set_delay(Duration::from_millis(50));
+    let expecting = cluster.expect(NEW);
+    let leader = cluster.group(1).clone();
+    let (created, ()) = tokio::join!(leader.create_replica(token, NEW), async {
+        cluster.open_created(expecting).await;
+        cluster.net.cut(4, 1);
+        sleep(Duration::from_secs(2)).await;
+        cluster.net.heal();
+    });
+    created.expect("the replica exists");
+    assert_eq!((stats(&cluster, 1).sent(), stats(&cluster, 4).installed()), (1, 1));
+    assert_eq!(rows(&cluster, 4), rows(&cluster, 1));
 }

@@ -164,7 +164,8 @@ impl Creation {
             }
         }
         let _changing = store.snapshots.bases().lock().await;
-        self.check_keys(header)?;
+        let (creation, checked) = (self.clone(), header.clone());
+        store.read(move |_, _| creation.check_keys(&checked)).await?;
         let mut batch = Batch::new();
         if let Some(old) = self.replaces {
             stage_removal(store, old, &header.meta, &mut batch);

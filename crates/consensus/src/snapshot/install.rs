@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::image_spans;
-use latitude_storage::{Batch, Column, Engine, SetName, View, key};
+use latitude_storage::{Batch, Column, Engine, Lane, SetName, View, key, offload};
 use latitude_types::{Generation, RangeId};
 
 use super::{Header, Installing, SnapshotStats, Snapshots, Step, wait_for_callback};
@@ -57,7 +57,7 @@ pub(crate) async fn install(store: &ReplicaStore, header: &Header, set: SetName)
         return wipe_and_install(store, header, set).await;
     }
     let mut batch = Batch::new();
-    let (before, _) = Bases::read(&*store.engine, store.range)?;
+    let (before, _) = store.read(Bases::read).await?;
     spans::stage_gaps(&before, &header.meta.span, &mut batch);
     install_with(store, header, set, batch).await?;
     if before.epoch < header.meta.epoch {
@@ -118,7 +118,7 @@ pub(crate) async fn resume(store: &ReplicaStore) -> io::Result<()> {
 
 async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Result<()> {
     let ReplicaStore { engine, committer, range, generation, snapshots } = store;
-    let before = Header::read(*range, &**engine)?;
+    let before = store.read(|view, range| Header::read(range, view)).await?;
     // Nothing is applied in the meantime, so the base is either the old one or the snapshot.
     if before.is_none_or(|before| before.last.index < header.last.index) {
         wait_for_callback(|done| engine.replace(set, done)).await?;
@@ -128,7 +128,8 @@ async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Resu
     // A conflicting entry at this index was truncated in memory only, with all later entries. Delete their
     // rows here.
     let existing = key::log::entry(*range, *generation, header.last.index);
-    let existing = engine.get(Column::Log, &existing).map_err(io::Error::other)?;
+    let existing = store.read(move |view, _| view.get(Column::Log, &existing));
+    let existing = existing.await.map_err(io::Error::other)?;
     if let Some(existing) = existing
         && wire::decode_entry(&existing)?.log_id != header.last
     {
@@ -141,14 +142,25 @@ async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Resu
     committer.durable().await?;
     store.reached(Step::Apply)?;
     SnapshotStats::count(&snapshots.stats.installed, 1);
+    let owner = Arc::clone(engine);
     // If this fails, the next start removes the set.
-    if let Err(error) = engine.discard(set) {
+    if let Err(error) = offload(&**engine, Lane::Background, move || owner.discard(set)).await {
         tracing::warn!(%range, %error, "an installed snapshot's files could not be removed");
     }
     store.reached(Step::Cleanup)
 }
 
 impl ReplicaStore {
+    /// Runs a short read of the store on the engine's threads.
+    pub(super) fn read<T, F>(&self, read: F) -> impl Future<Output = T> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&dyn View, RangeId) -> T + Send + 'static,
+    {
+        let (engine, range) = (Arc::clone(&self.engine), self.range);
+        offload(&*self.engine, Lane::Foreground, move || read(&*engine, range))
+    }
+
     fn reached(&self, step: Step) -> io::Result<()> {
         self.snapshots.reached(self.range, step)
     }

@@ -2,14 +2,22 @@
 //!
 //! The replica does not change until the snapshot is complete, durable, and matches the sender's checksum. An
 //! invalid part aborts the transfer: its rows are removed, and the sender starts over.
+//!
+//! After an interruption the sender repeats the parts that had no reply. A repeated part is acknowledged again, and
+//! a part that arrives after a lost one is rejected. Neither aborts the transfer.
 
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_range::{ImageChecksum, RangeMeta, image_spans};
-use latitude_storage::{Column, SetName, Staging, key};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use latitude_range::{ImageChecksum, RangeMeta};
+use latitude_storage::{Column, Lane, SetName, key, offload};
+use latitude_types::{Generation, RangeId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Raft, Snapshot};
 use parking_lot::{Mutex, MutexGuard};
@@ -17,14 +25,15 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::install::ReplicaStore;
-use super::{Header, SnapshotData, SnapshotStats, StagedSet, Step, wait_for_callback};
+use super::{Header, RESUMABLE_FOR, SnapshotData, SnapshotStats, StagedSet, Step};
 use crate::apply::state_machine::StateMachine;
 use crate::snapshot::creation::Creation;
 use crate::types::{TypeConfig, Vote};
 use crate::wire::{self, Part, SnapshotPart, SnapshotReply};
 
-/// A transfer is aborted if no part arrives for this long.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A transfer is aborted if no part arrives for this long. By then its sender has noticed the interruption, and
+/// has stopped retrying.
+const IDLE_TIMEOUT: Duration = RESUMABLE_FOR.saturating_add(Duration::from_secs(60));
 /// Another transfer with the same vote may replace one that creates a replica, once no part has arrived for
 /// this long.
 const REPLACEABLE_AFTER: Duration = Duration::from_secs(3);
@@ -40,12 +49,25 @@ pub(crate) struct Receiver {
 }
 
 /// The replica that a snapshot is for.
-#[derive(Clone, Copy)]
-enum Target<'a> {
+#[derive(Clone)]
+enum Target {
     /// An existing replica.
-    Replica(&'a Raft<TypeConfig, StateMachine>),
+    Replica(Raft<TypeConfig, StateMachine>),
     /// A replica that the snapshot creates.
-    New(&'a Creation),
+    New(Creation),
+}
+
+/// The latest installation of each range on this node, for a sender that repeats the end of its transfer. It
+/// outlives the [`Receiver`], because a new replica gets another one when it opens.
+pub(super) type Installations = Arc<Mutex<BTreeMap<RangeId, Installation>>>;
+
+/// The receiver's generation, and the vote, number and checksum of a transfer.
+type TransferId = (Generation, Vote, u64, u64);
+
+/// An installation that is running or has ended.
+pub(super) struct Installation {
+    of: TransferId,
+    outcome: Shared<BoxFuture<'static, Result<SnapshotReply, String>>>,
 }
 
 /// A running transfer.
@@ -63,8 +85,6 @@ struct Incoming {
     /// Whether the metadata row and the applied row have arrived and match the header.
     repeated: [bool; 2],
     last_part: Instant,
-    /// Declared before the set that it fills, so it is dropped first.
-    staging: Box<dyn Staging>,
     set: StagedSet,
 }
 
@@ -101,7 +121,7 @@ impl Receiver {
         raft: &Raft<TypeConfig, StateMachine>,
         part: SnapshotPart,
     ) -> io::Result<SnapshotReply> {
-        self.take_for(Target::Replica(raft), part).await
+        self.take_for(Target::Replica(raft.clone()), part).await
     }
 
     /// Handles a part for a replica that the snapshot creates.
@@ -110,16 +130,16 @@ impl Receiver {
         creation: &Creation,
         part: SnapshotPart,
     ) -> io::Result<SnapshotReply> {
-        self.take_for(Target::New(creation), part).await
+        self.take_for(Target::New(creation.clone()), part).await
     }
 
-    async fn take_for(&self, target: Target<'_>, part: SnapshotPart) -> io::Result<SnapshotReply> {
+    async fn take_for(&self, target: Target, part: SnapshotPart) -> io::Result<SnapshotReply> {
         let SnapshotPart { vote, transfer, part } = part;
         let vote = Vote::from(vote);
         if !vote.committed {
             return Ok(SnapshotReply::Refused("only a leader sends snapshots".into()));
         }
-        let own = match target {
+        let own = match &target {
             Target::Replica(raft) => raft.metrics().borrow_watched().vote,
             Target::New(_) => vote,
         };
@@ -127,17 +147,25 @@ impl Receiver {
             return Ok(SnapshotReply::HigherVote((&own).into()));
         }
         let taken = match part {
-            Part::Begin(header) => self.begin(target, own, vote, transfer, &header),
+            Part::Begin(header) => self.begin(target, own, vote, transfer, header).await,
             Part::Chunk { seq, crc, rows } => {
-                self.chunk(vote, transfer, seq, crc, &rows).await.map(|()| SnapshotReply::Taken)
+                let decode = |incoming: &mut Incoming| incoming.decode_rows(&rows);
+                self.stage((vote, transfer), seq, crc, &rows, decode).await
             }
             Part::Piece { seq, crc, bytes } => {
-                self.piece(vote, transfer, seq, crc, &bytes).map(|()| SnapshotReply::Taken)
+                let keep = |incoming: &mut Incoming| {
+                    incoming.pieces.extend_from_slice(&bytes);
+                    Ok(Vec::new())
+                };
+                self.stage((vote, transfer), seq, crc, &bytes, keep).await
             }
-            Part::End { rows, checksum } => match self.end(vote, transfer, rows, checksum) {
-                Ok(whole) => return self.install(target, whole).await,
-                Err(error) => Err(error),
-            },
+            Part::End { rows, checksum } => {
+                let of = (self.store.generation, vote, transfer, checksum);
+                match self.end(vote, transfer, rows, checksum) {
+                    Ok(whole) => return self.spawn_install(target, whole, of).await,
+                    Err(error) => self.repeat_outcome(of).await.unwrap_or(Err(error)),
+                }
+            }
         };
         Ok(taken.unwrap_or_else(|error| {
             let range = self.store.range;
@@ -147,30 +175,52 @@ impl Receiver {
         }))
     }
 
-    fn begin(
+    async fn begin(
         &self,
-        target: Target<'_>,
+        target: Target,
         own: Vote,
         vote: Vote,
         transfer: u64,
-        encoded: &[u8],
+        encoded: Bytes,
     ) -> io::Result<SnapshotReply> {
+        if let Some(reply) = make_room(&mut self.lock(), &target, vote) {
+            return Ok(reply);
+        }
+        let header = Header::decode(&encoded)?;
+        let set = {
+            let (receiver, target, header) = (self.clone(), target.clone(), header.clone());
+            let prepare = move || receiver.prepare(&target, vote, &header);
+            offload(&*self.store.engine, Lane::Foreground, prepare)
+        };
+        let Some(set) = set.await? else { return Ok(SnapshotReply::Installed((&own).into())) };
+        let mut slot = self.lock();
+        // Another transfer may have begun in the meantime.
+        if let Some(reply) = make_room(&mut slot, &target, vote) {
+            return Ok(reply);
+        }
+        let mut checksum = ImageChecksum::default();
+        checksum.add(&encoded, b"");
+        *slot = Some(Incoming {
+            vote,
+            transfer,
+            header,
+            seq: 0,
+            pieces: Vec::new(),
+            rows: 0,
+            bytes: 0,
+            checksum,
+            repeated: [false; 2],
+            last_part: Instant::now(),
+            set,
+        });
+        self.begun.notify_one();
+        Ok(SnapshotReply::Taken)
+    }
+
+    /// Checks a header against the store, and starts the set for its rows. `None`: the base already has all
+    /// entries of the snapshot. Waits for the disk.
+    fn prepare(&self, target: &Target, vote: Vote, header: &Header) -> io::Result<Option<StagedSet>> {
         let ReplicaStore { engine, range, snapshots, .. } = &self.store;
-        let mut incoming = self.lock();
-        if let Some(other) = &*incoming
-            && other.vote.leader_id > vote.leader_id
-        {
-            return Ok(SnapshotReply::HigherVote((&other.vote).into()));
-        }
-        // Several replicas of a child range may send the snapshot. They must not cancel each other forever.
-        let is_running =
-            |other: &Incoming| other.vote == vote && other.last_part.elapsed() < REPLACEABLE_AFTER;
-        if matches!(target, Target::New(_)) && incoming.as_ref().is_some_and(is_running) {
-            return Ok(SnapshotReply::Refused("another transfer is creating the replica".into()));
-        }
-        // Abort the previous transfer, if there is one.
-        *incoming = None;
-        let header = Header::decode(encoded)?;
         let mut before = Header::read(*range, &*engine.snapshot());
         if matches!(target, Target::New(creation) if creation.replaces().is_some()) {
             // The node may have dropped deltas that the damaged base has folded. That base may also be unreadable.
@@ -184,7 +234,7 @@ impl Receiver {
         let before = before?;
         let meta = match (&before, target) {
             (None, Target::New(creation)) => {
-                creation.check_keys(&header)?;
+                creation.check_keys(header)?;
                 creation.meta().clone()
             }
             // The old replica's rows and vote must be deleted first.
@@ -205,73 +255,51 @@ impl Receiver {
             return Err(refused("the snapshot holds entries from a later leader than its sender"));
         }
         if before.is_some_and(|before| before.last.index >= header.last.index) {
-            return Ok(SnapshotReply::Installed((&own).into()));
+            return Ok(None);
         }
-        let set = SetName(snapshots.next());
-        let guard = StagedSet::new(Arc::clone(engine), set);
-        let staging = engine.stage(set, Column::Base, image_spans(&header.meta));
-        let mut checksum = ImageChecksum::default();
-        checksum.add(encoded, b"");
-        *incoming = Some(Incoming {
-            vote,
-            transfer,
-            header,
-            seq: 0,
-            pieces: Vec::new(),
-            rows: 0,
-            bytes: 0,
-            checksum,
-            repeated: [false; 2],
-            last_part: Instant::now(),
-            staging: staging.map_err(io::Error::other)?,
-            set: guard,
-        });
-        self.begun.notify_one();
-        Ok(SnapshotReply::Taken)
+        StagedSet::begin(engine, SetName(snapshots.next()), header).map(Some)
     }
 
-    fn piece(&self, vote: Vote, transfer: u64, seq: u32, crc: u32, bytes: &[u8]) -> io::Result<()> {
-        let mut slot = self.lock();
-        let free = self.store.engine.free_space().map_err(io::Error::other)?;
-        let mut incoming = current(&mut slot, vote, transfer)?;
-        incoming.check(seq, crc, bytes, free)?;
-        incoming.pieces.extend_from_slice(bytes);
-        SnapshotStats::count(&self.store.snapshots.stats.bytes_received, bytes.len() as u64);
-        *slot = Some(incoming);
-        Ok(())
-    }
-
-    async fn chunk(
+    /// Handles a chunk or a piece. `take` adds it to the transfer, and returns the rows that it completes.
+    async fn stage(
         &self,
-        vote: Vote,
-        transfer: u64,
+        (vote, transfer): (Vote, u64),
         seq: u32,
         crc: u32,
-        encoded: &[u8],
-    ) -> io::Result<()> {
-        let (sender, written) = tokio::sync::oneshot::channel();
-        {
+        bytes: &[u8],
+        take: impl FnOnce(&mut Incoming) -> io::Result<Vec<(Bytes, Bytes)>>,
+    ) -> io::Result<SnapshotReply> {
+        let ReplicaStore { engine, range, snapshots, .. } = &self.store;
+        let staged = {
+            let free = engine.free_space().map_err(io::Error::other)?;
             let mut slot = self.lock();
-            let free = self.store.engine.free_space().map_err(io::Error::other)?;
             let mut incoming = current(&mut slot, vote, transfer)?;
-            incoming.check(seq, crc, encoded, free)?;
-            let rows = incoming.decode_rows(encoded)?;
-            SnapshotStats::count(&self.store.snapshots.stats.bytes_received, encoded.len() as u64);
-            let done = move |result: latitude_storage::Result<()>| drop(sender.send(result));
-            incoming.staging.put(rows, Box::new(done));
+            incoming.last_part = Instant::now();
+            let rows = match seq.cmp(&incoming.seq) {
+                Ordering::Equal => {
+                    incoming.check(crc, bytes, free)?;
+                    SnapshotStats::count(&snapshots.stats.bytes_received, bytes.len() as u64);
+                    take(&mut incoming)?
+                }
+                // The reply still waits for the earlier rows, so that a slow disk slows down the sender.
+                Ordering::Less => Vec::new(),
+                Ordering::Greater => {
+                    let why = format!("received part {seq}, but expected part {}", incoming.seq);
+                    *slot = Some(incoming);
+                    return Ok(SnapshotReply::Refused(why));
+                }
+            };
+            let staged = incoming.set.put(rows);
             // The transfer continues only if the part was accepted.
             *slot = Some(incoming);
-        }
-        let staged = match written.await {
-            Ok(staged) => staged.map_err(io::Error::other),
-            Err(_) => Err(refused("the store dropped the operation without a result")),
+            staged
         };
-        if staged.is_err() {
+        if let Err(error) = staged.await {
             // The set is lost, so abort the transfer, unless another one has replaced it.
             drop(current(&mut self.lock(), vote, transfer));
+            return Err(error);
         }
-        staged?;
-        self.store.snapshots.reached(self.store.range, Step::Receive)
+        snapshots.reached(*range, Step::Receive).map(|()| SnapshotReply::Taken)
     }
 
     /// Ends a transfer, if it is complete and correct.
@@ -288,11 +316,40 @@ impl Receiver {
         Ok(incoming)
     }
 
-    async fn install(&self, target: Target<'_>, whole: Incoming) -> io::Result<SnapshotReply> {
-        let Incoming { vote, header, staging, set, .. } = whole;
+    /// Installs the snapshot in a task of its own, so that a broken connection does not cancel it.
+    async fn spawn_install(
+        &self,
+        target: Target,
+        whole: Incoming,
+        of: TransferId,
+    ) -> io::Result<SnapshotReply> {
+        let receiver = self.clone();
+        let task = tokio::spawn(async move { receiver.install(target, whole).await });
+        let outcome = async { task.await? };
+        let outcome = outcome.map(|outcome| outcome.map_err(|error| error.to_string()));
+        let outcome = outcome.boxed().shared();
+        let installation = Installation { of, outcome: outcome.clone() };
+        self.store.snapshots.installations.lock().insert(self.store.range, installation);
+        outcome.await.map_err(io::Error::other)
+    }
+
+    /// Waits for the outcome of a transfer whose end has arrived before. `None`: it has not.
+    async fn repeat_outcome(
+        &self,
+        of: TransferId,
+    ) -> Option<io::Result<SnapshotReply>> {
+        let outcome = {
+            let installations = self.store.snapshots.installations.lock();
+            installations.get(&self.store.range).filter(|last| last.of == of)?.outcome.clone()
+        };
+        Some(outcome.await.map_err(io::Error::other))
+    }
+
+    async fn install(&self, target: Target, whole: Incoming) -> io::Result<SnapshotReply> {
+        let Incoming { vote, header, mut set, .. } = whole;
         let ReplicaStore { range, snapshots, .. } = &self.store;
         SnapshotStats::count(&snapshots.stats.received, 1);
-        wait_for_callback(|done| staging.finish(done)).await?;
+        set.finish().await?;
         snapshots.reached(*range, Step::Stage)?;
         let raft = match target {
             Target::Replica(raft) => raft,
@@ -313,6 +370,21 @@ impl Receiver {
     }
 }
 
+/// Aborts the running transfer for a new one. Returns the reply to the new one if the running one has priority.
+fn make_room(slot: &mut Option<Incoming>, target: &Target, vote: Vote) -> Option<SnapshotReply> {
+    let other = slot.as_ref()?;
+    if other.vote.leader_id > vote.leader_id {
+        return Some(SnapshotReply::HigherVote((&other.vote).into()));
+    }
+    // Several replicas of a child range may send the snapshot. They must not cancel each other forever.
+    let is_running = other.vote == vote && other.last_part.elapsed() < REPLACEABLE_AFTER;
+    if matches!(target, Target::New(_)) && is_running {
+        return Some(SnapshotReply::Refused("another transfer is creating the replica".into()));
+    }
+    *slot = None;
+    None
+}
+
 /// Takes the running transfer out of the slot if it has this vote and number. Leaves any other transfer in
 /// place.
 fn current(slot: &mut Option<Incoming>, vote: Vote, transfer: u64) -> io::Result<Incoming> {
@@ -326,11 +398,9 @@ fn current(slot: &mut Option<Incoming>, vote: Vote, transfer: u64) -> io::Result
 }
 
 impl Incoming {
-    /// Checks that a part is the next one, is undamaged, and fits into `free` bytes.
-    fn check(&mut self, seq: u32, crc: u32, bytes: &[u8], free: u64) -> io::Result<()> {
-        if seq != self.seq {
-            return Err(refused(&format!("received part {seq}, but expected part {}", self.seq)));
-        }
+    /// Checks that the next part is undamaged, and fits into `free` bytes.
+    fn check(&mut self, crc: u32, bytes: &[u8], free: u64) -> io::Result<()> {
+        let seq = self.seq;
         if crc32c::crc32c(bytes) != crc {
             return Err(refused(&format!(
                 "part {seq} was damaged in transit: its CRC does not match"
@@ -341,7 +411,6 @@ impl Incoming {
             return Err(refused("the disk has too little free space for the snapshot"));
         }
         self.seq += 1;
-        self.last_part = Instant::now();
         Ok(())
     }
 

@@ -1,21 +1,26 @@
-//! Sends a snapshot: reads one engine snapshot at a limited rate, with a few parts in flight at a time.
+//! Sends a snapshot at a limited rate, with a few parts in flight at a time.
+//!
+//! The sender keeps each part until its reply arrives. After a broken connection or a timeout it sends these
+//! parts again, and then continues with the same engine snapshot.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use latitude_probe::InjectedBug;
-use latitude_range::{ImageChecksum, image_spans};
 use latitude_storage::{Column, key};
 use openraft::RPCTypes;
 use openraft::errors::{RPCError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
-use super::{Header, SnapshotStats, Step};
+use super::install::ReplicaStore;
+use super::parts::Parts;
+use super::{Header, RESUMABLE_FOR, SnapshotStats, Step};
+use crate::apply::state_machine::read_applied;
 use crate::replication::network::{Class, Peer, unexpected};
 use crate::types::{TypeConfig, Vote};
 use crate::wire::{self, Part, Request, Response, SnapshotPart, SnapshotReply};
@@ -26,28 +31,32 @@ const WINDOW: usize = 4;
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for the receiver to sync the staged set and install it.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// The pause before a part without a reply is sent again.
+const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
-type Sent = Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>>;
+type Failure = StreamingError<TypeConfig>;
+type Sent = Result<SnapshotResponse<TypeConfig>, Failure>;
 type Reply = BoxFuture<'static, Result<Response, RPCError<TypeConfig>>>;
 
 /// Sends this replica's base to a peer. Stops when it is dropped.
 pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
-    let snapshots = &peer.network.store.snapshots;
+    let ReplicaStore { range, snapshots, .. } = &peer.network.store;
+    let applied = peer.network.store.read(read_applied);
+    let requested_at = applied.await.map_err(failed)?.0.map_or(0, |id| id.index);
     // One at a time, so that a snapshot competes only with the log.
     let turn = Arc::clone(&snapshots.outgoing).acquire_owned().await;
     let turn = turn.map_err(|_| transfer_error("the node has stopped sending snapshots"))?;
-    let number = snapshots.next();
-    let mut transfer = Transfer { peer, vote, number, begun: false, in_flight: VecDeque::new() };
-    let sent = async {
-        if let Some(reply) = transfer.rows().await? {
-            return reply.into_sent();
-        }
-        // Only the receiver has work left, so the next transfer can start.
-        drop(turn);
-        transfer.oldest_reply().await?.into_sent()
-    }
-    .await;
-    let to = (peer.network.range, peer.target);
+    let mut transfer = Transfer {
+        peer,
+        vote,
+        number: snapshots.next(),
+        requested_at,
+        permit: Permit::Turn { _held: turn },
+        begun: false,
+        in_flight: VecDeque::new(),
+    };
+    let sent = transfer.run().await.and_then(SnapshotReply::into_sent);
+    let to = (*range, peer.target);
     match sent {
         Ok(_) => snapshots.recipients.progress(to, 0),
         Err(_) => snapshots.recipients.fail(to),
@@ -62,109 +71,110 @@ struct Transfer<'p> {
     peer: &'p Peer,
     vote: Vote,
     number: u64,
+    /// The applied index when the snapshot was requested. openraft continues from there, even if the engine
+    /// snapshot is later.
+    requested_at: u64,
+    permit: Permit,
     /// Whether the receiver has accepted the header.
     begun: bool,
-    in_flight: VecDeque<Reply>,
+    /// The parts without a reply, oldest first.
+    in_flight: VecDeque<(Part, Reply)>,
+}
+
+/// The right of a transfer to hold an engine snapshot.
+enum Permit {
+    /// The node's turn.
+    Turn { _held: OwnedSemaphorePermit },
+    /// The transfer was interrupted, and has passed on its turn. It shares the rate limit with later transfers.
+    Interrupted { _held: OwnedSemaphorePermit },
+    /// All rows are staged, and the engine snapshot is released.
+    Released,
 }
 
 impl Transfer<'_> {
-    /// Sends all parts, and waits for all replies but the last. Returns a reply that ends the transfer early.
-    async fn rows(&mut self) -> Result<Option<SnapshotReply>, StreamingError<TypeConfig>> {
+    /// Sends all parts. Returns the reply to the last one, or an earlier reply that ends the transfer.
+    async fn run(&mut self) -> Result<SnapshotReply, Failure> {
         let store = &self.peer.network.store;
         let (range, snapshots) = (store.range, &store.snapshots);
-        let engine = Arc::clone(&store.engine);
-        let view = engine.snapshot();
-        let header =
-            Header::read(range, &*view).map_err(|error| transfer_error(&error.to_string()))?;
-        let header =
-            header.ok_or_else(|| transfer_error("the replica has not applied any entry yet"))?;
-        if header.last.leader_id > self.vote.leader_id {
-            // This replica has been deposed since the snapshot was requested.
-            return Err(transfer_error("the base already holds entries from a later leader"));
-        }
-        tracing::debug!(%range, to = %self.peer.target, upto = header.last.index, "sending a snapshot");
-        snapshots
-            .reached(range, Step::Build)
-            .map_err(|error| transfer_error(&error.to_string()))?;
-        let encoded = header.encode();
-        let mut checksum = ImageChecksum::default();
-        checksum.add(&encoded, b"");
-        self.part(Part::Begin(encoded), PART_TIMEOUT);
-        // The receiver checks the header before rows are read.
-        if let Some(reply) = self.wait_for_window(0).await? {
-            return Ok(Some(reply));
-        }
-        self.begun = true;
-        snapshots.recipients.begin((range, self.peer.target), header.last.index);
-        let spans = image_spans(&header.meta);
-        let mut rows = spans.iter().flat_map(|span| view.scan(Column::Base, span.clone().scan()));
-        let chunk_bytes = snapshots.settings.chunk_bytes();
-        let (mut seq, mut count, mut more) = (0, 0, true);
-        while more {
-            let mut chunk: Vec<(Bytes, Bytes)> = Vec::new();
-            let mut bytes = 0;
-            while bytes < chunk_bytes {
-                let Some(row) = rows.next() else {
-                    more = false;
-                    break;
-                };
-                let (key, value) = row.map_err(|error| transfer_error(&error.to_string()))?;
-                let is_id = || key::local::decode_id_window(&key).is_some();
-                if InjectedBug::SnapshotWithoutIds.is_on() && is_id() {
-                    continue;
+        let to = (range, self.peer.target);
+        self.check_log().await?;
+        let mut parts = Parts::new(store);
+        loop {
+            let part = parts.next().await.map_err(failed)?;
+            match &part {
+                Part::Begin(header) => {
+                    let last = Header::decode(header).map_err(failed)?.last;
+                    if last.leader_id > self.vote.leader_id {
+                        // This replica has been deposed since the snapshot was requested.
+                        let why = "the base already holds entries from a later leader";
+                        return Err(transfer_error(why));
+                    }
+                    tracing::debug!(%range, to = %to.1, upto = last.index, "sending a snapshot");
+                    snapshots.reached(range, Step::Build).map_err(failed)?;
+                    self.push(part);
+                    // The receiver checks the header before rows are read.
+                    if let Some(reply) = self.wait_for_window(0).await? {
+                        return Ok(reply);
+                    }
+                    self.begun = true;
+                    snapshots.recipients.begin(to, self.requested_at);
                 }
-                checksum.add(&key, &value);
-                bytes += key.len() + value.len();
-                chunk.push((key, value));
-            }
-            snapshots.recipients.progress((range, self.peer.target), bytes as u64);
-            if chunk.is_empty() {
-                break;
-            }
-            count += chunk.len() as u64;
-            let mut rows = Bytes::from(wire::encode(&chunk));
-            // One row may exceed the message size, so a chunk of more than twice the usual size is sent in
-            // pieces.
-            while rows.len() > 2 * chunk_bytes {
-                let bytes = rows.split_to(chunk_bytes);
-                snapshots.pace.pass(bytes.len()).await;
-                if let Some(reply) = self.wait_for_window(WINDOW - 1).await? {
-                    return Ok(Some(reply));
+                Part::Chunk { rows: bytes, .. } | Part::Piece { bytes, .. } => {
+                    let bytes = bytes.len();
+                    snapshots.recipients.progress(to, bytes as u64);
+                    snapshots.pace.pass(bytes).await;
+                    if let Some(reply) = self.wait_for_window(WINDOW - 1).await? {
+                        return Ok(reply);
+                    }
+                    self.push(part);
+                    SnapshotStats::count(&snapshots.stats.bytes_sent, bytes as u64);
+                    snapshots.reached(range, Step::Send).map_err(failed)?;
                 }
-                self.part(Part::Piece { seq, crc: crc32c::crc32c(&bytes), bytes }, PART_TIMEOUT);
-                seq += 1;
+                Part::End { .. } => {
+                    if let Some(reply) = self.wait_for_window(0).await? {
+                        return Ok(reply);
+                    }
+                    self.push(part);
+                    // Only the receiver has work left, so the next transfer can start.
+                    self.permit = Permit::Released;
+                    return self.oldest_reply().await;
+                }
             }
-            snapshots.pace.pass(rows.len()).await;
-            if let Some(reply) = self.wait_for_window(WINDOW - 1).await? {
-                return Ok(Some(reply));
-            }
-            let crc = crc32c::crc32c(&rows);
-            self.part(Part::Chunk { seq, crc, rows }, PART_TIMEOUT);
-            SnapshotStats::count(&snapshots.stats.bytes_sent, bytes as u64);
-            seq += 1;
-            snapshots
-                .reached(range, Step::Send)
-                .map_err(|error| transfer_error(&error.to_string()))?;
         }
-        if let Some(reply) = self.wait_for_window(0).await? {
-            return Ok(Some(reply));
-        }
-        self.part(Part::End { rows: count, checksum: checksum.value() }, INSTALL_TIMEOUT);
-        Ok(None)
     }
 
-    fn part(&mut self, part: Part, timeout: Duration) {
+    /// Fails if the log has lost entries that must follow the snapshot, while the transfer waited for its turn
+    /// or for a connection. The receiver would need another snapshot at once.
+    fn check_log(&self) -> impl Future<Output = Result<(), Failure>> + use<> {
+        let store = &self.peer.network.store;
+        let key = key::log::state(store.range, store.generation);
+        let row = store.read(move |view, _| view.get(Column::Log, &key));
+        let requested_at = self.requested_at;
+        async move {
+            match row.await.map_err(failed)? {
+                Some(row) if wire::decode_log_id(&row).map_err(failed)?.index > requested_at => {
+                    Err(transfer_error("the log was purged beyond the snapshot"))
+                }
+                _ => Ok(()),
+            }
+        }
+    }
+
+    fn push(&mut self, part: Part) {
+        let reply = self.call(part.clone());
+        self.in_flight.push_back((part, reply));
+    }
+
+    fn call(&self, part: Part) -> Reply {
+        let timeout = if matches!(part, Part::End { .. }) { INSTALL_TIMEOUT } else { PART_TIMEOUT };
         let part = SnapshotPart { vote: (&self.vote).into(), transfer: self.number, part };
-        let request = Request::Snapshot(part);
-        let reply = self.peer.call(RPCTypes::InstallSnapshot, Class::Bulk, &request, timeout);
-        self.in_flight.push_back(reply.boxed());
+        self.peer
+            .call(RPCTypes::InstallSnapshot, Class::Bulk, &Request::Snapshot(part), timeout)
+            .boxed()
     }
 
     /// Waits until at most `left` parts are in flight. `Some`: the receiver has ended the transfer.
-    async fn wait_for_window(
-        &mut self,
-        left: usize,
-    ) -> Result<Option<SnapshotReply>, StreamingError<TypeConfig>> {
+    async fn wait_for_window(&mut self, left: usize) -> Result<Option<SnapshotReply>, Failure> {
         while self.in_flight.len() > left {
             match self.oldest_reply().await? {
                 SnapshotReply::Taken => {}
@@ -175,13 +185,52 @@ impl Transfer<'_> {
     }
 
     /// Waits for the reply to the oldest part.
-    async fn oldest_reply(&mut self) -> Result<SnapshotReply, StreamingError<TypeConfig>> {
+    async fn oldest_reply(&mut self) -> Result<SnapshotReply, Failure> {
         let oldest = self.in_flight.pop_front();
-        let reply = oldest.ok_or_else(|| transfer_error("no part is in flight"))?.await?;
-        match reply {
+        let (part, reply) = oldest.ok_or_else(|| transfer_error("no part is in flight"))?;
+        let response = match reply.await {
+            Err(error) if self.begun => self.resume(part, error).await?,
+            response => response?,
+        };
+        match response {
             Response::Snapshot(reply) => Ok(reply),
             other => Err(unexpected(&other).into()),
         }
+    }
+
+    /// Sends the oldest part again until it has a reply, and then the other parts that were in flight.
+    async fn resume(
+        &mut self,
+        oldest: Part,
+        error: RPCError<TypeConfig>,
+    ) -> Result<Response, Failure> {
+        let ReplicaStore { range, snapshots, .. } = &self.peer.network.store;
+        let to = self.peer.target;
+        if matches!(self.permit, Permit::Turn { .. }) {
+            // A node that stays down must not delay the snapshots for other nodes.
+            let Ok(permit) = Arc::clone(&snapshots.interrupted).try_acquire_owned() else {
+                return Err(error.into());
+            };
+            self.permit = Permit::Interrupted { _held: permit };
+        }
+        tracing::info!(%range, %to, %error, "a snapshot transfer was interrupted: retrying");
+        // Ignore their replies: the receiver rejects a part that arrives after a lost one.
+        let later: Vec<_> = self.in_flight.drain(..).map(|(part, _)| part).collect();
+        let deadline = Instant::now() + RESUMABLE_FOR;
+        let response = loop {
+            tokio::time::sleep(RESEND_INTERVAL).await;
+            self.check_log().await?;
+            match self.call(oldest.clone()).await {
+                Ok(response) => break response,
+                Err(error) if Instant::now() >= deadline => return Err(error.into()),
+                Err(_) => {}
+            }
+        };
+        snapshots.recipients.progress((*range, to), 0);
+        if response == Response::Snapshot(SnapshotReply::Taken) {
+            later.into_iter().for_each(|part| self.push(part));
+        }
+        Ok(response)
     }
 }
 
@@ -200,6 +249,10 @@ impl SnapshotReply {
 }
 
 /// The error of a failed transfer. openraft retries after a backoff.
-fn transfer_error(why: &str) -> StreamingError<TypeConfig> {
+fn transfer_error(why: &str) -> Failure {
     StreamingError::Unreachable(Unreachable::new(&io::Error::other(why.to_string())))
+}
+
+fn failed(error: impl std::error::Error) -> Failure {
+    transfer_error(&error.to_string())
 }

@@ -178,6 +178,25 @@ async fn a_chunk_that_arrives_in_pieces_is_reassembled() {
     assert_eq!(rows_of(&*engine, Column::Base), rows);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_transfer_continues_after_repeated_parts_and_after_a_lost_one() {
+    let (group, engine) = follower().await;
+    let parts = in_pieces();
+    deliver(&group, &parts[..1]).await;
+    for at in 1..parts.len() - 2 {
+        let early = deliver(&group, &parts[at + 1..at + 2]).await;
+        assert!(matches!(early[0], SnapshotReply::Refused(_)), "{early:?}");
+        let repeated = deliver(&group, &parts[1..=at]).await;
+        assert_eq!(repeated, vec![SnapshotReply::Taken; at]);
+    }
+    deliver(&group, &parts[parts.len() - 2..]).await;
+    let repeated = deliver(&group, &parts[parts.len() - 1..]).await;
+    assert_eq!(repeated, [SnapshotReply::Installed((&vote()).into())]);
+    let (_, rows, _) = stream();
+    assert_eq!(rows_of(&*engine, Column::Base), rows);
+    assert_eq!((group.snapshots.stats.installed(), group.snapshots.stats.failed()), (1, 0));
+}
+
 /// Delivers an altered stream. The follower must reject a part of it, and must not change.
 async fn refused(case: &str, change: impl FnOnce(&mut Vec<Part>)) {
     let (_, _, parts) = stream();
@@ -213,7 +232,6 @@ fn rewritten(part: &Part, change: impl FnOnce(&mut Vec<(Bytes, Bytes)>)) -> Part
 async fn an_altered_stream_is_rejected_and_changes_nothing() {
     refused("a chunk is missing", |parts| drop(parts.remove(2))).await;
     refused("the last chunk is missing", |parts| drop(parts.remove(4))).await;
-    refused("a chunk comes twice", |parts| parts.insert(2, parts[2].clone())).await;
     refused("chunks are reordered", |parts| parts.swap(2, 3)).await;
     refused("the beginning is missing", |parts| drop(parts.remove(0))).await;
     for byte in [0, 1, 30, 150] {
@@ -227,10 +245,6 @@ async fn an_altered_stream_is_rejected_and_changes_nothing() {
     }
     let piece = in_pieces().iter().position(|part| matches!(part, Part::Piece { .. })).unwrap();
     refused_of(in_pieces(), "a piece is missing", |parts| drop(parts.remove(piece))).await;
-    refused_of(in_pieces(), "a piece comes twice", |parts| {
-        parts.insert(piece, parts[piece].clone());
-    })
-    .await;
     refused_of(in_pieces(), "pieces are reordered", |parts| parts.swap(piece, piece + 1)).await;
     refused_of(in_pieces(), "the rest of a chunk is missing", |parts| {
         let last = parts.len() - 2;
@@ -289,7 +303,7 @@ async fn a_stalled_transfer_times_out() {
     let (_, _, parts) = stream();
     deliver(&group, &parts[..3]).await;
     assert_eq!(engine.staged().map(|sets| sets.len()), Ok(1));
-    tokio::time::sleep(Duration::from_secs(90)).await;
+    tokio::time::sleep(RESUMABLE_FOR + Duration::from_secs(90)).await;
     assert_eq!(engine.staged(), Ok(vec![]));
     let replies = deliver(&group, &parts[3..4]).await;
     assert!(matches!(replies[0], SnapshotReply::Refused(_)), "{replies:?}");
