@@ -7,8 +7,9 @@
 //! Writes go to the engine unsynced and are readable at once. They become durable with the [`Committer`]'s
 //! next sync, and only then are they reported to openraft as flushed.
 //!
-//! The submodules hold the group commit, the memory budget of the cache, and log truncation.
+//! The submodules hold the group commit, the node's budgets for logs and for their caches, and log truncation.
 
+mod budget;
 mod cache;
 
 use std::collections::VecDeque;
@@ -19,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
 use latitude_probe::Mark;
-use latitude_storage::{Batch, Column, Engine, key};
+use latitude_storage::{Batch, Column, Engine, Lane, key, offload};
 use latitude_types::{CommitTimestamp, Generation, RangeId};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -27,6 +28,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use tokio::sync::Notify;
 
+pub(crate) use self::budget::LogBudget;
 pub(crate) use self::cache::CacheBudget;
 use crate::log::committer::Committer;
 use crate::log::sizes::Sizes;
@@ -39,7 +41,9 @@ const CACHE_BYTES_MAX: usize = 1 << 20;
 /// The largest size of a replication request, unless a single entry is larger.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// The number of size marks (see [`Sizes`]) in a log that has reached its size limit.
+/// The distance between the latest size marks (see [`Sizes`]), in bytes. It is shorter in a log whose size limit
+/// would give it fewer than [`MARKS_PER_LIMIT`].
+const MARK_BYTES: u64 = 4 << 10;
 const MARKS_PER_LIMIT: u64 = 64;
 
 /// The log of one replica. Cheap to clone; clones share the log.
@@ -57,6 +61,8 @@ struct Shared {
     bytes_max: u64,
     grown: Notify,
     budget: OnceLock<Arc<CacheBudget>>,
+    /// The budget for the size of the log, and the number of its account there.
+    account: OnceLock<(Arc<LogBudget>, u64)>,
     state: Mutex<State>,
 }
 
@@ -79,6 +85,8 @@ struct State {
     /// The key of this log's charge in the budget; 0 before the first charge.
     charged_at: u64,
     sizes: Sizes,
+    /// The last entry of the latest purge that the [`LogBudget`] has assigned.
+    purge_due: Option<u64>,
 }
 
 impl RangeLog {
@@ -113,7 +121,8 @@ impl RangeLog {
             cache: VecDeque::new(),
             cache_bytes: 0,
             charged_at: 0,
-            sizes: Sizes::new(bytes_max / MARKS_PER_LIMIT),
+            sizes: Sizes::new(MARK_BYTES.min(bytes_max / MARKS_PER_LIMIT)),
+            purge_due: None,
         };
         let all = key::log::entries_from(range, generation, 0).scan();
         let mut expected = first;
@@ -139,6 +148,7 @@ impl RangeLog {
                 bytes_max,
                 grown: Notify::new(),
                 budget: OnceLock::new(),
+                account: OnceLock::new(),
                 state: Mutex::new(state),
             }),
         })
@@ -169,7 +179,8 @@ impl RangeLog {
         self.state().sizes.held()
     }
 
-    /// Resolves once an append since the last call has left the log above its size limit.
+    /// Resolves once an append since the last call has left the log above its size limit, or the node's
+    /// budget has assigned it a purge.
     pub(crate) async fn grown(&self) {
         self.shared.grown.notified().await;
     }
@@ -212,6 +223,8 @@ impl RangeLog {
         state.first = state.first.max(upto.index + 1);
         state.purged = Some(upto);
         state.sizes.purge(upto.index);
+        drop(state);
+        self.charge_size();
     }
 
     /// Whether the replica has ever stored a vote, its own or a leader's.
@@ -283,7 +296,7 @@ impl RangeLog {
     ///
     /// # Errors
     /// An entry is damaged or missing: the replica has lost entries that it may have acknowledged.
-    fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    async fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let mut buffer = ReadBuffer { entries: Vec::new(), bytes: 0, bytes_max };
         let (mut next, end, truncations) = {
             let state = self.state();
@@ -305,11 +318,16 @@ impl RangeLog {
             };
             // Entries before the cache come from the store. The next iteration continues with the cache, or
             // with entries that were evicted in the meantime.
-            match self.take_stored(next, end.min(cached_from), &mut buffer) {
+            let (log, stored_end) = (self.clone(), end.min(cached_from));
+            let take = move || (log.take_stored(next, stored_end, &mut buffer), buffer);
+            let taken;
+            (taken, buffer) = offload(&*self.shared.engine, Lane::Foreground, take).await;
+            match taken {
                 Ok(ReadEnd::Full) => break,
-                Ok(ReadEnd::Whole) => next = end.min(cached_from),
-                // Entries that were truncated during the read are not a hole.
+                Ok(ReadEnd::Whole) => next = stored_end,
+                // Entries that were truncated or purged during the read are not a hole.
                 Err(_) if self.state().truncations != truncations => break,
+                Err(_) if self.first_index() > next => break,
                 Err(error) => return Err(error),
             }
         }
@@ -452,7 +470,7 @@ impl RaftLogReader<TypeConfig> for RangeLog {
         RB: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend,
     {
         let (start, end) = bounds(&range);
-        self.read(start, end, usize::MAX)
+        self.read(start, end, usize::MAX).await
     }
 
     /// Reads in bounded pieces, because a replica that was down for long applies all missed entries from one
@@ -466,7 +484,7 @@ impl RaftLogReader<TypeConfig> for RangeLog {
     {
         let (start, end) = bounds(&range);
         let piece = move |(log, next): (Self, u64)| async move {
-            let entries = log.read(next, end, REQUEST_BYTES_MAX)?;
+            let entries = log.read(next, end, REQUEST_BYTES_MAX).await?;
             let after = entries.last().map(|entry| entry.log_id.index + 1);
             let entries = futures::stream::iter(entries.into_iter().map(Ok));
             Ok::<_, io::Error>(after.map(|next| (entries, (log, next))))
@@ -479,7 +497,7 @@ impl RaftLogReader<TypeConfig> for RangeLog {
             // These entries were purged, and later ones would not connect to the follower's log.
             return Ok(Vec::new());
         }
-        self.read(start, end, REQUEST_BYTES_MAX)
+        self.read(start, end, REQUEST_BYTES_MAX).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -544,6 +562,7 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
             state.sizes.held() > self.shared.bytes_max
         };
         self.charge_cache();
+        self.charge_size();
         if too_large {
             self.shared.grown.notify_one();
         }
@@ -573,6 +592,9 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
         }
         state.last = last;
         state.sizes.truncate(from);
+        state.purge_due = state.purge_due.map(|index| index.min(from.saturating_sub(1)));
+        drop(state);
+        self.charge_size();
         Ok(())
     }
 
@@ -588,9 +610,9 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
         };
         let mut batch = Batch::new();
         Self::stage_purge(*range, *generation, from, &upto, &mut batch);
-        self.write(batch)?;
+        // Record it first, so that a concurrent read does not mistake the deleted entries for a hole.
         self.record_purge(upto);
-        Ok(())
+        self.write(batch)
     }
 }
 

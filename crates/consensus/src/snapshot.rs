@@ -40,6 +40,7 @@ use futures::future::BoxFuture;
 use latitude_range::image_spans;
 use latitude_storage::{Column, Done, Engine, Lane, SetName, Staging, key};
 use latitude_types::RangeId;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -48,7 +49,7 @@ pub(crate) use pace::Pace;
 pub use steps::{Failpoints, NoFailpoints, Step};
 
 use crate::apply::spans::Bases;
-use crate::log::CacheBudget;
+use crate::log::{CacheBudget, LogBudget};
 use crate::wire;
 
 /// The bounds of the chunk size, unless a single row is larger. Within them, a chunk takes an eighth of a
@@ -64,7 +65,7 @@ const INTERRUPTED_MAX: usize = 3;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotSettings {
     /// A range's log is purged once it holds about this many bytes. Half of that stays, so that a replica
-    /// needs no snapshot after a short outage.
+    /// needs no snapshot after a short outage. All logs of a node together hold about eight times as much.
     pub log_bytes_max: u64,
     /// The memory for the latest log entries of all ranges together, in bytes.
     pub log_cache_bytes: usize,
@@ -82,6 +83,12 @@ impl SnapshotSettings {
     /// The size of a log after a purge.
     pub(crate) fn log_bytes_kept(&self) -> u64 {
         self.log_bytes_max / 2
+    }
+
+    /// The size of all logs of a node. By default that is half of the store's journal, which keeps their entries
+    /// out of RocksDB.
+    fn log_bytes_total(&self) -> u64 {
+        self.log_bytes_max.saturating_mul(8)
     }
 
     /// The size of a chunk. It is small at a low rate limit, so that no chunk takes long.
@@ -164,6 +171,7 @@ pub struct Snapshots {
     /// The fold cache of all replicas. A replica starts a new section of it whenever it installs a snapshot.
     pub(crate) recent: Arc<latitude_range::FoldCacheTable>,
     pub(crate) log_cache: Arc<CacheBudget>,
+    pub(crate) log_budget: Arc<LogBudget>,
     pub(crate) recipients: recipients::Recipients,
     /// The next number for a staged set or a transfer.
     next: Arc<AtomicU64>,
@@ -202,6 +210,7 @@ impl Snapshots {
             installations: Default::default(),
             recent: Arc::default(),
             log_cache: Arc::new(CacheBudget::new(settings.log_cache_bytes)),
+            log_budget: Arc::new(LogBudget::new(settings.log_bytes_total())),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
             next: Arc::new(AtomicU64::new(next)),
         })
@@ -249,23 +258,24 @@ impl Installing {
 pub(crate) struct StagedSet {
     engine: Arc<dyn Engine>,
     set: Option<SetName>,
-    /// `None` once the set is finished.
-    staging: Option<Box<dyn Staging>>,
+    /// `None` once the set is finished. The mutex only makes the set `Sync`, as openraft requires.
+    staging: Mutex<Option<Box<dyn Staging>>>,
 }
 
 impl StagedSet {
     /// Starts an empty set for the rows of a snapshot. Waits for the disk.
     fn begin(engine: &Arc<dyn Engine>, set: SetName, header: &Header) -> io::Result<Self> {
-        let mut staged = Self { engine: Arc::clone(engine), set: Some(set), staging: None };
+        let mut staged =
+            Self { engine: Arc::clone(engine), set: Some(set), staging: Mutex::new(None) };
         let staging = engine.stage(set, Column::Base, image_spans(&header.meta));
-        staged.staging = Some(staging.map_err(io::Error::other)?);
+        *staged.staging.get_mut() = Some(staging.map_err(io::Error::other)?);
         Ok(staged)
     }
 
     /// Adds rows at once. The future resolves when these and all earlier rows are staged.
     fn put(&mut self, rows: Vec<(Bytes, Bytes)>) -> impl Future<Output = io::Result<()>> + use<> {
         wait_for_callback(|done| {
-            if let Some(staging) = &mut self.staging {
+            if let Some(staging) = self.staging.get_mut() {
                 staging.put(rows, done);
             }
         })
@@ -273,7 +283,7 @@ impl StagedSet {
 
     /// Makes the set complete and durable.
     async fn finish(&mut self) -> io::Result<()> {
-        let staging = self.staging.take();
+        let staging = self.staging.get_mut().take();
         let staging = staging.ok_or_else(|| io::Error::other("the set is already finished"))?;
         wait_for_callback(|done| staging.finish(done)).await
     }
@@ -287,7 +297,7 @@ impl StagedSet {
 impl Drop for StagedSet {
     fn drop(&mut self) {
         let Some(set) = self.set else { return };
-        let (engine, staging) = (Arc::clone(&self.engine), self.staging.take());
+        let (engine, staging) = (Arc::clone(&self.engine), self.staging.get_mut().take());
         let discard = move || {
             // This waits for the last write to the set's files.
             drop(staging);

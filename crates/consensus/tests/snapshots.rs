@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use crate::common::{Cluster, RANGE, replica, written};
 use bytes::Bytes;
-use latitude_consensus::{LeaderToken, SnapshotSettings, SnapshotStats, Step, TransferError};
-use latitude_range::Reader;
-use latitude_storage::{Column, Engine, Scan, View, key};
-use latitude_types::{Generation, Key, NodeId, ReplicaId};
+use latitude_consensus::{
+    Birth, Group, LeaderToken, SnapshotSettings, SnapshotStats, Step, TransferError,
+};
+use latitude_range::{Entry, RangeMeta, Reader};
+use latitude_storage::{Batch, Column, Engine, Scan, View, key};
+use latitude_types::{Generation, Key, KeySpan, KeyspaceId, NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 const WAIT: Duration = Duration::from_secs(10);
@@ -140,7 +142,7 @@ async fn a_replica_without_an_entry_after_the_purged_ones_is_not_opened() {
     purged(&cluster, 3, 10).await;
     let first = cluster.group(3).status().first_index;
     cluster.node(3).group.stop().await;
-    let mut batch = latitude_storage::Batch::new();
+    let mut batch = Batch::new();
     batch.delete(Column::Log, key::log::entry(RANGE, Generation(1), first));
     cluster.node(3).engine.write(batch).expect("the disk has space");
     cluster.shut_down(3).await;
@@ -286,10 +288,10 @@ async fn half_sent() -> (Cluster, LeaderToken) {
     (cluster, token)
 }
 
-/// Waits until node 3 has the leader's base. Returns the leader's complete and failed transfers.
+/// Waits until node 3 has the same base as node 2. Returns the leader's complete and failed transfers.
 async fn caught_up(cluster: &Cluster) -> (u64, u64) {
     cluster.applied_everywhere(cluster.group(1).status().applied_index).await;
-    assert_eq!(rows(cluster, 3), rows(cluster, 1));
+    assert_eq!(rows(cluster, 3), rows(cluster, 2));
     let knows = || cluster.group(1).status().caught_up.contains(&replica(3)).then_some(());
     cluster.wait("the leader knows", knows).await;
     assert_eq!(cluster.node(3).engine.staged(), Ok(vec![]));
@@ -376,4 +378,52 @@ async fn a_new_replica_that_has_opened_repeats_the_lost_reply_to_its_snapshot() 
     created.expect("the replica exists");
     assert_eq!((stats(&cluster, 1).sent(), stats(&cluster, 4).installed()), (1, 1));
     assert_eq!(rows(&cluster, 4), rows(&cluster, 1));
+}
+
+/// Creates 24 more ranges whose only replica is on node 1, one after another. Each log stays below its own limit,
+/// and together they exceed twice the node's budget.
+async fn fill_other_ranges(cluster: &Cluster) -> Vec<Group> {
+    let mut groups = Vec::new();
+    for id in 100..124 {
+        let (range, keyspace) = (RangeId(id), KeyspaceId(id as u32));
+        let meta = RangeMeta::new(range, keyspace, KeySpan::all(), 1 << 20, true);
+        let (node, mut batch) = (cluster.node(1), Batch::new());
+        let birth = Birth { meta, voters: vec![replica(1)], learners: vec![] };
+        birth.stage(replica(1), &*node.engine, &mut batch);
+        node.engine.write(batch).expect("the disk has space");
+        let group = Group::open(&node.context, range, replica(1)).await.expect("it was created");
+        tokio::spawn(group.run_log_trimming());
+        group.campaign_at_birth().await;
+        let token = cluster.wait("it leads", || group.leadership().token).await;
+        for _ in 0..24 {
+            let entry = Entry::decode(&cluster.entry("k", &value("k")).1).expect("it decodes");
+            let proposed = group.propose(token, Entry { range, keyspace, ..entry }.encode()).await;
+            assert!(written(&proposed.expect("it leads").await.expect("it is the only voter")));
+        }
+        groups.push(group);
+    }
+    groups
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_logs_of_a_node_share_a_budget_that_also_purges_idle_ones() {
+    let (cluster, _) = cluster().await;
+    let groups = fill_other_ranges(&cluster).await;
+    let total = || groups.iter().map(Group::log_bytes).sum::<u64>();
+    cluster.wait("the logs fit", || (total() <= 8 * SMALL.log_bytes_max).then_some(())).await;
+    assert!(groups[0].status().first_index > 1, "it has been idle since it was filled");
+    assert!(groups.iter().all(|group| group.log_bytes() >= SMALL.log_bytes_max / 4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_budget_spares_the_entries_that_must_follow_a_snapshot() {
+    let (cluster, token) = half_sent().await;
+    cluster.net.isolate(3);
+    fill(&cluster, 1, token, "meanwhile", 25).await;
+    fill_other_ranges(&cluster).await;
+    sleep(Duration::from_secs(5)).await;
+    cluster.net.heal();
+    assert_eq!(caught_up(&cluster).await, (1, 0));
+    let is_purged = || (cluster.group(1).log_bytes() < SMALL.log_bytes_max / 2).then_some(());
+    cluster.wait("the purge is only delayed", is_purged).await;
 }

@@ -118,8 +118,8 @@ async fn a_limited_read_respects_its_size_limit_and_returns_at_least_one_entry()
     append(&mut log, (0..3).map(|index| entry(1, index, LARGE))).await;
     assert_eq!(log.state().cached_from(), 0);
     assert_eq!(indexes(log.limited_get_log_entries(0, 3).await), [0, 1, 2]);
-    assert_eq!(ids(&log.read(0, 3, LARGE).expect("the log is intact")), [(1, 0)]);
-    assert_eq!(ids(&log.read(1, 3, 0).expect("the log is intact")), [(1, 1)]);
+    assert_eq!(ids(&log.read(0, 3, LARGE).await.expect("the log is intact")), [(1, 0)]);
+    assert_eq!(ids(&log.read(1, 3, 0).await.expect("the log is intact")), [(1, 1)]);
 }
 
 #[tokio::test]
@@ -322,4 +322,30 @@ async fn logs_share_one_budget_and_the_idlest_loses_its_cache_first() {
     }
     assert_eq!(all(&mut logs[0]).await, [(1, 0), (1, 1), (1, 2)]);
     assert_eq!(all(&mut logs[1]).await, [(1, 0)]);
+}
+
+#[tokio::test]
+async fn logs_above_their_budget_are_assigned_purges_to_one_size() {
+    const LEN: usize = 8 << 10;
+    let size = payload_len(&entry(1, 0, LEN)) as u64;
+    let budget = Arc::new(LogBudget::new(32 * size));
+    let mut logs = [(); 4].map(|()| open_whole(&MemoryDisk::new()));
+    let mut accounts: Vec<_> = logs.iter().map(|log| log.limit_size(&budget)).collect();
+    let entries = |indexes: std::ops::Range<u64>| indexes.map(|index| entry(1, index, LEN));
+    for (log, count) in logs.iter_mut().zip([18, 10, 3]) {
+        append(log, entries(0..count)).await;
+    }
+    assert_eq!(logs.each_ref().map(RangeLog::purge_due), [None; 4]);
+    // Of the 24 entries that stay, the small logs keep their 6, and the large ones 9 each.
+    append(&mut logs[3], entries(0..3)).await;
+    assert_eq!(logs.each_ref().map(RangeLog::purge_due), [Some(8), Some(0), None, None]);
+    logs[0].purge(id(1, 8)).await.expect("the disk has space");
+    assert_eq!(logs[0].purge_due(), None);
+    // Neither purged entries nor closed logs count.
+    drop(accounts.remove(1));
+    append(&mut logs[2], entries(3..20)).await;
+    assert_eq!((logs[2].purge_due(), budget.hard_level()), (None, u64::MAX));
+    // Only the largest log loses entries that a follower needs, at four times the budget.
+    append(&mut logs[2], entries(20..130)).await;
+    assert_eq!(budget.hard_level(), (128 - 9 - 3) * size);
 }

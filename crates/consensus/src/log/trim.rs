@@ -6,6 +6,9 @@
 //!                               unless the log exceeds four times the limit plus the size of a recently sent snapshot
 //! ```
 //!
+//! A log is also purged when the node's [budget](super::budget) assigns it a cut. Followers delay that cut in the
+//! same way, until all logs together exceed four times the budget.
+//!
 //! openraft purges only entries that a snapshot covers, so each purge first builds one. That costs nothing:
 //! the snapshot only records this replica's applied position.
 //!
@@ -25,12 +28,14 @@ use crate::snapshot::{SnapshotStats, Step};
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Group {
-    /// Purges the log whenever it exceeds its size limit. Returns when the group has stopped.
+    /// Purges the log whenever it exceeds its size limit, or its share of the node's budget.
+    /// Returns when the group has stopped.
     pub fn run_log_trimming(&self) -> impl Future<Output = ()> + Send + use<> {
         let group = self.clone();
         async move {
+            let _account = group.log.limit_size(&group.snapshots.log_budget);
             loop {
-                let too_large = group.log.bytes() > group.snapshots.settings.log_bytes_max;
+                let too_large = group.exceeds_log_limit() || group.log.purge_due().is_some();
                 if too_large && group.trim().await.is_none() {
                     return;
                 }
@@ -46,6 +51,10 @@ impl Group {
                 }
             }
         }
+    }
+
+    fn exceeds_log_limit(&self) -> bool {
+        self.log.bytes() > self.snapshots.settings.log_bytes_max
     }
 
     /// Purges as many entries as possible. `None`: the group has stopped, or a failpoint fired.
@@ -100,13 +109,16 @@ impl Group {
         let (unneeded, more) =
             self.snapshots.recipients.needs(self.range(), |replica| self.matched(replica));
         read_by_all = read_by_all.min(unneeded);
-        let waits_for_followers =
-            self.log.bytes() <= settings.log_bytes_hard_max().saturating_add(more);
+        let hard_max = settings.log_bytes_hard_max().min(self.snapshots.log_budget.hard_level());
+        let waits_for_followers = self.log.bytes() <= hard_max.saturating_add(more);
         let upto = if waits_for_followers { read_by_all } else { applied };
         if upto < applied {
             Mark::LogCutWaits.hit();
         }
-        let cut = self.log.purgeable(upto, settings.log_bytes_kept())?;
-        (cut >= self.log.first_index()).then_some(cut)
+        let for_limit = self.log.purgeable(upto, settings.log_bytes_kept());
+        let for_budget = self.log.purge_due().map(|due| due.min(upto));
+        let cut = for_limit.filter(|_| self.exceeds_log_limit()).max(for_budget)?;
+        // Index 0 also stands for a follower that has no entry, or a replica that has applied none.
+        (cut > 0 && cut >= self.log.first_index()).then_some(cut)
     }
 }

@@ -219,7 +219,12 @@ impl Receiver {
 
     /// Checks a header against the store, and starts the set for its rows. `None`: the base already has all
     /// entries of the snapshot. Waits for the disk.
-    fn prepare(&self, target: &Target, vote: Vote, header: &Header) -> io::Result<Option<StagedSet>> {
+    fn prepare(
+        &self,
+        target: &Target,
+        vote: Vote,
+        header: &Header,
+    ) -> io::Result<Option<StagedSet>> {
         let ReplicaStore { engine, range, snapshots, .. } = &self.store;
         let mut before = Header::read(*range, &*engine.snapshot());
         if matches!(target, Target::New(creation) if creation.replaces().is_some()) {
@@ -334,10 +339,7 @@ impl Receiver {
     }
 
     /// Waits for the outcome of a transfer whose end has arrived before. `None`: it has not.
-    async fn repeat_outcome(
-        &self,
-        of: TransferId,
-    ) -> Option<io::Result<SnapshotReply>> {
+    async fn repeat_outcome(&self, of: TransferId) -> Option<io::Result<SnapshotReply>> {
         let outcome = {
             let installations = self.store.snapshots.installations.lock();
             installations.get(&self.store.range).filter(|last| last.of == of)?.outcome.clone()

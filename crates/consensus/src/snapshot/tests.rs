@@ -1,6 +1,8 @@
 //! Tests of the receiver. It must reject a stream that was altered in transit, and leave the replica
 //! unchanged.
 
+mod threads;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,9 +52,11 @@ fn vote() -> Vote {
 
 /// A follower that has applied only its birth, and its engine.
 async fn follower() -> (Group, Arc<dyn Engine>) {
-    let engine: Arc<dyn Engine> = Arc::new(
-        MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open"),
-    );
+    let engine = MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open");
+    follower_on(Arc::new(engine)).await
+}
+
+async fn follower_on(engine: Arc<dyn Engine>) -> (Group, Arc<dyn Engine>) {
     let birth = Birth { meta: meta(), voters: (1..=3).map(replica).collect(), learners: vec![] };
     let mut batch = Batch::new();
     birth.stage(replica(1), &*engine, &mut batch);
