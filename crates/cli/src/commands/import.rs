@@ -3,6 +3,7 @@
 mod advice;
 mod pipeline;
 mod tally;
+mod window;
 mod write;
 
 use std::fmt::Display;
@@ -20,6 +21,7 @@ use tokio::io::AsyncRead;
 
 use self::pipeline::Aborted;
 use self::tally::Tally;
+use self::window::Window;
 use self::write::Writer;
 use super::interrupted;
 use crate::context::{Context, require_keyspace};
@@ -92,9 +94,10 @@ pub struct ImportArgs {
     /// The file's encoding, such as windows-1252 [default: from the byte-order mark, else UTF-8]
     #[arg(long, value_name = "ENCODING", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
-    /// The maximum number of rows in flight
-    #[arg(long, value_name = "N", default_value = "64")]
-    concurrency: NonZeroUsize,
+    /// The maximum number of rows in flight [default: 64 to 2048, depending on the cluster's speed; 64 for
+    /// sets, maps and siblings]
+    #[arg(long, value_name = "N")]
+    concurrency: Option<NonZeroUsize>,
     /// The action when a row fails. An error that affects every row, such as a missing keyspace, always stops
     /// the import
     #[arg(long, value_name = "ACTION", default_value = "stop")]
@@ -200,7 +203,7 @@ pub(super) async fn run(
     let progress = Progress::new(size, output.format());
     let options = pipeline::Options {
         parser: parser.of(value_type),
-        concurrency: args.concurrency.get(),
+        window: Window::new(args.concurrency, value_type),
         on_error: args.on_error,
         rejects: rejects.as_mut().map(|file| file as &mut dyn Write),
         progress: &progress,

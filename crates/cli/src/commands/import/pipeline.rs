@@ -16,9 +16,11 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_types::{Error, Kind, Reason};
 use tokio::io::AsyncRead;
+use tokio::time::Instant;
 
 use super::OnError;
 use super::tally::Tally;
+use super::window::Window;
 use crate::output::progress::Progress;
 use crate::rows::{Ending, Parser, Piece, Pieces, VALUE_LEN_MAX, Value};
 
@@ -28,7 +30,7 @@ const BYTES_IN_FLIGHT: usize = 32 << 20;
 /// The options of an import.
 pub(super) struct Options<'a> {
     pub(super) parser: Parser,
-    pub(super) concurrency: usize,
+    pub(super) window: Window,
     pub(super) on_error: OnError,
     /// The destination for lines that failed.
     pub(super) rejects: Option<&'a mut dyn Write>,
@@ -130,7 +132,7 @@ impl Pipeline<'_> {
     /// Takes the waiting row if the limits allow it and its key is not in flight.
     fn next_to_send(&mut self, in_flight: usize) -> Option<Row> {
         let row = self.waiting.take_if(|row| {
-            in_flight < self.options.concurrency
+            in_flight < self.options.window.limit(Instant::now())
                 && !self.keys.contains(&row.key)
                 && (in_flight == 0 || self.bytes + row.size() <= BYTES_IN_FLIGHT)
         })?;
@@ -143,7 +145,10 @@ impl Pipeline<'_> {
         self.keys.remove(&row.key);
         self.bytes -= row.size();
         match answer {
-            Ok(()) => self.tally.written += 1,
+            Ok(()) => {
+                self.tally.written += 1;
+                self.options.window.on_written(Instant::now());
+            }
             Err(error) => self.failed(row.number, &row.line, &error),
         }
     }
@@ -261,15 +266,18 @@ fn affects_every_row(error: &Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
+    use std::cell::{Cell, RefCell};
     use std::collections::BTreeMap;
+    use std::num::NonZeroUsize;
+    use std::time::Duration;
 
     use tokio::io::BufReader;
+    use tokio::time::sleep_until;
 
     use super::*;
     use crate::exit::Exit;
     use crate::output::Format;
-    use crate::rows::{Layout, RowFormat, RowWarning, Source};
+    use crate::rows::{Layout, RowFormat, RowWarning, Source, ValueType};
 
     /// An in-memory store. A value that is the name of a reason fails with that reason; a leading `?` makes
     /// the outcome unknown. A write yields N times if its value has `@N`, and otherwise five times.
@@ -316,6 +324,10 @@ mod tests {
         (parser, pieces.limit(40))
     }
 
+    fn fixed(rows: usize) -> Window {
+        Window::new(NonZeroUsize::new(rows), ValueType::Register)
+    }
+
     async fn import(
         text: &str,
         store: &Store,
@@ -326,7 +338,7 @@ mod tests {
         let (parser, mut pieces) = open(text, RowFormat::Tsv).await;
         let options = Options {
             parser,
-            concurrency,
+            window: fixed(concurrency),
             on_error,
             rejects: Some(&mut rejects),
             progress: &Progress::new(None, Format::Json),
@@ -344,6 +356,47 @@ mod tests {
         assert_eq!((tally.written, tally.lines, tally.exit()), (100, 100, Exit::Success));
         assert_eq!((store.busy.borrow().1, rejects.as_str()), (8, ""));
         assert_eq!(store.get("k99").as_deref(), Some("v99"));
+    }
+
+    /// Imports `rows` values of `size` bytes with the default window. The store starts one write per `interval`,
+    /// and replies 10 ms later. Returns the peak number of rows in flight.
+    async fn peak_by_default(rows: usize, size: usize, interval: Duration) -> usize {
+        let value = "v".repeat(size);
+        let text: String = (0..rows).map(|n| format!("k{n}\t{value}\n")).collect();
+        let layout = Layout { format: RowFormat::Tsv, columns: None, separator: None };
+        let source = Source::open(text.as_bytes(), None).await.unwrap();
+        let (parser, mut pieces) = Parser::open(source, layout).await.unwrap();
+        let options = Options {
+            parser,
+            window: Window::new(None, ValueType::Register),
+            on_error: OnError::Stop,
+            rejects: None,
+            progress: &Progress::new(None, Format::Json),
+        };
+        let (turn, busy, peak) = (&Cell::new(Instant::now()), &Cell::new(0), &Cell::new(0));
+        let put = |_, _| async move {
+            busy.set(busy.get() + 1);
+            peak.set(peak.get().max(busy.get()));
+            turn.set(turn.get().max(Instant::now()) + interval);
+            sleep_until(turn.get() + Duration::from_millis(10)).await;
+            busy.set(busy.get() - 1);
+            Ok(())
+        };
+        let mut tally = Tally::default();
+        run(&mut pieces, options, put, &mut tally).await.unwrap();
+        assert_eq!(tally.written, rows as u64);
+        peak.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn by_default_a_fast_cluster_gets_many_rows_and_a_limited_one_few() {
+        assert_eq!(peak_by_default(10_000, 1, Duration::ZERO).await, 2048);
+        assert_eq!(peak_by_default(3_000, 1, Duration::from_millis(10)).await, 64);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_rows_are_limited_by_their_bytes() {
+        assert_eq!(peak_by_default(33, 1 << 20, Duration::ZERO).await, 31);
     }
 
     #[tokio::test]
@@ -396,7 +449,7 @@ mod tests {
             let (store, mut tally, mut rejected) = (Store::default(), Tally::default(), Vec::new());
             let options = Options {
                 parser,
-                concurrency: 1,
+                window: fixed(1),
                 on_error: OnError::Continue,
                 rejects: Some(&mut rejected),
                 progress: &Progress::new(None, Format::Json),
@@ -464,7 +517,7 @@ mod tests {
         let (parser, mut pieces) = open("damaged\na\t1\n", RowFormat::Tsv).await;
         let options = Options {
             parser,
-            concurrency: 1,
+            window: fixed(1),
             on_error: OnError::Continue,
             rejects: Some(&mut Full),
             progress: &Progress::new(None, Format::Json),
