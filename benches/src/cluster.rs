@@ -13,8 +13,10 @@ use crate::process::Usage;
 
 /// A cluster under measurement.
 pub(crate) struct Subject {
-    /// Distinguishes the clusters of one run; empty if there is only one.
+    /// Distinguishes the programs of one run; empty if there is only one.
     pub(crate) label: String,
+    /// The number of ranges to create in it; `None` for a peer, and for a cluster that was already running.
+    pub(crate) ranges: Option<u32>,
     /// The addresses of its nodes; empty for a peer.
     pub(crate) addresses: Vec<String>,
     /// The regions of its nodes, if known.
@@ -64,6 +66,7 @@ impl Subject {
     pub(crate) fn running(addresses: &[String], client: &Builder) -> Self {
         Self {
             label: String::new(),
+            ranges: None,
             addresses: addresses.to_vec(),
             regions: Vec::new(),
             started: None,
@@ -90,7 +93,7 @@ impl Subject {
     ) -> Result<Self> {
         if let Some(peer) = Peer::of(binary) {
             bail!(
-                "{} does not support this measurement, only the put and get workloads of `latitude bench`",
+                "{} does not support this measurement, only workloads without simulated latency",
                 peer.name()
             );
         }
@@ -115,7 +118,7 @@ impl Subject {
         let addresses = cluster.nodes().iter().map(|node| node.address().to_string()).collect();
         let regions = regions.into_iter().map(str::to_string).collect();
         let started = StartedNodes { nodes: Nodes::Latitude(Box::new(cluster)), _dir: temp };
-        Ok(Self { label, addresses, regions, started: Some(started), client })
+        Ok(Self { label, ranges: None, addresses, regions, started: Some(started), client })
     }
 
     /// Starts a peer on this machine. Its label is its name.
@@ -133,7 +136,14 @@ impl Subject {
         let started = StartedNodes { nodes: Nodes::Peer(running), _dir: temp };
         let label = peer.name().to_string();
         let (addresses, regions) = (Vec::new(), Vec::new());
-        Ok(Self { label, addresses, regions, started: Some(started), client: Client::builder() })
+        Ok(Self {
+            label,
+            ranges: None,
+            addresses,
+            regions,
+            started: Some(started),
+            client: Client::builder(),
+        })
     }
 
     /// Returns the cluster, if it is a Latitude cluster that this process started.

@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Subject, Wiring};
 use crate::report::IdleRow;
-use crate::run::{Idle, Progress, TemporaryClusters};
+use crate::run::{Idle, Progress};
+use crate::target::TemporaryClusters;
 
 /// Larger counts are spread over several keyspaces, so that creating one does not time out on a busy machine.
 const KEYSPACE_RANGES_MAX: u32 = 250;

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! One process generates all load, and all rates in a report come from one run. Rounds are interleaved over
-//! workloads and numbers of clients, so that a slow minute of the machine affects all of them. The report
-//! shows the median of the rounds.
+//! workloads, numbers of clients and the clusters of `target`, so that a slow minute of the machine affects
+//! all of them. The report shows the median of the rounds.
 //!
 //! The loop is closed: a client sends its next request when it receives the reply. Under overload, latencies
 //! therefore reflect only the queue that the clients create, and are not corrected for *coordinated
@@ -33,6 +33,7 @@ mod request_options;
 mod run;
 mod scrape;
 mod service;
+mod target;
 mod wide_area;
 mod workload;
 pub mod ycsb;
@@ -40,6 +41,7 @@ pub mod ycsb;
 pub use keys::Distribution;
 pub use report::{Report, Style};
 pub use request_options::RequestOptions;
-pub use run::{Idle, Load, Options, Target, TemporaryClusters, run};
+pub use run::{Idle, Load, Options, run};
+pub use target::{Target, TemporaryClusters};
 pub use wide_area::WideArea;
 pub use workload::Workload;

@@ -87,8 +87,11 @@ pub(crate) async fn measure(
     let syncs = counts.iter().map(|node| node.syncs * scale * 1000.0 / tally.writes as f64);
     let entries: f64 = counts.iter().map(|node| node.entries).sum();
     let in_entries: f64 = counts.iter().map(|node| node.entry_operations).sum();
-    let waits: Option<f64> = counts.iter().map(|node| node.waits).sum();
-    let waits = waits.filter(|_| !counts.is_empty());
+    // The sum over all nodes, if every node has the counter.
+    let total = |counter: fn(&Counts) -> Option<f64>| {
+        let sum: Option<f64> = counts.iter().map(counter).sum();
+        sum.filter(|_| !counts.is_empty()).map(|sum| sum * scale)
+    };
     let reads = tally.reads.len() as f64;
     let percentile = |share: f64| tally.latencies.value_at_quantile(share) as f64;
     let read_percentile = |share: f64| tally.reads.value_at_quantile(share) as f64;
@@ -103,11 +106,13 @@ pub(crate) async fn measure(
         latency_max_us: tally.latencies.max() as f64,
         read_latency_us: (reads > 0.0).then(|| [0.5, 0.99].map(read_percentile)),
         by_followers: share(tally.by_followers as f64, tally.receipted as f64),
-        waited: waits.and_then(|waits| share(waits * scale, reads)),
+        waited: total(|node| node.waits).and_then(|waits| share(waits, reads)),
         server_us: nodes_cpu.and_then(per_operation),
         client_us: per_operation(own_cpu),
         syncs_per_1000_writes: if tally.writes > 0 { syncs.collect() } else { Vec::new() },
         operations_per_entry: (tally.writes > 0 && in_entries > 0.0).then(|| in_entries / entries),
+        peer_requests: total(|node| node.peer_requests).and_then(|sum| share(sum, operations)),
+        peer_frames: total(|node| node.peer_frames).and_then(|sum| share(sum, operations)),
         other_cores: others
             .map(|cpu| cpu.as_secs_f64() / (after.at - before.at).as_secs_f64().max(f64::EPSILON)),
         errors: tally.errors,

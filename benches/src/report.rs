@@ -7,10 +7,13 @@ use std::time::Duration;
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::{Value as Json, json};
 
+mod relative;
 mod wide_area;
 
+use self::relative::{Baseline, Relative};
 use crate::keys::Distribution;
 use crate::request_options::RequestOptions;
+use crate::target::title_prefix;
 use crate::wide_area::WideAreaRow;
 use crate::workload::Workload;
 
@@ -35,6 +38,8 @@ pub enum Style {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Case {
     pub(crate) label: String,
+    /// `None` for a peer, and for a cluster that was already running.
+    pub(crate) ranges: Option<u32>,
     pub(crate) workload: Workload,
     pub(crate) request_options: RequestOptions,
     pub(crate) distribution: Distribution,
@@ -43,9 +48,9 @@ pub(crate) struct Case {
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { label, workload, request_options, clients, .. } = self;
-        let space = if label.is_empty() { "" } else { " " };
-        write!(f, "{label}{space}{} with {clients} clients, {request_options}", workload.name())
+        let Self { label, ranges, workload, request_options, clients, .. } = self;
+        let cluster = title_prefix(label, *ranges);
+        write!(f, "{cluster}{} with {clients} clients, {request_options}", workload.name())
     }
 }
 
@@ -74,6 +79,9 @@ pub(crate) struct Round {
     /// One figure per node; empty if nothing was written.
     pub(crate) syncs_per_1000_writes: Vec<f64>,
     pub(crate) operations_per_entry: Option<f64>,
+    /// Requests and frames between nodes, per operation.
+    pub(crate) peer_requests: Option<f64>,
+    pub(crate) peer_frames: Option<f64>,
     /// The number of cores used by other processes.
     pub(crate) other_cores: Option<f64>,
     /// Failures by reason. For a median, the sum over its rounds.
@@ -105,6 +113,8 @@ impl Report {
                 let parts = [
                     self.speed_table(),
                     self.cost_table(),
+                    self.traffic_table(),
+                    self.relative_table(),
                     self.read_table(),
                     self.errors(),
                     self.idle_table(),
@@ -116,7 +126,7 @@ impl Report {
             Style::JsonLines => {
                 let rounds = self.rounds.iter().map(|round| round.to_json("round"));
                 let medians = self.medians();
-                let medians = medians.iter().map(|median| median.to_json("median"));
+                let medians = medians.iter().map(|median| self.median_json(median));
                 let idle = self.idle.iter().map(IdleRow::to_json);
                 let wide_area = self.wide_area.iter().map(wide_area::to_json);
                 let lines = rounds.chain(medians).chain(idle).chain(wide_area);
@@ -138,6 +148,15 @@ impl Report {
             Round::median(&rounds)
         };
         cases.into_iter().map(median_of).collect()
+    }
+
+    fn median_json(&self, median: &Round) -> Json {
+        let relative =
+            |baseline| Relative::of(&self.rounds, &median.case, baseline).map(Relative::json);
+        let mut line = median.to_json("median");
+        line["server_cpu_to_first_ranges"] = json!(relative(Baseline::FirstRanges));
+        line["server_cpu_to_first_binary"] = json!(relative(Baseline::FirstBinary));
+        line
     }
 
     fn speed_table(&self) -> Option<String> {
@@ -168,6 +187,21 @@ impl Report {
         })
     }
 
+    fn traffic_table(&self) -> Option<String> {
+        self.table_of_cases(&["REQUESTS/OP", "FRAMES/OP"], |median| {
+            Some(vec![optional(median.peer_requests, 2), optional(median.peer_frames, 2)])
+        })
+    }
+
+    fn relative_table(&self) -> Option<String> {
+        self.table_of_cases(&["CPU/1ST RANGES", "CPU/1ST BINARY"], |median| {
+            let cells = [Baseline::FirstRanges, Baseline::FirstBinary]
+                .map(|baseline| Relative::of(&self.rounds, &median.case, baseline));
+            let text = |cell: Option<Relative>| cell.map_or_else(|| "-".into(), Relative::text);
+            cells.iter().any(Option::is_some).then(|| cells.map(text).into())
+        })
+    }
+
     fn read_table(&self) -> Option<String> {
         self.table_of_cases(&["READ P50", "READ P99 ms", "FOLLOWERS %", "WAITS %"], |median| {
             let mut row =
@@ -186,19 +220,25 @@ impl Report {
         figures: impl Fn(&Round) -> Option<Vec<String>>,
     ) -> Option<String> {
         let labelled = self.rounds.iter().any(|round| !round.case.label.is_empty());
-        let skipped = usize::from(!labelled);
+        let counts = || self.rounds.iter().filter_map(|round| round.case.ranges);
+        let shown = [labelled, counts().min() != counts().max(), true, true, true];
         let row_of = |median: &Round| {
-            let Case { label, workload, request_options, clients, .. } = &median.case;
+            let Case { label, ranges, workload, request_options, clients, .. } = &median.case;
             let case = [
                 label.clone(),
+                optional(ranges.map(f64::from), 0),
                 workload.name().into(),
                 request_options.to_string(),
                 clients.to_string(),
             ];
-            Some(case.into_iter().skip(skipped).chain(figures(median)?).collect())
+            let case =
+                case.into_iter().zip(shown).filter_map(|(cell, shown)| shown.then_some(cell));
+            Some(case.chain(figures(median)?).collect())
         };
         let rows: Vec<Vec<String>> = self.medians().iter().filter_map(row_of).collect();
-        let header = [&["BINARY", "WORKLOAD", "LEVEL", "CLIENTS"][skipped..], header].concat();
+        let names = ["BINARY", "RANGES", "WORKLOAD", "LEVEL", "CLIENTS"].into_iter().zip(shown);
+        let names = names.filter_map(|(name, shown)| shown.then_some(name));
+        let header: Vec<&str> = names.chain(header.iter().copied()).collect();
         (!rows.is_empty()).then(|| table(&header, rows.into_iter()))
     }
 
@@ -272,6 +312,8 @@ impl Round {
             client_us: of_known(&|round| round.client_us),
             syncs_per_1000_writes: (0..nodes.unwrap_or(0)).map(syncs).collect(),
             operations_per_entry: of_known(&|round| round.operations_per_entry),
+            peer_requests: of_known(&|round| round.peer_requests),
+            peer_frames: of_known(&|round| round.peer_frames),
             other_cores: of_known(&|round| round.other_cores),
             errors,
         }
@@ -283,6 +325,7 @@ impl Round {
         let mut line = json!({
             "kind": kind,
             "binary": self.case.label,
+            "ranges": self.case.ranges,
             "workload": self.case.workload.name(),
             "level": self.case.request_options.level.name(),
             "in_sessions": self.case.request_options.in_session,
@@ -302,6 +345,8 @@ impl Round {
             "client_cpu_us_per_operation": self.client_us,
             "syncs_per_1000_writes_by_node": self.syncs_per_1000_writes,
             "operations_per_entry": self.operations_per_entry,
+            "peer_requests_per_operation": self.peer_requests,
+            "peer_frames_per_operation": self.peer_frames,
             "other_cores_busy": self.other_cores,
             "errors": self.errors,
         });
@@ -366,6 +411,7 @@ mod tests {
         Round {
             case: Case {
                 label: String::new(),
+                ranges: Some(1),
                 workload: Workload::Put,
                 request_options: RequestOptions {
                     level: Level::Sequential,
@@ -388,6 +434,8 @@ mod tests {
             client_us: None,
             syncs_per_1000_writes: vec![per_second, 7.0],
             operations_per_entry: None,
+            peer_requests: Some(1.75),
+            peer_frames: None,
             other_cores: None,
             errors: BTreeMap::from([("NO_QUORUM", 1)]),
         }
@@ -449,6 +497,44 @@ mod tests {
         assert!(reads.contains("0.75"), "{reads}");
         let text = report.render(Style::Table);
         assert!(text.lines().all(|line| line.len() <= 100), "{text}");
+    }
+
+    #[test]
+    fn a_count_that_the_nodes_lack_is_a_dash() {
+        let table = report().traffic_table().unwrap();
+        let last: Vec<_> = table.split_whitespace().rev().take(2).collect();
+        assert_eq!(last, ["-", "1.75"], "{table}");
+        assert!(!table.contains("RANGES") && report().relative_table().is_none(), "{table}");
+    }
+
+    #[test]
+    fn cpu_time_is_compared_with_the_first_ranges_and_the_first_binary_of_the_same_round() {
+        let clusters = [
+            ("#1", Some(1), [10.0, 40.0]),
+            ("#1", Some(64), [20.0, 320.0]),
+            ("#2", Some(1), [5.0, 20.0]),
+            ("#2", Some(64), [15.0, 240.0]),
+            ("etcd", None, [30.0, 120.0]),
+        ];
+        let rounds = [0, 1].into_iter().flat_map(|at| {
+            clusters.map(|(label, ranges, cpu)| {
+                let round = round(at as u32 + 1, 64, 1.0);
+                let case = Case { label: label.into(), ranges, ..round.case.clone() };
+                Round { case, server_us: Some(cpu[at]), ..round }
+            })
+        });
+        let report = Report { rounds: rounds.collect(), ..Report::default() };
+        let table = report.relative_table().unwrap();
+        let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+        let rows =
+            table.lines().map(|line| words(line).replace(" put sequential in sessions 64", ":"));
+        let expected = [
+            "#1 64: 4.00 ±69% -",
+            "#2 1: - 0.50 ±0%",
+            "#2 64: 6.00 ±69% 0.75 ±0%",
+            "etcd -: - 3.00 ±0%",
+        ];
+        assert_eq!(rows.skip(1).collect::<Vec<_>>(), expected);
     }
 
     #[test]

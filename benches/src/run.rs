@@ -1,22 +1,21 @@
 //! Runs the requested measurements in order.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use latitude_client::Reason;
 use latitude_client::wire::CreateKeyspaceRequest;
-use latitude_client::{Builder, Reason};
 
 use crate::cluster::{Subject, Wiring};
 use crate::idle;
 use crate::keys::{Chooser, Distribution, Keys};
 use crate::load::{Common, Values, preload};
 use crate::measure::measure;
-use crate::peer::Peer;
 use crate::report::{Case, Report, Round};
 use crate::request_options::RequestOptions;
 use crate::service::Service;
+use crate::target::Target;
 use crate::wide_area::{self, WideArea};
 use crate::workload::Workload;
 
@@ -37,30 +36,6 @@ pub struct Options {
     pub idle: Option<Idle>,
     /// The measurement over a wide area.
     pub wide_area: Option<WideArea>,
-}
-
-/// The cluster to measure.
-#[derive(Clone, Debug)]
-pub enum Target {
-    /// A running cluster: its addresses (`host:port`), and a client builder with the credentials. The
-    /// resource usage of its processes is not measured.
-    Running(Vec<String>, Builder),
-    /// Clusters that are started for the run and removed after it.
-    Temporary(TemporaryClusters),
-}
-
-/// The clusters to start for a run.
-#[derive(Clone, Debug)]
-pub struct TemporaryClusters {
-    /// The binaries to compare. Each gets one cluster, and their rounds alternate. A binary named `etcd` or
-    /// `redis-server` is a peer, which gets the same load.
-    pub binaries: Vec<PathBuf>,
-    /// The parent directory of the stores; the system's temporary directory if `None`.
-    pub dir: Option<PathBuf>,
-    /// The number of nodes.
-    pub nodes: usize,
-    /// Whether to also measure each Latitude binary under load on a second cluster, with TLS.
-    pub with_tls: bool,
 }
 
 /// The options of the closed-loop measurement.
@@ -86,8 +61,8 @@ pub struct Load {
     pub distribution: Option<Distribution>,
     /// The keyspace; created if it does not exist.
     pub keyspace: String,
-    /// The number of its ranges, if it is created.
-    pub ranges: u32,
+    /// The number of its ranges, if it is created. Each number gets a temporary cluster of its own.
+    pub ranges: Vec<u32>,
     /// The sets of request options to measure.
     pub request_options: Vec<RequestOptions>,
     /// The seed for the choice of keys.
@@ -138,10 +113,7 @@ pub(crate) struct Side {
 async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Result<Vec<Round>> {
     ensure!(load.keys > 0, "--keys must be at least 1");
     ensure!(load.connections > 0, "--connections must be at least 1");
-    let subjects = match target {
-        Target::Running(addresses, client) => vec![Subject::running(addresses, client)],
-        Target::Temporary(clusters) => start_all(clusters, progress).await?,
-    };
+    let subjects = target.subjects(&load.ranges, Wiring::Direct, progress).await?;
     let peer = subjects.iter().find(|subject| subject.peer().is_some());
     if let (Some(peer), true) = (peer, load.workloads.contains(&Workload::Mixed)) {
         bail!("{} does not support --workload mixed: use put, get, a or b", peer.label);
@@ -170,6 +142,7 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
                 {
                     let case = Case {
                         label: side.subject.label.clone(),
+                        ranges: side.subject.ranges,
                         workload: *workload,
                         request_options: *request_options,
                         distribution,
@@ -187,30 +160,6 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
         side.subject.stop_if_profiled().await?;
     }
     Ok(rounds)
-}
-
-async fn start_all(clusters: &TemporaryClusters, progress: Progress<'_>) -> Result<Vec<Subject>> {
-    let mut subjects = Vec::new();
-    for (at, binary) in clusters.binaries.iter().enumerate() {
-        let label =
-            if clusters.binaries.len() > 1 { format!("#{}", at + 1) } else { String::new() };
-        let dir = clusters.dir.as_ref();
-        if let Some(peer) = Peer::of(binary) {
-            progress(&format!("starting {}", binary.display()));
-            subjects.push(Subject::start_peer(peer, binary, dir, clusters.nodes).await?);
-            continue;
-        }
-        progress(&format!("starting {} nodes of {}", clusters.nodes, binary.display()));
-        let wirings: &[_] = match clusters.with_tls {
-            true => &[("plain", Wiring::Direct), ("TLS", Wiring::Encrypted)],
-            false => &[("", Wiring::Direct)],
-        };
-        for (name, wiring) in wirings {
-            let label = format!("{label} {name}").trim().to_owned();
-            subjects.push(Subject::start(binary, label, dir, clusters.nodes, *wiring).await?);
-        }
-    }
-    Ok(subjects)
 }
 
 /// Connects to a cluster, and creates the keyspace if necessary. For a cluster that this process started,
@@ -231,7 +180,7 @@ async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Service>> {
     let mut client = || client(regions.next().unwrap_or_default());
     let request = CreateKeyspaceRequest {
         name: load.keyspace.clone(),
-        ranges: load.ranges,
+        ranges: subject.ranges.or_else(|| load.ranges.first().copied()).unwrap_or(1),
         ..Default::default()
     };
     let first = client();

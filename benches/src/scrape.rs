@@ -23,6 +23,9 @@ pub(crate) struct Counts {
     pub(crate) entry_operations: f64,
     /// Sequential reads that had to wait; `None` if the node does not count them.
     pub(crate) waits: Option<f64>,
+    /// Requests and frames that the node sent to other nodes; `None` if it does not count them.
+    pub(crate) peer_requests: Option<f64>,
+    pub(crate) peer_frames: Option<f64>,
 }
 
 impl Counts {
@@ -46,12 +49,15 @@ impl Counts {
 
     /// Returns the increase since `before`.
     pub(crate) fn since(self, before: Self) -> Self {
+        let increase = |after: Option<f64>, before: Option<f64>| Some(after? - before?);
         Self {
             syncs: self.syncs - before.syncs,
             sync_completions: self.sync_completions - before.sync_completions,
             entries: self.entries - before.entries,
             entry_operations: self.entry_operations - before.entry_operations,
-            waits: self.waits.zip(before.waits).map(|(after, before)| after - before),
+            waits: increase(self.waits, before.waits),
+            peer_requests: increase(self.peer_requests, before.peer_requests),
+            peer_frames: increase(self.peer_frames, before.peer_frames),
         }
     }
 }
@@ -71,17 +77,26 @@ async fn fetch(address: &str) -> Result<String> {
     Ok(response)
 }
 
-fn parse(text: &str) -> Option<Counts> {
-    let value = |name: &str| -> Option<f64> {
-        let rest = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
-        rest.split_ascii_whitespace().next()?.parse().ok()
+/// Sums a metric over its labels; `None` if it has no sample.
+fn sum(text: &str, name: &str) -> Option<f64> {
+    let sample = |line: &str| {
+        let rest = line.strip_prefix(name)?;
+        let rest = if rest.starts_with('{') { rest.rsplit_once('}')?.1 } else { rest };
+        rest.strip_prefix(' ')?.split_ascii_whitespace().next()?.parse::<f64>().ok()
     };
+    text.lines().filter_map(sample).reduce(|sum, value| sum + value)
+}
+
+fn parse(text: &str) -> Option<Counts> {
+    let value = |name| sum(text, name);
     Some(Counts {
         syncs: value("latitude_store_syncs")?,
         sync_completions: value("latitude_store_sync_completions")?,
         entries: value("latitude_entry_operations_count")?,
         entry_operations: value("latitude_entry_operations_sum")?,
         waits: value("latitude_sequential_waits_total"),
+        peer_requests: value("latitude_peer_requests_total"),
+        peer_frames: value("latitude_peer_frames_total"),
     })
 }
 
@@ -151,6 +166,12 @@ mod tests {
     }
 
     #[test]
+    fn a_counter_is_summed_over_its_labels() {
+        let text = "# TYPE x counter\nx{kind=\"a b\"} 2\nx{kind=\"c\"} 3\nx_bytes{kind=\"c\"} 9\n";
+        assert_eq!((sum(text, "x"), sum(text, "y")), (Some(5.0), None));
+    }
+
+    #[test]
     fn counters_are_matched_by_full_name() {
         let text = "HTTP/1.0 200 OK\r\n\r\n# TYPE latitude_store_syncs gauge\n\
                     latitude_store_syncs 5\nlatitude_store_sync_completions 9\n\
@@ -162,6 +183,8 @@ mod tests {
             entries: 3.0,
             entry_operations: 12.0,
             waits,
+            peer_requests: None,
+            peer_frames: None,
         };
         assert_eq!(parse(text), Some(counts(None)));
         let more = format!("{text}latitude_sequential_waits_total 7\n");

@@ -25,8 +25,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::cluster::{Subject, Wiring};
 use crate::idle::await_stable_leaders;
 use crate::keys::Keys;
-use crate::run::{Progress, TemporaryClusters};
+use crate::run::Progress;
 use crate::scrape::{self, Buckets};
+use crate::target::TemporaryClusters;
 
 const KEYSPACE: &str = "wide";
 const RANGES: u32 = 16;

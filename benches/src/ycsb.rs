@@ -3,7 +3,7 @@
 //! ```text
 //!   args ─▶ run ── load phase: every record is written once
 //!            └──── run phase:  core (which operation), levels (how consistent), popularity (which record)
-//!                              pace (when) ─▶ drive (the clients) ─▶ store ─▶ latitude
+//!                              pace (when) ─▶ drive (the clients) ─▶ store ─▶ latitude, etcd
 //!                                               │
 //!                              tally ◀──────────┘
 //!                                └─▶ measure (by interval) ─▶ outcome ─▶ table (text, JSON)
@@ -17,9 +17,11 @@
 mod about;
 mod args;
 mod chart;
+mod connection;
 mod core;
 mod drive;
 mod encoding;
+mod etcd;
 mod latitude;
 mod levels;
 mod log;

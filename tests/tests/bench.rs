@@ -1,12 +1,13 @@
-//! `latitude bench` cleans up after itself, and rejects programs that it cannot measure.
+//! `latitude bench` cleans up after itself, compares numbers of ranges, and rejects programs that it cannot measure.
 
 use std::fs;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use latitude_testbed::{Binary, Process};
 use latitude_tests::eventually;
 use latitude_tests::fixture::{TIMEOUT, binary};
+use serde_json::Value;
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,9 +35,30 @@ async fn a_closed_terminal_leaves_no_store_behind() -> Result<()> {
 }
 
 #[test]
+fn each_number_of_ranges_has_its_own_cluster_and_counts() -> Result<()> {
+    let line = "bench --ranges 1,4 --workload put --clients 4 --keys 10 --rounds 1 --seconds 1 --warm-up 100ms \
+                --output json";
+    let ran = Command::new(binary()?).args(line.split_whitespace()).output()?;
+    ensure!(ran.status.success(), "{ran:?}");
+    let lines = serde_json::Deserializer::from_slice(&ran.stdout).into_iter();
+    let lines: Vec<Value> = lines.collect::<Result<_, _>>()?;
+    let [_, _, one, four] = &lines[..] else { bail!("{lines:?}") };
+    ensure!(one["ranges"] == 1 && one["server_cpu_to_first_ranges"].is_null(), "{one}");
+    ensure!(four["ranges"] == 4, "{four}");
+    for figure in [
+        "/server_cpu_to_first_ranges/ratio",
+        "/peer_requests_per_operation",
+        "/peer_frames_per_operation",
+    ] {
+        ensure!(four.pointer(figure).and_then(Value::as_f64) > Some(0.0), "{figure}: {four}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_program_that_cannot_be_measured_is_refused_by_its_name() -> Result<()> {
     for (line, wanted) in [
-        ("bench ycsb --workload a --binary nowhere/etcd", "etcd does not support this measurement"),
+        ("bench ycsb --wide-area --binary nowhere/etcd", "etcd does not support this measurement"),
         ("bench --binary /", "/ is a directory"),
     ] {
         let ran = Command::new(binary()?).args(line.split(' ')).output()?;

@@ -35,6 +35,12 @@ struct PutReply {}
 struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
+    /// The end of a scan; empty to read one key.
+    #[prost(bytes = "bytes", tag = "2")]
+    end: Bytes,
+    /// The maximum number of rows; 0 for no limit.
+    #[prost(int64, tag = "3")]
+    limit: i64,
     /// Whether the node may reply from its local state, without contacting a quorum.
     #[prost(bool, tag = "7")]
     serializable: bool,
@@ -95,9 +101,24 @@ impl Etcd {
         key: &[u8],
         serializable: bool,
     ) -> Result<Option<Bytes>, Status> {
-        let request = RangeRequest { key: Bytes::copy_from_slice(key), serializable };
+        let request =
+            RangeRequest { key: Bytes::copy_from_slice(key), serializable, ..Default::default() };
         let reply: RangeReply = self.call("/etcdserverpb.KV/Range", request).await?;
         Ok(reply.rows.into_iter().next().map(|row| row.value))
+    }
+
+    /// Reads up to `limit` rows from `key` on, and returns their number.
+    pub(crate) async fn scan(
+        &self,
+        key: &[u8],
+        limit: usize,
+        serializable: bool,
+    ) -> Result<usize, Status> {
+        // For etcd, an end of one zero byte means the end of all keys.
+        let (key, end) = (Bytes::copy_from_slice(key), Bytes::from_static(b"\0"));
+        let request = RangeRequest { key, end, limit: limit as i64, serializable };
+        let reply: RangeReply = self.call("/etcdserverpb.KV/Range", request).await?;
+        Ok(reply.rows.len())
     }
 
     async fn call<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Status>

@@ -18,8 +18,8 @@ pub struct Invocation {
 #[derive(Clone, Debug)]
 pub(crate) struct About {
     pub(crate) invocation: Invocation,
-    /// The version that a node of the measured cluster reports.
-    pub(crate) version: String,
+    /// The version that a node of the first Latitude cluster reports; `None` if only etcd was measured.
+    pub(crate) version: Option<String>,
     pub(crate) records: u64,
     pub(crate) record_type: RecordType,
 }
@@ -37,7 +37,12 @@ impl About {
         };
         [
             ("date", self.invocation.date.clone()),
-            ("version", format!("Latitude {}", self.version)),
+            (
+                "version",
+                self.version
+                    .as_ref()
+                    .map_or_else(|| "-".into(), |version| format!("Latitude {version}")),
+            ),
             ("command", self.invocation.command.clone()),
             (
                 "records",
@@ -69,7 +74,7 @@ pub(super) mod tests {
         };
         About {
             invocation,
-            version: "1.2.3".to_string(),
+            version: Some("1.2.3".to_string()),
             records: 500,
             record_type: RecordType::Register,
         }

@@ -12,7 +12,8 @@ use super::levels::Levels;
 use super::run::{Options, Phases};
 use latitude_client::Builder;
 
-use crate::run::{Target, TemporaryClusters};
+use crate::peer::Peer;
+use crate::target::{Target, TemporaryClusters};
 
 /// Shown below the flags.
 pub const EXAMPLES: &str = "\
@@ -22,10 +23,15 @@ phase). Without --to, the command starts a temporary cluster on this machine and
 Without --rate, each client sends its next request when it receives the reply. With --rate, requests are due at even \
 intervals and latency is measured from the due time, so a stall of the cluster shows in every request that it delays.
 
+Several values of --binary and --ranges each get a cluster, and the clusters take turns for each workload. Repeat a \
+workload to measure more rounds. etcd receives requests at its leader. Its reads are linearizable at level strict and \
+serializable at other levels.
+
 Examples:
   latitude bench ycsb --workload a --level causal --clients 64 --time 60
   latitude bench ycsb --workload a,b,c,d,e,f --level strict --level causal
   latitude bench ycsb --workload b --level strict=10,causal=90 --rate 5000 --clients 256
+  latitude bench ycsb --workload a,a,a --time 10 --binary latitude,/usr/bin/etcd --ranges 1,64
   latitude bench ycsb --from eu,us,ap --wide-area --level causal --report report.html
   latitude bench ycsb --to 10.0.0.1:7400 --records 10000000 --phase load";
 
@@ -85,9 +91,9 @@ pub struct YcsbArgs {
     /// Keyspace to use; created if it does not exist
     #[arg(long, short, value_name = "NAME", default_value = "ycsb")]
     pub keyspace: String,
-    /// Number of ranges, if the keyspace is created
-    #[arg(long, value_name = "COUNT", default_value_t = 1)]
-    pub ranges: u32,
+    /// Number of ranges, if the keyspace is created. Each count gets a temporary cluster of its own
+    #[arg(long, value_name = "COUNT", value_delimiter = ',', default_value = "1")]
+    pub ranges: Vec<u32>,
     /// Write the latencies of every interval to this file, as an HdrHistogram log
     #[arg(long, value_name = "FILE")]
     pub histogram: Option<PathBuf>,
@@ -103,9 +109,9 @@ pub struct YcsbArgs {
     /// Parent directory for the temporary cluster's stores [default: the system's temporary directory]
     #[arg(long, value_name = "DIR", conflicts_with = "to")]
     pub dir: Option<PathBuf>,
-    /// Binary to run the temporary cluster with [default: this program]
-    #[arg(long, value_name = "FILE", conflicts_with = "to")]
-    pub binary: Option<PathBuf>,
+    /// Binaries to compare: builds of Latitude, or `etcd` [default: this program]
+    #[arg(long, value_name = "FILE", value_delimiter = ',', conflicts_with = "to")]
+    pub binary: Vec<PathBuf>,
 }
 
 impl YcsbArgs {
@@ -125,8 +131,18 @@ impl YcsbArgs {
         if let Some(twice) = (1..regions).find(|at| self.from[..*at].contains(&self.from[*at])) {
             return Err(format!("--from lists {} twice", self.from[twice]));
         }
+        let has = |peer| self.binary.iter().any(|binary| Peer::of(binary) == Some(peer));
+        if has(Peer::Redis) {
+            return Err(
+                "--binary: redis does not support this measurement, only Latitude and etcd do"
+                    .into(),
+            );
+        }
+        if has(Peer::Etcd) && self.record == RecordType::Map {
+            return Err("etcd stores a record as one value: remove --record map".into());
+        }
         let target = if self.to.is_empty() {
-            let binaries = vec![self.binary.unwrap_or(this)];
+            let binaries = if self.binary.is_empty() { vec![this] } else { self.binary };
             Target::Temporary(TemporaryClusters {
                 binaries,
                 dir: self.dir,
@@ -136,6 +152,7 @@ impl YcsbArgs {
         } else {
             Target::Running(self.to, client)
         };
+        target.check_ranges(&self.ranges)?;
         Ok(Options {
             target,
             wide_area: self.wide_area,
@@ -265,6 +282,10 @@ mod tests {
             "--from eu,us,eu",
             "--clients 2 --from eu,us,ap",
             "--wide-area --to a:1",
+            "--ranges 1,64 --to a:1",
+            "--ranges 1,8,1",
+            "--binary latitude,redis-server",
+            "--record map --binary etcd",
         ] {
             let error = parse(&format!("ycsb {line}")).unwrap_err();
             let flag = line.split(' ').next().unwrap();

@@ -93,7 +93,7 @@ impl Reading {
 }
 
 /// Runs the load against a database. Each of the `clients` comes with the index of its region. `pids` are the
-/// node processes whose CPU time is measured.
+/// node processes whose CPU time is measured. The caller sets the outcome's label and ranges.
 ///
 /// # Errors
 /// If a node has exited, or `on_interval` fails. Failed operations are only counted.
@@ -145,6 +145,8 @@ pub(crate) async fn measure<S: Store>(
     let late = |queue: &Arc<RequestQueue>| if watched.ended < end { 0 } else { queue.unsent(end) };
     let unsent = shared.queues.iter().map(late).sum();
     Ok(Outcome {
+        label: String::new(),
+        ranges: None,
         mix: load.mix.clone(),
         levels: load.levels.clone(),
         clients: count,

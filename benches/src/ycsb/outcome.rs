@@ -8,10 +8,15 @@ use latitude_client::Level;
 use super::core::{Kind, Mix};
 use super::levels::Levels;
 use super::tally::{Count, Interval};
+use crate::target::title_prefix;
 
 /// The results of one load.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
+    /// The program; empty if the run has only one.
+    pub(crate) label: String,
+    /// `None` for etcd, and for a cluster that was already running.
+    pub(crate) ranges: Option<u32>,
     pub(crate) mix: Mix,
     pub(crate) levels: Levels,
     pub(crate) clients: usize,
@@ -118,7 +123,11 @@ impl Outcome {
     pub(crate) fn title(&self) -> String {
         let rate = self.rate.map_or_else(String::new, |rate| format!("{rate} requests/s, "));
         let clients = if self.clients == 1 { "client" } else { "clients" };
-        format!("workload {}, {rate}{} {clients}, {}", self.mix.name, self.clients, self.levels)
+        let cluster = title_prefix(&self.label, self.ranges);
+        format!(
+            "{cluster}workload {}, {rate}{} {clients}, {}",
+            self.mix.name, self.clients, self.levels
+        )
     }
 
     /// Whether there is more than one level, and more than one region.
@@ -154,6 +163,8 @@ pub(crate) mod tests {
         };
         let silence = Moment::of(&Interval::new(), Duration::from_secs(1), Duration::from_secs(1));
         Outcome {
+            label: String::new(),
+            ranges: Some(1),
             mix: Core::A.mix(),
             levels: Level::Causal.into(),
             clients: 64,

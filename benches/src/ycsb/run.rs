@@ -1,18 +1,20 @@
-//! Runs the load phase, then measures each combination of workload, level and client count.
+//! Runs the load phase, then measures each combination of workload, level and client count. Several
+//! clusters take turns for each combination.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
-use latitude_client::{Client, Keyspace};
+use anyhow::{Result, anyhow, bail};
+use futures::future::try_join_all;
 use tokio::time::{Instant, interval_at};
 
 use super::about::{About, Invocation};
+use super::connection::Connection;
 use super::core::Core;
 use super::drive::load;
-use super::latitude::{Latitude, RecordType, connect, prepare};
+use super::latitude::{RecordType, connect, prepare};
 use super::levels::Levels;
 use super::log::{Log, tag};
 use super::measure::{FinishedInterval, Load, measure};
@@ -21,7 +23,9 @@ use super::page::Page;
 use super::records::Records;
 use crate::cluster::{Subject, Wiring};
 use crate::idle::await_stable_leaders;
-use crate::run::{Progress, Target};
+use crate::peer::PeerClient;
+use crate::run::Progress;
+use crate::target::{Target, title_prefix};
 
 /// The number of clients in the load phase.
 const LOADERS: usize = 64;
@@ -47,7 +51,7 @@ pub struct Options {
     pub(crate) record_type: RecordType,
     pub(crate) phases: Phases,
     pub(crate) keyspace: String,
-    pub(crate) ranges: u32,
+    pub(crate) ranges: Vec<u32>,
     pub(crate) rate: Option<u32>,
     pub(crate) warm_up: Duration,
     pub(crate) time: Option<Duration>,
@@ -92,7 +96,14 @@ pub struct Report {
 /// A region with the connections of its clients.
 struct RegionConnections {
     region: String,
-    keyspaces: Vec<Keyspace>,
+    connections: Vec<Connection>,
+}
+
+/// A cluster, the connections to it, and its records.
+struct Side {
+    subject: Subject,
+    places: Vec<RegionConnections>,
+    records: Arc<Records>,
 }
 
 /// Runs the phases. `progress` receives progress messages.
@@ -107,32 +118,30 @@ pub async fn run(
     // Create the files first, so that an unwritable path fails now and not after an hour's run.
     let mut log = options.histogram.as_deref().map(Log::create).transpose()?;
     let page = options.page.as_deref().map(Page::create).transpose()?;
-    let subject = start(options, progress).await?;
-    let regions = regions(options, &subject)?;
-    let places = places(options, &subject, &regions, progress).await?;
-
-    let records = Arc::new(Records::new(options.records));
-    if options.phases != Phases::Run {
-        load_all(options, &places, &records, progress).await?;
+    let wiring = if options.wide_area { Wiring::Published } else { Wiring::Direct };
+    let subjects = options.target.subjects(&options.ranges, wiring, progress).await?;
+    progress("waiting for stable leaders");
+    let sides = try_join_all(subjects.into_iter().map(|subject| side(options, subject))).await?;
+    let mut version = None;
+    for side in &sides {
+        if options.phases != Phases::Run {
+            load_all(options, side, progress).await?;
+        }
+        if let (None, Connection::Latitude(keyspace)) = (&version, &side.places[0].connections[0]) {
+            version = Some(keyspace.client().cluster().await?.version);
+        }
     }
-    let version = places[0].keyspaces[0].client().cluster().await?.version;
     let about =
         About { invocation, version, records: options.records, record_type: options.record_type };
     let mut report = Report { about, outcomes: Vec::new() };
     if options.phases != Phases::Load {
         for load in loads(options) {
             for clients in &options.clients {
-                let clients = *clients as usize;
-                let outcome = run_one(
-                    options,
-                    &subject,
-                    &places,
-                    &records,
-                    (&load, clients),
-                    &mut log,
-                    progress,
-                );
-                report.outcomes.push(Box::pin(outcome).await?);
+                for side in &sides {
+                    let case = (&load, *clients as usize);
+                    let outcome = run_one(options, side, case, sides.len() > 1, &mut log, progress);
+                    report.outcomes.push(Box::pin(outcome).await?);
+                }
             }
         }
     }
@@ -140,19 +149,6 @@ pub async fn run(
         page.write(&report.about, &report.outcomes)?;
     }
     Ok(report)
-}
-
-async fn start(options: &Options, progress: Progress<'_>) -> Result<Subject> {
-    match &options.target {
-        Target::Running(addresses, client) => Ok(Subject::running(addresses, client)),
-        Target::Temporary(clusters) => {
-            let binary = clusters.binaries.first().context("no binary was given")?;
-            progress(&format!("starting {} nodes of {}", clusters.nodes, binary.display()));
-            let wiring = if options.wide_area { Wiring::Published } else { Wiring::Direct };
-            Subject::start(binary, String::new(), clusters.dir.as_ref(), clusters.nodes, wiring)
-                .await
-        }
-    }
 }
 
 /// Returns the clients' regions. The regions of a running cluster are unknown, so any name is accepted for
@@ -175,38 +171,37 @@ fn regions(options: &Options, subject: &Subject) -> Result<Vec<String>> {
     Ok(options.regions.clone())
 }
 
-async fn places(
-    options: &Options,
-    subject: &Subject,
-    regions: &[String],
-    progress: Progress<'_>,
-) -> Result<Vec<RegionConnections>> {
-    let connect =
-        |region: &String| connect(subject.client(), &subject.addresses_from(region), region);
-    let first: Client = connect(&regions[0]);
-    prepare(&first, &options.keyspace, options.record_type, options.ranges).await?;
-    progress("waiting for stable leaders");
-    await_stable_leaders(&first).await?;
-    let place = |region: &String| RegionConnections {
-        region: region.clone(),
-        keyspaces: (0..options.connections)
-            .map(|_| connect(region).keyspace(&options.keyspace))
-            .collect(),
+/// Connects to a cluster. For Latitude, creates the keyspace if necessary and waits for stable leaders.
+async fn side(options: &Options, subject: Subject) -> Result<Side> {
+    let regions = regions(options, &subject)?;
+    let latitude =
+        |region: &str| connect(subject.client(), &subject.addresses_from(region), region);
+    if subject.peer().is_none() {
+        let first = latitude(&regions[0]);
+        let ranges = subject.ranges.unwrap_or(options.ranges[0]);
+        prepare(&first, &options.keyspace, options.record_type, ranges).await?;
+        await_stable_leaders(&first).await?;
+    }
+    let connection = |region: &str| match subject.peer().map(|peer| peer.connect()).transpose()? {
+        None => Ok(Connection::Latitude(latitude(region).keyspace(&options.keyspace))),
+        Some(PeerClient::Etcd(etcd)) => Ok(Connection::Etcd(etcd)),
+        Some(PeerClient::Redis(_)) => bail!("redis does not support YCSB"),
     };
-    Ok(regions.iter().map(place).collect())
+    let mut places = Vec::new();
+    for region in regions {
+        let connections =
+            (0..options.connections).map(|_| connection(&region)).collect::<Result<_>>()?;
+        places.push(RegionConnections { region, connections });
+    }
+    Ok(Side { subject, places, records: Arc::new(Records::new(options.records)) })
 }
 
-async fn load_all(
-    options: &Options,
-    places: &[RegionConnections],
-    records: &Arc<Records>,
-    progress: Progress<'_>,
-) -> Result<()> {
-    let count = options.records;
-    progress(&format!("load phase: writing {count} records"));
-    let connections = places.iter().flat_map(|place| &place.keyspaces).cycle();
-    let clients =
-        connections.take(LOADERS).map(|one| Latitude::new(one, options.record_type, false));
+async fn load_all(options: &Options, side: &Side, progress: Progress<'_>) -> Result<()> {
+    let Side { subject, places, records } = side;
+    let (count, cluster) = (options.records, title_prefix(&subject.label, subject.ranges));
+    progress(&format!("load phase: {cluster}writing {count} records"));
+    let connections = places.iter().flat_map(|place| &place.connections).cycle();
+    let clients = connections.take(LOADERS).map(|one| one.client(options.record_type, false));
     let loaded = Arc::new(AtomicU64::new(0));
     let begun = Instant::now();
     let mut loading = Box::pin(load(clients.collect(), records, &loaded, options.seed));
@@ -239,25 +234,33 @@ fn loads(options: &Options) -> impl Iterator<Item = Load> {
 
 async fn run_one(
     options: &Options,
-    subject: &Subject,
-    places: &[RegionConnections],
-    records: &Arc<Records>,
+    Side { subject, places, records }: &Side,
     (load, clients): (&Load, usize),
+    has_other_sides: bool,
     log: &mut Option<Log>,
     progress: Progress<'_>,
 ) -> Result<Outcome> {
-    let title = format!("workload {}, {clients} clients, {}", load.mix.name, load.levels);
+    let cluster = title_prefix(&subject.label, subject.ranges);
+    let title = format!("{cluster}workload {}, {clients} clients, {}", load.mix.name, load.levels);
     progress(&format!("run phase: {title}"));
     // Assign clients round-robin to regions, and within a region to connections.
     let stores = (0..clients).map(|client| {
         let (region, nth) = (client % places.len(), client / places.len());
-        let keyspaces = &places[region].keyspaces;
-        let keyspace = &keyspaces[nth % keyspaces.len()];
-        (region, Latitude::new(keyspace, options.record_type, options.in_session))
+        let connections = &places[region].connections;
+        let connection = &connections[nth % connections.len()];
+        (region, connection.client(options.record_type, options.in_session))
     });
     let regions: Vec<String> = places.iter().map(|place| place.region.clone()).collect();
     let several = options.workloads.len() * options.levels.len() * options.clients.len() > 1;
-    let prefix = several.then(|| format!("{}-{}-{clients}", load.mix.name, load.levels));
+    let case = format!("{}-{}-{clients}", load.mix.name, load.levels);
+    let prefix = match has_other_sides {
+        true => {
+            let label = Some(subject.label.replace('#', "")).filter(|label| !label.is_empty());
+            let ranges = subject.ranges.map(|ranges| format!("{ranges}r"));
+            Some([label, ranges, Some(case)].into_iter().flatten().collect::<Vec<_>>().join("-"))
+        }
+        false => several.then_some(case),
+    };
     let pids = subject.pids().await?;
     let mut lines = ProgressLines::new(load.time);
     let mut on_interval = |ended: &FinishedInterval<'_>| {
@@ -271,7 +274,9 @@ async fn run_one(
         }
         log.flush()
     };
-    measure(load, stores.collect(), &regions, records, pids.as_deref(), &mut on_interval).await
+    let outcome =
+        measure(load, stores.collect(), &regions, records, pids.as_deref(), &mut on_interval);
+    Ok(Outcome { label: subject.label.clone(), ranges: subject.ranges, ..outcome.await? })
 }
 
 /// Produces the progress lines of a run phase.

@@ -91,6 +91,8 @@ pub(crate) fn remarks(outcome: &Outcome) -> Vec<String> {
 /// Returns a JSON line for each interval, then one for each class of operations, then one for the total.
 fn lines(outcome: &Outcome, about: &About) -> String {
     let load = json!({
+        "binary": outcome.label,
+        "ranges": outcome.ranges,
         "workload": outcome.mix.name,
         "level": outcome.levels.to_string(),
         "clients": outcome.clients,

@@ -37,8 +37,14 @@ of the rounds.
   SYNCS/1000 W  disk syncs of each node per 1,000 writes
   OPS/ENTRY     operations per Raft log entry
   OTHERS        cores used by other processes; below 0.2, the machine was quiet
+  REQUESTS/OP   requests between nodes per operation; FRAMES/OP: the frames that carry them and their replies
+  CPU/1ST ...   SERVER relative to the first of --ranges or of --binary in the same round: the geometric mean
+                and its standard error
   FOLLOWERS %   reads that a follower served, according to their receipts
   WAITS %       reads that waited for their replica to catch up with the session
+
+A dash marks a figure that is not available: older nodes do not count requests and frames, and nodes with TLS \
+provide no counts. With --to, counts cover only the listed nodes.
 
 With --binary, etcd runs with as many nodes as Latitude and receives requests at its leader; Redis runs with one \
 node. Both sync every write. etcd reads are linearizable at level strict and serializable at other levels. Apart \
@@ -50,6 +56,7 @@ Examples:
   latitude bench --workload put,get --clients 1,16,64 --rounds 5
   latitude bench --workload get,b --level strict,sequential --session no,yes --connections 3
   latitude bench --workload a --keys 1000000 --ranges 12 --output json
+  latitude bench --ranges 1,8,64 --binary old/latitude,latitude --clients 64 --rounds 10 --seconds 1
   latitude bench --to 10.0.0.1:7400 --workload b --keyspace load
   latitude bench --idle-ranges 64,500
   latitude bench --wide-area
@@ -96,9 +103,10 @@ pub struct BenchArgs {
     /// Keyspace to use; created if it does not exist
     #[arg(long, short, value_name = "NAME", default_value = "bench")]
     keyspace: String,
-    /// Number of ranges, if the keyspace is created
-    #[arg(long, value_name = "COUNT", default_value_t = 1)]
-    ranges: u32,
+    /// Number of ranges, if the keyspace is created. Each count gets a temporary cluster of its own, and their
+    /// rounds alternate
+    #[arg(long, value_name = "COUNT", value_delimiter = ',', default_value = "1")]
+    ranges: Vec<u32>,
     /// Consistency levels to measure
     #[arg(long, short, value_name = "LEVEL", value_delimiter = ',', default_value = "strict", value_parser = level())]
     level: Vec<Level>,
@@ -250,6 +258,7 @@ fn options(args: BenchArgs) -> Result<Options, Failure> {
         let wide_area = Some(WideArea { operations });
         return Ok(Options { target, load: None, idle: None, wide_area });
     }
+    target.check_ranges(&args.ranges).map_err(Failure::Usage)?;
     let mut request_options = Vec::new();
     for level in &args.level {
         for in_session in &args.session {
