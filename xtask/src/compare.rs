@@ -1,11 +1,11 @@
 //! Compares Latitude with etcd and Redis on this machine.
 //!
 //! ```text
-//!   workload ─▶ latitude bench --binary latitude,PEER ─▶ rounds  L P L P … ─▶ ratios ─▶ table
-//!               (starts both, loads both)                                       └─▶ benches/floors.toml
+//!   workload ─▶ latitude bench --binary latitude,PEER ─▶ rounds  1 64 P 1 64 P … ─▶ ratios ─▶ table
+//!               (Latitude with 1 and with 64 ranges)                                  └─▶ benches/floors.toml
 //! ```
 //!
-//! The machine's load varies, so each ratio compares two rounds that ran back to back.
+//! The machine's load varies, so each ratio compares two rounds of the same turn.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,47 +21,59 @@ use crate::run::build_with;
 
 const FLOORS: &str = "benches/floors.toml";
 
-/// One workload on Latitude and on a peer. `name` identifies it in the table and in [`FLOORS`].
+/// The name of the comparison that runs `latitude bench ycsb`.
+const YCSB: &str = "ycsb";
+
+/// One run of `latitude bench`, on Latitude and on a peer. It has a row for each workload and number of ranges.
 #[derive(Debug)]
 struct Comparison {
     name: &'static str,
     peer: &'static str,
-    workload: &'static str,
+    workloads: &'static [&'static str],
     level: &'static str,
     clients: &'static str,
+    ranges: &'static [u64],
 }
 
-const COMPARISONS: [Comparison; 5] = [
-    Comparison {
-        name: "strict-put",
-        peer: "etcd",
-        workload: "put",
-        level: "strict",
-        clients: "64",
-    },
-    Comparison {
-        name: "causal-put",
-        peer: "etcd",
-        workload: "put",
-        level: "causal",
-        clients: "64",
-    },
-    Comparison { name: "single-put", peer: "etcd", workload: "put", level: "strict", clients: "1" },
-    Comparison {
-        name: "strict-get",
-        peer: "etcd",
-        workload: "get",
-        level: "strict",
-        clients: "64",
-    },
+const STRICT_PUT: Comparison = Comparison {
+    name: "strict-put",
+    peer: "etcd",
+    workloads: &["put"],
+    level: "strict",
+    clients: "64",
+    ranges: &[1, 64],
+};
+
+const COMPARISONS: [Comparison; 6] = [
+    STRICT_PUT,
+    Comparison { name: "causal-put", level: "causal", ..STRICT_PUT },
+    Comparison { name: "single-put", clients: "1", ranges: &[1], ..STRICT_PUT },
+    Comparison { name: "strict-get", workloads: &["get"], ..STRICT_PUT },
     Comparison {
         name: "local-get",
         peer: "redis",
-        workload: "get",
+        workloads: &["get"],
         level: "causal",
-        clients: "64",
+        ranges: &[1],
+        ..STRICT_PUT
     },
+    Comparison { name: YCSB, workloads: &["a", "b", "c", "d", "e", "f"], ..STRICT_PUT },
 ];
+
+impl Comparison {
+    /// The name, workload and number of ranges of each row. The name identifies the row in [`FLOORS`].
+    fn rows(&self) -> Vec<(String, &'static str, u64)> {
+        let mut rows = Vec::new();
+        for workload in self.workloads {
+            for ranges in self.ranges {
+                let letter = if self.name == YCSB { format!("-{workload}") } else { String::new() };
+                let count = if *ranges > 1 { format!("-{ranges}") } else { String::new() };
+                rows.push((format!("{}{letter}{count}", self.name), *workload, *ranges));
+            }
+        }
+        rows
+    }
+}
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Arguments {
@@ -89,9 +101,9 @@ impl Arguments {
                 count.with_context(|| format!("{name} {text}: expected a number above 0")).map(Some)
             };
             match name.as_str() {
-                "--etcd" => parsed.etcd = Some(program(name, value()?)?),
-                "--redis" => parsed.redis = Some(program(name, value()?)?),
-                "--latitude" => parsed.latitude = Some(program(name, value()?)?),
+                "--etcd" => parsed.etcd = Some(program(name, value()?, Some("etcd"))?),
+                "--redis" => parsed.redis = Some(program(name, value()?, Some("redis-server"))?),
+                "--latitude" => parsed.latitude = Some(program(name, value()?, None)?),
                 "--rounds" => parsed.rounds = count(value()?)?,
                 "--seconds" => parsed.seconds = count(value()?)?,
                 "--connections" => parsed.connections = count(value()?)?,
@@ -105,14 +117,17 @@ impl Arguments {
     }
 }
 
-/// Checks the path of a program. `latitude bench` recognizes a peer by its file name, so that name must be
-/// the usual one.
-fn program(flag: &str, path: &str) -> Result<PathBuf> {
-    let (path, expected) =
-        (PathBuf::from(path), if flag == "--redis" { "redis-server" } else { &flag[2..] });
+/// Checks the path of a program. `latitude bench` recognizes a peer by its file name, which must be `expected`.
+fn program(flag: &str, path: &str, expected: Option<&str>) -> Result<PathBuf> {
+    let path = PathBuf::from(path);
     ensure!(path.is_file(), "{flag} {}: no such file", path.display());
-    let has_expected_name = path.file_name().is_some_and(|name| name == expected);
-    ensure!(has_expected_name, "{flag} {}: the program must be named {expected}", path.display());
+    if let Some(expected) = expected {
+        ensure!(
+            path.ends_with(expected),
+            "{flag} {}: the program must be named {expected}",
+            path.display()
+        );
+    }
     Ok(path)
 }
 
@@ -154,14 +169,21 @@ struct Outcome {
 }
 
 impl Outcome {
-    /// Reads the output of `latitude bench`.
-    fn parse(lines: &str, peer: &str) -> Result<Self> {
-        // For each round, the figures of Latitude and of the peer.
-        let mut rounds: BTreeMap<u64, [Option<[f64; 3]>; 2]> = BTreeMap::new();
+    /// Reads the rounds of one workload from the output of `latitude bench`: those of Latitude with `ranges`
+    /// ranges, and those of the peer.
+    fn parse(lines: &str, workload: &str, ranges: u64, peer: &str) -> Result<Self> {
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for line in lines.lines() {
             let line: Value =
                 serde_json::from_str(line).context("cannot parse the output of latitude bench")?;
-            if line["kind"] != "round" {
+            // YCSB reports a round as a total, with latencies in another unit. Only their ratio is used.
+            let p50 = match line["kind"].as_str() {
+                Some("round") => "latency_us/p50",
+                Some("total") => "latency_ms/p50",
+                _ => continue,
+            };
+            let is_peer = line["binary"] == peer;
+            if line["workload"] != workload || !(is_peer || line["ranges"] == ranges) {
                 continue;
             }
             let errors = line["errors"].as_object().is_some_and(|errors| !errors.is_empty());
@@ -180,14 +202,12 @@ impl Outcome {
             let figures = [
                 figure("operations_per_second")?,
                 figure("server_cpu_us_per_operation")?,
-                figure("latency_us/p50")?,
+                figure(p50)?,
             ];
-            let side = usize::from(line["binary"] == peer);
-            rounds.entry(line["round"].as_u64().unwrap_or_default()).or_default()[side] =
-                Some(figures);
+            let side = if is_peer { &mut theirs } else { &mut ours };
+            side.push(figures);
         }
-        let pairs: Vec<[[f64; 3]; 2]> =
-            rounds.into_values().filter_map(|[ours, theirs]| Some([ours?, theirs?])).collect();
+        let pairs: Vec<[[f64; 3]; 2]> = ours.into_iter().zip(theirs).map(Into::into).collect();
         let median = |side: usize, figure: usize| {
             Ratio::of(pairs.iter().map(|pair| pair[side][figure]).collect())
                 .map(|ratio| ratio.median)
@@ -268,21 +288,22 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
     for comparison in &COMPARISONS {
         let Some(Some(peer)) = peers.get(comparison.peer) else { continue };
         println!("{}: Latitude and {}", comparison.name, comparison.peer);
-        let outcome = run(comparison, &latitude, peer, &args)?;
-        let floor = floors.get(comparison.name).copied().unwrap_or_default();
-        for (metric, ratio, floor) in [
-            ("throughput", outcome.throughput, floor.throughput),
-            ("cpu", outcome.cpu, floor.cpu),
-            ("p50", outcome.p50, floor.p50),
-        ] {
-            if ratio.median < floor {
-                low.push(format!(
-                    "{} {metric}: {:.2} is below {floor}",
-                    comparison.name, ratio.median
-                ));
+        let lines = output(&mut command(comparison, &latitude, peer, &args))?;
+        for (name, workload, ranges) in comparison.rows() {
+            let outcome =
+                Outcome::parse(&lines, workload, ranges, comparison.peer).context(name.clone())?;
+            let floor = floors.get(&name).copied().unwrap_or_default();
+            for (metric, ratio, floor) in [
+                ("throughput", outcome.throughput, floor.throughput),
+                ("cpu", outcome.cpu, floor.cpu),
+                ("p50", outcome.p50, floor.p50),
+            ] {
+                if ratio.median < floor {
+                    low.push(format!("{name} {metric}: {:.2} is below {floor}", ratio.median));
+                }
             }
+            table.push(row(&name, ranges, comparison.peer, &outcome, floor));
         }
-        table.push(row(comparison, &outcome, floor));
     }
     println!("\n{}", table.join("\n"));
     for name in missing {
@@ -301,28 +322,32 @@ fn fastest() -> Result<PathBuf> {
     Ok(build_with("production", &["-p", "latitude-server", "--bin", "latitude"])?.join("latitude"))
 }
 
-fn run(comparison: &Comparison, latitude: &Path, peer: &Path, args: &Arguments) -> Result<Outcome> {
-    let number = |number: Option<u32>, default: u32| number.unwrap_or(default).to_string();
+fn command(comparison: &Comparison, latitude: &Path, peer: &Path, args: &Arguments) -> Command {
+    let (rounds, seconds) = (args.rounds.unwrap_or(5), args.seconds.unwrap_or(4));
+    let workloads = comparison.workloads.join(",");
+    let ranges: Vec<_> = comparison.ranges.iter().map(u64::to_string).collect();
     let mut bench = Command::new(latitude);
-    bench.arg("bench").arg("--binary").arg(format!("{},{}", latitude.display(), peer.display()));
-    bench.args([
-        "--workload",
-        comparison.workload,
-        "--level",
-        comparison.level,
-        "--clients",
-        comparison.clients,
-    ]);
-    bench.args(["--value-size", "1000", "--warm-up", "1s", "--output", "json"]);
-    bench.args(["--connections", &number(args.connections, 4)]);
-    bench.args(["--rounds", &number(args.rounds, 5), "--seconds", &number(args.seconds, 4)]);
-    Outcome::parse(&output(&mut bench)?, comparison.peer)
+    bench.arg("bench");
+    if comparison.name == YCSB {
+        let workloads = vec![workloads; rounds as usize].join(",");
+        bench.args(["ycsb", "--workload", &workloads, "--time", &seconds.to_string()]);
+    } else {
+        bench.args(["--workload", &workloads, "--value-size", "1000"]);
+        bench.args(["--rounds", &rounds.to_string(), "--seconds", &seconds.to_string()]);
+    }
+    bench.arg("--binary").arg(format!("{},{}", latitude.display(), peer.display()));
+    bench.args(["--level", comparison.level, "--clients", comparison.clients]);
+    bench.args(["--ranges", &ranges.join(","), "--output", "json"]);
+    bench.args(["--warm-up", &format!("{}ms", seconds.min(4) * 250)]);
+    bench.args(["--connections", &args.connections.unwrap_or(4).to_string()]);
+    bench
 }
 
 fn header() -> String {
     format!(
-        "{:<12}{:>12}{:>18}{:>20}{:>8}{:>8}{:>16}{:>20}{:>8}{:>20}{:>8}",
+        "{:<14}{:>7}{:>12}{:>14}{:>20}{:>7}{:>6}{:>14}{:>20}{:>7}{:>20}{:>7}",
         "",
+        "RANGES",
         "LATITUDE/s",
         "PEER/s",
         "RATIO",
@@ -336,20 +361,20 @@ fn header() -> String {
     )
 }
 
-fn row(comparison: &Comparison, outcome: &Outcome, floor: Floor) -> String {
+fn row(name: &str, ranges: u64, peer: &str, outcome: &Outcome, floor: Floor) -> String {
     let ([ours, theirs], [our_cpu, their_cpu]) = (outcome.per_second, outcome.server_us);
+    let if_set = |ratio: f64| if ratio > 0.0 { ratio.to_string() } else { "-".to_string() };
     format!(
-        "{:<12}{ours:>12.0}{:>18}{:>20}{:>8}{:>8}{:>16}{:>20}{:>8}{:>20}{:>8}",
-        comparison.name,
-        format!("{} {theirs:.0}", comparison.peer),
+        "{name:<14}{ranges:>7}{ours:>12.0}{:>14}{:>20}{:>7}{:>6}{:>14}{:>20}{:>7}{:>20}{:>7}",
+        format!("{peer} {theirs:.0}"),
         outcome.throughput.text(),
-        floor.throughput,
-        floor.goal,
+        if_set(floor.throughput),
+        if_set(floor.goal),
         format!("{our_cpu:.0} : {their_cpu:.0}"),
         outcome.cpu.text(),
-        floor.cpu,
+        if_set(floor.cpu),
         outcome.p50.text(),
-        floor.p50
+        if_set(floor.p50)
     )
 }
 
@@ -371,33 +396,42 @@ mod tests {
     }
 
     #[test]
-    fn ratios_compare_figures_of_the_same_round() {
-        let round = |binary: &str, round: u32, rate: f64, cpu: f64| {
-            format!(
-                r#"{{"kind":"round","binary":"{binary}","round":{round},"errors":{{}},"latency_us":{{"p50":{rate}}},"operations_per_second":{rate},"server_cpu_us_per_operation":{cpu}}}"#
-            )
-        };
-        let lines = [
-            round("#1", 1, 100.0, 10.0),
-            round("etcd", 1, 50.0, 30.0),
-            round("#1", 2, 40.0, 10.0),
-            round("etcd", 2, 10.0, 10.0),
-            round("#1", 3, 90.0, 10.0),
-        ];
-        let outcome = Outcome::parse(&lines.join("\n"), "etcd").unwrap();
-        assert_eq!(outcome.throughput, Ratio { median: 4.0, min: 2.0, max: 4.0 });
-        assert_eq!(outcome.cpu, Ratio { median: 3.0, min: 1.0, max: 3.0 });
-        assert_eq!(outcome.p50, Ratio { median: 0.5, min: 0.25, max: 0.5 });
-        Outcome::parse(&lines[0], "etcd").unwrap_err();
-        Outcome::parse(&lines[0].replace("{}", r#"{"NO_QUORUM":1}"#), "etcd").unwrap_err();
+    fn ratios_compare_figures_of_the_same_round_workload_and_ranges() {
+        for (kind, latency) in [("round", "latency_us"), ("total", "latency_ms")] {
+            let round = |binary: &str, ranges: &str, workload: &str, rate: f64, cpu: f64| {
+                format!(
+                    r#"{{"kind":"{kind}","binary":"{binary}","ranges":{ranges},"workload":"{workload}","errors":{{}},"{latency}":{{"p50":{rate}}},"operations_per_second":{rate},"server_cpu_us_per_operation":{cpu}}}"#
+                )
+            };
+            let lines = [
+                round("#1", "1", "a", 100.0, 10.0),
+                round("#1", "64", "a", 25.0, 60.0),
+                round("etcd", "null", "a", 50.0, 30.0),
+                round("etcd", "null", "b", 1.0, 1.0),
+                round("#1", "1", "a", 40.0, 10.0),
+                round("etcd", "null", "a", 10.0, 10.0),
+                round("#1", "1", "a", 90.0, 10.0),
+            ]
+            .join("\n");
+            let outcome = Outcome::parse(&lines, "a", 1, "etcd").unwrap();
+            assert_eq!(outcome.throughput, Ratio { median: 4.0, min: 2.0, max: 4.0 });
+            assert_eq!(outcome.cpu, Ratio { median: 3.0, min: 1.0, max: 3.0 });
+            assert_eq!(outcome.p50, Ratio { median: 0.5, min: 0.25, max: 0.5 });
+            let many = Outcome::parse(&lines, "a", 64, "etcd").unwrap();
+            assert_eq!(many.throughput, Ratio { median: 0.5, min: 0.5, max: 0.5 });
+            Outcome::parse(&lines, "b", 1, "etcd").unwrap_err();
+            Outcome::parse(&lines.replace("{}", r#"{"NO_QUORUM":1}"#), "a", 1, "etcd").unwrap_err();
+        }
     }
 
     #[test]
-    fn each_comparison_has_floors() {
+    fn each_row_except_those_of_ycsb_has_a_goal() {
         let text = fs::read_to_string(root().join(FLOORS)).unwrap();
         let floors = floors(&text).unwrap();
-        assert_eq!(floors.len(), COMPARISONS.len());
-        assert!(COMPARISONS.iter().all(|comparison| floors[comparison.name].goal > 0.0));
+        let compared = COMPARISONS.iter().filter(|comparison| comparison.name != YCSB);
+        let rows: Vec<_> = compared.flat_map(Comparison::rows).collect();
+        assert_eq!(floors.len(), rows.len());
+        assert!(rows.iter().all(|(name, ..)| floors[name].goal > 0.0));
     }
 
     #[test]

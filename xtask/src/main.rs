@@ -58,7 +58,10 @@ cargo xtask <verb>
   pgo           Build the fastest program, target/pgo/latitude, with the profile `production` and
                 profile-guided optimization. Needs `rustup component add llvm-tools`.
   compare       Run the same workloads on Latitude and on etcd and Redis, if installed, and print
-                the ratios. `--check` fails if a ratio is below its floor in benches/floors.toml.
+                the ratios: puts, gets and YCSB A to F, with 1 and with 64 ranges. `--check` fails
+                if a ratio is below its floor in benches/floors.toml. `--latitude PATH` measures
+                that program instead of building one. `--rounds N` (5) and `--seconds N` (4) set
+                the length; `--etcd PATH` and `--redis PATH` name the peers.
 
   jepsen [args] Build the database and the fault harness in release mode, and run the harness.
                 Without arguments it injects most kinds of faults for twelve minutes and writes
