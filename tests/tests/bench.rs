@@ -36,7 +36,7 @@ async fn a_closed_terminal_leaves_no_store_behind() -> Result<()> {
 
 #[test]
 fn each_number_of_ranges_has_its_own_cluster_and_counts() -> Result<()> {
-    let line = "bench --ranges 1,4 --workload put --clients 4 --keys 10 --rounds 1 --seconds 1 --warm-up 100ms \
+    let line = "bench --ranges 1,4 --workload get --clients 4 --keys 10 --rounds 1 --seconds 1 --warm-up 100ms \
                 --output json";
     let ran = Command::new(binary()?).args(line.split_whitespace()).output()?;
     ensure!(ran.status.success(), "{ran:?}");
