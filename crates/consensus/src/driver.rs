@@ -3,29 +3,31 @@
 //!
 //! | replica | the driver |
 //! | --- | --- |
-//! | leader | sends its heartbeat, in one frame with those of other ranges; or makes it quiet |
+//! | leader | sends its heartbeat, in [one message](crate::heartbeat) with those of other ranges; or makes it quiet |
 //! | follower that receives heartbeats | does nothing |
 //! | any other | wakes its leader, and starts openraft's ticker |
 //!
 //! That ticker wakes a replica five times per interval, so it runs only while an election may be due.
 //! openraft still runs the elections, with its leases, its random timeouts and the silence after a restart.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use latitude_types::RangeId;
-use openraft::Instant as _;
+use latitude_types::{NodeId, RangeId};
 use openraft::async_runtime::WatchReceiver;
 use tokio::task::coop::{consume_budget, unconstrained};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::group::Group;
+use crate::heartbeat::outbox::{Due, Purpose};
 use crate::quiet::{State, is_within};
 use crate::registry::Registry;
 use crate::settings::Settings;
+use crate::types::LeaderToken;
 
 /// A leader may become quiet after it has been idle for this many heartbeat intervals.
 const QUIET_AFTER: u32 = 10;
@@ -35,6 +37,8 @@ const CHECK_EVERY: u64 = 128;
 const CHECK_BATCHES: u64 = 8;
 
 type Pending = FuturesUnordered<BoxFuture<'static, ()>>;
+/// The heartbeats of one interval, by their followers' node.
+type Heartbeats = BTreeMap<NodeId, Vec<Due>>;
 
 impl Registry {
     /// Drives the replicas. Never returns. The node must run this.
@@ -42,6 +46,10 @@ impl Registry {
     /// The `kept_awake` most recently used leaders do not become quiet, which saves their next write a round
     /// trip.
     pub async fn drive(self, settings: Settings, kept_awake: usize) {
+        tokio::join!(biased; self.run_outbox(), self.run_timer(settings, kept_awake));
+    }
+
+    async fn run_timer(&self, settings: Settings, kept_awake: usize) {
         let mut rounds = interval(settings.heartbeat_interval);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut pending = Pending::new();
@@ -75,15 +83,17 @@ impl Registry {
         }
         leaders.sort_by_key(|(used, _)| *used);
         let surplus = leaders.len().saturating_sub(kept_awake);
+        let mut heartbeats = Heartbeats::new();
         for (rank, (used, group)) in leaders.into_iter().enumerate() {
             let is_unused = used.elapsed() >= settings.heartbeat_interval * QUIET_AFTER;
             let may_become_quiet = rank < surplus && is_unused && group.range() != RangeId::META;
             match may_become_quiet.then(|| group.begin_quiet(used)).flatten() {
                 Some(replies) => pending.push(replies.boxed()),
-                None => group.drive_leader(),
+                None => group.drive_leader(&mut heartbeats),
             }
             consume_budget().await;
         }
+        pending.extend(heartbeats.values().map(|due| self.send_heartbeats(Purpose::Periodic, due)));
     }
 }
 
@@ -107,7 +117,7 @@ impl Group {
             && self.leadership().token == Some(token)
     }
 
-    fn drive_leader(&self) {
+    fn drive_leader(&self, heartbeats: &mut Heartbeats) {
         let Some((token, elected)) = *self.leads_since() else { return };
         let mut state = self.activity.state();
         self.set_ticks(&mut state, false);
@@ -117,9 +127,25 @@ impl Group {
         if self.transfer_target(token).is_some() {
             // If the transfer message was lost, the members must be awake to detect the missing heartbeats.
             self.wake_members();
-        } else if may_send_heartbeat(unacknowledged, self.settings().election_timeout_max)
-            || self.raft.voter_ids().eq([self.replica()])
-        {
+        } else if may_send_heartbeat(unacknowledged, self.settings().election_timeout_max) {
+            self.add_heartbeats(token, heartbeats);
+        }
+    }
+
+    /// Adds a shared heartbeat for each member. Also sends Raft's own, unless the shared ones replace it.
+    fn add_heartbeats(&self, leadership: LeaderToken, heartbeats: &mut Heartbeats) {
+        let (commit, members) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.cluster_committed, Arc::clone(&metrics.membership_config))
+        };
+        let mut needs_raft = false;
+        for (&follower, _) in members.nodes().filter(|(member, _)| **member != self.replica()) {
+            let due = Due { range: self.range(), follower, leadership, commit };
+            heartbeats.entry(follower.node).or_default().push(due);
+            needs_raft |= !self.network.shares_heartbeats(leadership, follower);
+        }
+        if needs_raft {
             self.send_heartbeat();
         }
     }
@@ -148,9 +174,11 @@ impl Group {
         let _ = unconstrained(self.raft.trigger().heartbeat()).now_or_never();
     }
 
-    /// On the leader: the age of the last message that a quorum acknowledged, as openraft counts it.
+    /// On the leader: the age of the last message that a quorum acknowledged.
     pub(crate) fn since_quorum(&self) -> Option<Duration> {
-        self.raft.metrics().borrow_watched().last_quorum_acked.as_ref().map(|at| at.elapsed())
+        let token = self.leadership().token?;
+        let members = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
+        self.network.acks.since_quorum(token, members.get_joint_config())
     }
 }
 

@@ -8,6 +8,7 @@ use latitude_types::{Generation, NodeId, ReplicaId};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 
+use crate::heartbeat::Heartbeat;
 use crate::inspect;
 use crate::snapshot::Header;
 use crate::types::{Entry, LeaderId, LogId, Membership, Proposal, StoredMembership};
@@ -39,6 +40,15 @@ fn entries() -> Vec<Entry> {
 /// Decodes a seed, given in hex as in the encoding tests.
 fn bytes(hex: &str) -> Vec<u8> {
     hex::decode(hex).unwrap()
+}
+
+#[test]
+fn shared_heartbeats() {
+    fuzz(vec![bytes("01010704030201010103020109")], |body| {
+        let Ok(heartbeats) = wire::decode::<Vec<Heartbeat>>(body) else { return false };
+        assert_eq!(wire::decode::<Vec<Heartbeat>>(&wire::encode(&heartbeats)).unwrap(), heartbeats);
+        true
+    });
 }
 
 #[test]

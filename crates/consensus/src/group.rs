@@ -32,7 +32,7 @@ use crate::quiet::Activity;
 use crate::replication::acks::Acks;
 use crate::replication::known_logs::KnownLogs;
 use crate::replication::network::{Network, Transport};
-use crate::replication::spare::Spares;
+use crate::replication::pacing::Pacing;
 use crate::settings::Settings;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::{self, ReplicaStore};
@@ -158,6 +158,7 @@ impl Group {
             )
             .map_err(fail)?;
         log.check_complete(progress.borrow().index).map_err(fail)?;
+        let activity = Arc::new(Activity::new());
         let network = Network {
             transport: Arc::clone(transport),
             range,
@@ -166,7 +167,8 @@ impl Group {
             store: store.clone(),
             acks: Acks::default(),
             known_logs: KnownLogs::default(),
-            spares: Spares::default(),
+            pacing: Pacing::default(),
+            activity: Arc::clone(&activity),
         };
         // A replica that never voted never promised a lease, so a new range can elect a leader at once.
         let has_voted = log.has_voted().map_err(fail)?;
@@ -192,7 +194,7 @@ impl Group {
             receiver: Receiver::new(store),
             silent_until,
             network,
-            activity: Arc::new(Activity::new()),
+            activity,
             leads_since: Arc::default(),
             handed_over: Arc::default(),
             announced: watch::Sender::new(None),

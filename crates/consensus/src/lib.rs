@@ -24,7 +24,8 @@
 //! * A replication stream to an unreachable peer takes its first request before it reports an error. openraft
 //!   applies its backoff in the request stream, so a stream that failed earlier would be recreated in a busy
 //!   loop.
-//! * One task sends the heartbeats of all ranges and decides which of them tick: [`Registry::drive`].
+//! * One task sends the heartbeats of all ranges, in one message for each node, and decides which replicas tick:
+//!   [`Registry::drive`]. The reply to such a message never counts for a lease.
 //!
 //! This crate does not depend on gRPC, on the meaning of operations, or on clients.
 
@@ -36,6 +37,7 @@ mod election;
 #[cfg(test)]
 mod fuzz;
 mod group;
+mod heartbeat;
 pub mod inspect;
 mod log;
 mod members;

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Safety does not depend on this module. It delays heartbeats and campaigns, and refuses pre-votes. Leases, read
-//! indexes and closed timestamps count only acknowledged appends.
+//! indexes and closed timestamps count only the replies of replicas.
 //!
 //! Raft's lease expires while a range is quiet, so one partitioned replica could depose a healthy leader.
 //! Therefore a replica that wakes *trusts* its leader, as if a heartbeat had just arrived.
@@ -20,24 +20,26 @@ use std::time::Duration;
 
 use latitude_types::{NodeId, RangeId, ReplicaId};
 use openraft::async_runtime::WatchReceiver;
-use openraft::{LinearizerOption, RPCTypes};
+use openraft::{Instant as _, LinearizerOption, RPCTypes};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::group::Group;
+use crate::heartbeat::outbox::Outbox;
 use crate::replication::network::Class;
 use crate::wire::{self, Request, Response};
 
 /// The other live nodes, each with its start count, which identifies its incarnation.
 pub type LiveNodes = BTreeMap<NodeId, u32>;
 
-/// The live nodes and the awake ranges, shared by the replicas of a node. Lock order: `live`, a replica's
-/// state, `awake`.
+/// The live nodes, the awake ranges and the unsent heartbeats, shared by the replicas of a node. Lock order: `live`, a
+/// replica's state, `awake`.
 #[derive(Default)]
 pub(crate) struct Roster {
     /// Locked while a replica becomes quiet, so that it misses no change.
     live: Mutex<LiveNodes>,
     awake: Mutex<BTreeSet<RangeId>>,
+    pub(crate) outbox: Outbox,
 }
 
 impl Roster {
@@ -61,11 +63,11 @@ pub(crate) struct State {
     pub(crate) is_quiet: bool,
     /// The time of the last request or message.
     pub(crate) used: Instant,
-    /// The time of the last append that was accepted from a leader.
+    /// The time of the last append or shared heartbeat that was accepted from a leader.
     pub(crate) last_append: Option<Instant>,
     /// The end of the last quiet period.
     pub(crate) woke: Option<Instant>,
-    /// Equal to `woke`, until an append or an election restarts Raft's own timers.
+    /// Equal to `woke` or to the last shared heartbeat, until an append or an election restarts Raft's own timers.
     pub(crate) trusted: Option<Instant>,
     /// Whether openraft's ticker runs.
     pub(crate) ticks: bool,
@@ -95,6 +97,17 @@ impl Activity {
     pub(crate) fn record_append(&self) {
         let mut state = self.state();
         (state.last_append, state.trusted) = (Some(Instant::now()), None);
+    }
+
+    /// Records that a shared heartbeat was accepted. Raft does not see it, so the replica trusts its leader instead.
+    pub(crate) fn record_heartbeat(&self) {
+        let (now, mut state) = (Some(Instant::now()), self.state());
+        (state.last_append, state.trusted) = (now, now);
+    }
+
+    /// The node's unsent heartbeats. `None` until the replica is in a registry.
+    pub(crate) fn outbox(&self) -> Option<&Outbox> {
+        self.roster.get().map(|roster| &roster.outbox)
     }
 
     /// Whether quiescence explains a member's missing replies: its node is live, and the range is quiet or
@@ -139,25 +152,31 @@ impl Group {
         self.activity.state().trusted = None;
     }
 
-    /// Wakes the leader for a proposal. openraft rejects entries without a lease, so the first one waits for
-    /// a heartbeat round.
+    /// Wakes the leader for a proposal, and renews openraft's lease, without which it rejects entries.
+    ///
+    /// That takes a round trip after a quiet period. After shared heartbeats it takes no message, because the network
+    /// answers openraft's heartbeat from their replies.
     pub(crate) async fn wake_to_append(&self) {
         self.wake();
         let lease = self.settings().election_timeout_max;
-        let Some(woke) = self.activity.state().woke else { return };
-        let wait = lease.saturating_sub(woke.elapsed());
-        if wait.is_zero() || self.since_quorum().is_some_and(|age| age < lease / 2) {
+        let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
+        if acked.is_some_and(|at| at.elapsed() < lease / 2) {
             return;
         }
-        let option = LinearizerOption::new(Some(lease / 2), true).with_wait_timeout(wait);
+        let woke = self.activity.state().woke.map(|at| at.elapsed());
+        let ages = [woke, self.since_quorum()].into_iter().flatten();
+        let Some(age) = ages.min().filter(|age| *age < lease) else { return };
+        let option = LinearizerOption::new(Some(lease / 2), true).with_wait_timeout(lease - age);
         // If this fails, openraft rejects the entry and reports the reason.
         let _ = Box::pin(self.raft.get_read_linearizer(option)).await;
     }
 
-    /// Whether the replica rejects pre-votes, because it has just woken and its leader has had no time to
-    /// send a heartbeat.
+    /// Whether the replica rejects pre-votes although Raft's lease may have expired: it has just woken, it receives
+    /// shared heartbeats, or it is the leader and a quorum accepts them.
     pub(crate) fn trusts_leader(&self) -> bool {
-        is_within(self.activity.state().trusted, self.settings().election_timeout_max)
+        let lease = self.settings().election_timeout_max;
+        is_within(self.activity.state().trusted, lease)
+            || self.since_quorum().is_some_and(|age| age < lease)
     }
 
     /// Makes this leader quiet, unless it has work left or was used after `used`. The future collects the

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::apply::split;
 use crate::group::Group;
+use crate::heartbeat::ALL_RANGES;
 use crate::quiet::{LiveNodes, Roster};
 use crate::snapshot::creation::Creation;
 
@@ -76,6 +77,10 @@ impl Registry {
         self.groups.read().get(&range).cloned()
     }
 
+    pub(crate) fn roster(&self) -> &Arc<Roster> {
+        &self.roster
+    }
+
     /// Every replica, by range.
     pub fn all(&self) -> Vec<Group> {
         self.groups.read().values().map(|group| Group::clone(group)).collect()
@@ -137,6 +142,7 @@ impl Registry {
         let failed = |error: std::io::Error| DispatchError::Failed(error.to_string());
         let reply = match group {
             Some(group) => group.handle(sender, body).map_err(failed)?.boxed(),
+            None if range == ALL_RANGES => std::future::ready(self.on_heartbeats(body)).boxed(),
             None if split::is_first_vote_request(generation, body) => {
                 let (registry, body) = (self.clone(), body.to_vec());
                 async move {
@@ -179,6 +185,7 @@ mod tests {
     use latitude_types::{KeySpan, KeyspaceId, ReplicaId};
     use openraft::entry::RaftEntry;
     use openraft::raft::AppendEntriesRequest;
+    use openraft::storage::RaftLogStorage;
 
     use super::*;
     use crate::group::{Birth, GroupContext};
@@ -186,7 +193,7 @@ mod tests {
     use crate::replication::network::{Class, Transport, TransportError};
     use crate::settings::Settings;
     use crate::snapshot::{NoFailpoints, SnapshotSettings, Snapshots};
-    use crate::types::{Entry, LeaderId, LogId, Vote};
+    use crate::types::{Entry, LeaderId, LeaderToken, LogId, Vote};
     use crate::wire::{self, AppendReply, Request, Response};
 
     const RANGE: RangeId = RangeId(7);
@@ -243,6 +250,38 @@ mod tests {
             entries: vec![Entry::new_blank(LogId { leader_id, index })],
             leader_commit: None,
         }))
+    }
+
+    /// Whether the replica accepts a shared heartbeat of node 2 in this term.
+    async fn accepts(registry: &Registry, generation: u32, term: u64) -> bool {
+        let vote = wire::Vote::from(LeaderToken { term, replica: replica(2) });
+        let body = wire::encode(&vec![(RANGE, Generation(generation), vote, None::<wire::LogId>)]);
+        let reply = registry.dispatch(NodeId(2), ALL_RANGES, Generation(0), &body).unwrap();
+        wire::decode::<Vec<bool>>(&reply.await.unwrap()).unwrap() == [true]
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_running_replica_that_follows_a_leader_accepts_its_shared_heartbeat() {
+        let (registry, group) = (Registry::default(), follower().await);
+        assert!(!accepts(&registry, 1, 1).await, "no replica");
+        registry.insert(group.clone());
+        assert!(!accepts(&registry, 1, 1).await, "it knows no leader");
+        registry.dispatch(NodeId(2), RANGE, Generation(1), &append(1)).unwrap().await.unwrap();
+        assert!(accepts(&registry, 1, 1).await);
+        assert!(!accepts(&registry, 2, 1).await, "another generation");
+        assert!(!accepts(&registry, 1, 2).await, "another term");
+        group.stop().await;
+        assert!(!accepts(&registry, 1, 1).await, "it has stopped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_rejects_its_former_leader_before_its_new_vote_is_durable() {
+        let (registry, group) = (Registry::default(), follower().await);
+        registry.insert(group.clone());
+        registry.dispatch(NodeId(2), RANGE, Generation(1), &append(1)).unwrap().await.unwrap();
+        let (mut log, vote) = (group.log.clone(), Vote::new(2, replica(3)));
+        assert!(log.save_vote(&vote).now_or_never().is_none(), "it waits for the sync");
+        assert!(!accepts(&registry, 1, 1).await);
     }
 
     /// Sends more messages than tokio's task budget allows in one poll. Each extends the log by one entry, so

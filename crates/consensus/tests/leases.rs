@@ -22,6 +22,7 @@ fn age_max(cluster: &Cluster) -> Duration {
 /// A cluster with leases whose leader is node 1. All nodes have the value.
 async fn with_leases() -> (Cluster, LeaderToken) {
     let (mut cluster, token) = Cluster::led().await;
+    cluster.net.promise_lease(1);
     cluster.silence = Some(cluster.settings.election_timeout_max * 11 / 10);
     let first = cluster.put(1, token, "k", "1").await.expect("all are up");
     cluster.applied_everywhere(first.at.index).await;
@@ -238,7 +239,6 @@ async fn a_lease_needs_no_message_and_ends_with_the_acknowledgements() {
 async fn pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election() {
     for log_is_shorter in [false, true] {
         let (cluster, token) = with_leases().await;
-        cluster.net.promise_lease(1);
         cluster.net.promise_lease(2);
         cluster.net.cut(1, 3);
         cluster.net.cut(3, 1);

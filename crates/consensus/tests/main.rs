@@ -4,6 +4,7 @@ mod audits;
 mod cluster;
 mod common;
 mod durability;
+mod heartbeats;
 mod leases;
 mod members;
 mod snapshots;

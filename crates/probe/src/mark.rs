@@ -40,7 +40,7 @@ marks! {
     BatchApplied = "batch-applied",
     /// A leader merges two appends for a follower that its quorum does not need.
     AppendsGathered = "appends-gathered",
-    /// A leader sends a follower an older commit index, so that it applies larger batches.
+    /// A leader sends no commit notice, because a shared heartbeat carries the commit index.
     CommitHeldBack = "commit-held-back",
     /// A former leader's uncommitted entries are truncated.
     LogTruncated = "log-truncated",

@@ -25,6 +25,7 @@ pub(super) struct Patch {
 
 const CONTROLLER: &str = "crates/placement/src/controller.rs";
 const PLACEMENT: &str = "-p latitude-placement --lib";
+const CONSENSUS: &str = "-p latitude-consensus --test consensus";
 
 /// Each name begins with its pitfall in `docs/internals/pitfalls.md`.
 pub(super) const ALL: &[Patch] = &[
@@ -41,7 +42,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/consensus/src/election/failover.rs",
         right: "if !self.promises_lease()",
         wrong: "if true",
-        program: "-p latitude-consensus --test consensus",
+        program: CONSENSUS,
         test: "pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election",
     },
     Patch {
@@ -140,6 +141,78 @@ pub(super) const ALL: &[Patch] = &[
         wrong: "Batch::new().put(Column::Node,",
         program: "-p latitude-sim --test sim",
         test: "m28_m35_m38_a_split_survives_a_power_cut_at_every_stage",
+    },
+    Patch {
+        name: "h1-vote-ignored",
+        file: "crates/consensus/src/heartbeat.rs",
+        right: "self.log.vote_and_last().0 == Some(vote)",
+        wrong: "self.log.vote_and_last().0.is_some()",
+        program: CONSENSUS,
+        test: "a_deposed_leader_is_not_confirmed_by_a_voter_that_has_voted_again",
+    },
+    Patch {
+        name: "h2-vote-set-late",
+        file: "crates/consensus/src/log.rs",
+        right: "self.state().vote = Some(*vote);",
+        wrong: "self.shared.committer.durable().await?; self.state().vote = Some(*vote);",
+        program: "-p latitude-consensus --lib",
+        test: "a_replica_rejects_its_former_leader_before_its_new_vote_is_durable",
+    },
+    Patch {
+        name: "h3-own-vote-ignored",
+        file: "crates/consensus/src/replication/read_index.rs",
+        right: "let (vote, last) = (vote?, last?);",
+        wrong: "let (vote, last) = (crate::types::Vote { leader_id: vote.and(last)?.leader_id, committed: true }, last?);",
+        program: CONSENSUS,
+        test: "a_leader_that_has_voted_for_another_is_not_confirmed_by_its_last_follower",
+    },
+    Patch {
+        name: "h4-earlier-heartbeat-counted",
+        file: "crates/consensus/src/replication/acks.rs",
+        right: "acked.last.is_some_and(|sent| sent.ticket > ticket)",
+        wrong: "acked.last.is_some_and(|sent| sent.ticket.0 + 2 > ticket.0)",
+        program: CONSENSUS,
+        test: "a_read_is_not_confirmed_by_a_heartbeat_that_left_before_it_arrived",
+    },
+    Patch {
+        name: "h5-unapplied-log-ignored",
+        file: "crates/consensus/src/replication/read_index.rs",
+        right: "self.progress.borrow().index == last.index",
+        wrong: "true",
+        program: CONSENSUS,
+        test: "a_read_needs_a_quorum_of_a_configuration_that_is_not_applied_yet",
+    },
+    Patch {
+        name: "h6-stamped-entry-ignored",
+        file: "crates/node/src/replica/handle.rs",
+        right: "self.proposer.is_idle()",
+        wrong: "(self.proposer.is_idle() || true)",
+        program: "-p latitude-sim --test sim",
+        test: "h6_a_strict_read_waits_for_an_entry_that_is_not_in_the_log_yet",
+    },
+    Patch {
+        name: "h7-heartbeat-extends-lease",
+        file: "crates/consensus/src/group/read.rs",
+        right: "acks.hold_lease(",
+        wrong: "acks.are_fresh(",
+        program: CONSENSUS,
+        test: "shared_heartbeats_never_count_for_a_lease",
+    },
+    Patch {
+        name: "h8-own-log-committed",
+        file: "crates/consensus/src/heartbeat.rs",
+        right: "prev_log_id: commit,",
+        wrong: "prev_log_id: self.log.vote_and_last().1,",
+        program: CONSENSUS,
+        test: "a_commit_index_does_not_commit_an_entry_of_a_former_leader",
+    },
+    Patch {
+        name: "h9-pre-vote-granted",
+        file: "crates/consensus/src/quiet.rs",
+        right: "(state.last_append, state.trusted) = (now, now);",
+        wrong: "state.last_append = now;",
+        program: CONSENSUS,
+        test: "a_follower_that_misses_heartbeats_cannot_depose_the_leader",
     },
 ];
 

@@ -2,7 +2,7 @@
 //!
 //! A voter with a shorter log must not campaign. It cannot win. It can also defeat the voter that could,
 //! because within a term the vote for the higher node id prevails. Logs differ under load: the
-//! [spare](crate::replication::spare) follower lacks the entries that the leader had batched for it. So the
+//! [spare](crate::replication::pacing) follower lacks the entries that the leader had batched for it. So the
 //! voters of a range with recent writes first compare their logs, with a pre-vote.
 //!
 //! An early election uses the messages of a leader transfer, which make voters ignore their lease. The lost

@@ -71,10 +71,14 @@ impl Group {
         })
     }
 
-    /// Sends entries to all followers without batching for a while. Call it when a request waits for
-    /// followers outside the quorum.
+    /// Sends entries and commit indexes to all followers without batching for a while. Call it when a request waits for
+    /// followers to store or apply entries.
     pub fn pause_batching(&self) {
-        self.network.spares.hurry();
+        if self.network.pacing.hurry()
+            && let Some(outbox) = self.activity.outbox()
+        {
+            outbox.hurry(self.range());
+        }
     }
 }
 

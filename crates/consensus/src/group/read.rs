@@ -58,7 +58,7 @@ impl Group {
             return Err(ReadError::NotLeader(self.leadership().leader));
         };
         // Check the lease after reading the index: if it is valid now, it was valid then.
-        let held = self.network.acks.are_fresh(token, &leader_state.configs, age_max);
+        let held = self.network.acks.hold_lease(token, &leader_state.configs, age_max);
         Ok(held.then_some(leader_state.index))
     }
 

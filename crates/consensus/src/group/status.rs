@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use latitude_types::{NodeId, ReplicaId};
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft::{Instant, ServerState};
 use parking_lot::MutexGuard;
 use tokio::time::Instant as TokioInstant;
 
@@ -111,7 +111,7 @@ impl Group {
         let mut caught_up = BTreeSet::new();
         for (replica, matched) in metrics.replication.iter().flatten() {
             let has_all = |index| {
-                index == last_index || self.network.spares.lacks_only_gathered(*replica, index)
+                index == last_index || self.network.pacing.lacks_only_gathered(*replica, index)
             };
             if matched.as_ref().is_some_and(|id| has_all(id.index)) {
                 caught_up.insert(*replica);
@@ -121,8 +121,9 @@ impl Group {
         // A replica that has not replied to this leader yet counts as unresponsive only after the timeout.
         let leads_long = self.leads_since().is_some_and(|(_, since)| since.elapsed() > timeout);
         let mut silent = BTreeSet::new();
-        for (replica, acked) in metrics.heartbeat.iter().flatten() {
-            let has_replied = acked.as_ref().map_or(!leads_long, |at| at.elapsed() <= timeout);
+        for (replica, _) in metrics.replication.iter().flatten() {
+            let acked = leadership.token.and_then(|token| self.network.acks.last(token, *replica));
+            let has_replied = acked.map_or(!leads_long, |at| at.elapsed() <= timeout);
             if *replica != self.replica
                 && !has_replied
                 && !self.activity.explains_missing_reply(*replica, timeout)

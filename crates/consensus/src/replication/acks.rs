@@ -11,8 +11,9 @@
 //! previous one, so it would count as acknowledged even if it is lost. Every check of the leadership
 //! therefore uses the replies as the network delivers them, each with the send time and the ticket of its own
 //! request.
+//!
+//! A [shared heartbeat](crate::heartbeat) confirms the leader too, but the voter promises nothing with its reply.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::quiet::is_within;
 use crate::types::LeaderToken;
 
 /// A sequence number that orders the messages that this replica sends and the reads that it starts.
@@ -49,8 +51,50 @@ pub(crate) struct Acks {
 #[derive(Default)]
 struct Latest {
     leadership: Option<LeaderToken>,
-    /// The last acknowledged message to each replica.
-    sent: BTreeMap<ReplicaId, Sent>,
+    replicas: BTreeMap<ReplicaId, Acked>,
+}
+
+/// The messages that one replica has acknowledged.
+#[derive(Clone, Copy, Default)]
+struct Acked {
+    /// The last message of any kind.
+    last: Option<Sent>,
+    /// When the last append was sent.
+    append: Option<Instant>,
+    /// When the last shared heartbeat was sent. `None` after a rejection.
+    shared: Option<Instant>,
+    /// When the first append was sent since the last acknowledgement of one.
+    awaited: Option<Instant>,
+}
+
+impl Acked {
+    fn advance(&mut self, sent: Sent) {
+        if self.last.is_none_or(|last| last.ticket < sent.ticket) {
+            self.last = Some(sent);
+        }
+    }
+}
+
+impl Latest {
+    fn get(&self, leadership: LeaderToken, replica: ReplicaId) -> Acked {
+        let acked = self.replicas.get(&replica).filter(|_| self.leadership == Some(leadership));
+        acked.copied().unwrap_or_default()
+    }
+
+    /// Changes the state of a replica, unless a later leadership has begun.
+    fn update(
+        &mut self,
+        leadership: LeaderToken,
+        replica: ReplicaId,
+        change: impl FnOnce(&mut Acked),
+    ) {
+        if self.leadership < Some(leadership) {
+            *self = Self { leadership: Some(leadership), replicas: BTreeMap::new() };
+        }
+        if self.leadership == Some(leadership) {
+            change(self.replicas.entry(replica).or_default());
+        }
+    }
 }
 
 impl Default for Acks {
@@ -70,90 +114,175 @@ impl Acks {
         Sent { at: Instant::now(), ticket: self.ticket() }
     }
 
-    /// Records that `replica` replied to a message of this leadership without reporting a higher vote.
+    /// Like [`Self::sending`], for an append to `replica`.
+    pub(crate) fn sending_append(&self, leadership: LeaderToken, replica: ReplicaId) -> Sent {
+        let sent = self.sending();
+        self.lock().update(leadership, replica, |acked| {
+            acked.awaited.get_or_insert(sent.at);
+        });
+        sent
+    }
+
+    /// Records that `replica` replied to an append of this leadership without reporting a higher vote.
     pub(crate) fn record(&self, leadership: LeaderToken, replica: ReplicaId, sent: Sent) {
-        let mut latest = self.lock();
-        if latest.leadership < Some(leadership) {
-            *latest = Latest { leadership: Some(leadership), sent: BTreeMap::new() };
-        }
-        if latest.leadership == Some(leadership) {
-            let last = latest.sent.entry(replica).or_insert(sent);
-            if last.ticket < sent.ticket {
-                *last = sent;
+        self.change(leadership, replica, |acked| {
+            (acked.append, acked.awaited) = (acked.append.max(Some(sent.at)), None);
+            acked.advance(sent);
+        });
+    }
+
+    /// Records that `replica` accepted a shared heartbeat.
+    ///
+    /// A replica whose disk hangs accepts them too. So the reply counts as a rejection if an append had been waiting for
+    /// longer than `patience`.
+    pub(crate) fn record_shared(
+        &self,
+        leadership: LeaderToken,
+        replica: ReplicaId,
+        sent: Sent,
+        patience: Duration,
+    ) {
+        self.change(leadership, replica, |acked| {
+            if acked.awaited.is_some_and(|since| since + patience < sent.at) {
+                acked.shared = None;
+            } else {
+                acked.shared = acked.shared.max(Some(sent.at));
+                acked.advance(sent);
             }
-        }
-        drop(latest);
+        });
+    }
+
+    /// Records that a shared heartbeat to `replica` was rejected or has failed.
+    pub(crate) fn record_rejection(&self, leadership: LeaderToken, replica: ReplicaId) {
+        self.change(leadership, replica, |acked| acked.shared = None);
+    }
+
+    fn change(&self, leadership: LeaderToken, replica: ReplicaId, change: impl FnOnce(&mut Acked)) {
+        self.lock().update(leadership, replica, change);
         self.recorded.send_replace(());
     }
 
-    /// Whether a quorum of every one of `configs` has acknowledged a message of this leadership sent less
-    /// than `age_max` ago. The leader counts itself.
+    /// When the last shared heartbeat to `replica` was sent. `None` unless the replica accepted it.
+    pub(crate) fn last_shared(
+        &self,
+        leadership: LeaderToken,
+        replica: ReplicaId,
+    ) -> Option<Instant> {
+        self.lock().get(leadership, replica).shared
+    }
+
+    /// When the last message was sent that `replica` has acknowledged.
+    pub(crate) fn last(&self, leadership: LeaderToken, replica: ReplicaId) -> Option<Instant> {
+        self.lock().get(leadership, replica).last.map(|sent| sent.at)
+    }
+
+    /// Whether a quorum of every one of `configs` has acknowledged an append of this leadership sent less than
+    /// `age_max` ago, and so has promised its lease. The leader counts itself.
+    pub(crate) fn hold_lease(
+        &self,
+        leadership: LeaderToken,
+        configs: &[BTreeSet<ReplicaId>],
+        age_max: Duration,
+    ) -> bool {
+        self.has_quorum(leadership, configs, |acked| is_within(acked.append, age_max))
+    }
+
+    /// Like [`Self::hold_lease`], for messages of any kind.
     pub(crate) fn are_fresh(
         &self,
         leadership: LeaderToken,
         configs: &[BTreeSet<ReplicaId>],
         age_max: Duration,
     ) -> bool {
-        let now = Instant::now();
-        self.has_quorum(leadership, configs, |sent| now < sent.at + age_max)
+        self.has_quorum(leadership, configs, |acked| {
+            is_within(acked.last.map(|sent| sent.at), age_max)
+        })
     }
 
-    /// Resolves once a quorum of every one of `configs` has acknowledged a message of this leadership that
-    /// was sent after `ticket`.
+    /// The age of the last message that a quorum of every one of `configs` has acknowledged.
+    pub(crate) fn since_quorum(
+        &self,
+        leadership: LeaderToken,
+        configs: &[BTreeSet<ReplicaId>],
+    ) -> Option<Duration> {
+        let (now, latest) = (Instant::now(), self.lock());
+        let of_quorum = |voters: &BTreeSet<ReplicaId>| {
+            let last = |voter: &ReplicaId| match *voter == leadership.replica {
+                true => Some(now),
+                false => latest.get(leadership, *voter).last.map(|sent| sent.at),
+            };
+            let mut times: Vec<_> = voters.iter().map(last).collect();
+            times.sort_unstable();
+            times.into_iter().nth_back(voters.len() / 2).flatten()
+        };
+        configs.iter().map(of_quorum).min().flatten().map(|at| now - at)
+    }
+
+    /// Whether the voters that accept shared heartbeats are a quorum of every one of `configs`.
+    pub(crate) fn quorum_shares(
+        &self,
+        leadership: LeaderToken,
+        configs: &[BTreeSet<ReplicaId>],
+    ) -> bool {
+        self.has_quorum(leadership, configs, |acked| acked.shared.is_some())
+    }
+
+    /// Whether a quorum of every one of `configs` has acknowledged a message of this leadership that was sent after
+    /// `ticket`.
+    pub(crate) fn confirm(
+        &self,
+        leadership: LeaderToken,
+        configs: &[BTreeSet<ReplicaId>],
+        ticket: Ticket,
+    ) -> bool {
+        self.has_quorum(leadership, configs, |acked| {
+            acked.last.is_some_and(|sent| sent.ticket > ticket)
+        })
+    }
+
+    /// Calls `find` at once and after each reply, until it returns a value.
+    pub(crate) async fn wait_for<T>(&self, find: impl Fn() -> Option<T>) -> T {
+        let mut recorded = self.recorded.subscribe();
+        loop {
+            if let Some(found) = find() {
+                return found;
+            }
+            // This cannot fail, because `self` holds the sender.
+            let _ = recorded.changed().await;
+        }
+    }
+
+    /// Resolves once the acknowledgements [confirm](Self::confirm) the leader.
     pub(crate) async fn confirmed(
         &self,
         leadership: LeaderToken,
         configs: &[BTreeSet<ReplicaId>],
         ticket: Ticket,
     ) {
-        let mut recorded = self.recorded.subscribe();
-        while !self.has_quorum(leadership, configs, |sent| sent.ticket > ticket) {
-            // This cannot fail, because `self` holds the sender.
-            let _ = recorded.changed().await;
-        }
+        self.wait_for(|| self.confirm(leadership, configs, ticket).then_some(())).await;
     }
 
     /// The replicas that have acknowledged a message of this leadership that was sent after `ticket`.
     pub(crate) fn acked_after(&self, leadership: LeaderToken, ticket: Ticket) -> Vec<ReplicaId> {
         let latest = self.lock();
-        let of_this = latest.sent.iter().filter(|_| latest.leadership == Some(leadership));
-        of_this.filter(|(_, sent)| sent.ticket > ticket).map(|(replica, _)| *replica).collect()
-    }
-
-    /// The smallest set of other voters that forms a quorum with the leader, chosen from those that
-    /// acknowledged a message sent less than `age_max` ago. `None`: there are too few, or the voters are
-    /// changing.
-    pub(crate) fn prompt_quorum(
-        &self,
-        leadership: LeaderToken,
-        configs: &[BTreeSet<ReplicaId>],
-        age_max: Duration,
-    ) -> Option<BTreeSet<ReplicaId>> {
-        let [voters] = configs else { return None };
-        let needed = voters.len() / 2 + 1 - usize::from(voters.contains(&leadership.replica));
-        let (now, latest) = (Instant::now(), self.lock());
-        let of_this = latest.sent.iter().filter(|_| latest.leadership == Some(leadership));
-        let mut prompt: Vec<_> = of_this
-            .filter(|(voter, sent)| voters.contains(voter) && now < sent.at + age_max)
-            .collect();
-        prompt.sort_by_key(|(_, sent)| Reverse(sent.ticket));
-        Some(prompt.get(..needed)?.iter().map(|(voter, _)| **voter).collect())
+        let is_after = |replica: &ReplicaId| {
+            latest.get(leadership, *replica).last.is_some_and(|sent| sent.ticket > ticket)
+        };
+        latest.replicas.keys().copied().filter(is_after).collect()
     }
 
     fn has_quorum(
         &self,
         leadership: LeaderToken,
         configs: &[BTreeSet<ReplicaId>],
-        counts: impl Fn(&Sent) -> bool,
+        counts: impl Fn(&Acked) -> bool,
     ) -> bool {
         let latest = self.lock();
         let acknowledged = |voter: &&ReplicaId| {
-            **voter == leadership.replica
-                || latest.leadership == Some(leadership)
-                    && latest.sent.get(voter).is_some_and(&counts)
+            **voter == leadership.replica || counts(&latest.get(leadership, **voter))
         };
         if InjectedBug::LearnerCounted.is_on() {
-            let all: BTreeSet<_> = latest.sent.keys().chain([&leadership.replica]).collect();
+            let all: BTreeSet<_> = latest.replicas.keys().chain([&leadership.replica]).collect();
             let count = all.iter().filter(|replica| acknowledged(replica)).count();
             return configs.iter().all(|voters| count > voters.len() / 2);
         }
@@ -192,14 +321,14 @@ mod tests {
     async fn a_quorum_counts_from_when_its_messages_were_sent() {
         let acks = Acks::default();
         let sent = acks.sending();
-        assert!(!acks.are_fresh(leadership(1), &[voters(1..=3)], AGE), "only itself");
+        assert!(!acks.hold_lease(leadership(1), &[voters(1..=3)], AGE), "only itself");
         tokio::time::advance(AGE / 2).await;
         acks.record(leadership(1), replica(2), sent);
-        assert!(acks.are_fresh(leadership(1), &[voters(1..=3)], AGE));
-        assert!(!acks.are_fresh(leadership(1), &[voters(1..=5)], AGE), "two of five");
+        assert!(acks.hold_lease(leadership(1), &[voters(1..=3)], AGE));
+        assert!(!acks.hold_lease(leadership(1), &[voters(1..=5)], AGE), "two of five");
         tokio::time::advance(AGE / 2).await;
         assert!(
-            !acks.are_fresh(leadership(1), &[voters(1..=3)], AGE),
+            !acks.hold_lease(leadership(1), &[voters(1..=3)], AGE),
             "the age counts from the send time"
         );
     }
@@ -211,18 +340,18 @@ mod tests {
         tokio::time::advance(AGE).await;
         acks.record(leadership(1), replica(2), acks.sending());
         acks.record(leadership(1), replica(2), early);
-        assert!(acks.are_fresh(leadership(1), &[voters(1..=3)], AGE));
+        assert!(acks.hold_lease(leadership(1), &[voters(1..=3)], AGE));
     }
 
     #[tokio::test(start_paused = true)]
     async fn acknowledgements_count_only_for_their_own_leadership() {
         let acks = Acks::default();
         acks.record(leadership(1), replica(2), acks.sending());
-        assert!(!acks.are_fresh(leadership(2), &[voters(1..=3)], AGE));
+        assert!(!acks.hold_lease(leadership(2), &[voters(1..=3)], AGE));
         acks.record(leadership(2), replica(3), acks.sending());
         acks.record(leadership(1), replica(2), acks.sending());
-        assert!(acks.are_fresh(leadership(2), &[voters(1..=3)], AGE));
-        assert!(!acks.are_fresh(leadership(1), &[voters(1..=3)], AGE));
+        assert!(acks.hold_lease(leadership(2), &[voters(1..=3)], AGE));
+        assert!(!acks.hold_lease(leadership(1), &[voters(1..=3)], AGE));
     }
 
     #[tokio::test(start_paused = true)]
@@ -230,9 +359,9 @@ mod tests {
         let acks = Acks::default();
         acks.record(leadership(1), replica(2), acks.sending());
         let after = [1, 4, 5].map(replica).into();
-        assert!(!acks.are_fresh(leadership(1), &[voters(1..=3), after], AGE));
+        assert!(!acks.hold_lease(leadership(1), &[voters(1..=3), after], AGE));
         let after = [1, 2, 5].map(replica).into();
-        assert!(acks.are_fresh(leadership(1), &[voters(1..=3), after], AGE));
+        assert!(acks.hold_lease(leadership(1), &[voters(1..=3), after], AGE));
     }
 
     /// Time is paused here: a message that was sent before the read began is still distinguished from a later one.
@@ -256,6 +385,21 @@ mod tests {
         acks.record(leadership(1), replica(3), acks.sending());
         assert!(futures::poll!(&mut confirmed).is_ready());
         assert_eq!(acks.acked_after(leadership(1), ticket), [replica(3), replica(4)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_age_of_a_quorum_is_that_of_its_oldest_member_in_any_configuration() {
+        let acks = Acks::default();
+        let since = |configs: &[_]| acks.since_quorum(leadership(1), configs);
+        assert_eq!(since(&[voters(1..=1)]), Some(Duration::ZERO));
+        assert_eq!(since(&[voters(1..=3)]), None);
+        for voter in [2, 3] {
+            acks.record_shared(leadership(1), replica(voter), acks.sending(), AGE);
+            tokio::time::advance(AGE).await;
+        }
+        assert_eq!(since(&[voters(1..=3)]), Some(AGE));
+        assert_eq!(since(&[voters(1..=3), voters(1..=4)]), Some(2 * AGE));
+        assert_eq!(since(&[voters(1..=3), voters(3..=5)]), None);
     }
 
     #[tokio::test(start_paused = true)]

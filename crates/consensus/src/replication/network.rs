@@ -22,17 +22,18 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
+use crate::heartbeat::outbox::Due;
+use crate::quiet::{Activity, is_within};
 use crate::replication::acks::Acks;
 use crate::replication::known_logs::KnownLogs;
-use crate::replication::notices::Notices;
-use crate::replication::spare::{Spare, Spares};
+use crate::replication::pacing::{Pacer, Pacing};
 use crate::replication::thin::{DeltaSource, Thinning};
 use crate::settings::Settings;
 use crate::snapshot::install::ReplicaStore;
 use crate::snapshot::{SnapshotData, send};
-use crate::types::{LogId, TypeConfig, Vote};
+use crate::types::{LeaderToken, LogId, TypeConfig, Vote};
 use crate::wire::{self, Request, Response};
 
 /// The maximum number of requests in flight on one replication stream.
@@ -98,13 +99,42 @@ pub(crate) struct Network {
     /// The known ends of the voters' logs.
     pub(crate) known_logs: KnownLogs,
     /// The followers whose appends are batched.
-    pub(crate) spares: Spares,
+    pub(crate) pacing: Pacing,
+    pub(crate) activity: Arc<Activity>,
 }
 
 impl Network {
     /// Returns the connection of this class to another replica.
     pub(crate) fn peer(&self, target: ReplicaId, class: Class) -> Peer {
         Peer { network: self.clone(), target, class, thinning: Thinning::default() }
+    }
+
+    /// Whether shared heartbeats replace Raft's own for this follower. They never do for a leader that serves lease
+    /// reads.
+    pub(crate) fn shares_heartbeats(&self, leadership: LeaderToken, follower: ReplicaId) -> bool {
+        let accepted = self.acks.last_shared(leadership, follower);
+        is_within(accepted, 2 * self.settings.heartbeat_interval)
+            && !self.transport.promises_lease()
+    }
+
+    /// Passes the commit index of an append to the shared heartbeats, if the follower accepts those.
+    fn shares_commit(
+        &self,
+        follower: ReplicaId,
+        append: &AppendEntriesRequest<TypeConfig>,
+    ) -> bool {
+        let leadership = LeaderToken::of(append.vote.leader_id);
+        // Other nodes wait for changes of the directory, which are rare.
+        let is_shared =
+            self.range != RangeId::META && self.acks.last_shared(leadership, follower).is_some();
+        let Some(outbox) = self.activity.outbox().filter(|_| is_shared) else { return false };
+        outbox.send_commit(Due {
+            range: self.range,
+            follower,
+            leadership,
+            commit: append.leader_commit,
+        });
+        true
     }
 }
 
@@ -151,8 +181,9 @@ impl Peer {
         timeout: Duration,
     ) -> impl Future<Output = Result<Response, RPCError<TypeConfig>>> + Send + use<> {
         let Network { transport, range, from, acks, .. } = &self.network;
-        let sent = acks.sending();
-        let leads = request.leadership().map(|leadership| (acks.clone(), leadership));
+        let leads = request.leadership().map(|leadership| {
+            (acks.clone(), leadership, acks.sending_append(leadership, self.target))
+        });
         let body = Bytes::from(wire::encode(request));
         let timeout = timeout + transmit_time(body.len());
         let reply = transport.call(self.target, *range, class, body);
@@ -161,7 +192,7 @@ impl Peer {
             match tokio::time::timeout(timeout, reply).await {
                 Ok(Ok(body)) => {
                     let response = wire::decode::<Response>(&body);
-                    if let (Some((acks, leadership)), Ok(true)) =
+                    if let (Some((acks, leadership, sent)), Ok(true)) =
                         (leads, response.as_ref().map(Response::acknowledges))
                     {
                         acks.record(leadership, target, sent);
@@ -231,11 +262,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let pipeline = Pipeline {
-            spare: Spare::new(&self.network.spares, self.target),
+            pacer: Pacer::new(&self.network.pacing, self.target),
             peer: self,
             input,
             in_flight: VecDeque::new(),
-            notices: Notices::new(),
             ended: false,
         };
         let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {
@@ -333,8 +363,7 @@ struct Pipeline<'s, S> {
     peer: &'s mut Peer,
     input: S,
     in_flight: VecDeque<InFlight>,
-    notices: Notices<AppendEntriesRequest<TypeConfig>>,
-    spare: Spare,
+    pacer: Pacer,
     ended: bool,
 }
 
@@ -347,44 +376,38 @@ where
     async fn next_reply(&mut self) -> Option<Reply> {
         loop {
             let takes_more = !self.ended && self.in_flight.len() < PIPELINE_MAX;
-            let due = self.notices.due();
             tokio::select! {
                 biased;
                 request = self.input.next(), if takes_more => match request {
-                    Some(request) => {
-                        let now = self.spare.offer(request, Instant::now());
-                        now.into_iter().flatten().for_each(|request| self.offer(request));
+                    Some(request) => self.offer(request),
+                    None => {
+                        self.ended = true;
+                        self.pacer.finish().into_iter().for_each(|request| self.send(request));
                     }
-                    None => self.ended = true,
                 },
                 reply = async { (&mut self.in_flight[0].reply).await }, if !self.in_flight.is_empty() => {
                     if reply.is_some() {
-                        self.spare.replied(&self.in_flight[0].request);
+                        self.pacer.replied(&self.in_flight[0].request);
                         self.in_flight.pop_front();
                         return reply;
                     }
                     self.resend_in_full();
                 }
-                () = async { sleep_until(due.unwrap_or_else(Instant::now)).await }, if due.is_some() => {
-                    if let Some(notice) = self.notices.release() {
-                        self.send(notice);
-                    }
-                }
-                Some(gathered) = self.spare.due(), if self.spare.is_gathering() => self.offer(gathered),
+                Some(gathered) = self.pacer.due(), if self.pacer.is_gathering() => self.send(gathered),
                 else => return None,
             }
         }
     }
 
-    /// Sends a request, unless it is a commit notice that may be delayed. openraft matches replies by log id,
-    /// so it does not wait for the reply to a dropped notice.
+    /// Sends a request, unless the pacer holds it back.
     fn offer(&mut self, request: AppendEntriesRequest<TypeConfig>) {
-        if !request.entries.is_empty() {
-            self.notices.entries(Instant::now());
-            self.send(request);
-        } else if let Some(notice) = self.notices.notice(request, Instant::now()) {
-            self.send(notice);
+        let Peer { network, target, class, .. } = &*self.peer;
+        if *class == Class::Heartbeat {
+            return self.send(request);
         }
+        let share = |append: &_| network.shares_commit(*target, append);
+        let now = self.pacer.offer(request, Instant::now(), share);
+        now.into_iter().flatten().for_each(|request| self.send(request));
     }
 
     /// Resends all requests in flight in full. The follower has rejected the oldest, so the later ones did
@@ -413,7 +436,10 @@ where
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let (target, known_logs) = (self.peer.target, self.peer.network.known_logs.clone());
-        if known_logs.hold(target, request) {
+        // openraft needs replies to its own heartbeats in order to accept entries. Reads do not rely on these.
+        let is_replaced = self.peer.class == Class::Heartbeat
+            && self.peer.network.shares_heartbeats(LeaderToken::of(request.vote.leader_id), target);
+        if is_replaced || known_logs.hold(target, request) {
             return async move { Some(Ok((Ok(last), Completeness::Whole))) }.boxed();
         }
         let timeout = self.peer.network.settings.append_timeout();
@@ -503,8 +529,9 @@ mod tests {
         };
         let (range, from) = (RangeId(7), replica(1));
         let (acks, known_logs) = (Acks::default(), KnownLogs::default());
-        let spares = Spares::default();
-        let network = Network { transport, range, from, settings, store, acks, known_logs, spares };
+        let (pacing, activity) = (Pacing::default(), Arc::new(Activity::new()));
+        let network =
+            Network { transport, range, from, settings, store, acks, known_logs, pacing, activity };
         network.peer(replica(2), Class::Raft)
     }
 
@@ -533,55 +560,6 @@ mod tests {
         assert!(with_terms(1, 1, 1) && with_terms(1, 2, 2) && with_terms(1, 2, 3));
         assert!(!with_terms(2, 3, 2), "written by the leader after the sender");
         assert!(!with_terms(2, 1, 2), "behind an entry that is gone");
-    }
-
-    /// Accepts every append, and records its commit index.
-    #[derive(Default)]
-    struct Commits(Mutex<Vec<u64>>);
-
-    impl Transport for Commits {
-        fn call(
-            &self,
-            _: ReplicaId,
-            _: RangeId,
-            _: Class,
-            body: Bytes,
-        ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-            if let Ok(Request::Append { leader_commit: Some(commit), .. }) = wire::decode(&body) {
-                self.0.lock().push(LogId::from(commit).index);
-            }
-            async { Ok(wire::encode(&Response::Append(AppendReply::Success)).into()) }.boxed()
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_commit_notice_is_dropped_only_if_an_entry_follows_at_once() {
-        let commits = Arc::new(Commits::default());
-        let mut peer = peer(commits.clone());
-        // In this test the replies arrive after the commits, which would make the follower spare.
-        peer.network.spares.hurry();
-        let (requests, input) = futures::channel::mpsc::unbounded();
-        let mut replies =
-            peer.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();
-        let mut write = async |indexes: std::ops::RangeInclusive<u64>| {
-            for index in indexes {
-                let next = request(index + 1);
-                requests.unbounded_send(request(index)).unwrap();
-                requests
-                    .unbounded_send(AppendEntriesRequest {
-                        entries: vec![],
-                        leader_commit: next.prev_log_id,
-                        ..next
-                    })
-                    .unwrap();
-            }
-            while tokio::time::timeout(Duration::from_millis(3), replies.next()).await.is_ok() {}
-            std::mem::take(&mut *commits.0.lock())
-        };
-        assert_eq!(write(1..=100).await, [1, 2, 3, 4, 5, 6, 7, 8, 100]);
-        for first in (101..130).step_by(2) {
-            assert_eq!(write(first..=first + 1).await, [first, first + 1]);
-        }
     }
 
     #[tokio::test]

@@ -1,17 +1,18 @@
 //! Read index: the entry that must be applied for a linearizable read, once a quorum has confirmed the leader.
 //!
 //! ```text
-//!   read ─▶ ticket ─▶ core: leader? effective voters, commit index ─▶ empty appends to voters
-//!                                                                       │
-//!        index ◀── still the same leadership ◀── a quorum acknowledged a message sent after the ticket
+//!   read ─▶ ticket ─▶ leader? effective voters, commit index ─▶ shared heartbeats, or empty appends
+//!                                                                 │
+//!        index ◀── a quorum acknowledged a message sent after the ticket
 //! ```
 //!
 //! A voter that acknowledges a message of this leadership had not voted for a later leader when it received
 //! the message, which was after the read arrived. Any two quorums intersect. So no later leader had committed
 //! an entry by then, and all entries that earlier leaders had committed are at or below the index.
 //!
-//! Any message of the leadership counts, including one with entries. The empty appends only guarantee that
-//! there is a message. Raft handles them, and checks their vote, like any other append.
+//! Any message of the leadership counts, including one with entries. [Shared heartbeats](crate::heartbeat) only
+//! guarantee that there is a message. A leader sends empty appends instead if too few voters accept those, or if it
+//! serves lease reads, because only an append renews its lease.
 //!
 //! A leader that has started a transfer sends no such messages. If the transfer fails, the group needs an
 //! election, and each message would delay it.
@@ -24,23 +25,25 @@
 //! Source: Ongaro, *Consensus: Bridging Theory and Practice*, 6.4.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use latitude_probe::Mark;
 use latitude_types::ReplicaId;
 use openraft::{RPCTypes, ServerState};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::group::{Group, Leadership, ReadError};
+use crate::heartbeat::outbox::Due;
+use crate::replication::acks::Ticket;
 use crate::replication::network::Class;
 use crate::types::LeaderToken;
 use crate::wire::Request;
 
-/// While a quorum replies within this time, a read contacts only that quorum. After this time it contacts the
-/// other voters too.
-const PROMPT: Duration = Duration::from_millis(2);
+/// A read contacts the nearest quorum first, and the other voters after this time.
+const PROMPT: Duration = Duration::from_millis(4);
 
 /// A consistent view of the leader's Raft state.
 pub(crate) struct LeaderState {
@@ -66,15 +69,10 @@ impl Group {
         if let Some(to) = self.transfer_target(leadership) {
             return Err(ReadError::NotLeader(Some(to)));
         }
-        let others: BTreeSet<_> =
-            configs.iter().flatten().copied().filter(|voter| *voter != self.replica()).collect();
-        let first = self.network.acks.prompt_quorum(leadership, &configs, PROMPT);
-        let is_first = |voter: &ReplicaId| first.as_ref().is_none_or(|first| first.contains(voter));
-        let (first, mut spare): (Vec<_>, Vec<_>) = others.into_iter().partition(is_first);
-        // This sends the empty appends. `Acks` records their replies, so the futures return nothing.
-        let probe = |voter| self.probe(voter, leadership, wait);
-        let mut probes: FuturesUnordered<_> = first.into_iter().map(probe).collect();
-        let overdue = Instant::now() + PROMPT;
+        let shared = self.confirm_by_heartbeats(leadership, &configs, ticket).fuse();
+        tokio::pin!(shared);
+        // `Acks` records the replies to the empty appends, so their futures return nothing.
+        let mut probes = FuturesUnordered::new();
         let confirmed = self.network.acks.confirmed(leadership, &configs, ticket);
         tokio::pin!(confirmed);
         let outvoted = self.outvoted(leadership);
@@ -83,11 +81,14 @@ impl Group {
             tokio::select! {
                 biased;
                 () = &mut confirmed => break,
+                is_confirmed = &mut shared => if !is_confirmed {
+                    let voters = self.other_voters(&configs).into_iter();
+                    probes.extend(voters.map(|voter| self.probe(voter, leadership, wait)));
+                },
                 Some(()) = probes.next(), if !probes.is_empty() => {}
                 outvoted = &mut outvoted => {
                     return Err(ReadError::NotLeader(outvoted?.leader));
                 }
-                () = sleep_until(overdue), if !spare.is_empty() => probes.extend(spare.drain(..).map(probe)),
                 () = sleep_until(deadline) => {
                     Mark::RoundWithoutQuorum.hit();
                     let replied = self.network.acks.acked_after(leadership, ticket);
@@ -98,6 +99,78 @@ impl Group {
             }
         }
         Ok(index)
+    }
+
+    /// Like [`Self::read_index`], but without a turn of the range's Raft task, so that each read can call it. Works
+    /// only on a leader that has applied its whole log. `None`: the read needs [`Self::read_index`].
+    pub async fn idle_read_index(&self) -> Option<u64> {
+        let ticket = self.network.acks.ticket();
+        // The leader counts itself in the quorum, so it checks its own vote like a follower does.
+        let (vote, last) = self.log.vote_and_last();
+        let (vote, last) = (vote?, last?);
+        let leads = vote.committed && vote.leader_id.node_id == self.replica();
+        let is_applied = self.progress.borrow().index == last.index;
+        if !(leads && last.leader_id == vote.leader_id && is_applied) {
+            return None;
+        }
+        // The whole log is applied, so its last configuration is the applied one, unless the log has grown since.
+        let configuration = Arc::clone(&self.configuration.borrow());
+        if configuration.at() > last.index {
+            return None;
+        }
+        self.wake();
+        let leadership = LeaderToken::of(last.leader_id);
+        let is_confirmed = self.confirm_by_heartbeats(leadership, &configuration.voters, ticket);
+        is_confirmed.await.then_some(last.index)
+    }
+
+    /// Confirms the leader with shared heartbeats. `false`: too few voters accept them, or they took too long.
+    async fn confirm_by_heartbeats(
+        &self,
+        leadership: LeaderToken,
+        configs: &[BTreeSet<ReplicaId>],
+        ticket: Ticket,
+    ) -> bool {
+        let acks = &self.network.acks;
+        let Some(outbox) = self.activity.outbox() else { return false };
+        if self.network.transport.promises_lease() || !acks.quorum_shares(leadership, configs) {
+            return false;
+        }
+        let mut voters = self.other_voters(configs);
+        voters.retain(|voter| acks.last_shared(leadership, *voter).is_some());
+        outbox.sort_by_distance(&mut voters);
+        let needed = match configs {
+            [all] => all.len() / 2 + 1 - usize::from(all.contains(&self.replica())),
+            _ => voters.len(),
+        };
+        let (nearest, others) = voters.split_at(needed.min(voters.len()));
+        let outcome = acks.wait_for(|| match acks.confirm(leadership, configs, ticket) {
+            true => Some(true),
+            false => (!acks.quorum_shares(leadership, configs)).then_some(false),
+        });
+        tokio::pin!(outcome);
+        for (voters, wait) in [(nearest, PROMPT), (others, self.settings().heartbeat_interval)] {
+            for &follower in voters {
+                outbox.send_for_read(Due {
+                    range: self.range(),
+                    follower,
+                    leadership,
+                    commit: None,
+                });
+            }
+            if let Ok(is_confirmed) = timeout(wait, &mut outcome).await {
+                return is_confirmed;
+            }
+        }
+        false
+    }
+
+    fn other_voters(&self, configs: &[BTreeSet<ReplicaId>]) -> Vec<ReplicaId> {
+        let mut voters: Vec<_> =
+            configs.iter().flatten().copied().filter(|voter| *voter != self.replica()).collect();
+        voters.sort_unstable();
+        voters.dedup();
+        voters
     }
 
     /// Resolves once this replica has seen a term above that of its leadership.

@@ -43,8 +43,20 @@ type Answer = Result<Bytes, TransportError>;
 
 struct Message {
     due: Instant,
+    range: RangeId,
     body: Bytes,
     answer: oneshot::Sender<Answer>,
+}
+
+/// The kind of a message.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Kind {
+    /// Shared heartbeats.
+    Shared,
+    /// A heartbeat or a probe of one range.
+    Heartbeat,
+    /// Entries, commit notices, votes and snapshots.
+    Log,
 }
 
 #[derive(Default)]
@@ -57,6 +69,10 @@ struct NetState {
     promising: BTreeSet<NodeId>,
     /// Cut directions: from, to.
     cut: BTreeSet<(u32, u32)>,
+    /// The nodes that receive no message of these kinds.
+    blocked: BTreeSet<(u32, Kind)>,
+    /// The number of calls of each kind.
+    kinds: BTreeMap<Kind, usize>,
     /// The number of calls from one node to another.
     calls: BTreeMap<(u32, u32), usize>,
     connections: BTreeMap<LinkKey, mpsc::UnboundedSender<Message>>,
@@ -101,7 +117,19 @@ impl Net {
 
     /// Heals all cuts.
     pub(crate) fn heal(&self) {
-        self.lock().cut.clear();
+        let mut state = self.lock();
+        state.cut.clear();
+        state.blocked.clear();
+    }
+
+    /// Makes later messages of these kinds to a node fail, until the network is healed.
+    pub(crate) fn block(&self, to: u32, kinds: &[Kind]) {
+        self.lock().blocked.extend(kinds.iter().map(|kind| (to, *kind)));
+    }
+
+    /// The number of calls of a kind so far, between any nodes.
+    pub(crate) fn calls_of(&self, kind: Kind) -> usize {
+        self.lock().kinds.get(&kind).copied().unwrap_or(0)
     }
 
     /// The number of calls from `from` to `to` so far.
@@ -118,13 +146,13 @@ impl Net {
 
     /// Delivers the messages of one connection in order, without waiting for replies.
     async fn deliver(self, (from, to, _): LinkKey, mut messages: mpsc::UnboundedReceiver<Message>) {
-        while let Some(Message { due, body, answer }) = messages.recv().await {
+        while let Some(Message { due, range, body, answer }) = messages.recv().await {
             tokio::time::sleep_until(due).await;
             let dispatched = self.passes(from, to.node).and_then(|()| {
                 let registry = self.lock().registries.get(&to.node).cloned();
                 let registry = registry.ok_or(TransportError(format!("{to} is down")))?;
                 registry
-                    .dispatch(from, RANGE, to.generation, &body)
+                    .dispatch(from, range, to.generation, &body)
                     .map_err(|error| TransportError(error.to_string()))
             });
             let net = self.clone();
@@ -164,9 +192,14 @@ impl Transport for End {
         class: Class,
         body: Bytes,
     ) -> BoxFuture<'static, Answer> {
-        assert_eq!(range, RANGE);
+        let kind = match class {
+            _ if range != RANGE => Kind::Shared,
+            Class::Heartbeat => Kind::Heartbeat,
+            _ => Kind::Log,
+        };
         let calls = {
             let mut state = self.net.lock();
+            *state.kinds.entry(kind).or_default() += 1;
             let calls = state.calls.entry((self.from.0, to.node.0)).or_default();
             *calls += 1;
             *calls
@@ -180,6 +213,9 @@ impl Transport for End {
             return async move { Err(error) }.boxed();
         }
         let mut state = self.net.lock();
+        if state.blocked.contains(&(to.node.0, kind)) {
+            return async move { Err(TransportError(format!("{kind:?} is blocked"))) }.boxed();
+        }
         let detour = state.detours.get(&to.node).copied().unwrap_or_default();
         let due = Instant::now() + state.delay + detour;
         let key = (self.from, to, class);
@@ -189,7 +225,10 @@ impl Transport for End {
             sender
         });
         let (answer, answered) = oneshot::channel();
-        assert!(connection.send(Message { due, body, answer }).is_ok(), "connections never end");
+        assert!(
+            connection.send(Message { due, range, body, answer }).is_ok(),
+            "connections never end"
+        );
         async move { answered.await.unwrap_or_else(|_| Err(TransportError("lost".into()))) }.boxed()
     }
 }

@@ -31,8 +31,9 @@ const IN_USE: Duration = Duration::from_secs(10);
 /// The most recently read ranges refreshed in one pass. If there are more, they take turns, and a read that
 /// needs a newer timestamp requests one.
 const READ_MAX: usize = 32;
-/// Ranges that were written but not read are refreshed only while there are at most this many. A refresh
-/// costs as much as a write, and saves only the first read a request.
+/// Ranges that were written but not read are refreshed only while there are at most this many, including those that are
+/// written continuously. A refresh costs as much as a write, pauses the leader's batching, and saves only the first read
+/// a request.
 const UNREAD_MAX: usize = 16;
 
 /// The closed timestamps of one replica. Clones are cheap and share their state.
@@ -56,8 +57,8 @@ enum Usage {
     Read,
     /// Written recently, but not since the last pass.
     Written,
-    /// Idle, or written continuously. In the second case each applied commit timestamp serves as a closed
-    /// one.
+    /// Written since the last pass. Each applied commit timestamp serves as a closed one.
+    Busy,
     None,
 }
 
@@ -116,11 +117,10 @@ impl State {
         }
         if self.read.is_some_and(recent) {
             Usage::Read
-        } else if !moved
-            && last_commit_ts > CommitTimestamp::ZERO
+        } else if last_commit_ts > CommitTimestamp::ZERO
             && self.written.is_some_and(|(_, at)| recent(at))
         {
-            Usage::Written
+            if moved { Usage::Busy } else { Usage::Written }
         } else {
             Usage::None
         }
@@ -136,12 +136,14 @@ pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
     let mut last = RangeId(0);
     move || {
         let (now, mut read, mut unread) = (Instant::now(), Vec::new(), Vec::new());
+        let mut busy = 0;
         for handle in replicas.awake() {
             let (_, last_commit_ts) = handle.group.applied_position();
             let usage = handle.closed_timestamps.state().usage(last_commit_ts, now);
             match usage {
                 Usage::Read => read.push(handle),
                 Usage::Written => unread.push(handle),
+                Usage::Busy => busy += 1,
                 Usage::None => {}
             }
         }
@@ -152,7 +154,7 @@ pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
             last = read[READ_MAX - 1].id();
         }
         read.iter().for_each(|handle| handle.closed_timestamps.nudge());
-        if unread.len() <= UNREAD_MAX {
+        if unread.len() + busy <= UNREAD_MAX {
             unread.iter().for_each(|handle| handle.closed_timestamps.nudge());
         }
     }

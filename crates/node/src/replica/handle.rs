@@ -124,6 +124,13 @@ impl Replica {
                 self.applied(index).await?;
                 return Ok(Proof::Lease);
             }
+            // An idle leader adds no entry at or below `session_ts`. Neither does a later leader, because the round
+            // carries this node's clock to a quorum. An entry that was lost with a leadership has no effect here: the
+            // whole log must be applied, and must end in the current term.
+            let is_settled = session_ts <= applied || self.proposer.is_idle();
+            if is_settled && self.group.idle_read_index().await.is_some() {
+                return Ok(Proof::ReadIndex);
+            }
             if session_ts > applied {
                 Mark::SessionClosesTime.hit();
                 self.closes.call().await?;

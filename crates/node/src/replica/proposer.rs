@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
@@ -101,6 +102,8 @@ pub(crate) struct Proposer {
     queue: mpsc::UnboundedSender<Proposal>,
     barriers: mpsc::UnboundedSender<BarrierRequest>,
     settled: watch::Receiver<Settled>,
+    /// The entries that are being timestamped or are in flight.
+    open: Arc<AtomicUsize>,
 }
 
 impl Proposer {
@@ -116,8 +119,15 @@ impl Proposer {
         let (host, peers) = (Arc::clone(&cluster.host), cluster.peers.clone());
         let (clock, node) = (host.clock.clone(), group.replica().node);
         let stamper = Stamper { group, keyspace, clock, node, stamped_under: None, proposed: 0 };
-        let run = run(stamper, peers, host, waiting, barrier_requests, settle);
-        (Self { queue, barriers, settled }, run)
+        let open = Arc::default();
+        let run = run(stamper, peers, host, waiting, barrier_requests, settle, Arc::clone(&open));
+        (Self { queue, barriers, settled, open }, run)
+    }
+
+    /// Whether every entry that has a commit timestamp is applied or has failed. If so, each later entry gets a
+    /// timestamp above this node's clock as it was before the call.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.open.load(Ordering::SeqCst) == 0
     }
 
     /// Returns a barrier between this leader's past and future entries. Fails if this replica is not the
@@ -221,6 +231,7 @@ async fn run(
     mut waiting: mpsc::UnboundedReceiver<Proposal>,
     mut barrier_requests: mpsc::UnboundedReceiver<BarrierRequest>,
     settle: watch::Sender<Settled>,
+    open: Arc<AtomicUsize>,
 ) {
     let range = stamper.group.range();
     let mut unsettled = BTreeSet::new();
@@ -240,6 +251,7 @@ async fn run(
             Some((entry, took, lost)) = in_flight.next(), if !in_flight.is_empty() => {
                 (refuses, moved) = (false, Instant::now());
                 unsettled.remove(&entry);
+                open.fetch_sub(1, Ordering::SeqCst);
                 settle.send_modify(|settled| {
                     settled.count = unsettled.first().copied().unwrap_or(stamper.proposed);
                     settled.lost_under = settled.lost_under.max(lost);
@@ -283,6 +295,7 @@ async fn run(
             // quorum.
             _ => stamper.group.pause_batching(),
         }
+        open.fetch_add(1, Ordering::SeqCst);
         match stamper.append(body).await {
             Ok((commit_ts, done)) => {
                 let started = Instant::now();
@@ -308,7 +321,10 @@ async fn run(
                     .boxed(),
                 );
             }
-            Err(error) => answers.fail(&error),
+            Err(error) => {
+                open.fetch_sub(1, Ordering::SeqCst);
+                answers.fail(&error);
+            }
         }
     }
 }
@@ -543,7 +559,7 @@ mod tests {
     fn proposer() -> (Proposer, watch::Sender<Settled>) {
         let (settle, settled) = watch::channel(Settled::default());
         let (queue, barriers) = (mpsc::unbounded_channel().0, mpsc::unbounded_channel().0);
-        (Proposer { queue, barriers, settled }, settle)
+        (Proposer { queue, barriers, settled, open: Arc::default() }, settle)
     }
 
     /// A barrier after entries 0 and 1, in term 3.

@@ -1,8 +1,10 @@
 //! Faults while all ranges are quiet. No request reaches a range before its leader is checked: that would wake it.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
-use latitude_client::{Level, NodeId, RangeId, wire};
+use latitude_client::{Level, NodeId, RangeId, Session, wire};
 use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
@@ -198,4 +200,51 @@ fn a_replica_of_a_quiet_range_moves() {
     });
     let moved = moved.unwrap().unwrap();
     assert!(moved.done, "{}", moved.waits_for);
+}
+
+/// Pitfall H6. The first write to a quiet range gets its commit timestamp, and then waits for a heartbeat round.
+#[test]
+fn h6_a_strict_read_waits_for_an_entry_that_is_not_in_the_log_yet() {
+    let near = (Duration::from_millis(1), Duration::from_millis(1));
+    let mut cluster = quiet(Layout { near, ..Layout::small(9) });
+    let ranges = ranges(&mut cluster, 1);
+    let key_of = |range: &wire::RangeStatus| [&range.start[..], b"\0"].concat();
+    let (key, leader) = (key_of(&ranges[0]), ranges[0].leader);
+    let elsewhere = key_of(ranges.iter().find(|range| range.leader != leader).unwrap());
+    let step = Rc::new(Cell::new(0));
+    let shared = Rc::clone(&step);
+    let client = cluster.start_client(WITHIN, move |host| async move {
+        let pause = |ms| tokio::time::sleep(Duration::from_millis(ms));
+        let writer = host.client.keyspace(KEYSPACE).with_session(Session::new());
+        let reader = host.client.keyspace(KEYSPACE).with_session(Session::new());
+        // A leader confirms its leadership before it assigns its first timestamp. The range then becomes quiet again.
+        writer.put(key.clone(), "old").await?;
+        pause(5_000).await;
+        reader.put(elsewhere.clone(), "awake").await?;
+        shared.set(1);
+        pause(10).await;
+        let read = async {
+            pause(20).await;
+            let later = reader.put(elsewhere, "later").await?;
+            shared.set(2);
+            Ok::<_, latitude_client::Error>((later.value.time, reader.get(key.clone()).await?))
+        };
+        futures::try_join!(writer.put(key.clone(), "new").into_future(), read)
+    });
+    let others: Vec<u32> = (1..=3).filter(|node| *node != leader).collect();
+    while step.get() < 1 {
+        cluster.step().unwrap();
+    }
+    others.iter().for_each(|other| cluster.hold(leader, *other));
+    while step.get() < 2 {
+        cluster.step().unwrap();
+    }
+    cluster.run_for(Duration::from_millis(20)).unwrap();
+    others.iter().for_each(|other| cluster.release(leader, *other));
+    while !client.is_ready() {
+        cluster.step().unwrap();
+    }
+    let (written, (session_ts, read)) = client.take().unwrap().unwrap();
+    assert!(written.value.time < session_ts, "the write must precede the session");
+    assert_eq!(&read.value.unwrap().bytes[..], b"new");
 }

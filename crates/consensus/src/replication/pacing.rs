@@ -1,4 +1,9 @@
-//! Batches the appends to a *spare* follower: one that a busy range does not need for its commits.
+//! Saves messages and syncs on a replication stream. Raft treats all of it as delayed or lost messages.
+//!
+//! **Commit indexes** travel in [shared heartbeats](crate::heartbeat). So a write needs no commit notice, which is an
+//! append without entries, and a follower applies many entries as one batch.
+//!
+//! **Entries** are batched for a *spare* follower: one that a busy range does not need for its commits.
 //!
 //! ```text
 //!   follower in the quorum   │1│2│3│4│5│6│7│8│9│…     a message and a sync for each entry
@@ -7,11 +12,9 @@
 //!
 //! The stream does not need to know the configuration. A follower is spare while its replies arrive after
 //! their entries were committed. If the quorum loses a member, the commit index stops advancing. The batch is
-//! then sent early, its reply commits the entries, and the follower is no longer spare. Raft treats a batched
-//! append as a delayed message.
+//! then sent early, its reply commits the entries, and the follower is no longer spare.
 //!
-//! A follower in the quorum receives every entry at once, but the commit index in
-//! [steps](crate::replication::commit_steps). Its commit notices wait here for the next entry.
+//! Both stop while a request waits for the followers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +26,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::log::{REQUEST_BYTES_MAX, payload_len};
-use crate::replication::commit_steps::CommitSteps;
 use crate::types::TypeConfig;
 
 type Append = AppendEntriesRequest<TypeConfig>;
@@ -45,7 +47,7 @@ const BYTES_MAX: usize = REQUEST_BYTES_MAX / 2;
 
 /// The state that the replication streams of one replica share with its group. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Spares(watch::Sender<Shared>);
+pub(crate) struct Pacing(watch::Sender<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -54,14 +56,14 @@ struct Shared {
     gathered_after: BTreeMap<ReplicaId, u64>,
 }
 
-impl Spares {
+impl Pacing {
     /// Sends the pending batches at once and pauses batching, because a request waits for followers outside
-    /// the quorum.
-    pub(crate) fn hurry(&self) {
+    /// the quorum. Returns `false` if batching was already paused.
+    pub(crate) fn hurry(&self) -> bool {
         let now = Instant::now();
         self.0.send_if_modified(|shared| {
             shared.awaited_until.replace(now + AWAITED_FOR).is_none_or(|until| until <= now)
-        });
+        })
     }
 
     /// Whether a follower whose log matches up to this index lacks only its pending batch.
@@ -88,9 +90,9 @@ struct Gathered {
 }
 
 /// The batching state of one replication stream.
-pub(crate) struct Spare {
+pub(crate) struct Pacer {
     follower: ReplicaId,
-    spares: Spares,
+    pacing: Pacing,
     shared: watch::Receiver<Shared>,
     /// The commit index of the last request.
     committed: u64,
@@ -101,21 +103,22 @@ pub(crate) struct Spare {
     /// The time at which the follower became spare.
     since: Option<Instant>,
     gathered: Option<Gathered>,
-    steps: CommitSteps,
+    /// The last request, if it was a commit notice that was not sent.
+    dropped: Option<Append>,
 }
 
-impl Spare {
-    pub(crate) fn new(spares: &Spares, follower: ReplicaId) -> Self {
+impl Pacer {
+    pub(crate) fn new(pacing: &Pacing, follower: ReplicaId) -> Self {
         Self {
             follower,
-            spares: spares.clone(),
-            shared: spares.0.subscribe(),
+            pacing: pacing.clone(),
+            shared: pacing.0.subscribe(),
             committed: 0,
             offered: None,
             late: 0,
             since: None,
             gathered: None,
-            steps: CommitSteps::default(),
+            dropped: None,
         }
     }
 
@@ -130,33 +133,50 @@ impl Spare {
     }
 
     /// Takes the stream's next request. Returns the requests to send now, in order.
-    pub(crate) fn offer(&mut self, mut request: Append, now: Instant) -> [Option<Append>; 2] {
+    ///
+    /// `share` passes a request's commit index to the shared heartbeats, and returns whether they will deliver it.
+    pub(crate) fn offer(
+        &mut self,
+        mut request: Append,
+        now: Instant,
+        mut share: impl FnMut(&Append) -> bool,
+    ) -> [Option<Append>; 2] {
+        let is_news = request.leader_commit.is_some_and(|id| id.index != self.committed);
         self.committed = request.leader_commit.map_or(0, |id| id.index);
+        self.dropped = None;
+        let last = request.entries.last().map(|entry| entry.log_id);
         let is_busy = self.offered.is_some_and(|at| now <= at + GATHER);
-        if !request.entries.is_empty() {
+        if last.is_some() {
             self.offered = Some(now);
-            self.steps.count(is_busy);
         }
         if !is_busy || self.since.is_some_and(|since| since + SPARE_FOR <= now) {
             self.late = 0;
         }
-        let may_wait = is_busy && !self.is_awaited(now);
-        if may_wait && self.late >= LATE_MIN {
+        if self.is_awaited(now) {
+            self.since = None;
+            return [self.release(), Some(request)];
+        }
+        if self.late >= LATE_MIN && (last.is_some() || self.is_gathering()) {
             self.since.get_or_insert(now);
             return [self.gather(request, now), None];
         }
-        self.since = None;
-        let entries_wait = self.gathered.as_ref().is_some_and(|it| !it.append.entries.is_empty());
-        if !may_wait || !self.steps.have_begun() || entries_wait {
-            return [self.release(), Some(request)];
+        self.since.take_if(|_| self.late < LATE_MIN);
+        let before = self.release();
+        if last.is_none() && share(&request) {
+            Mark::CommitHeldBack.hit();
+            self.dropped = Some(request);
+            return [before, None];
         }
-        if request.entries.is_empty() {
-            return [self.gather(request, now), None];
+        // A follower that catches up applies its entries as they arrive.
+        if last > request.leader_commit && (!is_news || share(&request)) {
+            request.leader_commit = None;
         }
-        // The request replaces a waiting notice.
-        self.release();
-        self.steps.hold_back(&mut request, now);
-        [None, Some(request)]
+        [before, Some(request)]
+    }
+
+    /// Ends the stream. Returns the last request if it was not sent, because openraft waits for its reply.
+    pub(crate) fn finish(&mut self) -> Option<Append> {
+        self.release().or(self.dropped.take())
     }
 
     /// Adds a request to the pending batch. If it does not fit, starts a new batch and returns the previous
@@ -179,7 +199,7 @@ impl Spare {
             return None;
         }
         let before = self.release();
-        self.spares.set_gathered_after(self.follower, request.prev_log_id.map(|id| id.index));
+        self.pacing.set_gathered_after(self.follower, request.prev_log_id.map(|id| id.index));
         self.gathered = Some(Gathered { append: request, bytes, began: now, due: now + GATHER });
         before
     }
@@ -206,12 +226,12 @@ impl Spare {
 
     fn release(&mut self) -> Option<Append> {
         let gathered = self.gathered.take()?;
-        self.spares.set_gathered_after(self.follower, None);
+        self.pacing.set_gathered_after(self.follower, None);
         Some(gathered.append)
     }
 }
 
-impl Drop for Spare {
+impl Drop for Pacer {
     fn drop(&mut self) {
         self.release();
     }
@@ -246,23 +266,31 @@ mod tests {
     }
 
     /// Offers a request. Returns the entry indexes of each request that is sent.
-    fn offer(spare: &mut Spare, request: Append) -> Vec<Vec<u64>> {
-        let sent = spare.offer(request, Instant::now()).into_iter().flatten();
+    fn offer(spare: &mut Pacer, request: Append) -> Vec<Vec<u64>> {
+        let sent = spare.offer(request, Instant::now(), |_| false).into_iter().flatten();
         sent.map(|sent| sent.entries.iter().map(|entry| entry.log_id.index).collect()).collect()
     }
 
     /// A stream that has sent entries 1 to 3, and received two replies after their commits.
-    fn spare(spares: &Spares) -> Spare {
-        let mut spare = Spare::new(spares, FOLLOWER);
+    fn spare(pacing: &Pacing) -> Pacer {
+        let mut spare = Pacer::new(pacing, FOLLOWER);
         (1..=3).for_each(|index| assert_eq!(offer(&mut spare, append(index, 1)), [[index]]));
         (1..=2).for_each(|index| spare.replied(&append(index, 1)));
         spare
     }
 
-    /// Offers a request. Returns the commit index of each request that is sent.
-    fn sent_commits(spare: &mut Spare, request: Append) -> Vec<u64> {
-        let sent = spare.offer(request, Instant::now()).into_iter().flatten();
-        sent.map(|sent| sent.leader_commit.unwrap().index).collect()
+    /// Offers a request. Returns the commit index of each request that is sent, and the one that is shared.
+    fn commits(
+        pacer: &mut Pacer,
+        request: Append,
+        shares: bool,
+    ) -> (Vec<Option<u64>>, Option<u64>) {
+        let (index, mut shared) = (|sent: &Append| sent.leader_commit.map(|id| id.index), None);
+        let sent = pacer.offer(request, Instant::now(), |request| {
+            shared = index(request).filter(|_| shares);
+            shares
+        });
+        (sent.iter().flatten().map(index).collect(), shared)
     }
 
     /// The notice that this entry is committed.
@@ -270,57 +298,37 @@ mod tests {
         Append { entries: Vec::new(), ..append(index + 1, 1) }
     }
 
-    /// The stream of a follower in the quorum, which has received entries 1 to 20 without delay.
-    fn in_steps(spares: &Spares) -> Spare {
-        let mut spare = Spare::new(spares, FOLLOWER);
-        for index in 1..=20 {
-            assert_eq!(sent_commits(&mut spare, append(index, 1)), [4.min(index - 1)]);
-        }
-        spare
+    #[tokio::test(start_paused = true)]
+    async fn each_commit_index_is_either_shared_or_sent() {
+        let pacing = Pacing::default();
+        let mut pacer = Pacer::new(&pacing, FOLLOWER);
+        assert_eq!(commits(&mut pacer, append(2, 1), true), (vec![None], Some(1)));
+        assert_eq!(commits(&mut pacer, notice(2), true), (vec![], Some(2)));
+        assert_eq!(commits(&mut pacer, append(3, 1), true), (vec![None], None), "shared before");
+
+        assert_eq!(commits(&mut pacer, append(4, 1), false), (vec![Some(3)], None));
+        assert_eq!(commits(&mut pacer, notice(4), false), (vec![Some(4)], None));
+
+        let committed = Append { leader_commit: notice(9).leader_commit, ..append(5, 1) };
+        assert_eq!(commits(&mut pacer, committed, true), (vec![Some(9)], None), "it catches up");
+
+        pacing.hurry();
+        assert_eq!(commits(&mut pacer, notice(10), true), (vec![Some(10)], None));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_quorum_of_a_busy_range_gets_each_entry_and_the_commit_index_in_steps() {
-        let mut spare = in_steps(&Spares::default());
-        let mut steps = Vec::new();
-        for index in 21..=32 {
-            tokio::time::advance(Duration::from_millis(5)).await;
-            assert!(sent_commits(&mut spare, notice(index - 1)).is_empty());
-            steps.extend(sent_commits(&mut spare, append(index, 1)));
-        }
-        assert_eq!(steps, [4, 4, 4, 4, 4, 25, 25, 25, 25, 25, 25, 31]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_last_commit_index_is_always_sent() {
-        let spares = Spares::default();
-        let (mut spare, began) = (in_steps(&spares), Instant::now());
-        let committed = Append { leader_commit: notice(21).leader_commit, ..append(21, 1) };
-        assert_eq!(sent_commits(&mut spare, committed), [21], "no notice would follow");
-
-        sent_commits(&mut spare, append(22, 1));
-        assert!(sent_commits(&mut spare, notice(22)).is_empty());
-        let sent = spare.due().await.unwrap();
-        assert_eq!((sent.leader_commit.unwrap().index, began.elapsed()), (22, GATHER));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_pause_ends_the_steps_and_so_does_a_request_that_waits() {
-        let spares = Spares::default();
-        let mut paused = in_steps(&spares);
-        tokio::time::advance(2 * GATHER).await;
-        assert_eq!(sent_commits(&mut paused, append(21, 1)), [20]);
-        assert_eq!(sent_commits(&mut paused, notice(21)), [21]);
-
-        let mut awaited = in_steps(&spares);
-        spares.hurry();
-        assert_eq!(sent_commits(&mut awaited, append(21, 1)), [20]);
-        assert_eq!(sent_commits(&mut awaited, notice(21)), [21]);
+    async fn a_stream_that_ends_with_a_commit_notice_sends_it() {
+        let mut pacer = Pacer::new(&Pacing::default(), FOLLOWER);
+        commits(&mut pacer, notice(2), true);
+        assert_eq!(pacer.finish().and_then(|sent| sent.leader_commit), notice(2).leader_commit);
+        commits(&mut pacer, notice(3), true);
+        commits(&mut pacer, append(4, 1), true);
+        assert!(pacer.finish().is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_adjacent_requests_of_one_vote_are_joined_up_to_a_size() {
-        let mut spare = spare(&Spares::default());
+        let mut spare = spare(&Pacing::default());
         assert!(offer(&mut spare, append(4, 1)).is_empty());
         assert!(offer(&mut spare, append(5, 1)).is_empty());
         assert_eq!(offer(&mut spare, append(7, 1)), [[4, 5]]);
@@ -333,20 +341,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_reply_before_the_commit_or_a_pause_ends_batching() {
-        let spares = Spares::default();
-        let mut needed = spare(&spares);
+        let pacing = Pacing::default();
+        let mut needed = spare(&pacing);
         assert!(offer(&mut needed, append(4, 1)).is_empty());
         needed.replied(&append(4, 1));
         assert_eq!(offer(&mut needed, append(5, 1)), [[4], [5]]);
 
-        let mut idle = spare(&spares);
+        let mut idle = spare(&pacing);
         tokio::time::advance(2 * GATHER).await;
         assert_eq!(offer(&mut idle, append(4, 1)), [[4]]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_reply_that_commits_the_end_of_a_batch_ends_batching() {
-        let mut spare = spare(&Spares::default());
+        let mut spare = spare(&Pacing::default());
         offer(&mut spare, append(4, 1));
         offer(&mut spare, append(5, 1));
         let batch = spare.due().await.unwrap();
@@ -356,7 +364,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_spare_follower_competes_again_after_a_second() {
-        let (mut spare, began) = (spare(&Spares::default()), Instant::now());
+        let (mut spare, began) = (spare(&Pacing::default()), Instant::now());
         let mut index = 4;
         while offer(&mut spare, append(index, 1)).is_empty() {
             assert!(began.elapsed() < SPARE_FOR);
@@ -372,7 +380,7 @@ mod tests {
         let step = Duration::from_millis(4);
         // The quorum commits the entries below `stalls_at`.
         for (stalls_at, waited) in [(4, GATHER), (6, 2 * step + GATHER), (99, GATHER_MAX)] {
-            let (mut spare, began) = (spare(&Spares::default()), Instant::now());
+            let (mut spare, began) = (spare(&Pacing::default()), Instant::now());
             for index in 4..20 {
                 let leader_commit = append(index.min(stalls_at), 1).leader_commit;
                 assert!(offer(&mut spare, Append { leader_commit, ..append(index, 1) }).is_empty());
@@ -386,18 +394,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_is_sent_when_it_is_due_or_awaited() {
-        let spares = Spares::default();
-        let (mut spare, began) = (spare(&spares), Instant::now());
+        let pacing = Pacing::default();
+        let (mut spare, began) = (spare(&pacing), Instant::now());
         offer(&mut spare, append(4, 1));
         offer(&mut spare, append(5, 1));
-        assert!(spares.lacks_only_gathered(FOLLOWER, 3));
-        assert!(!spares.lacks_only_gathered(FOLLOWER, 2));
+        assert!(pacing.lacks_only_gathered(FOLLOWER, 3));
+        assert!(!pacing.lacks_only_gathered(FOLLOWER, 2));
         let sent = spare.due().await.unwrap();
         assert_eq!((sent.leader_commit.unwrap().index, began.elapsed()), (4, GATHER));
-        assert!(!spares.lacks_only_gathered(FOLLOWER, 3));
+        assert!(!pacing.lacks_only_gathered(FOLLOWER, 3));
 
         offer(&mut spare, append(6, 1));
-        let (sent, ()) = tokio::join!(biased; spare.due(), async { spares.hurry() });
+        let (sent, _) = tokio::join!(biased; spare.due(), async { pacing.hurry() });
         assert_eq!((sent.is_some(), began.elapsed()), (true, GATHER));
         assert_eq!(offer(&mut spare, append(7, 1)), [[7]]);
     }

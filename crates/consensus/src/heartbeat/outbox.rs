@@ -1,0 +1,232 @@
+//! Collects the heartbeats that are due for each node, sends them as one message, and records the replies.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use latitude_types::{NodeId, RangeId, ReplicaId};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::{ALL_RANGES, Heartbeat};
+use crate::registry::Registry;
+use crate::replication::network::Class;
+use crate::types::{LeaderToken, LogId};
+use crate::wire;
+
+/// The shortest time between two messages to a node that carry only commit indexes. Followers apply the entries of that
+/// time as one batch.
+const COMMITS_EVERY: Duration = Duration::from_millis(30);
+/// While a message is in flight, reads wait for its reply, but at most for this fraction of a round trip ...
+const ROUNDS_PER_ROUND_TRIP: u32 = 4;
+/// ... or for this time, if that is longer.
+const ROUND_SPACING_MIN: Duration = Duration::from_millis(1);
+
+/// The heartbeat that one leader owes one follower.
+#[derive(Clone, Copy)]
+pub(crate) struct Due {
+    pub(crate) range: RangeId,
+    pub(crate) follower: ReplicaId,
+    pub(crate) leadership: LeaderToken,
+    pub(crate) commit: Option<LogId>,
+}
+
+/// The unsent heartbeats of a node's leaders.
+#[derive(Default)]
+pub(crate) struct Outbox {
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// Signals that a message may have become due.
+    changed: Notify,
+}
+
+/// The unsent heartbeats for one node.
+#[derive(Default)]
+struct Peer {
+    /// Reads wait for these.
+    reads: BTreeMap<RangeId, Due>,
+    /// The number of reads that wait.
+    readers: usize,
+    /// These only carry a commit index.
+    commits: BTreeMap<RangeId, Due>,
+    /// The number of messages in flight for reads.
+    rounds: usize,
+    last_round: Option<Instant>,
+    last_commits: Option<Instant>,
+    /// A recent minimum of the round trips of periodic heartbeats.
+    round_trip: Duration,
+}
+
+/// The reason for a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Periodic,
+    Reads,
+    Commits,
+}
+
+impl Peer {
+    /// The time at which the next message for this purpose may leave, if it has any heartbeats.
+    fn due(&self, purpose: Purpose, now: Instant) -> Option<Instant> {
+        let after = |last: Option<Instant>, pause| last.map_or(now, |last| last + pause);
+        match purpose {
+            Purpose::Reads if !self.reads.is_empty() => {
+                let spacing = (self.round_trip / ROUNDS_PER_ROUND_TRIP).max(ROUND_SPACING_MIN);
+                Some(after(self.last_round.filter(|_| self.rounds > 0), spacing))
+            }
+            Purpose::Commits if !self.commits.is_empty() => {
+                Some(after(self.last_commits, COMMITS_EVERY))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Outbox {
+    /// Sends a heartbeat that leaves after this call, for a read.
+    pub(crate) fn send_for_read(&self, due: Due) {
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(due.follower.node).or_default();
+        peer.readers += 1;
+        self.add(&mut peer.reads, due);
+    }
+
+    /// Sends a commit index within [`COMMITS_EVERY`].
+    pub(crate) fn send_commit(&self, due: Due) {
+        self.add(&mut self.peers.lock().entry(due.follower.node).or_default().commits, due);
+    }
+
+    fn add(&self, all: &mut BTreeMap<RangeId, Due>, due: Due) {
+        if all.is_empty() {
+            self.changed.notify_one();
+        }
+        let known = all.entry(due.range).or_insert(due);
+        if (known.leadership, known.commit) <= (due.leadership, due.commit) {
+            *known = due;
+        }
+    }
+
+    /// Sends the unsent commit indexes of a range at once.
+    pub(crate) fn hurry(&self, range: RangeId) {
+        for peer in self.peers.lock().values_mut().filter(|peer| peer.commits.contains_key(&range))
+        {
+            peer.last_commits = None;
+            self.changed.notify_one();
+        }
+    }
+
+    /// Sorts replicas by the round trip to their nodes. All ranges get the same order, so their reads share messages.
+    pub(crate) fn sort_by_distance(&self, replicas: &mut [ReplicaId]) {
+        let peers = self.peers.lock();
+        replicas.sort_by_key(|replica| peers.get(&replica.node).map(|peer| peer.round_trip));
+    }
+
+    /// Takes the messages that are due. Also returns the time at which the next one is.
+    fn take_due(&self) -> (Vec<(Purpose, Vec<Due>)>, Option<Instant>) {
+        let (now, mut messages, mut next) = (Instant::now(), Vec::new(), None::<Instant>);
+        for peer in self.peers.lock().values_mut() {
+            for purpose in [Purpose::Reads, Purpose::Commits] {
+                let Some(due) = peer.due(purpose, now) else { continue };
+                if now < due {
+                    next = Some(next.map_or(due, |next| next.min(due)));
+                    continue;
+                }
+                let taken = if purpose == Purpose::Reads {
+                    (peer.rounds, peer.readers, peer.last_round) = (peer.rounds + 1, 0, Some(now));
+                    &mut peer.reads
+                } else {
+                    peer.last_commits = Some(now);
+                    &mut peer.commits
+                };
+                messages.push((purpose, std::mem::take(taken).into_values().collect()));
+            }
+        }
+        (messages, next)
+    }
+
+    /// Whether several reads wait, so that more are probably about to arrive.
+    fn has_many_readers(&self) -> bool {
+        self.peers.lock().values().any(|peer| peer.readers > 1)
+    }
+
+    /// Records the end of a message. `took` is `None` if it failed.
+    fn completed(&self, node: NodeId, purpose: Purpose, took: Option<Duration>) {
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(node).or_default();
+        match (purpose, took) {
+            (Purpose::Reads, _) => peer.rounds -= 1,
+            (Purpose::Periodic, Some(took)) if peer.round_trip.is_zero() => peer.round_trip = took,
+            // A slow reply indicates a busy machine, not a long distance.
+            (Purpose::Periodic, Some(took)) => {
+                peer.round_trip = took.min(peer.round_trip + peer.round_trip / 8);
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Registry {
+    /// Sends the heartbeats for reads and commits when they are due. Never returns.
+    pub(crate) async fn run_outbox(&self) {
+        let outbox = &self.roster().outbox;
+        let mut in_flight = FuturesUnordered::new();
+        loop {
+            if outbox.has_many_readers() {
+                tokio::task::yield_now().await;
+            }
+            let (messages, next) = outbox.take_due();
+            in_flight
+                .extend(messages.into_iter().map(|(why, due)| self.send_heartbeats(why, &due)));
+            tokio::select! {
+                biased;
+                Some(()) = in_flight.next() => {}
+                () = outbox.changed.notified() => {}
+                () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
+            }
+        }
+    }
+
+    /// Sends heartbeats for one node at once. The future records the replies.
+    pub(crate) fn send_heartbeats(&self, purpose: Purpose, due: &[Due]) -> BoxFuture<'static, ()> {
+        let (mut heartbeats, mut senders) = (Vec::new(), Vec::new());
+        for &Due { range, follower, leadership, commit } in due {
+            let Some(group) = self.shared(range) else { continue };
+            // If a transfer fails, the group needs an election, and each heartbeat would delay it.
+            if group.transfer_target(leadership).is_some() {
+                group.network.acks.record_rejection(leadership, follower);
+                continue;
+            }
+            let (generation, commit) = (follower.generation, commit.as_ref().map(Into::into));
+            heartbeats.push(Heartbeat { range, generation, vote: leadership.into(), commit });
+            senders.push((group.network.acks.sending(), group, follower, leadership));
+        }
+        let node = due.first().map(|due| due.follower.node).unwrap_or_default();
+        let call = senders.first().map(|(_, group, ..)| {
+            let to = ReplicaId { node, ..ReplicaId::default() };
+            let body = wire::encode(&heartbeats).into();
+            let reply = group.network.transport.call(to, ALL_RANGES, Class::Heartbeat, body);
+            timeout(group.settings().election_timeout_min, reply)
+        });
+        let (roster, began) = (Arc::clone(self.roster()), Instant::now());
+        async move {
+            let reply = match call {
+                Some(call) => call.await.ok().and_then(Result::ok),
+                None => None,
+            };
+            let accepted = reply.and_then(|reply| wire::decode::<Vec<bool>>(&reply).ok());
+            roster.outbox.completed(node, purpose, accepted.as_ref().map(|_| began.elapsed()));
+            let mut accepted = accepted.into_iter().flatten();
+            for (sent, group, follower, leadership) in senders {
+                let (acks, interval) = (&group.network.acks, group.settings().heartbeat_interval);
+                match accepted.next() {
+                    Some(true) => acks.record_shared(leadership, follower, sent, interval),
+                    _ => acks.record_rejection(leadership, follower),
+                }
+            }
+        }
+        .boxed()
+    }
+}
