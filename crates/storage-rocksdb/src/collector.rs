@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_storage::{Column, Kind, Result, Scan};
+use latitude_storage::{Column, Kind, Result, Scan, Tier};
 
 use crate::journal::{Pointer, Segment, Segments};
 use crate::store::{PointerRow, Store};
@@ -127,7 +127,8 @@ impl Collector {
         }
         for (number, segment) in segments.range(..flushed()?) {
             let is_clear = |column, scan| {
-                Ok(self.pointers(*number, column, scan).next().transpose()?.is_none())
+                // Every round repeats this read, even on an idle node, so its blocks must be cached.
+                Ok(self.pointers(*number, column, scan, Tier::Disk).next().transpose()?.is_none())
             };
             if segment.clear(is_clear)? {
                 // A crash must not bring back the deleted rows.
@@ -144,8 +145,9 @@ impl Collector {
         segment: u64,
         column: Column,
         scan: Scan,
+        tier: Tier,
     ) -> impl Iterator<Item = Result<(Vec<u8>, Pointer)>> {
-        database::pointers(&self.store.db, column, scan).filter(
+        database::pointers(&self.store.db, column, scan, tier).filter(
             move |row| !matches!(row, Ok((_, pointer)) if pointer.location.segment != segment),
         )
     }
@@ -153,7 +155,7 @@ impl Collector {
     /// Moves the values of these rows into RocksDB.
     fn inline(&self, segments: &Segments, segment: u64, column: Column, scan: Scan) -> Result<()> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        let mut pointers = self.pointers(segment, column, scan).peekable();
+        let mut pointers = self.pointers(segment, column, scan, Tier::Bulk).peekable();
         while let Some((key, pointer)) = pointers.next().transpose()? {
             let value = match self.store.journal.read(segments, &pointer) {
                 // Mark the value as lost, so that only the replica that reads this row has to stop.

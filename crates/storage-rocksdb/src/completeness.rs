@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use latitude_storage::{Batch, Column, Error, Kind, Result, Scan, Write};
+use latitude_storage::{Batch, Column, Error, Kind, Result, Scan, Tier, Write};
 use rocksdb::DB;
 
 use crate::Options;
@@ -82,7 +82,7 @@ fn missing_segment(
     // Rows that point to a missing segment. That is harmless if the journal deletes or overwrites them.
     let mut dangling = BTreeMap::new();
     for column in Column::ALL.into_iter().filter(|column| is_transient(*column)) {
-        for row in database::pointers(db, column, Scan::all()) {
+        for row in database::pointers(db, column, Scan::all(), Tier::Bulk) {
             let (key, pointer) = row?;
             if is_missing(&pointer.location.segment) {
                 dangling.insert((column, Bytes::from(key)), pointer.location.segment);

@@ -1,10 +1,10 @@
 //! Translates the batches, scans and errors of the storage port to and from RocksDB.
 
 use latitude_storage::key::Span;
-use latitude_storage::{Batch, Column, Error, Kind, Result, Scan, Write};
+use latitude_storage::{Batch, Column, Error, Kind, Result, Scan, Tier, Write};
 use rocksdb::{
     ColumnFamily, DB, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
-    ReadOptions, Snapshot, WriteBatch, WriteOptions,
+    ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions,
 };
 
 use crate::checkpoint;
@@ -72,6 +72,16 @@ pub(crate) fn flush(db: &DB) -> Result<()> {
     db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| convert(&error))
 }
 
+pub(crate) fn read_options(tier: Tier) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    match tier {
+        Tier::Cache => options.set_read_tier(ReadTier::BlockCache),
+        Tier::Disk => {}
+        Tier::Bulk => options.fill_cache(false),
+    }
+    options
+}
+
 /// A scan of RocksDB's raw rows, which does not resolve pointers.
 pub(crate) struct Cursor<'a> {
     /// `None`: the span is empty.
@@ -85,13 +95,13 @@ impl<'a> Cursor<'a> {
         snapshot: Option<&'a Snapshot<'a>>,
         column: Column,
         scan: Scan,
+        tier: Tier,
     ) -> Self {
         let reverse = scan.reverse;
         if scan.is_empty() {
             return Self { rows: None, reverse };
         }
-        let mut options = ReadOptions::default();
-        options.fill_cache(!is_transient(column));
+        let mut options = read_options(tier);
         // RocksDB gets the bounds so that it need not skip deleted rows beyond them.
         if !scan.start.is_empty() {
             options.set_iterate_lower_bound(scan.start);
@@ -121,7 +131,7 @@ impl<'a> Cursor<'a> {
             }
             let next = match rows.item() {
                 Some((key, row)) => Some(read(key, row)),
-                None => rows.status().err().map(|error| Err(convert(&error))),
+                None => rows.status().err().map(|error| Err(convert_read(&error))),
             };
             if !matches!(next, Some(Ok(_))) {
                 self.rows = None;
@@ -136,11 +146,13 @@ pub(crate) fn pointers(
     db: &DB,
     column: Column,
     scan: Scan,
+    tier: Tier,
 ) -> impl Iterator<Item = Result<(Vec<u8>, Pointer)>> {
-    let rows = Cursor::new(db, None, column, scan).map(|key, row| match Stored::decode(row)? {
-        Stored::Pointer(pointer) => Ok(Some((key.to_vec(), pointer))),
-        Stored::Value(_) | Stored::Lost => Ok(None),
-    });
+    let rows =
+        Cursor::new(db, None, column, scan, tier).map(|key, row| match Stored::decode(row)? {
+            Stored::Pointer(pointer) => Ok(Some((key.to_vec(), pointer))),
+            Stored::Value(_) | Stored::Lost => Ok(None),
+        });
     rows.filter_map(Result::transpose)
 }
 
@@ -167,6 +179,14 @@ pub(crate) fn is_wal_incomplete(error: &rocksdb::Error) -> bool {
 
 pub(crate) fn convert(error: &rocksdb::Error) -> Error {
     Error::new(kind_of(error.kind(), error.as_ref()), format!("RocksDB: {error}"))
+}
+
+/// Converts the error of a read, for which `Incomplete` means a cache miss.
+pub(crate) fn convert_read(error: &rocksdb::Error) -> Error {
+    match error.kind() {
+        ErrorKind::Incomplete => Error::new(Kind::Miss, "the row is on the disk"),
+        _ => convert(error),
+    }
 }
 
 fn kind_of(kind: ErrorKind, message: &str) -> Kind {

@@ -9,13 +9,14 @@ use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{
     Batch, Column, Damage, Done, Engine, Error, Job, Kind, Lane, OnFailure, Result, Rows, Scan,
-    SetName, Staging, Usage, View,
+    SetName, Staging, Tier, Usage, View,
 };
 use latitude_types::StoreId;
 use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, properties};
 
 use crate::collector::Collector;
+use crate::compactor::Compactor;
 use crate::directory::Directory;
 use crate::marker::{Marker, Trail};
 use crate::options::is_transient;
@@ -45,8 +46,9 @@ pub struct RocksEngine {
     /// Locked during a sync, so that the recorded sequence numbers ascend.
     trail: Mutex<Trail>,
     _marker_thread: Ticker,
-    /// `None` in tests that run the collector themselves.
-    _collector: Option<Ticker>,
+    /// The threads of the collector and the compactor. Tests may run their rounds instead.
+    _tickers: Vec<Ticker>,
+    pub(crate) compactor: Arc<Compactor>,
     /// The sequence number of the last write that recovery found.
     recovered: u64,
     damage: Option<Damage>,
@@ -83,8 +85,8 @@ impl RocksEngine {
         self.store.journal.end().sequence
     }
 
-    /// Runs stalled writes through `wait`. A stall can last as long as the disk is full. By default they
-    /// block the calling thread.
+    /// Runs stalled writes and cache misses through `wait`. A stall can last as long as the disk is full. By
+    /// default they block the calling thread.
     pub fn with_wait(mut self, wait: Wait) -> Self {
         self.wait = wait;
         self
@@ -95,10 +97,10 @@ impl RocksEngine {
         database::flush(&self.store.db).expect("the disk of the tests has room");
     }
 
-    /// Stops the collector's thread, and returns a collector for the test to run.
+    /// Stops the threads of the collector and the compactor, and returns a collector for the test to run.
     #[cfg(test)]
     pub(crate) fn take_collector(&mut self) -> Collector {
-        self._collector = None;
+        self._tickers.clear();
         Collector::new(Arc::clone(&self.store), self.options.clone())
     }
 
@@ -118,6 +120,9 @@ impl RocksEngine {
             Some(synced) if recovered < synced => Some(Damage::WritesMissing { recovered, synced }),
             Some(_) => None,
         };
+        let compactor = Arc::new(Compactor::new(Arc::clone(&store), options));
+        let mut tickers = vec![Collector::new(Arc::clone(&store), options.clone()).start()?];
+        tickers.extend(compactor.start()?);
         Ok(Self {
             foreground: Pool::new("storage-read", FOREGROUND_THREADS),
             background: Pool::new("storage-work", BACKGROUND_THREADS),
@@ -125,7 +130,8 @@ impl RocksEngine {
             options: options.clone(),
             trail: Mutex::new(marker.trail()),
             _marker_thread: status::start_marker_thread(marker, Arc::clone(&store.status))?,
-            _collector: Some(Collector::new(Arc::clone(&store), options.clone()).start()?),
+            _tickers: tickers,
+            compactor,
             recovered,
             damage,
             was_migrated,
@@ -154,7 +160,7 @@ impl Drop for RocksEngine {
 
 impl View for RocksEngine {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
-        self.store.get(column, key)
+        self.store.get(column, key, Tier::Disk, self.wait)
     }
 
     fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
@@ -180,7 +186,15 @@ impl Engine for RocksEngine {
     }
 
     fn snapshot(&self) -> Box<dyn View + '_> {
-        Box::new(self.store.snapshot())
+        self.snapshot_in(Tier::Disk)
+    }
+
+    fn snapshot_in(&self, tier: Tier) -> Box<dyn View + '_> {
+        Box::new(self.store.snapshot(tier, self.wait))
+    }
+
+    fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
+        self.store.get(column, key, Tier::Cache, self.wait)
     }
 
     fn stage(&self, set: SetName, column: Column, spans: Vec<Span>) -> Result<Box<dyn Staging>> {
@@ -212,7 +226,7 @@ impl Engine for RocksEngine {
 
     fn reclaim(&self, column: Column, span: Span) {
         // Delete the files before returning, because the caller may then write new rows in the span.
-        database::delete_files(&self.store.db, column, &span);
+        self.block(&mut || database::delete_files(&self.store.db, column, &span));
         let store = Arc::clone(&self.store);
         let reclaiming = move || {
             store.db.compact_range_cf(
@@ -223,6 +237,10 @@ impl Engine for RocksEngine {
         };
         // If this fails, a later compaction frees the space.
         let _ = Builder::new().name("storage-reclaim".into()).spawn(reclaiming);
+    }
+
+    fn release(&self, keys: Vec<Vec<u8>>) {
+        self.compactor.release(keys);
     }
 
     fn damage(&self) -> Option<&Damage> {
@@ -246,8 +264,12 @@ impl Engine for RocksEngine {
     }
 
     fn size_of(&self, column: Column, span: &Span) -> u64 {
-        let range = rocksdb::Range::new(&span.start, &span.end);
-        self.store.db.get_approximate_sizes_cf(self.column(column), &[range]).iter().sum()
+        let (range, mut sizes) = ([rocksdb::Range::new(&span.start, &span.end)], Vec::new());
+        // The estimate reads the indexes of the files at both ends.
+        self.block(&mut || {
+            sizes = self.store.db.get_approximate_sizes_cf(self.column(column), &range)
+        });
+        sizes.iter().sum()
     }
 
     /// The size of the memtables, plus the output of one compaction.
@@ -275,6 +297,10 @@ impl Engine for RocksEngine {
             Lane::Foreground => self.foreground.spawn(job),
             Lane::Background => self.background.spawn(job),
         }
+    }
+
+    fn block(&self, work: &mut dyn FnMut()) {
+        (self.wait)(work);
     }
 }
 

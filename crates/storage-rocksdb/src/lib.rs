@@ -5,6 +5,7 @@
 //!   store directory (0700)
 //!   ├── LATITUDE     the identity of the store: format and id
 //!   ├── SYNCED       the marker: the last synced sequence number, recorded outside the journal
+//!   ├── FREED        an estimate of the space that deleted rows still take; optional
 //!   ├── staging/     rows that will replace others: table files, outside the database until then
 //!   ├── journal/     every batch, in the order of writing
 //!   └── db/          RocksDB without a write-ahead log: a family for each column, and one for the checkpoint
@@ -31,10 +32,12 @@
 
 mod checkpoint;
 mod collector;
+mod compactor;
 mod completeness;
 mod database;
 mod directory;
 mod engine;
+mod freed;
 mod journal;
 mod marker;
 mod options;

@@ -11,7 +11,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_storage::{Batch, Column, Damage, Error, Kind, Result, Scan};
+use latitude_storage::{Batch, Column, Damage, Error, Kind, Result, Scan, Tier};
 use rocksdb::{DB, ErrorKind, properties};
 
 use crate::checkpoint::{self, Gate};
@@ -111,7 +111,7 @@ fn write(db: &DB, batch: &Batch, end: Position) -> Result<()> {
 fn record_pointers(db: &DB, segments: &Segments) -> Result<Option<Damage>> {
     let mut needed = BTreeMap::<u64, u64>::new();
     for column in Column::ALL.into_iter().filter(|column| is_transient(*column)) {
-        for row in database::pointers(db, column, Scan::all()) {
+        for row in database::pointers(db, column, Scan::all(), Tier::Bulk) {
             let (key, pointer) = row?;
             let len = needed.entry(pointer.location.segment).or_default();
             *len = (pointer.location.offset + u64::from(pointer.len)).max(*len);

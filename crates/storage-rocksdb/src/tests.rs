@@ -9,4 +9,6 @@ mod mirror;
 mod packing;
 #[cfg(target_os = "linux")]
 mod power;
+mod space;
 mod suite;
+mod tiers;

@@ -77,6 +77,16 @@ pub trait Engine: View + 'static {
     /// rows.
     fn snapshot(&self) -> Box<dyn View + '_>;
 
+    /// A [snapshot](Engine::snapshot) whose reads use this tier.
+    fn snapshot_in(&self, _tier: Tier) -> Box<dyn View + '_> {
+        self.snapshot()
+    }
+
+    /// The latest value of a key, from [`Tier::Cache`].
+    fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
+        self.get(column, key)
+    }
+
     /// Starts a set of rows that will [replace](Engine::replace) all rows in `spans` of `column`. The set is
     /// staged separately, and is not visible until then. The spans must ascend and must not touch. The column
     /// must not be `Log` or `Stream`.
@@ -101,6 +111,10 @@ pub trait Engine: View + 'static {
     /// Starts to free the disk space of deleted rows. Every row in the span must have been deleted durably,
     /// and nothing may read there any more, not even from an earlier snapshot.
     fn reclaim(&self, column: Column, span: Span);
+
+    /// Reports rows of the base that have just been deleted, or replaced by tombstones. The engine frees
+    /// their disk space if they take enough of it.
+    fn release(&self, _keys: Vec<Vec<u8>>) {}
 
     /// The damage that was found when the store was opened; `None` if it was intact.
     ///
@@ -143,6 +157,24 @@ pub trait Engine: View + 'static {
     fn spawn(&self, _lane: Lane, job: Job) {
         job();
     }
+
+    /// Runs work that may wait for the disk on the calling thread, after the runtime has moved the thread's
+    /// other tasks away. The calling task stalls, so prefer [`offload`](crate::offload) if it has other work.
+    fn block(&self, work: &mut dyn FnMut()) {
+        work();
+    }
+}
+
+/// The source of a read of the base.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Tier {
+    /// Only memory. A read that needs the disk fails with [`Kind::Miss`](crate::Kind::Miss).
+    Cache,
+    /// Memory or the disk, whose blocks are then cached. This is the default. A `get` that misses the cache
+    /// waits as in [`Engine::block`].
+    Disk,
+    /// Memory or the disk, without a change to the cache. For passes over many rows.
+    Bulk,
 }
 
 /// Work that may wait for the disk. It must not wait for a job that was spawned later.

@@ -21,6 +21,8 @@ pub enum Kind {
     Full,
     /// An earlier sync or write failed. Stop: only a new process that recovers from the disk can continue.
     Fatal,
+    /// A read from [`Tier::Cache`](crate::Tier::Cache) needs the disk. Repeat it where it may wait.
+    Miss,
 }
 
 impl fmt::Display for Kind {
@@ -32,6 +34,7 @@ impl fmt::Display for Kind {
             Self::Format => "unknown format",
             Self::Full => "disk full",
             Self::Fatal => "stopped",
+            Self::Miss => "not cached",
         })
     }
 }

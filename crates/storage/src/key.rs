@@ -32,6 +32,7 @@
 //!          [12], node u32                                             last known incarnation of another node's store
 //!          [13]                                                       last known location of the meta range and nodes
 //!          [14], keyspace u32, first key                              keys that a split left without a replica
+//!          [15], range u64                                            keys of a replica that may have garbage
 //! ```
 //!
 //! Data keys contain no range id, so a split moves no rows. A range's own rows are in keyspace 0

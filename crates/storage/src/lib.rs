@@ -36,7 +36,7 @@ mod offload;
 pub use batch::{Batch, Write};
 pub use column::Column;
 pub use engine::{
-    Damage, Done, Engine, Job, Lane, OnFailure, Rows, Scan, SetName, Staging, Usage, View,
+    Damage, Done, Engine, Job, Lane, OnFailure, Rows, Scan, SetName, Staging, Tier, Usage, View,
 };
 pub use error::{Error, Kind, Result};
 pub use midpoint::middle_key;

@@ -16,6 +16,12 @@ pub fn middle_key(
     keyspace: KeyspaceId,
     span: &KeySpan,
 ) -> Result<Option<Key>> {
+    let mut middle = Ok(None);
+    engine.block(&mut || middle = bisect(engine, keyspace, span));
+    middle
+}
+
+fn bisect(engine: &dyn Engine, keyspace: KeyspaceId, span: &KeySpan) -> Result<Option<Key>> {
     let rows = |start: &[u8], end: Option<&[u8]>| {
         KeySpan::new(start, end).map(|keys| base::value_span(keyspace, &keys))
     };

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use latitude_storage::{Batch, Column, Engine, Kind, Scan, View};
+use latitude_storage::{Batch, Column, Engine, Kind, Scan, Tier, View};
 
 use super::files::{
     SEGMENT_BYTES, SEGMENTS_MAX, entry, keys, killed, live_log, open, put, segments,
@@ -40,7 +40,8 @@ fn a_row_that_changes_while_its_value_moves_keeps_the_change() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     fill(&engine, 0..2);
-    let rows = database::pointers(&engine.store.db, Column::Log, Scan::all()).map(Result::unwrap);
+    let rows = database::pointers(&engine.store.db, Column::Log, Scan::all(), Tier::Bulk)
+        .map(Result::unwrap);
     let rows: Vec<_> =
         rows.map(|(key, pointer)| PointerRow { key, pointer, value: Some("old".into()) }).collect();
     assert_eq!(rows.len(), 2);

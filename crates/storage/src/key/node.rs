@@ -18,6 +18,7 @@ const MADE_AT: u8 = 11;
 const PEER: u8 = 12;
 const CLUSTER: u8 = 13;
 const GAP: u8 = 14;
+const GARBAGE: u8 = 15;
 
 /// The node's identity: its id, cluster, store.
 pub fn ident() -> Vec<u8> {
@@ -129,6 +130,11 @@ pub fn installing(range: RangeId) -> Vec<u8> {
 /// All [`installing`] rows.
 pub fn installings() -> Span {
     Span { start: vec![INSTALLING], end: vec![INSTALLING + 1] }
+}
+
+/// The keys of a range's replica that may have garbage.
+pub fn garbage(range: RangeId) -> Vec<u8> {
+    of_range(GARBAGE, range)
 }
 
 /// A gap: keys from `start` on that a replica in this store lost in a split, and that no replica here has
