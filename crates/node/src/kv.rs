@@ -12,6 +12,7 @@
 //!
 //! This layer knows nothing about users, quotas or connections. The gateway checks those before it calls.
 
+mod disk;
 pub(crate) mod lookup;
 pub(crate) mod meta;
 pub(crate) mod meters;
@@ -37,14 +38,15 @@ use crate::host::Host;
 use crate::replica::Replicas;
 use crate::streams::Streams;
 
-/// The key-value service of a node.
+/// The key-value service of a node. Clones share its state.
+#[derive(Clone)]
 pub(crate) struct Kv {
     pub(crate) host: Arc<Host>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) streams: Streams,
-    pub(crate) meters: Meters,
-    own_ids: Mutex<OwnIds>,
+    pub(crate) meters: Arc<Meters>,
+    own_ids: Arc<Mutex<OwnIds>>,
 }
 
 impl Kv {
@@ -54,8 +56,8 @@ impl Kv {
             cluster: Arc::clone(&replicas.cluster),
             replicas: Arc::clone(replicas),
             streams: streams.clone(),
-            meters: Meters::default(),
-            own_ids: Mutex::new(OwnIds::new(&mut replicas.host.random.lock())),
+            meters: Arc::default(),
+            own_ids: Arc::new(Mutex::new(OwnIds::new(&mut replicas.host.random.lock()))),
         }
     }
 

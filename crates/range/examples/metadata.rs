@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_range::{
-    Body, Delta, Entry, Op, Overlay, Range, RangeMeta, Reader, Segment, SegmentDelta, Staged,
-    Sweep, SweepCursor, SweepStep, ValueType, Write,
+    Body, Delta, Entry, Garbage, Op, Overlay, Range, RangeMeta, Reader, Segment, SegmentDelta,
+    Staged, Sweep, SweepCursor, SweepStep, ValueType, Write,
 };
 use latitude_storage::key::base::{RowKind, decode};
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
@@ -121,6 +121,7 @@ struct Site {
     range: Range,
     now_ms: u64,
     cursor: SweepCursor,
+    garbage: Garbage,
     /// Whether everything that was folded is stable.
     stable: bool,
     entries: u64,
@@ -156,8 +157,16 @@ impl Site {
         engine.write(batch)?;
         let range = Range::open(RANGE, &engine)?;
         let cursor = SweepCursor::default();
-        let mut site =
-            Self { engine, range, now_ms: BEGIN_MS, cursor, stable: false, entries: 0, sweeps: 0 };
+        let mut site = Self {
+            engine,
+            range,
+            now_ms: BEGIN_MS,
+            cursor,
+            garbage: Garbage::default(),
+            stable: false,
+            entries: 0,
+            sweeps: 0,
+        };
         for origin in 1..=ORIGINS {
             site.apply(Body::Admit(NodeId(origin)))?;
         }
@@ -170,6 +179,7 @@ impl Site {
         let entry = Entry { commit_ts, range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body };
         let mut staged = Staged::new(&self.engine);
         self.range.apply(&Entry::decode(&entry.encode())?, &mut staged)?;
+        self.garbage.applied(&entry, staged.take_littered());
         let batch = staged.into_batch();
         self.engine.write(batch)?;
         self.entries += 1;
@@ -230,10 +240,12 @@ impl Site {
             let now = Timestamp::from_ms(self.now_ms);
             let meta = self.range.meta();
             let stable = if self.stable { stable(meta) } else { OriginTimestamps::default() };
-            match self.cursor.next(now, meta.last_commit_ts, &meta.origins, &stable) {
+            match self.cursor.next(now, meta.last_commit_ts, &self.garbage, &meta.origins, &stable)
+            {
                 SweepStep::Idle => return Ok(()),
                 SweepStep::Fold(_) => self.fold(vec![Vec::new(); ORIGINS as usize])?,
                 SweepStep::Scan(sweep) => self.look(now, sweep)?,
+                SweepStep::Close(sweep) => self.apply(Body::Sweep(sweep))?,
             }
         }
     }

@@ -291,6 +291,11 @@ impl Entry {
         bytes.starts_with(&[VERSION, EntryKind::Split as u8])
     }
 
+    /// Whether an encoded entry is a sweep.
+    pub fn is_sweep(bytes: &[u8]) -> bool {
+        bytes.starts_with(&[VERSION, EntryKind::Sweep as u8])
+    }
+
     /// The audit of an encoded entry, if it is an audit entry.
     ///
     /// # Errors

@@ -32,6 +32,7 @@ impl Ids for StagedIds<'_, '_> {
         }
         let row = key::base::id_key(self.keyspace, self.key, id);
         self.staged.put(row, codec::encode(VERSION, &status));
+        self.staged.litter(self.key);
         Ok(())
     }
 }

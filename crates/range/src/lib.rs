@@ -25,6 +25,7 @@ mod fold;
 mod fold_cache;
 #[cfg(test)]
 mod fuzz;
+mod garbage;
 mod id_rows;
 mod ids;
 mod image;
@@ -48,6 +49,7 @@ pub use entry::{
 };
 pub use fold::{FoldCursor, capped, has_folded};
 pub use fold_cache::{FoldCache, FoldCacheTable};
+pub use garbage::{Garbage, GarbageRow};
 pub use ids::{IdTable, Lookup, StoredResult};
 pub use image::{ImageChecksum, image_spans};
 pub use latitude_crdt::{

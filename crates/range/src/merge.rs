@@ -172,6 +172,12 @@ impl MergeContext {
             extensions: Vec::new(),
             deps: merged_deps,
         };
+        if !row.exists() {
+            staged.release(&row_key);
+        }
+        if !row.exists() || !row.deps.seen.by_node.is_empty() {
+            staged.litter(key);
+        }
         match row.content == Content::Deleted && InjectedBug::TombstoneEarly.is_on() {
             true => staged.delete(row_key),
             false => {

@@ -381,12 +381,16 @@ impl Range {
         let plan = sweep::plan(&self.meta, self.meta.last_commit_ts.time, sweep, staged)?;
         for change in plan.into_changes() {
             match change {
-                Change::Id { row } => staged.delete(row),
+                Change::Id { row } => {
+                    staged.release(&row);
+                    staged.delete(row);
+                }
                 Change::Deleted { row, commit_ts, deps } => {
                     // A client that finds the key absent inherits the tombstone's dependencies from the
                     // metadata.
                     self.meta.gc_commit_ts = self.meta.gc_commit_ts.max(commit_ts);
                     self.meta.gc_deps.join(&deps);
+                    staged.release(&row);
                     staged.delete(row);
                 }
                 Change::Trimmed { row, value } => staged.put(row, value),

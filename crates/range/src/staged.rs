@@ -6,6 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Result, View};
+use latitude_types::Key;
 
 use crate::fold_cache::FoldCache;
 
@@ -15,12 +16,14 @@ pub struct Staged<'a> {
     view: &'a dyn View,
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
     pub(crate) cache: Option<&'a FoldCache>,
+    littered: Option<(Key, Key)>,
+    released: Vec<Vec<u8>>,
 }
 
 impl<'a> Staged<'a> {
     /// Starts without writes on top of `view`.
     pub fn new(view: &'a dyn View) -> Self {
-        Self { view, writes: BTreeMap::new(), cache: None }
+        Self { view, writes: BTreeMap::new(), cache: None, littered: None, released: Vec::new() }
     }
 
     /// Lets folds use and update the replica's fold cache.
@@ -82,6 +85,31 @@ impl<'a> Staged<'a> {
             cache.take(&key);
         }
         self.writes.insert(key, row);
+    }
+
+    /// Records that a row of the key has garbage, which a sweep can drop later.
+    pub(crate) fn litter(&mut self, key: &Key) {
+        match &mut self.littered {
+            None => self.littered = Some((key.clone(), key.clone())),
+            Some((first, _)) if key < first => *first = key.clone(),
+            Some((_, last)) if key > last => *last = key.clone(),
+            Some(_) => {}
+        }
+    }
+
+    /// The lowest and the highest key that received garbage since the last call.
+    pub fn take_littered(&mut self) -> Option<(Key, Key)> {
+        self.littered.take()
+    }
+
+    /// Records that the old content of a row is no longer needed.
+    pub(crate) fn release(&mut self, row: &[u8]) {
+        self.released.push(row.to_vec());
+    }
+
+    /// The rows to [release](latitude_storage::Engine::release) after the batch is written.
+    pub fn take_released(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.released)
     }
 
     /// The writes, as one batch.

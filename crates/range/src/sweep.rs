@@ -102,6 +102,11 @@ impl SweepPlan {
         Self { changes: Vec::new(), remaining, next }
     }
 
+    #[cfg(test)]
+    pub(crate) fn of_one_change() -> Self {
+        Self { changes: vec![Change::Id { row: Vec::new() }], ..Self::default() }
+    }
+
     pub(crate) fn into_changes(self) -> Vec<Change> {
         self.changes
     }

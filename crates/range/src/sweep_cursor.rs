@@ -8,12 +8,14 @@
 //!             idle origins folded ────┘  only if nothing else delays the sweep
 //! ```
 //!
-//! A range without writes is swept until nothing is left to drop, and then never again.
+//! A pass covers only the span of the range's [`Garbage`]. After a pass that finds none, a closing entry
+//! empties that span on every replica, and the range is not read again until an entry writes garbage.
 
 use latitude_types::{
     CommitTimestamp, KeySpan, NodeId, OPERATION_ID_LIFETIME, OriginTimestamps, Timestamp,
 };
 
+use crate::garbage::Garbage;
 use crate::meta::{Origin, OriginState};
 use crate::sweep::{Remaining, Sweep, SweepPlan};
 
@@ -32,6 +34,8 @@ pub enum SweepStep {
     /// Scan this part of the base, propose it as an entry if any row changes, and call
     /// [`SweepCursor::complete_step`] once that entry is applied.
     Scan(Sweep),
+    /// Propose this entry without a scan: it reports that the garbage is gone.
+    Close(Sweep),
 }
 
 /// The progress of one leadership in sweeping its range.
@@ -50,6 +54,7 @@ struct Pass {
     /// The last commit timestamp when the pass began. The pass may have missed later entries.
     start_ts: CommitTimestamp,
     remaining: Remaining,
+    has_changes: bool,
     rest: KeySpan,
     ids_from: Option<Timestamp>,
 }
@@ -58,6 +63,9 @@ struct Pass {
 struct CompletedPass {
     start_ts: CommitTimestamp,
     remaining: Remaining,
+    /// An entry may drop less than its plan, because newer rows use up its work. So only a pass without
+    /// changes proves that the garbage is gone.
+    has_changes: bool,
 }
 
 impl SweepCursor {
@@ -69,28 +77,41 @@ impl SweepCursor {
     /// Returns the next step.
     ///
     /// - `now`: a reading of this leader's clock. Its later entries have commit timestamps above it.
-    /// - `last_commit_ts`, `origins`: from the base, as applied here.
+    /// - `last_commit_ts`, `garbage`, `origins`: from the base, as applied here. The first two must be from
+    ///   the same log position.
     /// - `stable`: the stable timestamp of each origin's stream.
     pub fn next(
         &mut self,
         now: Timestamp,
         last_commit_ts: CommitTimestamp,
+        garbage: &Garbage,
         origins: &[Origin],
         stable: &OriginTimestamps,
     ) -> SweepStep {
+        let Some(span) = &garbage.span else {
+            *self = Self::default();
+            return SweepStep::Idle;
+        };
         if self.in_progress.is_none() {
+            if let Some(CompletedPass { start_ts, remaining, has_changes: false }) = &self.completed
+                && *remaining == Remaining::default()
+                && garbage.written <= start_ts.time
+            {
+                return SweepStep::Close(Sweep::closing(start_ts.time, stable));
+            }
             let began = *self.began.get_or_insert(now);
             if now < began.plus_ms(EVERY_MS) {
                 return SweepStep::Idle;
             }
-            if !self.is_worth_a_pass(now, last_commit_ts, origins, stable) {
+            if !self.is_worth_a_pass(now, garbage, origins, stable) {
                 return self.force_folds(now, origins);
             }
             self.began = Some(now);
             self.in_progress = Some(Pass {
                 start_ts: last_commit_ts,
                 remaining: Remaining::default(),
-                rest: KeySpan::all(),
+                has_changes: false,
+                rest: span.clone(),
                 ids_from: None,
             });
         }
@@ -109,11 +130,14 @@ impl SweepCursor {
     pub fn complete_step(&mut self, plan: &SweepPlan) {
         let Some(pass) = &mut self.in_progress else { return };
         pass.remaining.join(plan.remaining());
-        let rest = plan.next().map(|(key, birth)| (KeySpan::new(key.as_bytes(), None), *birth));
+        pass.has_changes |= plan.changes() > 0;
+        let end = pass.rest.end();
+        let rest = plan.next().map(|(key, birth)| (KeySpan::new(key.as_bytes(), end), *birth));
         if let Some((Some(rest), birth)) = rest {
             (pass.rest, pass.ids_from) = (rest, birth);
-        } else if let Some(Pass { start_ts, remaining, .. }) = self.in_progress.take() {
-            self.completed = Some(CompletedPass { start_ts, remaining });
+        } else if let Some(Pass { start_ts, remaining, has_changes, .. }) = self.in_progress.take()
+        {
+            self.completed = Some(CompletedPass { start_ts, remaining, has_changes });
         }
     }
 
@@ -127,20 +151,23 @@ impl SweepCursor {
     fn is_worth_a_pass(
         &self,
         now: Timestamp,
-        last_commit_ts: CommitTimestamp,
+        garbage: &Garbage,
         origins: &[Origin],
         stable: &OriginTimestamps,
     ) -> bool {
-        let Some(completed) = &self.completed else {
-            return last_commit_ts > CommitTimestamp::ZERO;
-        };
+        let Some(completed) = &self.completed else { return true };
         let folded = unsealed(origins).map(|origin| origin.folded).fold(now, Timestamp::min);
         let is_due = completed.remaining.due.is_some_and(|due| due <= folded);
         let is_stable = |(node, origin_ts): (&NodeId, &Timestamp)| *origin_ts <= stable.of(*node);
         // The garbage of later writes can hardly be dropped until ten minutes have passed.
         let age = self.began.unwrap_or_default().plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64);
-        let is_written = last_commit_ts > completed.start_ts && now >= age;
-        is_due || is_written || completed.remaining.seen.iter().any(is_stable)
+        let is_written = garbage.written > completed.start_ts.time;
+        let may_be_clean =
+            completed.has_changes && completed.remaining == Remaining::default() && !is_written;
+        is_due
+            || may_be_clean
+            || is_written && now >= age
+            || completed.remaining.seen.iter().any(is_stable)
     }
 
     /// Requests folds of origins that are not folded far enough, if nothing else delays a sweep.
@@ -186,6 +213,10 @@ mod tests {
         CommitTimestamp { time: at(minutes), node: NodeId(1) }
     }
 
+    fn garbage(minutes: u64) -> Garbage {
+        Garbage::unknown(commit_ts(minutes))
+    }
+
     fn origin(node: u32, state: OriginState, folded: u64) -> Origin {
         Origin {
             node: NodeId(node),
@@ -204,17 +235,17 @@ mod tests {
     fn after_a_pass(remaining: Remaining) -> SweepCursor {
         let mut cursor = SweepCursor::default();
         assert_eq!(
-            cursor.next(at(0), commit_ts(1), &[], &OriginTimestamps::default()),
+            cursor.next(at(0), commit_ts(1), &garbage(1), &[], &OriginTimestamps::default()),
             SweepStep::Idle
         );
         assert_eq!(
-            cursor.next(at(1), commit_ts(1), &[], &OriginTimestamps::default()),
+            cursor.next(at(1), commit_ts(1), &garbage(1), &[], &OriginTimestamps::default()),
             SweepStep::Idle
         );
-        let look = cursor.next(at(2), commit_ts(1), &[], &OriginTimestamps::default());
+        let look = cursor.next(at(2), commit_ts(1), &garbage(1), &[], &OriginTimestamps::default());
         assert!(matches!(&look, SweepStep::Scan(sweep) if sweep.span == KeySpan::all()));
         assert_eq!(
-            cursor.next(at(2), commit_ts(1), &[], &OriginTimestamps::default()),
+            cursor.next(at(2), commit_ts(1), &garbage(1), &[], &OriginTimestamps::default()),
             look,
             "the step is not completed yet"
         );
@@ -224,20 +255,42 @@ mod tests {
     }
 
     fn next(cursor: &mut SweepCursor, now: u64, last: u64, origins: &[Origin]) -> SweepStep {
-        cursor.next(at(now), commit_ts(last), origins, &OriginTimestamps::default())
+        cursor.next(at(now), commit_ts(last), &garbage(last), origins, &OriginTimestamps::default())
     }
 
     #[test]
-    fn an_idle_range_without_garbage_is_not_swept() {
-        let mut cursor = after_a_pass(remaining(None));
-        let origins = [origin(1, OriginState::Active, 1), origin(2, OriginState::Active, 0)];
+    fn a_range_without_garbage_is_not_swept_despite_writes() {
+        let (mut cursor, stable) = (SweepCursor::default(), OriginTimestamps::default());
         for now in [3, 5, 12, 30, 1_000, 100_000] {
-            assert_eq!(next(&mut cursor, now, 1, &origins), SweepStep::Idle);
+            let step = cursor.next(at(now), commit_ts(now), &Garbage::default(), &[], &stable);
+            assert_eq!(step, SweepStep::Idle);
         }
     }
 
     #[test]
-    fn new_writes_are_swept_ten_minutes_after_the_last_pass_began() {
+    fn passes_stay_in_the_span_of_the_garbage_and_close_after_one_without_changes() {
+        let (mut cursor, stable) = (SweepCursor::default(), OriginTimestamps::default());
+        let span = |start: &[u8]| KeySpan::new(start, Some(b"m")).unwrap();
+        let garbage = Garbage { span: Some(span(b"c")), written: at(1) };
+        let next = |cursor: &mut SweepCursor, now| {
+            cursor.next(at(now), commit_ts(5), &garbage, &[], &stable)
+        };
+        assert_eq!(next(&mut cursor, 10), SweepStep::Idle);
+        assert!(matches!(next(&mut cursor, 12), SweepStep::Scan(it) if it.span == span(b"c")));
+        cursor.complete_step(&SweepPlan::for_tests(
+            remaining(None),
+            Some((Key::new(b"f").unwrap(), None)),
+        ));
+        assert!(matches!(next(&mut cursor, 12), SweepStep::Scan(it) if it.span == span(b"f")));
+        cursor.complete_step(&SweepPlan::of_one_change());
+        assert_eq!(next(&mut cursor, 13), SweepStep::Idle);
+        assert!(matches!(next(&mut cursor, 14), SweepStep::Scan(_)));
+        cursor.complete_step(&SweepPlan::default());
+        assert_eq!(next(&mut cursor, 14), SweepStep::Close(Sweep::closing(at(5), &stable)));
+    }
+
+    #[test]
+    fn new_garbage_is_swept_ten_minutes_after_the_last_pass_began() {
         let mut cursor = after_a_pass(remaining(None));
         let origins = [origin(1, OriginState::Active, 3)];
         assert_eq!(next(&mut cursor, 11, 3, &origins), SweepStep::Idle);
@@ -258,9 +311,9 @@ mod tests {
         let mut cursor = after_a_pass(Remaining { due: None, seen });
         let mut stable = OriginTimestamps::default();
         stable.advance(NodeId(2), Timestamp(at(1).0 - 1));
-        assert_eq!(cursor.next(at(9), commit_ts(1), &[], &stable), SweepStep::Idle);
+        assert_eq!(cursor.next(at(9), commit_ts(1), &garbage(1), &[], &stable), SweepStep::Idle);
         stable.advance(NodeId(2), at(1));
-        let next = cursor.next(at(9), commit_ts(1), &[], &stable);
+        let next = cursor.next(at(9), commit_ts(1), &garbage(1), &[], &stable);
         assert!(matches!(next, SweepStep::Scan(sweep) if sweep.stable == stable));
     }
 

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::Flush;
-use latitude_storage::key::Span;
+use latitude_storage::key::{Span, local};
 use latitude_storage::memory::MemoryEngine;
 use latitude_storage::{
-    Batch, Column, Damage, Done, Engine, Result, Rows, Scan, SetName, Staging, View, Write,
+    Batch, Column, Damage, Done, Engine, Error, Result, Rows, Scan, SetName, Staging, Tier, View,
+    Write,
 };
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -26,6 +27,7 @@ pub(crate) struct SimEngine {
     host: Arc<str>,
     trace: Trace,
     invariants: Invariants,
+    cached_reads: AtomicU64,
 }
 
 impl SimEngine {
@@ -36,7 +38,29 @@ impl SimEngine {
         invariants: Invariants,
     ) -> Self {
         invariants.opened(&host, &engine);
-        Self { engine, host, trace, invariants }
+        Self { engine, host, trace, invariants, cached_reads: AtomicU64::new(0) }
+    }
+
+    /// Every third read from the cache misses, so that simulations cover the second attempt.
+    fn misses(&self) -> bool {
+        self.cached_reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(3)
+    }
+}
+
+/// A snapshot whose keys are not cached. The rows of the range itself are.
+struct Uncached<'a>(Box<dyn View + 'a>);
+
+fn miss() -> Error {
+    Error::new(latitude_storage::Kind::Miss, "the row is on the disk")
+}
+
+impl View for Uncached<'_> {
+    fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
+        if local::all().contains(key) { self.0.get(column, key) } else { Err(miss()) }
+    }
+
+    fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
+        Box::new(self.0.scan(column, scan).take(1).chain([Err(miss())]))
     }
 }
 
@@ -70,6 +94,20 @@ impl Engine for SimEngine {
         self.engine.snapshot()
     }
 
+    fn snapshot_in(&self, tier: Tier) -> Box<dyn View + '_> {
+        if tier == Tier::Bulk {
+            self.trace.record(Kind::Scanned, &self.host, &self.host, b"");
+        }
+        match tier == Tier::Cache && self.misses() {
+            true => Box::new(Uncached(self.snapshot())),
+            false => self.snapshot(),
+        }
+    }
+
+    fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
+        if self.misses() { Err(miss()) } else { self.get(column, key) }
+    }
+
     fn stage(&self, set: SetName, column: Column, spans: Vec<Span>) -> Result<Box<dyn Staging>> {
         self.engine.stage(set, column, spans)
     }
@@ -92,6 +130,10 @@ impl Engine for SimEngine {
 
     fn reclaim(&self, column: Column, span: Span) {
         self.engine.reclaim(column, span);
+    }
+
+    fn release(&self, keys: Vec<Vec<u8>>) {
+        self.trace.record(Kind::Released, &self.host, &self.host, &keys.concat());
     }
 
     fn damage(&self) -> Option<&Damage> {

@@ -21,6 +21,10 @@ pub(crate) enum Kind {
     Wrote,
     /// A store was synced.
     Synced,
+    /// A sweep, an audit or a snapshot read a store in bulk.
+    Scanned,
+    /// A store was notified of deleted rows.
+    Released,
     /// A fault was injected or healed.
     Fault,
     /// A client sent a request or received a reply.
@@ -108,6 +112,20 @@ impl Trace {
     /// The number of events.
     pub fn len(&self) -> usize {
         self.lock().events.len()
+    }
+
+    /// How often a sweep, an audit or a snapshot has read a store in bulk.
+    pub fn bulk_reads(&self) -> usize {
+        self.count(Kind::Scanned)
+    }
+
+    /// How often a store was notified of deleted rows.
+    pub fn releases(&self) -> usize {
+        self.count(Kind::Released)
+    }
+
+    fn count(&self, kind: Kind) -> usize {
+        self.lock().events.iter().filter(|event| event.kind == kind).count()
     }
 
     /// Whether there are no events.

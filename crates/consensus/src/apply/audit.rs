@@ -16,18 +16,19 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_range::{AUDIT_FORMAT, Audit, Audited, Auditor, Reader, image_spans};
-use latitude_storage::{Column, Engine};
+use latitude_storage::{Column, Engine, Lane, Tier, offload};
 use latitude_types::RangeId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::snapshot::Pace;
 
-/// The rows and the bytes that an audit reads before it yields to other tasks.
+/// The rows and the bytes that an audit reads in one job of the engine.
 const SLICE: (usize, usize) = (1024, 256 << 10);
 /// The number of outcomes kept.
 const OUTCOMES_KEPT: usize = 8;
@@ -131,7 +132,31 @@ impl State {
 
 /// Computes the checksum of a range's base, from a snapshot that the first poll takes.
 async fn checksum_base(engine: Arc<dyn Engine>, range: RangeId, pace: Arc<Pace>) -> AuditOutcome {
-    let view = engine.snapshot();
+    let bytes = Arc::new(AtomicUsize::new(0));
+    let mut slices = read_slices(Arc::clone(&engine), range, Arc::clone(&bytes)).boxed();
+    let mut outcome = (&mut slices).now_or_never();
+    futures::pending!();
+    loop {
+        if let Some(outcome) = outcome {
+            return outcome;
+        }
+        let slice = move || ((&mut slices).now_or_never(), slices);
+        (outcome, slices) = offload(&*engine, Lane::Background, slice).await;
+        if outcome.is_none() {
+            pace.pass(bytes.load(Ordering::Relaxed)).await;
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// The first poll takes a snapshot. Each later poll reads one slice, and stores its size in `bytes`. This is a
+/// future so that it can own both the engine and a snapshot that borrows it. It never wakes its caller.
+async fn read_slices(
+    engine: Arc<dyn Engine>,
+    range: RangeId,
+    bytes: Arc<AtomicUsize>,
+) -> AuditOutcome {
+    let view = engine.snapshot_in(Tier::Bulk);
     futures::pending!();
     let read = async {
         let meta = Reader::new(range, &*view).map_err(io::Error::other)?.meta().clone();
@@ -144,8 +169,8 @@ async fn checksum_base(engine: Arc<dyn Engine>, range: RangeId, pace: Arc<Pace>)
             auditor.add(&key, &value).map_err(io::Error::other)?;
             slice = (slice.0 + 1, slice.1 + key.len() + value.len());
             if slice.0 >= SLICE.0 || slice.1 >= SLICE.1 {
-                pace.pass(slice.1).await;
-                tokio::task::yield_now().await;
+                bytes.store(slice.1, Ordering::Relaxed);
+                futures::pending!();
                 slice = (0, 0);
             }
         }

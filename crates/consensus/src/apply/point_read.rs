@@ -11,8 +11,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use latitude_range::{ApplyError, RangeMeta, Reader, ValueType};
-use latitude_storage::{Column, Engine, Error, Kind, Rows, Scan, View, key};
+use latitude_range::{ApplyError, Garbage, RangeMeta, Reader, ValueType};
+use latitude_storage::{Column, Engine, Error, Kind, Rows, Scan, Tier, View, key};
 use latitude_types::{Key, RangeId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -23,6 +23,8 @@ pub struct Summary {
     pub meta: Arc<RangeMeta>,
     /// An upper bound on the origin timestamps of all folded deltas, including those of removed origins.
     pub folded_up_to: Timestamp,
+    /// The garbage that the base may have.
+    pub garbage: Garbage,
 }
 
 /// The range's metadata and applied row, valid between two changes of its base.
@@ -69,18 +71,25 @@ impl Published {
         range: RangeId,
         key: Option<&Key>,
     ) -> Base<'a> {
-        Base(match key.and_then(|key| self.register(engine, key)) {
+        let source = match key
+            .and_then(|key| self.register(|row| engine.get_cached(Column::Base, row), key))
+        {
             Some(register) => Source::Register(register),
-            None => Source::Snapshot(range, engine.snapshot()),
-        })
+            None => Source::Snapshot(engine.snapshot_in(Tier::Cache)),
+        };
+        Base { engine, range, source }
     }
 
     /// Reads a register's row. `None` if the read needs a snapshot, as for other value types, which also have
     /// id rows.
-    fn register(&self, store: &dyn View, key: &Key) -> Option<Register> {
+    fn register(
+        &self,
+        get: impl FnOnce(&[u8]) -> Result<Option<Bytes>, Error>,
+        key: &Key,
+    ) -> Option<Register> {
         let head = self.head().filter(|it| it.summary.meta.value_type == ValueType::Register)?;
         let row_key = key::base::value_key(head.summary.meta.keyspace, key);
-        let row = store.get(Column::Base, &row_key);
+        let row = get(&row_key);
         let is_unchanged = self.head().is_some_and(|now| Arc::ptr_eq(&now, &head));
         is_unchanged.then_some(Register { head, row_key, row })
     }
@@ -97,24 +106,35 @@ impl Published {
 }
 
 /// A range's base at one log position: see [`Group::base`](crate::Group::base).
-pub struct Base<'a>(Source<'a>);
+///
+/// Its reads use only the cache, and fail with [`Kind::Miss`] if they need the disk.
+pub struct Base<'a> {
+    engine: &'a dyn Engine,
+    range: RangeId,
+    source: Source<'a>,
+}
 
 enum Source<'a> {
     Register(Register),
-    Snapshot(RangeId, Box<dyn View + 'a>),
+    Snapshot(Box<dyn View + 'a>),
 }
 
 impl Base<'_> {
+    /// Returns the current base, whose reads may wait for the disk.
+    pub fn with_disk(self) -> Self {
+        Self { source: Source::Snapshot(self.engine.snapshot()), ..self }
+    }
+
     /// Returns a reader of the base.
     ///
     /// # Errors
     /// The range's metadata is missing or cannot be read.
     pub fn reader(&self) -> Result<Reader<'_>, ApplyError> {
-        match &self.0 {
+        match &self.source {
             Source::Register(register) => {
                 Ok(Reader::with_meta(Arc::clone(&register.head.summary.meta), register))
             }
-            Source::Snapshot(range, snapshot) => Reader::new(*range, &**snapshot),
+            Source::Snapshot(snapshot) => Reader::new(self.range, &**snapshot),
         }
     }
 }
@@ -152,17 +172,11 @@ mod tests {
 
     use super::*;
 
-    /// An empty store that runs a callback during each read.
-    struct During<F>(F);
-
-    impl<F: Fn() + Send + Sync> View for During<F> {
-        fn get(&self, _: Column, _: &[u8]) -> Result<Option<Bytes>, Error> {
-            self.0();
+    /// A read of an empty store that runs a callback.
+    fn during(callback: impl FnOnce()) -> impl FnOnce(&[u8]) -> Result<Option<Bytes>, Error> {
+        move |_| {
+            callback();
             Ok(None)
-        }
-
-        fn scan(&self, _: Column, _: Scan) -> Rows<'_> {
-            Box::new(std::iter::empty())
         }
     }
 
@@ -170,20 +184,24 @@ mod tests {
     fn a_row_counts_only_if_the_base_did_not_change_while_it_was_read() {
         let (published, key) = (Published::default(), Key::new(b"k").unwrap());
         let meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
-        let summary = |meta| Summary { meta: Arc::new(meta), folded_up_to: Timestamp::ZERO };
+        let summary = |meta| Summary {
+            meta: Arc::new(meta),
+            folded_up_to: Timestamp::ZERO,
+            garbage: Garbage::default(),
+        };
         let publish = || published.publish(summary(meta.clone()), Bytes::new());
         publish();
-        let register = published.register(&During(|| ()), &key).unwrap();
+        let register = published.register(during(|| ()), &key).unwrap();
         assert!(register.get(Column::Base, b"another").is_err(), "it must not seem to be missing");
-        assert!(published.register(&During(publish), &key).is_none(), "a whole change");
-        assert!(published.register(&During(|| published.withdraw()), &key).is_none(), "its start");
-        assert!(published.register(&During(publish), &key).is_none(), "its end");
+        assert!(published.register(during(publish), &key).is_none(), "a whole change");
+        assert!(published.register(during(|| published.withdraw()), &key).is_none(), "its start");
+        assert!(published.register(during(publish), &key).is_none(), "its end");
         let announce = || published.announce_change();
         publish();
-        assert!(published.register(&During(announce), &key).is_none(), "the start of an apply");
+        assert!(published.register(during(announce), &key).is_none(), "the start of an apply");
         assert!(published.summary().is_some(), "local writes do not wait for an apply");
-        assert!(published.register(&During(publish), &key).is_none(), "its end");
+        assert!(published.register(during(publish), &key).is_none(), "its end");
         published.publish(summary(RangeMeta { value_type: ValueType::Set, ..meta }), Bytes::new());
-        assert!(published.register(&During(|| ()), &key).is_none(), "a set has more rows");
+        assert!(published.register(during(|| ()), &key).is_none(), "a set has more rows");
     }
 }

@@ -16,8 +16,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
 use latitude_probe::Mark;
-use latitude_range::{Applied, Audit, Entry as RangeEntry, FoldCache, Range, Staged};
-use latitude_storage::{Batch, Column, Engine, View, key};
+use latitude_range::{
+    Applied, Audit, Entry as RangeEntry, FoldCache, Garbage, GarbageRow, Range, Staged,
+};
+use latitude_storage::{Batch, Column, Engine, Tier, View, key};
 use latitude_types::{CommitTimestamp, RangeId, ReplicaId, Timestamp};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -75,6 +77,9 @@ pub(crate) struct StateMachine {
     /// See [`Summary`]. After the base is loaded from the store, the last commit timestamp is the only known
     /// bound.
     folded_up_to: Timestamp,
+    garbage: Garbage,
+    /// The last row that this state machine wrote for `garbage`.
+    garbage_row: Option<GarbageRow>,
     id: RangeId,
     replica: ReplicaId,
     applied: Option<LogId>,
@@ -128,7 +133,14 @@ impl StateMachine {
             configuration: configuration.subscribe(),
             published: Published::default(),
         };
+        let row = engine.get(Column::Node, &key::node::garbage(id)).map_err(io::Error::other)?;
         let machine = Self {
+            garbage: GarbageRow::restore(
+                row.as_deref(),
+                replica.generation,
+                range.last_commit_ts(),
+            ),
+            garbage_row: None,
             engine,
             recent: FoldCache::new(&store.snapshots.recent),
             folded_up_to: range.last_commit_ts().time,
@@ -156,7 +168,8 @@ impl StateMachine {
 
     fn publish(&self, applied_row: Bytes) {
         let meta = Arc::new(self.range.meta().clone());
-        self.published.publish(Summary { meta, folded_up_to: self.folded_up_to }, applied_row);
+        let (folded_up_to, garbage) = (self.folded_up_to, self.garbage.clone());
+        self.published.publish(Summary { meta, folded_up_to, garbage }, applied_row);
     }
 
     /// Notifies the watchers. Call it once the applied entries are readable in the base.
@@ -192,10 +205,30 @@ impl StateMachine {
         Some(Snapshot { meta, snapshot: SnapshotData::Base })
     }
 
+    /// Applies a batch. A row that misses the cache stalls only this task, and so does the scan of a sweep.
+    fn apply_without_stalling(
+        &mut self,
+        mut entries: Vec<EntryResponder<TypeConfig>>,
+    ) -> io::Result<()> {
+        if !entries.iter().any(is_sweep) {
+            return self.apply_batch(entries, None);
+        }
+        let (engine, mut result) = (Arc::clone(&self.engine), Ok(()));
+        engine.block(&mut || {
+            let view = engine.snapshot_in(Tier::Bulk);
+            result = self.apply_batch(std::mem::take(&mut entries), Some(&*view));
+        });
+        result
+    }
+
     /// Applies entries as one batch and replies to their proposers. An audit or a split must be the last
-    /// entry.
-    fn apply_batch(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let mut staged = Staged::new(&*self.engine).with_cache(&self.recent);
+    /// entry. They read the base from `view`, or else from the engine.
+    fn apply_batch(
+        &mut self,
+        entries: Vec<EntryResponder<TypeConfig>>,
+        view: Option<&dyn View>,
+    ) -> io::Result<()> {
+        let mut staged = Staged::new(view.unwrap_or(&*self.engine)).with_cache(&self.recent);
         let (mut audit, mut child) = (None, None);
         let mut replies = Vec::with_capacity(entries.len());
         let has_many_entries = entries.len() > 1;
@@ -217,7 +250,10 @@ impl StateMachine {
                     self.check_closed(&entry)?;
                     let entry =
                         entry.for_membership(self.membership.log_id().map_or(0, |id| id.index));
-                    self.range.apply(&entry, &mut staged).map_err(io::Error::other)?
+                    let applied =
+                        self.range.apply(&entry, &mut staged).map_err(io::Error::other)?;
+                    self.garbage.applied(&entry, staged.take_littered());
+                    applied
                 }
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
@@ -237,7 +273,9 @@ impl StateMachine {
         if has_many_entries {
             Mark::BatchApplied.hit();
         }
+        let released = staged.take_released();
         let mut batch: Batch = staged.into_batch();
+        self.stage_garbage(&mut batch);
         let row = self.applied_row();
         batch.put(Column::Base, key::local::applied(self.id), row.clone());
         let has_split = child.is_some();
@@ -247,6 +285,9 @@ impl StateMachine {
         self.published.announce_change();
         self.engine.write(batch).map_err(io::Error::other)?;
         self.publish(row);
+        if !released.is_empty() {
+            self.engine.release(released);
+        }
         if let (Some(audit), Some(at)) = (audit, &self.applied) {
             self.audits.begin(&self.engine, self.id, at.index, audit);
         }
@@ -262,12 +303,27 @@ impl StateMachine {
 }
 
 impl StateMachine {
+    /// Adds the row of the garbage to a batch, unless the stored row is still valid.
+    fn stage_garbage(&mut self, batch: &mut Batch) {
+        let last = self.range.last_commit_ts().time;
+        if !self.garbage_row.as_ref().is_some_and(|row| row.describes(&self.garbage, last)) {
+            let row = GarbageRow::new(self.replica.generation, &self.garbage, last);
+            batch.put(Column::Node, key::node::garbage(self.id), row.encode());
+            self.garbage_row = Some(row);
+        }
+    }
+
     /// Adds the rows of a child to the batch that applies its split.
     fn stage_child(&self, child: Range, batch: &mut Batch) {
         Mark::SplitApplied.hit();
         let parent = Configuration::of(&self.membership);
         match parent.members().contains(&self.replica) {
-            true => split::stage(child, &parent, &*self.engine, batch),
+            true => {
+                let last = self.range.last_commit_ts().time;
+                let row = GarbageRow::new(split::CHILD_GENERATION, &self.garbage, last);
+                batch.put(Column::Node, key::node::garbage(child.meta().id), row.encode());
+                split::stage(child, &parent, &*self.engine, batch);
+            }
             // This replica becomes a member of the parent only in a later entry.
             false => spans::stage_gaps(child.meta(), &self.range.meta().span, batch),
         }
@@ -292,6 +348,10 @@ impl StateMachine {
 
 fn audit_of(proposal: &Proposal) -> io::Result<Option<Audit>> {
     RangeEntry::audit_of(&proposal.0).map_err(io::Error::other)
+}
+
+fn is_sweep(entry: &EntryResponder<TypeConfig>) -> bool {
+    matches!(&entry.0.payload, EntryPayload::Normal(proposal) if RangeEntry::is_sweep(&proposal.0))
 }
 
 /// Whether the entry must be the last of its batch, because the state right after it is needed.
@@ -374,7 +434,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 ended = ends_batch(&next)?;
                 group.push(next);
             }
-            self.apply_batch(group)?;
+            self.apply_without_stalling(group)?;
         }
         Ok(())
     }
@@ -396,10 +456,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             set.ok_or_else(|| io::Error::other("the staged rows belong to another snapshot"))?;
         self.published.withdraw();
         self.recent = FoldCache::new(&self.store.snapshots.recent);
+        // The row describes the old base. The installation syncs its deletion before it replaces any row.
+        let mut batch = Batch::new();
+        batch.delete(Column::Node, key::node::garbage(self.id));
+        self.engine.write(batch).map_err(io::Error::other)?;
         install::install(&self.store, &header, set).await?;
         self.log.record_purge(header.last);
         (self.range, self.applied, self.membership) = read(&*self.engine, self.id)?;
         self.folded_up_to = self.range.last_commit_ts().time;
+        (self.garbage, self.garbage_row) = (Garbage::unknown(self.range.last_commit_ts()), None);
         self.publish(self.applied_row());
         self.log.raise_commit_ts_max(self.range.last_commit_ts());
         tracing::debug!(range = %self.id, upto = header.last.index, "snapshot installed");

@@ -5,7 +5,6 @@ mod sequential;
 mod staleness;
 
 use bytes::Bytes;
-use latitude_consensus::Base;
 use latitude_consistency::Token;
 use latitude_range::{ApplyError, Origin, Reader, ScanRequest, Unfolded, ValueRow, capped};
 use latitude_rpc::pb::v1;
@@ -19,6 +18,7 @@ use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::values;
 
 /// The guarantees of a read, for its receipt and its session.
+#[derive(Clone)]
 pub(crate) struct ReadEvidence {
     pub(crate) proof: v1::Proof,
     pub(crate) staleness_ms: Option<u64>,
@@ -75,21 +75,12 @@ impl Serving<'_> {
         if let Some(own) = self.request.session.as_ref().map(Token::own) {
             self.wait_until_folded(own).await?;
         }
-        let base = self.base();
-        let reader = base.reader().map_err(internal)?;
-
-        self.read_from(
-            &reader,
-            ReadEvidence { staleness_ms: Some(0), ..ReadEvidence::in_log(proof) },
-        )
-    }
-
-    /// Takes a snapshot of the part of the base that the request reads.
-    pub(crate) fn base(&self) -> Base<'_> {
-        self.handle.group.base(match &self.request.operation {
-            Operation::Get { key } => Some(key),
-            Operation::Scan(_) | Operation::Write { .. } => None,
+        self.read_base(move |serving, tier| {
+            let base = serving.base(tier);
+            let evidence = ReadEvidence { staleness_ms: Some(0), ..ReadEvidence::in_log(proof) };
+            serving.read_from(&base.reader().map_err(internal)?, evidence)
         })
+        .await
     }
 
     /// Builds the answer from a snapshot, and updates the session according to its [`SessionEffect`].

@@ -132,6 +132,7 @@ impl StoredReplicas {
     /// Records that this directory deletes a replica.
     pub(crate) fn stage_delete(&self, range: RangeId, directory: &Directory, batch: &mut Batch) {
         batch.delete(Column::Node, key::node::replica(range));
+        batch.delete(Column::Node, key::node::garbage(range));
         self.stage_version(directory, batch);
     }
 

@@ -5,17 +5,19 @@
 //!        └─────────▶ request a fold, if only idle origins block the sweep ─▶ folder
 //! ```
 //!
-//! One task serves all ranges that this node leads. For an idle range it periodically compares two
-//! timestamps, and reads no rows.
+//! One task serves all ranges that this node leads. It reads no rows of a range without garbage, and
+//! scans the others on the engine's threads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use latitude_consensus::LeaderToken;
+use latitude_consensus::{LeaderToken, Summary};
 use latitude_range::{Body, Reader, Sweep, SweepCursor, SweepPlan, SweepStep};
+use latitude_storage::{Engine, Lane, Tier, offload};
 use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::time::{sleep, timeout};
 
@@ -44,7 +46,8 @@ struct SweepState {
 enum Outcome {
     Swept(Box<SweepPlan>),
     Failed,
-    FoldRequested,
+    /// A step without a scan has ended.
+    Done,
 }
 
 /// Sweeps the ranges that this node leads, until the node stops.
@@ -106,72 +109,69 @@ fn settle(
     match outcome {
         Outcome::Swept(looked) => sweeps.cursor.complete_step(&looked),
         Outcome::Failed => sweeps.cursor.failed(),
-        Outcome::FoldRequested => {}
+        Outcome::Done => {}
     }
 }
 
 impl SweepState {
-    /// Runs the cursor's next step. Returns a future if the step waits for a fold or a proposal.
+    /// Starts the cursor's next step, if there is one.
     fn step(
         &mut self,
         streams: &Streams,
         host: &Host,
         handle: &Replica,
         stable: &OriginTimestamps,
-    ) -> Option<futures::future::BoxFuture<'static, Outcome>> {
+    ) -> Option<BoxFuture<'static, Outcome>> {
         let now = now(host);
-        let (_, last_commit_ts) = handle.group.applied_position();
-        let origins = Arc::clone(&handle.group.origins().borrow());
-        match self.cursor.next(now, last_commit_ts, &origins, stable) {
+        let Summary { meta, garbage, .. } = handle.group.summary()?;
+        let handle = handle.clone();
+        match self.cursor.next(now, meta.last_commit_ts, &garbage, &meta.origins, stable) {
             SweepStep::Idle => None,
             SweepStep::Fold(must_fold) => {
-                let (streams, range) = (streams.clone(), handle.id());
+                let streams = streams.clone();
                 Some(Box::pin(async move {
                     // If an origin is unreachable, the request times out and a later step retries it.
-                    drop(timeout(TIMEOUT, streams.propose_fold(range, must_fold)).await);
-                    Outcome::FoldRequested
+                    drop(timeout(TIMEOUT, streams.propose_fold(handle.id(), must_fold)).await);
+                    Outcome::Done
                 }))
             }
             SweepStep::Scan(sweep) => {
-                let looked = match plan_sweep(host, handle, now, &sweep) {
-                    Ok(looked) => looked,
-                    Err(error) => {
-                        tracing::error!(range = %handle.id(), %error, "cannot scan the range for expired ids and tombstones");
-                        self.cursor.failed();
-                        return None;
-                    }
-                };
-                if looked.changes() == 0 {
-                    self.cursor.complete_step(&looked);
-                    return None;
-                }
-                let (range, looked) = (handle.id(), Box::new(looked));
-                let swept = timeout(TIMEOUT, handle.proposer.propose_entry(Body::Sweep(sweep)));
-                Some(Box::pin(async move {
-                    match swept.await {
-                        Ok(Ok(_)) => return Outcome::Swept(looked),
-                        Ok(Err(error)) => {
-                            tracing::debug!(%range, %error, "a sweep was not applied")
-                        }
-                        Err(_) => tracing::debug!(%range, "a sweep timed out"),
-                    }
-                    Outcome::Failed
-                }))
+                Some(Box::pin(scan(Arc::clone(&host.engine), handle, now, sweep)))
             }
+            SweepStep::Close(sweep) => Some(Box::pin(async move {
+                if propose(&handle, sweep).await { Outcome::Done } else { Outcome::Failed }
+            })),
         }
     }
 }
 
-/// Scans the base for the rows that a sweep would remove. The entry itself applies later, and may remove
-/// more.
-fn plan_sweep(
-    host: &Host,
-    handle: &Replica,
-    now: Timestamp,
-    sweep: &Sweep,
-) -> Result<SweepPlan, latitude_range::ApplyError> {
-    let snapshot = host.engine.snapshot();
-    Reader::new(handle.id(), &*snapshot)?.plan_sweep(now, sweep)
+/// Scans the base for the rows that a sweep would remove, and proposes the sweep if there are any.
+async fn scan(engine: Arc<dyn Engine>, handle: Replica, now: Timestamp, sweep: Sweep) -> Outcome {
+    let (range, store, planned) = (handle.id(), Arc::clone(&engine), sweep.clone());
+    let plan =
+        move || Reader::new(range, &*store.snapshot_in(Tier::Bulk))?.plan_sweep(now, &planned);
+    match offload(&*engine, Lane::Background, plan).await {
+        Ok(plan) if plan.changes() == 0 => Outcome::Swept(Box::new(plan)),
+        Ok(plan) => match propose(&handle, sweep).await {
+            true => Outcome::Swept(Box::new(plan)),
+            false => Outcome::Failed,
+        },
+        Err(error) => {
+            tracing::error!(%range, %error, "cannot scan the range for expired ids and tombstones");
+            Outcome::Failed
+        }
+    }
+}
+
+/// Proposes a sweep, and returns whether it was applied.
+async fn propose(handle: &Replica, sweep: Sweep) -> bool {
+    let range = handle.id();
+    match timeout(TIMEOUT, handle.proposer.propose_entry(Body::Sweep(sweep))).await {
+        Ok(Ok(_)) => return true,
+        Ok(Err(error)) => tracing::debug!(%range, %error, "a sweep was not applied"),
+        Err(_) => tracing::debug!(%range, "a sweep timed out"),
+    }
+    false
 }
 
 /// Returns a lower bound on future commit timestamps. Includes the physical time, because the hybrid clock of

@@ -1,5 +1,5 @@
 //! Tombstones and ids guard against late copies of writes. They are dropped once no copy can arrive, and not
-//! before. The test takes half an hour of simulated time, mostly idle.
+//! before. Each test takes half an hour of simulated time, mostly idle.
 
 use std::time::Duration;
 
@@ -15,8 +15,14 @@ const LIKES: &str = "likes";
 const CARTS: &str = "carts";
 const ADDS: i64 = 20;
 
+/// Long ticks make idle minutes cheap.
+fn layout(seed: u64) -> Layout {
+    let tick = Duration::from_millis(10);
+    Layout { tick, near: (tick, tick), ..Layout::three_regions(seed) }
+}
+
 fn cluster(seed: u64) -> Cluster {
-    let mut cluster = Cluster::new(Layout::three_regions(seed));
+    let mut cluster = Cluster::new(layout(seed));
     cluster.init().unwrap();
     Workload::default().prepare(&mut cluster).unwrap();
     for (name, of) in [(LIKES, wire::ValueType::Counter), (CARTS, wire::ValueType::Set)] {
@@ -117,8 +123,50 @@ fn deleted_keys_stay_deleted_and_their_tombstones_are_swept() {
     }
     assert_eq!(cluster.replicas_differ(), None);
 
-    // After that, a range without writes gets no more entries.
+    // After one more pass and the closing entry, a range without writes gets no more entries.
+    run_minutes(&mut cluster, 5);
     let applied = cluster.applied_rows(1);
     run_minutes(&mut cluster, 3);
     assert_eq!(cluster.applied_rows(1), applied);
+}
+
+/// Runs three minutes on each side of a restart of all nodes, of which node 1 returns last. Returns the number of
+/// scans.
+fn scans_around_a_restart(cluster: &mut Cluster) -> usize {
+    let before = cluster.trace().bulk_reads();
+    run_minutes(cluster, 3);
+    (1..=3).for_each(|node| cluster.crash(node, Crash::PowerLost));
+    (2..=3).for_each(|node| cluster.restart(node));
+    run_minutes(cluster, 3);
+    cluster.restart(1);
+    cluster.run_for(Duration::from_secs(10)).unwrap();
+    cluster.trace().bulk_reads() - before
+}
+
+#[test]
+fn a_range_is_read_only_while_it_has_garbage_also_after_restarts_and_leader_changes() {
+    let mut cluster = Cluster::new(layout(42));
+    cluster.init().unwrap();
+    Workload::default().prepare(&mut cluster).unwrap();
+    run_near(&mut cluster, 1, |host| async move {
+        for key in ["a", "b", "c"] {
+            host.client.keyspace(KEYSPACE).put(key, "1").await?;
+        }
+        Ok(())
+    });
+    assert_eq!(scans_around_a_restart(&mut cluster), 0);
+
+    assert_eq!(cluster.trace().releases(), 0);
+    run_near(&mut cluster, 1, |host| async move {
+        Ok(host.client.keyspace(KEYSPACE).delete("b").await.map(drop)?)
+    });
+    cluster.run_for(Duration::from_secs(5)).unwrap();
+    assert_eq!(cluster.trace().releases(), 3, "each replica frees the row's space");
+    assert!(scans_around_a_restart(&mut cluster) > 0);
+    // The tombstone expires, a pass drops it, and another one finds the range clean.
+    run_minutes(&mut cluster, 15);
+    for node in 1..=3 {
+        assert_eq!(cluster.rows(node), Some(RowCounts { values: 2, deleted: 0, ids: 0 }));
+    }
+    assert_eq!(scans_around_a_restart(&mut cluster), 0);
 }

@@ -51,6 +51,7 @@ impl Serving<'_> {
             age,
             ReadEvidence { session_effect, covers_session, ..by_watermarks() },
         )
+        .await
     }
 
     pub(crate) async fn causal_read(&self) -> Result<Answer, Error> {
@@ -76,6 +77,7 @@ impl Serving<'_> {
         let shown = here.causal_deltas(self.handle.id(), &span);
         let session_effect = SessionEffect::Causal;
         self.answer_with(shown, age, ReadEvidence { session_effect, visible_to, ..by_watermarks() })
+            .await
     }
 
     /// Waits until all dependencies of the session, in all ranges, are readable on this node.
@@ -218,16 +220,19 @@ impl Serving<'_> {
         Error::new(Reason::ReplicaBehind, message)
     }
 
-    fn answer_with(
+    async fn answer_with(
         &self,
         shown: latitude_range::VisibleDeltas,
         age: Option<Duration>,
         evidence: ReadEvidence,
     ) -> Result<Answer, Error> {
-        let base = self.base();
-        let reader = base.reader().map_err(internal)?.with_deltas(shown);
         let staleness_ms = age.map(|age| age.as_micros().div_ceil(1000) as u64);
-        self.read_from(&reader, ReadEvidence { staleness_ms, ..evidence })
+        self.read_base(move |serving, tier| {
+            let base = serving.base(tier);
+            let reader = base.reader().map_err(internal)?.with_deltas(shown.clone());
+            serving.read_from(&reader, ReadEvidence { staleness_ms, ..evidence.clone() })
+        })
+        .await
     }
 
     /// Returns an origin that has local writes of the session which this range's base may lack. The leader

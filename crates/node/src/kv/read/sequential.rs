@@ -10,9 +10,11 @@
 
 use std::time::Duration;
 
-use latitude_consistency::{ReplicaState, SequentialRead, Token, closed_up_to, staleness};
+use latitude_consistency::{Closed, ReplicaState, SequentialRead, Token, closed_up_to, staleness};
 use latitude_probe::{InjectedBug, Mark};
+use latitude_range::Reader;
 use latitude_rpc::pb::v1;
+use latitude_storage::Tier;
 use latitude_types::{CommitTimestamp, Error, Reason};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -125,13 +127,28 @@ impl Serving<'_> {
         if let Some(closed) = closed {
             self.handle.group.rely_on_closed(closed.time);
         }
-        let base = self.base();
-        let mut reader = base.reader().map_err(internal)?;
         if InjectedBug::TwoSnapshots.is_on() {
+            let base = self.base(Tier::Disk);
+            let mut reader = base.reader().map_err(internal)?;
             sleep(Duration::from_millis(5)).await;
             let later = self.kv.host.engine.snapshot();
             reader.take_meta_from(&*later).map_err(internal)?;
+            return self.answer_if_current(&reader, closed, without_own);
         }
+        self.read_base(move |serving, tier| {
+            let base = serving.base(tier);
+            serving.answer_if_current(&base.reader().map_err(internal)?, closed, without_own)
+        })
+        .await
+    }
+
+    /// Serves the read from a snapshot that has all entries up to `closed`, if that is recent enough.
+    fn answer_if_current(
+        &self,
+        reader: &Reader<'_>,
+        closed: Option<Closed>,
+        without_own: bool,
+    ) -> Result<Result<Answer, Shortfall>, Error> {
         let last_commit_ts = reader.meta().last_commit_ts;
         let clock = self.kv.host.clock.hybrid();
         let is_synced = !self.kv.cluster.peers.is_unsynced();
@@ -164,7 +181,7 @@ impl Serving<'_> {
                 return Ok(Err(Shortfall { reason: Reason::StalenessUnproved, message }));
             }
         }
-        if let Some(origin) = self.own_unfolded(&reader).filter(|_| !without_own) {
+        if let Some(origin) = self.own_unfolded(reader).filter(|_| !without_own) {
             let message = format!(
                 "this session's local writes at {origin} are not in this replica's log yet"
             );
@@ -173,7 +190,7 @@ impl Serving<'_> {
         let staleness_ms = staleness.map(|bound| bound.as_micros().div_ceil(1000) as u64);
         let closed = Some(closed_up_to(last_commit_ts, closed).time);
         let evidence = ReadEvidence::in_log(v1::Proof::ClosedTime);
-        self.read_from(&reader, ReadEvidence { staleness_ms, closed, ..evidence }).map(Ok)
+        self.read_from(reader, ReadEvidence { staleness_ms, closed, ..evidence }).map(Ok)
     }
 
     /// The error for a replica that is too far from the leader to meet the staleness bound. Its hint is the

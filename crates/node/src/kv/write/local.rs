@@ -6,6 +6,7 @@ use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Op, Origin, OriginState, ValueType, WriteResult};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
+use latitude_storage::Tier;
 use latitude_types::{
     CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind,
     Reason, Timestamp, WriteTime,
@@ -39,7 +40,7 @@ impl Found {
     /// all folded origin timestamps, no copy of it is folded, because a write's origin timestamp is above its
     /// birth.
     fn without_reading(base: &Summary, key: &Key, birth: Timestamp) -> Option<Self> {
-        let Summary { meta, folded_up_to } = base;
+        let Summary { meta, folded_up_to, .. } = base;
         let is_new = meta.value_type == ValueType::Register
             && birth > *folded_up_to
             && meta.span.contains(key.as_bytes());
@@ -79,7 +80,7 @@ impl Serving<'_> {
         }
         let covers_session = is_causal || self.wants_full_receipt() && self.deps_are_met();
         let Found { epoch, base, in_base, current_version, removed_ids } =
-            self.find(key, op, context, &id)?;
+            self.find(key, op, context, &id).await?;
         let draft = Draft {
             range: handle.id(),
             admitted: origin.admitted,
@@ -151,21 +152,34 @@ impl Serving<'_> {
     ///
     /// # Errors
     /// The key is outside the range, or the write would exceed a size limit.
-    fn find(
+    async fn find(
         &self,
         key: &Key,
         op: &Op,
         context: &[OperationId],
         id: &OperationId,
     ) -> Result<Found, Error> {
-        let Self { kv, handle, request, .. } = *self;
         // Only a full receipt reports whether another write wins.
         if !self.wants_full_receipt()
-            && let Some(base) = handle.group.summary()
+            && let Some(base) = self.handle.group.summary()
             && let Some(found) = Found::without_reading(&base, key, id.birth)
         {
             return Ok(found);
         }
+        let (key, op, context, id) = (key.clone(), op.clone(), context.to_vec(), *id);
+        self.read_base(move |serving, tier| serving.read_state(tier, &key, &op, &context, &id))
+            .await
+    }
+
+    fn read_state(
+        &self,
+        tier: Tier,
+        key: &Key,
+        op: &Op,
+        context: &[OperationId],
+        id: &OperationId,
+    ) -> Result<Found, Error> {
+        let Self { kv, handle, request, .. } = *self;
         let span = KeySpan::of_key(key);
         // The write removes the state that a read at its level would return here.
         let shown = match request.plan.level == Level::Causal {
@@ -174,7 +188,7 @@ impl Serving<'_> {
         };
         // Check the overlay before the base: a delta that leaves the overlay is in the base by then.
         let in_overlay = kv.streams.holds(handle.id(), id);
-        let snapshot = handle.group.base(Some(key));
+        let snapshot = self.base(tier);
         let reader = snapshot.reader().map_err(internal)?;
         let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);
         if !reader.meta().span.contains(key.as_bytes()) {
@@ -287,7 +301,11 @@ mod tests {
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
         meta.last_commit_ts.time = Timestamp::from_ms(20);
         let reads = |meta: &RangeMeta, key: &[u8], birth| {
-            let base = Summary { meta: meta.clone().into(), folded_up_to: Timestamp::from_ms(9) };
+            let base = Summary {
+                meta: meta.clone().into(),
+                folded_up_to: Timestamp::from_ms(9),
+                garbage: Default::default(),
+            };
             Found::without_reading(&base, &Key::new(key).unwrap(), Timestamp::from_ms(birth))
                 .is_none()
         };
