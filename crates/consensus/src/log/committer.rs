@@ -27,6 +27,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::types::TypeConfig;
 
+/// After a sync of this many writes, the next sync first lets the tasks that are ready to run add their writes. One
+/// frame from a peer wakes many ranges, and the first of them would otherwise get a sync of its own.
+const MANY_WRITES: usize = 4;
+
 /// Runs the engine's blocking `sync`: on a dedicated thread, or inline in a simulation.
 pub trait Flush: Send + 'static {
     /// Makes everything written so far durable.
@@ -86,7 +90,13 @@ impl Committer {
         let counts = Arc::clone(&stats);
         let run = async move {
             let mut group = Vec::new();
+            let mut is_busy = false;
             while waiting.recv_many(&mut group, usize::MAX).await > 0 {
+                if is_busy {
+                    tokio::task::yield_now().await;
+                    group.extend(std::iter::from_fn(|| waiting.try_recv().ok()));
+                }
+                is_busy = group.len() >= MANY_WRITES;
                 if InjectedBug::AckBeforeSync.is_on() {
                     group.drain(..).for_each(|waiter: Waiter| waiter.complete(&Ok(())));
                 }
@@ -176,6 +186,7 @@ fn stopped() -> io::Error {
 #[cfg(test)]
 mod tests {
 
+    use latitude_storage::memory::MemoryEngine;
     use latitude_storage::{Error, Kind};
     use parking_lot::Mutex;
 
@@ -235,6 +246,24 @@ mod tests {
             task.await.expect("no panic");
         }
         assert_eq!((committer.stats().syncs(), committer.stats().completions()), (2, 51));
+    }
+
+    #[tokio::test]
+    async fn only_a_busy_committer_waits_for_the_writers_that_are_ready_to_run() {
+        for (writes_before, gathers) in [(1, false), (MANY_WRITES, true)] {
+            let engine = Arc::new(MemoryEngine::new());
+            let (committer, run) = Committer::new(FlushInline(engine));
+            let mut run = std::pin::pin!(run);
+            let write = || committer.push(Waiter::Caller(oneshot::channel().0));
+            (0..writes_before).for_each(|_| write());
+            assert!(futures::poll!(&mut run).is_pending());
+            for _ in 0..2 {
+                write();
+                assert!(futures::poll!(&mut run).is_pending());
+            }
+            assert_eq!(committer.stats().completions(), writes_before as u64 + 2);
+            assert_eq!(committer.stats().syncs(), if gathers { 2 } else { 3 });
+        }
     }
 
     #[tokio::test]

@@ -4,6 +4,8 @@
 //! retry would build the same message. So this module splits messages across frames, and replaces a single
 //! oversized reply with an error.
 
+pub(crate) mod gather;
+
 use latitude_rpc::pb::v1::{self, reply};
 use latitude_rpc::{MESSAGE_LEN_MAX, error_to_pb};
 use latitude_types::{Error, Reason};

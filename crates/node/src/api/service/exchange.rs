@@ -3,6 +3,7 @@
 //! [`Peer::dispatch`] has one function for each message kind.
 
 use std::fmt::Display;
+use std::iter::from_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -16,6 +17,7 @@ use latitude_types::{Generation, NodeId, RangeId, Timestamp};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Status, Streaming};
 
@@ -24,6 +26,7 @@ use crate::auth::{Auth, limiter};
 use crate::cluster::incarnations;
 use crate::cluster::peers::CLOCK_REFUSED;
 use crate::control::{Control, health, loads, members};
+use crate::host::frames::gather::Sharing;
 use crate::host::frames::take_frame_messages;
 use crate::replica::closed_timestamps;
 use crate::streams;
@@ -64,18 +67,24 @@ impl Peer {
         let mut in_flight: FuturesUnordered<BoxFuture<'static, Message>> = FuturesUnordered::new();
         let mut ready: Vec<Message> = Vec::new();
         let sent = self.control.host.metrics.traffic.of(class);
+        let mut sharing = Sharing::new(class);
         let mut open = true;
         let mut last_sent = Instant::now();
         let keepalive_interval = cluster.peers.connection_timeout() / 2;
         loop {
-            while let Some(Some(message)) = in_flight.next().now_or_never() {
-                ready.push(message);
+            ready.extend(from_fn(|| in_flight.next().now_or_never()?));
+            // One sync completes the appends of many ranges, and their tasks reply one after another.
+            if !ready.is_empty() && !in_flight.is_empty() && sharing.is_shared() {
+                yield_now().await;
+                ready.extend(from_fn(|| in_flight.next().now_or_never()?));
             }
             tokio::select! {
                 biased;
                 permit = frames.reserve(), if !ready.is_empty() => match permit {
                     Ok(permit) => {
-                        permit.send(Ok(cluster.peers.frame(take_frame_messages(&mut ready))));
+                        let replies = take_frame_messages(&mut ready);
+                        replies.iter().for_each(|reply| sharing.on_reply(RangeId(reply.range_id)));
+                        permit.send(Ok(cluster.peers.frame(replies)));
                         sent.frames.inc();
                         last_sent = Instant::now();
                     }
@@ -92,6 +101,7 @@ impl Peer {
                             drop(frames.send(Err(Status::permission_denied(why))).await);
                             return;
                         }
+                        frame.messages.iter().for_each(|request| sharing.on_request(RangeId(request.range_id)));
                         self.on_frame(frame, &mut in_flight, &mut ready).await;
                     }
                     Some(Err(_)) | None => open = false,

@@ -2,6 +2,7 @@
 //! sent when it is ready.
 
 use std::collections::VecDeque;
+use std::iter::from_fn;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -10,7 +11,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use latitude_rpc::COMMANDS_MAX;
 use latitude_rpc::pb::v1;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
@@ -19,6 +20,7 @@ use super::middleware::malformed;
 use crate::api::backpressure::{Held, Unsent};
 use crate::api::gateway::Gateway;
 use crate::auth::access::Principal;
+use crate::host::frames::gather::expects_more_replies;
 use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
 
@@ -80,6 +82,11 @@ impl InFlight {
         }
     }
 
+    /// The replies that are ready now.
+    fn finished(&mut self) -> impl Iterator<Item = HeldReply> {
+        from_fn(|| self.next().now_or_never()?)
+    }
+
     /// The next reply, or `None` if no command is in flight.
     async fn next(&mut self) -> Option<HeldReply> {
         tokio::select! {
@@ -138,9 +145,16 @@ async fn serve(
     let mut ready_held: Vec<Held> = Vec::new();
     let mut open = true;
     loop {
-        while let Some(Some((reply, held))) = in_flight.next().now_or_never() {
+        for (reply, held) in in_flight.finished() {
             ready.push(reply);
             ready_held.push(held);
+        }
+        if expects_more_replies(ready.len(), in_flight.len()) {
+            yield_now().await;
+            for (reply, held) in in_flight.finished() {
+                ready.push(reply);
+                ready_held.push(held);
+            }
         }
         let mut begin = Vec::new();
         while in_flight.len() + begin.len() + ready.len() < STREAM_COMMANDS_MAX

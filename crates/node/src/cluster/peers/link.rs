@@ -1,16 +1,18 @@
 //! The outgoing stream to one peer for one traffic class.
 //!
 //! A link connects when it has a message to send, and reconnects after a pause when it breaks. Calls that were in
-//! flight on it then fail. Messages on one link keep their order.
+//! flight on it then fail. Messages on one link keep their order. A link that many ranges share
+//! [gathers](crate::host::frames::gather) their messages.
 
 use std::collections::BTreeMap;
 use std::iter::successors;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use latitude_clock::{CheckedBy, Reading};
 use latitude_consensus::{Class, TransportError, transmit_time};
 use latitude_probe::Mark;
@@ -18,11 +20,13 @@ use latitude_rpc::net;
 use latitude_rpc::pb::peer::{self as pb, Frame, Message};
 use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::addresses::client;
 use super::{CLOCK_REFUSED, Peers};
+use crate::host::frames::gather::Sharing;
 use crate::host::frames::{FRAME_BYTES_MAX, take_frame_messages};
 
 /// The first and the longest pause before a reconnect. The pause doubles after each failure.
@@ -71,7 +75,7 @@ impl Peers {
         let mut pause = RECONNECT_PAUSE.0;
         loop {
             let Some(first) = queue.recv().await else { return };
-            let mut calls = CallsInFlight::default();
+            let mut calls = CallsInFlight::new(class_to_wire(class));
             let connected = Instant::now();
             let error = self.run_connection(node, class, first, &mut queue, &mut calls).await;
             tracing::debug!(peer = %node, ?class, %error, "connection ended");
@@ -165,8 +169,13 @@ impl Peers {
         let sent = self.inner.host.metrics.traffic.of(class_to_wire(class));
         let mut silent_since = Instant::now();
         loop {
-            calls.gather(queue);
+            let bytes = calls.gather(queue);
             let ready = !calls.unsent.is_empty();
+            let held = calls.held_until(bytes, || self.state(node).round_trip);
+            if ready && held.is_none() && calls.sharing.is_shared() {
+                yield_now().await;
+                calls.gather(queue);
+            }
             // A connection with outstanding replies that receives nothing is broken, even if TCP keeps it
             // open.
             let awaits_replies = !calls.is_empty();
@@ -186,15 +195,16 @@ impl Peers {
                         return broken("connection lost", &status.message());
                     }
                 },
-                permit = frames.reserve(), if ready => match permit {
+                permit = frames.reserve(), if ready && held.is_none() => match permit {
                     Ok(permit) => {
-                        let messages = take_frame_messages(&mut calls.unsent);
+                        let messages = calls.take_frame();
                         sent.requests.inc_by(messages.len() as u64);
                         sent.frames.inc();
                         permit.send(self.frame(messages));
                     }
                     Err(_) => return TransportError(format!("{node}: the connection is closed")),
                 },
+                Some(()) = OptionFuture::from(held.map(sleep_until)) => {}
                 call = queue.recv(), if !ready => match call {
                     Some(call) => {
                         if calls.is_empty() {
@@ -204,7 +214,7 @@ impl Peers {
                     }
                     None => return TransportError("the node is stopping".into()),
                 },
-                () = tokio::time::sleep_until(silent_since + connection_timeout), if awaits_replies => {
+                () = sleep_until(silent_since + connection_timeout), if awaits_replies => {
                     Mark::ConnectionSilent.hit();
                     return TransportError(format!("{node}: no reply within {connection_timeout:?}"));
                 }
@@ -268,7 +278,6 @@ fn class_to_wire(class: Class) -> pb::Class {
 }
 
 /// The calls of one connection that await replies.
-#[derive(Default)]
 struct CallsInFlight {
     next: u64,
     /// Messages that are not in a frame yet, in order.
@@ -276,21 +285,37 @@ struct CallsInFlight {
     waiting: BTreeMap<u64, Waiting>,
     /// The total body length of the calls in `waiting`.
     bytes: usize,
+    sharing: Sharing,
+    /// The calls of the last frame, and when it was sent.
+    last_frame: Option<(RangeInclusive<u64>, Instant)>,
 }
 
 /// A call that awaits its reply.
 struct Waiting {
+    range: RangeId,
     len: usize,
     reply: oneshot::Sender<Result<Bytes, TransportError>>,
 }
 
 impl CallsInFlight {
+    fn new(class: pb::Class) -> Self {
+        Self {
+            next: 0,
+            unsent: Vec::new(),
+            waiting: BTreeMap::new(),
+            bytes: 0,
+            sharing: Sharing::new(class),
+            last_frame: None,
+        }
+    }
+
     fn add(&mut self, call: Call) {
         let Call { kind, range, to, body, reply } = call;
         self.next += 1;
         let len = body.len();
         self.bytes += len;
-        self.waiting.insert(self.next, Waiting { len, reply });
+        self.waiting.insert(self.next, Waiting { range, len, reply });
+        self.sharing.on_request(range);
         let generation = to.generation.0;
         self.unsent.push(Message {
             call: self.next,
@@ -303,7 +328,8 @@ impl CallsInFlight {
     }
 
     /// Takes queued calls until they fill a frame. If the last one does not fit, it begins the next frame.
-    fn gather(&mut self, queue: &mut mpsc::UnboundedReceiver<Call>) {
+    /// Returns the total body length of the unsent calls.
+    fn gather(&mut self, queue: &mut mpsc::UnboundedReceiver<Call>) -> usize {
         let mut bytes: usize = self.unsent.iter().map(|message| message.body.len()).sum();
         while bytes < FRAME_BYTES_MAX
             && let Ok(call) = queue.try_recv()
@@ -311,6 +337,27 @@ impl CallsInFlight {
             bytes += call.body.len();
             self.add(call);
         }
+        bytes
+    }
+
+    /// The time until which the unsent calls wait for the replies to the last frame, if they do.
+    fn held_until(
+        &self,
+        bytes: usize,
+        round_trip: impl FnOnce() -> Option<Duration>,
+    ) -> Option<Instant> {
+        let (calls, sent) = self.last_frame.clone().filter(|_| !self.unsent.is_empty())?;
+        let unanswered = self.waiting.range(calls).next().map(|_| sent);
+        self.sharing.hold_until(bytes, unanswered, round_trip)
+    }
+
+    /// Removes the messages of the next frame from the unsent ones.
+    fn take_frame(&mut self) -> Vec<Message> {
+        let messages = take_frame_messages(&mut self.unsent);
+        if let Some((first, last)) = messages.first().zip(messages.last()) {
+            self.last_frame = Some((first.call..=last.call, Instant::now()));
+        }
+        messages
     }
 
     fn is_empty(&self) -> bool {
@@ -319,7 +366,8 @@ impl CallsInFlight {
 
     fn reply(&mut self, message: Message) {
         // A reply to an unknown call is ignored.
-        if let Some(Waiting { len, reply }) = self.waiting.remove(&message.call) {
+        if let Some(Waiting { range, len, reply }) = self.waiting.remove(&message.call) {
+            self.sharing.on_reply(range);
             self.bytes -= len;
             let result = if message.failure.is_empty() {
                 Ok(message.body)
@@ -344,22 +392,43 @@ mod tests {
 
     use super::*;
 
+    fn call(range: u64, len: usize) -> Call {
+        let (kind, range) = (pb::MessageKind::Unspecified, RangeId(range));
+        let (to, body) = (ReplicaId::default(), Bytes::from(vec![0; len]));
+        Call { kind, range, to, body, reply: oneshot::channel().0 }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_of_many_ranges_wait_for_all_replies_to_the_last_frame_only() {
+        let is_held = |calls: &CallsInFlight| calls.held_until(10, || Some(Duration::ZERO)).is_some();
+        let mut calls = CallsInFlight::new(pb::Class::Raft);
+        // This call never receives a reply.
+        calls.add(call(9, 10));
+        calls.take_frame();
+        (1..=4).for_each(|range| calls.add(call(range, 10)));
+        let frame = calls.take_frame();
+        assert!(!is_held(&calls), "there is nothing to hold");
+        calls.add(call(5, 10));
+        for message in frame {
+            assert!(is_held(&calls));
+            calls.reply(message);
+        }
+        assert!(!is_held(&calls));
+    }
+
     /// A single frame would exceed the peer's limit, and break the connection on every retry.
     #[test]
     fn queued_calls_are_split_into_frames_within_the_size_limit() {
         const LARGE: usize = 16 << 20;
         let (queue, mut waiting) = mpsc::unbounded_channel();
         for len in [10, LARGE, LARGE, 10, 10] {
-            let (reply, _) = oneshot::channel();
-            let (kind, range) = (pb::MessageKind::Unspecified, RangeId(4));
-            let (to, body) = (ReplicaId::default(), Bytes::from(vec![0; len]));
-            queue.send(Call { kind, range, to, body, reply }).unwrap();
+            queue.send(call(4, len)).unwrap();
         }
-        let mut calls = CallsInFlight::default();
+        let mut calls = CallsInFlight::new(pb::Class::Raft);
         let mut frames = Vec::new();
         loop {
             calls.gather(&mut waiting);
-            let messages = take_frame_messages(&mut calls.unsent);
+            let messages = calls.take_frame();
             if messages.is_empty() {
                 break;
             }
