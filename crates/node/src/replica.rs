@@ -8,6 +8,7 @@
 //! nothing about local writes or client requests.
 
 pub(crate) mod catalog_sync;
+pub(crate) mod changes;
 pub(crate) mod closed_timestamps;
 pub(crate) mod handle;
 pub(crate) mod proposer;
@@ -25,6 +26,7 @@ use latitude_types::RangeId;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
+use self::changes::Changes;
 use self::handle::Replica;
 use crate::cluster::Cluster;
 use crate::host::Host;
@@ -41,6 +43,8 @@ pub(crate) struct Replicas {
     pub(crate) quarantined: Mutex<BTreeMap<RangeId, String>>,
     /// Notified when a replica may have to be opened, replaced or deleted although the directory is the same.
     pub(crate) reconcile: Notify,
+    /// The replicas whose leader, members or origins have changed.
+    pub(crate) changes: Changes,
     open: RwLock<BTreeMap<RangeId, Replica>>,
 }
 
@@ -53,6 +57,7 @@ impl Replicas {
             snapshots,
             quarantined: Mutex::default(),
             reconcile: Notify::new(),
+            changes: Changes::default(),
             open: RwLock::default(),
         }
     }

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! No step is persisted: this leader or the next one retries a failed step. A range that matches its record
-//! costs one comparison.
+//! is compared again when the directory changes, or its leader, members or origins do.
 
 mod progress;
 mod steps;
@@ -33,9 +33,8 @@ use crate::control::records::to_replicas;
 use crate::host::Host;
 use crate::kv::Kv;
 use crate::replica::handle::Replica;
-use crate::replica::quiescence::Visits;
 
-/// How often the ranges are compared with their records.
+/// How often the ranges that have changed, or are changing, are compared with their records.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause before a failed step is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -89,7 +88,9 @@ struct ChangeState {
 
 /// Drives membership changes until the node stops.
 pub(crate) async fn run(control: Arc<Control>) {
-    let mut visits = Visits::default();
+    let mut changed = control.replicas.changes.subscribe();
+    // The ranges that this node leads, and that differed from their records in the last pass.
+    let mut led = BTreeSet::new();
     let mut ranges: BTreeMap<RangeId, ChangeState> = BTreeMap::new();
     let mut working: FuturesUnordered<WorkFuture> = FuturesUnordered::new();
     loop {
@@ -107,10 +108,10 @@ pub(crate) async fn run(control: Arc<Control>) {
             continue;
         }
         // Select the replicas first: the directory below must not be older than the one that selected them.
-        let handles = visits.next(&control.replicas);
+        let mut due = changed.take_or_all(&control.replicas);
+        due.append(&mut led);
         let directory = control.cluster.catalog.current();
-        let mut led = BTreeSet::new();
-        for handle in handles {
+        for handle in due.into_iter().filter_map(|range| control.replicas.get(range)) {
             let Some(record) = directory.range(handle.id()) else { continue };
             let Some(token) = handle.group.leadership().token else { continue };
             if is_at_rest(record, &handle) && !has_lost_origin(&directory, &handle) {

@@ -1,4 +1,4 @@
-//! The replicas that are awake. Frequent loops visit only these: a quiet replica applies nothing and keeps its leader.
+//! The replicas that are awake. Periodic loops visit only these: a quiet replica applies nothing and keeps its leader.
 
 use std::time::Duration;
 
@@ -20,12 +20,17 @@ pub(crate) struct Visits {
 impl Visits {
     /// The replicas that are awake; all of them at first, after a change of the directory, and once a minute.
     pub(crate) fn next(&mut self, replicas: &Replicas) -> Vec<Replica> {
+        if self.is_full_pass(replicas) { replicas.all() } else { replicas.awake() }
+    }
+
+    /// Whether the pass that begins now must visit all replicas.
+    pub(super) fn is_full_pass(&mut self, replicas: &Replicas) -> bool {
         let version = replicas.cluster.catalog.current().version();
         if self.all.is_some_and(|(at, seen)| seen == version && at.elapsed() < ALL_EVERY) {
-            return replicas.awake();
+            return false;
         }
         self.all = Some((Instant::now(), version));
-        replicas.all()
+        true
     }
 }
 

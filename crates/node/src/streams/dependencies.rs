@@ -2,10 +2,12 @@
 //! before it reads or writes.
 
 use std::cell::OnceCell;
+use std::pin::pin;
 use std::sync::Arc;
 
 use latitude_consistency::{RequiredEntries, closed_up_to, required_entries};
 use latitude_directory::{Directory, RangeRecord};
+use latitude_range::Origin;
 use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan, RangeId};
 
 use super::Streams;
@@ -136,24 +138,35 @@ impl Streams {
 }
 
 /// Follows a replica's base and members until the replica stops. A fold prunes the overlay, and may make
-/// other deltas visible.
+/// other deltas visible. A new leader, member or origin is recorded in [`Replicas::changes`].
 ///
 /// [`Streams::open_range`](super::Streams::open_range) must be called before a request can reach the replica.
 pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handle: Replica) {
     let mut origins = handle.group.origins();
     let mut configuration = handle.group.configuration();
     let mut epoch = handle.record.epoch;
+    let mut known = Arc::clone(&origins.borrow());
+    let group = &handle.group;
+    let next_leadership = |seen| async move { group.leadership_changed(&seen).await };
+    let mut leadership = pin!(next_leadership(group.leadership()));
+    replicas.changes.record(handle.id());
     // Expose the deltas that an earlier incarnation stored. If all peers are unreachable, nothing else
     // triggers this.
     streams.advance_visible(&replicas);
     loop {
         let next = handle.group.applied_position().0.index + 1;
         tokio::select! {
+            changed = &mut leadership => {
+                let Ok(now) = changed else { return };
+                leadership.set(next_leadership(now));
+                replicas.changes.record(handle.id());
+            }
             changed = configuration.changed() => {
                 if changed.is_err() {
                     return;
                 }
                 streams.track_members(&handle);
+                replicas.changes.record(handle.id());
             }
             changed = origins.changed() => {
                 if changed.is_err() {
@@ -161,10 +174,14 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
                 }
                 let now = Arc::clone(&origins.borrow_and_update());
                 streams.on_folded(handle.id(), &now);
+                if !differ_only_by_folds(&known, &now) {
+                    replicas.changes.record(handle.id());
+                }
                 if std::mem::replace(&mut epoch, now.epoch) != now.epoch {
                     // The range has split, and the child may already belong on other nodes.
                     replicas.reconcile.notify_one();
                 }
+                known = now;
                 streams.advance_visible(&replicas);
             }
             applied = handle.group.applied(next) => {
@@ -181,6 +198,11 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
             }
         }
     }
+}
+
+fn differ_only_by_folds(before: &[Origin], after: &[Origin]) -> bool {
+    let standing = |origin: &Origin| (origin.node, origin.admitted_and_state());
+    before.iter().map(standing).eq(after.iter().map(standing))
 }
 
 /// Returns the periodic job that requests the closed timestamps on which hidden deltas depend. An idle range
