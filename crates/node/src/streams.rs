@@ -124,8 +124,8 @@ struct State {
     watermarks: Watermarks,
     visible: Visible,
     overlays: Overlays,
-    /// Every range whose overlay holds deltas. The folder removes the others.
-    unfolded: BTreeSet<RangeId>,
+    /// The ranges whose overlays have received deltas since the folder last took this set.
+    grown: BTreeSet<RangeId>,
     /// The key span of each range on this node.
     keys: BTreeMap<RangeId, (KeyspaceId, KeySpan)>,
     /// The inverse of `keys`, including the gaps that splits leave.
@@ -216,7 +216,7 @@ impl Streams {
             watermarks: Watermarks::default(),
             visible,
             overlays: Overlays::default(),
-            unfolded: BTreeSet::new(),
+            grown: BTreeSet::new(),
             keys: BTreeMap::new(),
             owners,
             splits: 0,

@@ -3,6 +3,7 @@
 
 mod clocks;
 mod fairness;
+mod folds;
 mod forwarding;
 mod healing;
 mod held_back;

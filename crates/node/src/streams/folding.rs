@@ -4,11 +4,13 @@
 //!   overlay, W ─▶ cursor (rule) ─▶ segments ─▶ proposer ─▶ log ─▶ every base ─▶ F ─▶ overlays pruned
 //! ```
 //!
-//! One task serves all ranges of the node, so an idle range costs nothing. The task also admits a range's
+//! One task serves all ranges of the node, and visits only those that have work. The task also admits a range's
 //! first replicas as origins, and proposes `Sealed` once a stopped origin's deltas are all folded. After a
 //! leader change, the new leader finds the origin in the state `Sealing` and continues.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod pace;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason, Timestamp
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::pace::{Backlog, Pace, SPACING_MAX};
 use super::batching::FOLDS;
 use super::thin::STREAMED_WITHIN;
 use super::{State, Streams};
@@ -28,16 +31,11 @@ use crate::cluster::Cluster;
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
-use crate::replica::quiescence::Visits;
 
 /// The batching delay between a change of the streams and the next fold.
 const GATHER: Duration = Duration::from_millis(5);
-/// How often to check for changes that send no notification: a new leadership, or a replica that is not an
-/// origin yet.
+/// How often to visit the ranges that still have work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// If more ranges than this have deltas, folds wait for the next poll. Otherwise each delta would get its own
-/// entry.
-const PROMPT_MAX: usize = 32;
 /// The pause after a failed proposal. A node that cannot propose fails immediately, and would otherwise spin.
 const PAUSE: Duration = Duration::from_millis(50);
 /// For this long after a large fold, deltas are folded only once their streams have reached the followers, so
@@ -55,7 +53,7 @@ pub(super) struct FoldRequest {
     queued: oneshot::Sender<Result<(), Error>>,
 }
 
-/// The folding state of a range that this node leads.
+/// The folding state of a range that has work, or has folded recently.
 #[derive(Default)]
 struct FoldState {
     token: Option<LeaderToken>,
@@ -73,12 +71,18 @@ struct FoldState {
     gathers_until: Option<Instant>,
     /// When the last fold with many deltas was proposed.
     was_busy: Option<Instant>,
+    /// When the last fold was proposed.
+    proposed: Option<Instant>,
+    /// The range's deltas, as of their last growth or the last visit.
+    backlog: Backlog,
+    /// An origin is missing or sealing.
+    has_origin_work: bool,
+    /// The replica has changed, or a large backlog has grown.
+    needs_visit: bool,
     requests: Vec<FoldRequest>,
 }
 
 enum Outcome {
-    /// The batching delay of a busy range has ended.
-    Gathered,
     Fold(RangeId, Result<LogPosition, Error>),
     Origins(RangeId, Result<LogPosition, Error>),
 }
@@ -117,15 +121,16 @@ impl Folder {
         let mut ranges: BTreeMap<RangeId, FoldState> = BTreeMap::new();
         let mut pending = FuturesUnordered::new();
         let mut changes = streams.changes();
-        let mut visits = Visits::default();
-        let mut polled = Instant::now();
+        let mut changed = replicas.changes.subscribe();
+        let mut next_poll = Instant::now() + POLL_INTERVAL;
+        let mut wake_at = next_poll;
         loop {
             tokio::select! {
                 biased;
                 Some(outcome) = pending.next(), if !pending.is_empty() => settle(&mut ranges, outcome),
                 Some(need) = self.requests.recv() => ranges.entry(need.range).or_default().requests.push(need),
                 _ = changes.changed() => sleep(GATHER).await,
-                () = sleep(POLL_INTERVAL) => {}
+                () = sleep_until(wake_at) => {}
             }
             while let Ok(need) = self.requests.try_recv() {
                 ranges.entry(need.range).or_default().requests.push(need);
@@ -134,25 +139,35 @@ impl Folder {
                 settle(&mut ranges, outcome);
             }
             changes.mark_unchanged();
-            let is_poll = polled.elapsed() >= POLL_INTERVAL;
-            let mut due = streams.unfolded(if is_poll { usize::MAX } else { PROMPT_MAX });
-            due.extend(
-                ranges.iter().filter(|(_, folds)| folds.is_urgent()).map(|(range, _)| *range),
-            );
+            let now = Instant::now();
+            let is_poll = now >= next_poll;
             if is_poll {
-                polled = Instant::now();
-                due.extend(visits.next(&replicas).iter().map(Replica::id));
+                next_poll = now + POLL_INTERVAL;
             }
-            for handle in due.iter().filter_map(|range| replicas.get(*range)) {
-                pending.extend(ranges.entry(handle.id()).or_default().step(
-                    &streams,
-                    &replicas.cluster,
-                    &handle,
-                ));
+            for range in if is_poll { changed.take_or_all(&replicas) } else { changed.take() } {
+                ranges.entry(range).or_default().needs_visit = true;
             }
-            let is_quiet = |range: &RangeId| is_poll && !due.contains(range);
+            let (pace, grown) = streams.take_grown();
+            for (range, backlog) in grown {
+                let folds = ranges.entry(range).or_default();
+                folds.backlog = backlog;
+                folds.needs_visit |= backlog == Backlog::Large;
+            }
+            wake_at = next_poll;
             ranges.retain(|range, folds| {
-                folds.is_in_use() || folds.token.is_some() && !is_quiet(range)
+                if folds.is_due(pace, is_poll, now) {
+                    match replicas.get(*range) {
+                        Some(handle) => {
+                            pending.extend(folds.step(&streams, &replicas.cluster, &handle, pace))
+                        }
+                        None => folds.give_up(|| not_leader(*range, None)),
+                    }
+                }
+                if pace.is_prompt && folds.backlog != Backlog::Empty {
+                    wake_at =
+                        folds.rests_until(pace, now).map_or(wake_at, |until| until.min(wake_at));
+                }
+                folds.is_needed(now)
             });
         }
     }
@@ -160,7 +175,6 @@ impl Folder {
 
 fn settle(ranges: &mut BTreeMap<RangeId, FoldState>, outcome: Outcome) {
     match outcome {
-        Outcome::Gathered => {}
         Outcome::Fold(range, result) => {
             let folds = ranges.entry(range).or_default();
             folds.in_flight = folds.in_flight.saturating_sub(1);
@@ -183,8 +197,33 @@ fn settle(ranges: &mut BTreeMap<RangeId, FoldState>, outcome: Outcome) {
 type PendingOutcome = futures::future::BoxFuture<'static, Outcome>;
 
 impl FoldState {
-    fn is_in_use(&self) -> bool {
-        self.in_flight > 0 || self.changing || !self.requests.is_empty()
+    fn is_needed(&self, now: Instant) -> bool {
+        let has_work = self.backlog != Backlog::Empty || self.has_origin_work || self.is_urgent();
+        let has_folded = self.proposed.is_some_and(|at| now < at + SPACING_MAX);
+        has_work || has_folded || self.in_flight > 0 || self.changing
+    }
+
+    /// Whether this pass of the folder visits the range.
+    fn is_due(&self, pace: Pace, is_poll: bool, now: Instant) -> bool {
+        let may_fold = (is_poll || pace.is_prompt)
+            && self.backlog != Backlog::Empty
+            && self.rests_until(pace, now).is_none();
+        may_fold || self.needs_visit || self.is_urgent() || is_poll && self.has_origin_work
+    }
+
+    /// The end of the batching delay and of the spacing, unless both have passed. An urgent fold ignores them.
+    fn rests_until(&self, pace: Pace, now: Instant) -> Option<Instant> {
+        let spaced = self.proposed.filter(|_| self.backlog != Backlog::Large);
+        spaced.map(|at| at + pace.spacing).max(self.gathers_until).filter(|until| now < *until)
+    }
+
+    /// Drops the work of a range that this node does not lead. A new leadership is reported as a change.
+    fn give_up(&mut self, error: impl Fn() -> Error) {
+        (self.backlog, self.has_origin_work) = (Backlog::Empty, false);
+        (self.is_behind, self.needs_visit) = (false, false);
+        for need in self.requests.drain(..) {
+            drop(need.queued.send(Err(error())));
+        }
     }
 
     fn is_urgent(&self) -> bool {
@@ -197,6 +236,7 @@ impl FoldState {
         streams: &Streams,
         cluster: &Cluster,
         handle: &Replica,
+        pace: Pace,
     ) -> Vec<PendingOutcome> {
         let range = handle.id();
         let leadership = handle.group.leadership();
@@ -205,12 +245,10 @@ impl FoldState {
             self.cursor.reset();
         }
         if self.token.is_none() {
-            let error = not_leader(range, leadership.leader);
-            for need in self.requests.drain(..) {
-                drop(need.queued.send(Err(error.clone())));
-            }
+            self.give_up(|| not_leader(range, leadership.leader));
             return Vec::new();
         }
+        (self.backlog, self.needs_visit) = (streams.backlog(range), false);
         let origins = Arc::clone(&handle.group.origins().borrow());
         let mut pending = Vec::new();
         // Resetting the cursor also retries segments that apply skipped, for example after a gap.
@@ -223,9 +261,11 @@ impl FoldState {
         let may_propose = self.failed.is_none();
         let mut need = OriginTimestamps::default();
         let mut change = missing_origin(handle, &origins).map(Body::Admit);
+        self.has_origin_work = change.is_some();
         for origin in origins.iter().filter(|origin| origin.state == OriginState::Sealing) {
             // A sealing origin reports through its stream where it stopped.
             let of = origin.admission();
+            self.has_origin_work = true;
             handle.group.wake();
             match streams.stopped_at(range, of) {
                 Some(at) if at <= origin.folded => change = Some(Body::Sealed(of, at)),
@@ -240,11 +280,11 @@ impl FoldState {
         }
         self.requests.retain(|need| !need.queued.is_closed());
         self.requests.iter().for_each(|wanted| need.join(&wanted.origin_timestamps));
-        self.gathers_until.take_if(|until| *until <= Instant::now());
-        let is_due = self.gathers_until.is_none() || self.is_urgent();
+        let is_awaited = need != OriginTimestamps::default();
+        let is_due =
+            is_awaited || self.is_urgent() || self.rests_until(pace, Instant::now()).is_none();
         if may_propose && is_due && self.in_flight < IN_FLIGHT_MAX {
-            let may_wait = need == OriginTimestamps::default()
-                && self.was_busy.is_some_and(|at| at.elapsed() < BUSY_FOR);
+            let may_wait = !is_awaited && self.was_busy.is_some_and(|at| at.elapsed() < BUSY_FOR);
             let up_to = |origin| match may_wait {
                 true => streams.delivered(&cluster.peers, origin),
                 false => Timestamp(u64::MAX),
@@ -260,12 +300,11 @@ impl FoldState {
                 self.was_busy = Some(Instant::now());
             }
             if let Some(batch) = batch.or(may_wait.then_some(FOLDS.least())) {
-                let until = Instant::now() + batch;
-                self.gathers_until = Some(until);
-                pending.push(sleep_until(until).map(|()| Outcome::Gathered).boxed());
+                self.gathers_until = Some(Instant::now() + batch);
             }
             if !segments.is_empty() {
                 self.in_flight += 1;
+                self.proposed = Some(Instant::now());
                 let folded = handle.proposer.fold(segments);
                 pending.push(async move { Outcome::Fold(range, folded.await) }.boxed());
             }
@@ -300,16 +339,6 @@ fn missing_origin(handle: &Replica, origins: &[Origin]) -> Option<NodeId> {
 }
 
 impl Streams {
-    /// Returns the ranges with unfolded deltas, or an empty set if there may be more than `most`.
-    fn unfolded(&self, most: usize) -> BTreeSet<RangeId> {
-        let State { overlays, unfolded, .. } = &mut *self.state();
-        if unfolded.len() > most {
-            return BTreeSet::new();
-        }
-        unfolded.retain(|range| overlays.get(range).is_some_and(|overlay| !overlay.is_empty()));
-        unfolded.clone()
-    }
-
     fn next_segments(
         &self,
         cursor: &mut FoldCursor,

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use latitude_range::Overlay;
 use latitude_types::RangeId;
 
-/// A map of overlays that returns their total size without visiting each of them.
+/// A map of overlays that returns their totals without visiting each of them.
 #[derive(Default)]
 pub(super) struct Overlays {
     by_range: BTreeMap<RangeId, Overlay>,
@@ -14,12 +14,20 @@ pub(super) struct Overlays {
     borrowed: Option<RangeId>,
     /// The total size of the other overlays.
     other_bytes: usize,
+    /// The number of other overlays that hold deltas.
+    others_with_deltas: usize,
 }
 
 impl Overlays {
     /// Returns the memory that all deltas use.
     pub(super) fn bytes(&self) -> usize {
         self.other_bytes + self.borrowed.map_or(0, |range| self.bytes_of(range))
+    }
+
+    /// Returns the number of overlays that hold deltas.
+    pub(super) fn with_deltas(&self) -> usize {
+        self.others_with_deltas
+            + usize::from(self.borrowed.is_some_and(|range| self.bytes_of(range) > 0))
     }
 
     pub(super) fn get_mut(&mut self, range: &RangeId) -> Option<&mut Overlay> {
@@ -39,7 +47,14 @@ impl Overlays {
     }
 
     fn switch_to(&mut self, range: RangeId) {
-        self.other_bytes = self.bytes() - self.bytes_of(range);
+        if self.borrowed == Some(range) {
+            return;
+        }
+        let (before, next) =
+            (self.borrowed.map_or(0, |range| self.bytes_of(range)), self.bytes_of(range));
+        self.other_bytes = self.other_bytes + before - next;
+        self.others_with_deltas =
+            self.others_with_deltas + usize::from(before > 0) - usize::from(next > 0);
         self.borrowed = Some(range);
     }
 
@@ -78,6 +93,8 @@ mod tests {
                 _ => assert!(overlays.open(range).insert(Arc::new(delta(HERE, range, origin_ts)))),
             }
             assert_eq!(overlays.bytes(), overlays.values().map(Overlay::bytes).sum::<usize>());
+            let with_deltas = overlays.values().filter(|overlay| !overlay.is_empty());
+            assert_eq!(overlays.with_deltas(), with_deltas.count());
         }
         assert!(overlays.bytes() > 0);
     }

@@ -98,7 +98,7 @@ impl Streams {
         // This node's future writes in the range are above its last write in any range.
         row_index.expect(here, range, last_write.next());
         folded.remove(&range);
-        state.unfolded.insert(range);
+        state.grown.insert(range);
         self.fold(state, range, origins);
         // Every delta up to a restored watermark was synced before the watermark was persisted. Deltas
         // deleted since then are in the base, because a deletion follows its fold in the same write-ahead

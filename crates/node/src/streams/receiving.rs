@@ -370,7 +370,7 @@ impl Streams {
             checkpoint,
             folded,
             row_index,
-            unfolded,
+            grown,
             ..
         } = &mut *state;
         if !deltas.is_empty() {
@@ -395,7 +395,7 @@ impl Streams {
                 };
                 visible.hold(range, origin, delta.origin_ts, deps);
                 overlay.insert(delta);
-                unfolded.insert(range);
+                grown.insert(range);
             }
         }
         let from = if InjectedBug::AdvanceOverGap.is_on() { Timestamp::ZERO } else { from };

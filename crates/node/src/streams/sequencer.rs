@@ -175,7 +175,7 @@ impl Streams {
         (*active, *last_write) = (Some(Instant::now()), origin_ts);
         let (reply, written) = oneshot::channel();
         queue.push(Queued { delta, reply });
-        state.unfolded.insert(draft.range);
+        state.grown.insert(draft.range);
         Ok(Attempt::Queued(origin_ts, written))
     }
 

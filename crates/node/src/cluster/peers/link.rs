@@ -400,7 +400,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn calls_of_many_ranges_wait_for_all_replies_to_the_last_frame_only() {
-        let is_held = |calls: &CallsInFlight| calls.held_until(10, || Some(Duration::ZERO)).is_some();
+        let is_held =
+            |calls: &CallsInFlight| calls.held_until(10, || Some(Duration::ZERO)).is_some();
         let mut calls = CallsInFlight::new(pb::Class::Raft);
         // This call never receives a reply.
         calls.add(call(9, 10));
