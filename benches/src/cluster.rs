@@ -11,6 +11,9 @@ use tempfile::TempDir;
 use crate::peer::{Peer, Running};
 use crate::process::Usage;
 
+/// Creating a keyspace of a thousand ranges can take minutes on a busy machine.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// A cluster under measurement.
 pub(crate) struct Subject {
     /// Distinguishes the programs of one run; empty if there is only one.
@@ -77,6 +80,11 @@ impl Subject {
     /// Returns client settings that the cluster accepts.
     pub(crate) fn client(&self) -> Builder {
         self.client.clone()
+    }
+
+    /// Returns a client whose timeout suffices to create a keyspace with many ranges.
+    pub(crate) fn creator(&self) -> Client {
+        self.client().seeds(&self.addresses).timeout(CREATE_TIMEOUT).build()
     }
 
     /// Starts a cluster of the program `binary` on this machine. Its stores are in a new directory below

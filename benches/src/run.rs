@@ -177,22 +177,20 @@ async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Service>> {
         client.build().without_session()
     };
     let mut regions = subject.regions.iter().map(String::as_str).cycle();
-    let mut client = || client(regions.next().unwrap_or_default());
+    let client = || client(regions.next().unwrap_or_default());
     let request = CreateKeyspaceRequest {
         name: load.keyspace.clone(),
         ranges: subject.ranges.or_else(|| load.ranges.first().copied()).unwrap_or(1),
         ..Default::default()
     };
-    let first = client();
-    match first.admin().create_keyspace(request).await {
+    match subject.creator().admin().create_keyspace(request).await {
         Ok(_) => {}
         // A user without permission to create keyspaces can still use an existing one.
         Err(error) if matches!(error.reason, Reason::KeyspaceExists | Reason::PermissionDenied) => {
         }
         Err(error) => return Err(anyhow!("cannot create the keyspace: {error}")),
     }
-    let clients = std::iter::once(first).chain(std::iter::repeat_with(client));
-    Ok(clients
+    Ok(std::iter::repeat_with(client)
         .take(connections)
         .map(|client| Service::Latitude(client.keyspace(&load.keyspace)))
         .collect())

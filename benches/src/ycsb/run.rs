@@ -177,10 +177,9 @@ async fn side(options: &Options, subject: Subject) -> Result<Side> {
     let latitude =
         |region: &str| connect(subject.client(), &subject.addresses_from(region), region);
     if subject.peer().is_none() {
-        let first = latitude(&regions[0]);
         let ranges = subject.ranges.unwrap_or(options.ranges[0]);
-        prepare(&first, &options.keyspace, options.record_type, ranges).await?;
-        await_stable_leaders(&first).await?;
+        prepare(&subject.creator(), &options.keyspace, options.record_type, ranges).await?;
+        await_stable_leaders(&latitude(&regions[0])).await?;
     }
     let connection = |region: &str| match subject.peer().map(|peer| peer.connect()).transpose()? {
         None => Ok(Connection::Latitude(latitude(region).keyspace(&options.keyspace))),
