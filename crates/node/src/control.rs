@@ -80,7 +80,8 @@ impl Control {
         tasks.spawn("controller", controller::run(Arc::clone(self)));
         tasks.spawn("split repair", split::run(Arc::clone(kv)));
         tasks.spawn("planner", planner::run(Arc::clone(self)));
-        tasks.spawn("hot ranges", loads::hot_ranges::run(Arc::clone(kv)));
+        tasks.spawn("hot ranges", loads::hot_ranges::run(Arc::clone(self)));
+        tasks.spawn("apply samples", loads::sample_applies(Arc::clone(kv)));
         tasks.spawn("announce", announce::run(Arc::clone(kv)));
     }
 }

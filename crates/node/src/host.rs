@@ -1,7 +1,7 @@
 //! The bottom layer: the process and the machine that a node runs on.
 //!
 //! [`Host`] holds the configuration, the store, the network port, the clock, the counters and the task spawner. Every
-//! other layer holds it. Its own tasks stop the node when the store fails, and watch the free disk space.
+//! other layer holds it. Its own tasks stop the node when the store fails, and watch the free disk space and the CPU.
 //!
 //! This layer knows nothing about other nodes, ranges or requests.
 
@@ -9,6 +9,7 @@ pub mod adapters;
 pub(crate) mod adversary;
 pub(crate) mod clock;
 pub(crate) mod config;
+mod cpu;
 mod disk;
 pub(crate) mod frames;
 pub(crate) mod log_throttle;
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use latitude_consensus::Committer;
 use latitude_directory::Address;
+use latitude_placement::load::CpuWindow;
 use latitude_rpc::net::Net;
 use latitude_storage::Engine;
 use parking_lot::Mutex;
@@ -31,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use self::clock::Clock;
 use self::config::NodeConfig;
 use self::metrics::Metrics;
+use self::ports::CpuMeter;
 use self::tasks::Tasks;
 
 /// The resources and the life cycle of one node.
@@ -55,11 +58,12 @@ pub(crate) struct Host {
     pub(crate) draining: AtomicBool,
     /// Set while the free space is below the floor.
     pub(crate) disk_full: AtomicBool,
+    pub(crate) cpu: Mutex<CpuWindow>,
 }
 
 impl Host {
-    /// Starts the tasks that watch the store.
-    pub(crate) fn start(self: &Arc<Self>) {
+    /// Starts the tasks that watch the store and the CPU.
+    pub(crate) fn start(self: &Arc<Self>, cpu: Box<dyn CpuMeter>) {
         let host = Arc::clone(self);
         self.tasks.spawn("store watch", async move {
             // HAZARD: after a failed sync the content of the disk is unknown. Only a restart can recover.
@@ -67,6 +71,7 @@ impl Host {
             host.tasks.fail(format!("the store has failed: {message}"));
         });
         disk::watch(self);
+        cpu::watch(self, cpu);
     }
 
     pub(crate) fn is_draining(&self) -> bool {

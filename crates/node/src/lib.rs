@@ -40,8 +40,8 @@ mod streams;
 
 pub use host::adapters;
 pub use host::config::{Limits, NodeConfig, ReadMode};
-pub use host::ports::{Ports, Secrets};
+pub use host::ports::{CpuMeter, Ports, Secrets};
 pub use host::tasks::current_task_name;
-pub use latitude_placement::load::Thresholds;
+pub use latitude_placement::load::{Cpu, Thresholds};
 pub use node::{Node, StartError};
 pub use streams::LocalWatermarks;

@@ -92,7 +92,7 @@ impl From<IdentityError> for StartError {
 impl Node {
     /// Starts a node on its ports. It serves once it is in a cluster.
     pub async fn start(config: NodeConfig, ports: Ports) -> Result<Self, StartError> {
-        let Ports { clock: physical, net, engine, flush, failpoints, secrets, seed } = ports;
+        let Ports { clock: physical, net, engine, flush, failpoints, secrets, cpu, seed } = ports;
         let mut identity = Identity::load(&*engine, config.store)?;
         let promise = Promise::load(&*engine, &config)?;
         let silent_until = promise.silent_until();
@@ -148,6 +148,7 @@ impl Node {
             stopping: CancellationToken::new(),
             draining: AtomicBool::new(false),
             disk_full: AtomicBool::new(false),
+            cpu: Mutex::default(),
         });
         let cluster = Arc::new(Cluster::new(&host, identity, incarnations, leases));
         let auth = Arc::new(Auth::new(&cluster, secrets));
@@ -164,7 +165,7 @@ impl Node {
             auth,
         });
 
-        host.start();
+        host.start(cpu);
         let server =
             services.start(incoming).map_err(|error| StartError::Internal(error.to_string()))?;
         host.tasks.spawn("startup", start_up(Arc::clone(&services), kv));

@@ -7,6 +7,7 @@
 //!   nodes, ranges ──▶ rebalance_leaders ──▶ leadership transfers to start now
 //!   the whole cluster ──▶ plan ─▶ replica changes to start now, and blocked changes
 //!   requests ──▶ load::Meter ───▶ rates by region, hot keys, split keys
+//!   a hot range, CPU ──▶ plan::split_gain ──▶ whether a split would serve more requests
 //!   record, log ──▶ next_steps ──▶ steps by which a range's leader reaches the desired replicas
 //! ```
 //!

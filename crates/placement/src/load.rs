@@ -5,6 +5,7 @@
 //!                └──── each period ─▶ a sample of keys ─ four in a row ──▶ Verdict
 //! ```
 
+mod cpu;
 mod meter;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ mod verdict;
 
 use std::time::Duration;
 
+pub use cpu::{Cpu, CpuWindow};
 pub use meter::Meter;
 pub use traffic::{Kind, Rate, Rates, Traffic};
 pub use verdict::Verdict;
@@ -21,12 +23,16 @@ pub use verdict::Verdict;
 const PERIODS: usize = 4;
 /// Load-based splits of small ranges stop when the keyspace has this many ranges per node.
 const SMALL_RANGES_PER_NODE: usize = 32;
+/// A size limit that grows with the keyspace grows by this factor.
+const GROWTH: u64 = 32;
 
 /// The limits at which a range is large or hot. All other thresholds and durations derive from these.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Thresholds {
-    /// A range is too large above this many bytes.
+    /// The base of the [size limit](Self::size_limit), in bytes. A smaller range never splits for its size.
     pub bytes: u64,
+    /// Whether the size limit grows with the keyspace. Otherwise it is always `bytes`.
+    pub grows: bool,
     /// A range or a node is hot from this many operations per second.
     pub hot: f64,
     /// A range must be hot for this long before it splits.
@@ -35,7 +41,7 @@ pub struct Thresholds {
 
 impl Default for Thresholds {
     fn default() -> Self {
-        Self { bytes: 512 << 20, hot: 2500.0, window: Duration::from_secs(60) }
+        Self { bytes: 512 << 20, grows: true, hot: 2500.0, window: Duration::from_secs(60) }
     }
 }
 
@@ -55,10 +61,15 @@ impl Thresholds {
         self.hot / 10.0
     }
 
+    /// The size above which a range splits, in a keyspace with `ranges` ranges. Requests are batched only
+    /// within a range, so more than one range per node makes each request more expensive.
+    pub fn size_limit(&self, ranges: usize, nodes: usize) -> u64 {
+        if self.grows && ranges >= nodes { self.bytes.saturating_mul(GROWTH) } else { self.bytes }
+    }
+
     /// Whether a load-based split is allowed for a range of size `bytes`, in a keyspace with `ranges` ranges.
-    /// A single node gains nothing from a split. Ranges never merge, so a moving hot spot must not leave an
-    /// unlimited number of small ranges behind.
-    pub fn may_split(&self, bytes: u64, ranges: usize, nodes: usize) -> bool {
-        nodes > 1 && (bytes >= self.bytes / 8 || ranges < nodes * SMALL_RANGES_PER_NODE)
+    /// Ranges never merge, so a moving hot spot must not leave an unlimited number of small ranges behind.
+    pub(crate) fn may_split(&self, bytes: u64, ranges: usize, nodes: usize) -> bool {
+        bytes >= self.bytes / 8 || ranges < nodes * SMALL_RANGES_PER_NODE
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   nodes, keyspaces, ranges ──▶ plan ──▶ next: changes to start now
-//!              ▲                      └─▶ blocked: required changes that cannot start, with explanations
+//!              ▲                      ├─▶ split: a range that is too large for a move
+//!              │                      └─▶ blocked: required changes that cannot start, with explanations
 //!              └─── executed ◀─── next   repeated until there is nothing to change
 //! ```
 //!
@@ -24,8 +25,10 @@
 mod balance;
 mod cluster;
 mod explain;
+mod gain;
 mod heat;
 mod lead;
+mod pieces;
 mod planner;
 mod quorum;
 mod readers;
@@ -37,6 +40,7 @@ use latitude_types::{NodeId, RangeId};
 
 pub use cluster::{Cluster, Health, Keyspace, Node, Prefer, Range};
 pub use explain::{Explanation, explain};
+pub use gain::{NoGain, is_cpu_bound, split_gain};
 pub use quorum::meta_lacks_quorum;
 
 use crate::Replicas;
@@ -64,6 +68,17 @@ pub struct Plan {
     pub next: Vec<Proposal>,
     /// The required changes that cannot start.
     pub blocked: Vec<Blocked>,
+    /// A range that must split before a change can start.
+    pub split: Option<Split>,
+}
+
+/// A range that is too large for a move.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Split {
+    /// The range.
+    pub range: RangeId,
+    /// The reason for the move.
+    pub reason: Reason,
 }
 
 /// A proposed change.
@@ -156,7 +171,7 @@ pub fn plan(cluster: &Cluster, limits: &Limits) -> Plan {
         // The remedies for other ranges need the meta range too.
         let mut blocked = planner.into_plan().blocked;
         blocked.retain(|one| cluster.keyspaces[&cluster.ranges[&one.range].keyspace].is_meta);
-        return Plan { next: Vec::new(), blocked };
+        return Plan { blocked, ..Plan::default() };
     }
     balance::spread(&mut planner);
     balance::space(&mut planner);
@@ -164,25 +179,25 @@ pub fn plan(cluster: &Cluster, limits: &Limits) -> Plan {
     heat::propose(&mut planner);
     balance::balance(&mut planner);
     lead::propose(&mut planner);
-    planner.into_plan()
+    Plan { split: pieces::choose(&planner), ..planner.into_plan() }
 }
 
 /// Simulates all changes until the cluster is stable, assuming that nothing else happens. The result also
-/// lists the changes that remain blocked at the end.
+/// lists the changes that remain blocked at the end, and the split that follows. It does not simulate splits.
 pub fn preview(mut cluster: Cluster, limits: &Limits) -> Plan {
     let mut all = Vec::new();
-    let mut blocked = Vec::new();
+    let (mut blocked, mut split) = (Vec::new(), None);
     for round in 0..ROUNDS_MAX {
         cluster.finish_changes();
         let plan = plan(&cluster, limits);
-        blocked = plan.blocked;
+        (blocked, split) = (plan.blocked, plan.split);
         if plan.next.is_empty() {
             break;
         }
         plan.next.iter().for_each(|proposal| cluster.apply(proposal));
         all.extend(plan.next.into_iter().map(|proposal| Proposal { round, ..proposal }));
     }
-    Plan { next: all, blocked }
+    Plan { next: all, blocked, split }
 }
 
 /// The maximum number of rounds in a preview. A cluster becomes stable much sooner.

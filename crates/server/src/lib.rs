@@ -7,6 +7,7 @@
 //!
 //! The library exists for its tests; only the binary uses it.
 
+mod cgroup;
 mod settings;
 mod start;
 mod telemetry;

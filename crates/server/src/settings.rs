@@ -27,6 +27,8 @@ mod tests;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use latitude_node::Thresholds;
+
 use self::file::ConfigError;
 pub(crate) use self::file::ConfigFile;
 pub(crate) use self::flags::StartFlags;
@@ -49,6 +51,18 @@ pub(crate) struct StartOptions {
     pub(crate) explicit: BTreeSet<&'static str>,
     /// Warnings about the settings, for the log.
     pub(crate) warnings: Vec<String>,
+}
+
+impl StartOptions {
+    /// The thresholds for large and hot ranges. Only the default size limit grows with a keyspace.
+    pub(crate) fn thresholds(&self) -> Thresholds {
+        Thresholds {
+            bytes: self.settings.split_size.0,
+            grows: !self.explicit.contains("split_size"),
+            hot: self.settings.hot_rate.into(),
+            window: self.settings.load_window.0,
+        }
+    }
 }
 
 /// Merges flags, file and defaults, in that order of precedence, and validates the result.

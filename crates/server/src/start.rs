@@ -1,5 +1,6 @@
 //! Runs a node in this process: opens its store, starts it with the real clock and network, and shuts it down.
 
+mod cpu;
 mod network;
 mod open_files;
 mod signals;
@@ -13,7 +14,7 @@ use clap::ValueEnum;
 use latitude_clock::SkewedClock;
 use latitude_consensus::{Failpoints, NoFailpoints, SnapshotSettings, Step};
 use latitude_node::adapters::{FlushThread, SystemClock, SystemSecrets};
-use latitude_node::{Limits, Node, NodeConfig, Ports, StartError, Thresholds};
+use latitude_node::{Limits, Node, NodeConfig, Ports, StartError};
 use latitude_rpc::net::{Net, Tcp};
 use latitude_storage::Engine;
 use latitude_storage_rocksdb::RocksEngine;
@@ -24,6 +25,7 @@ use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+use self::cpu::SystemCpu;
 use self::signals::Signals;
 use crate::settings::{Shares, StartOptions};
 
@@ -203,11 +205,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         },
         rebalance: settings.rebalance,
         auto_split: settings.auto_split,
-        thresholds: Thresholds {
-            bytes: settings.split_size.0,
-            hot: settings.hot_rate.into(),
-            window: settings.load_window.0,
-        },
+        thresholds: options.thresholds(),
         replace_after: settings.replace_after.0,
         adversary: options.adversary,
     };
@@ -218,6 +216,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         engine,
         failpoints: failpoints()?,
         secrets: Arc::new(SystemSecrets),
+        cpu: Box::new(SystemCpu::new("/")),
         seed: rand::make_rng::<StdRng>().random(),
     };
     Ok((config, ports))

@@ -19,7 +19,7 @@ use anyhow::{Result, anyhow, bail};
 use latitude_client::{Client, wire};
 use latitude_clock::{MAX_CLOCK_OFFSET_DEFAULT, PhysicalClock, SkewedClock};
 use latitude_consensus::{Settings, SnapshotSettings, Step, seed_thread_rng};
-use latitude_node::{Limits, NodeConfig, ReadMode};
+use latitude_node::{Cpu, Limits, NodeConfig, ReadMode, Thresholds};
 use latitude_range::Content;
 use latitude_rpc::error_from_status;
 use latitude_rpc::net::{Net, channel};
@@ -33,6 +33,7 @@ use rand::{RngExt, SeedableRng};
 use turmoil::Sim;
 
 use crate::clock::{NodeClock, SimClock};
+use crate::cpu::SimCpu;
 use crate::disk::SyncDelay;
 use crate::invariants::{self, Invariants};
 use crate::links::Links;
@@ -71,6 +72,8 @@ pub struct Layout {
     pub limits: Limits,
     /// Whether replicas are rebalanced automatically.
     pub rebalance: bool,
+    /// When a range is large or hot.
+    pub thresholds: Thresholds,
     /// Node 1 initializes the cluster alone and the others join it. Otherwise all nodes initialize it
     /// together.
     pub founded_by_one: bool,
@@ -94,6 +97,7 @@ impl Layout {
             read_mode: ReadMode::ReadIndex,
             limits: Limits::default(),
             rebalance: false,
+            thresholds: Thresholds::default(),
             founded_by_one: false,
             replace_after: Duration::from_secs(900),
             adversary: false,
@@ -161,6 +165,7 @@ struct SimNode {
     ports_clock: NodeClock,
     clock: Arc<SkewedClock<NodeClock>>,
     sync_delay: SyncDelay,
+    cpu: SimCpu,
     /// The number of faults that currently pause the node.
     paused: u32,
     up: bool,
@@ -308,6 +313,7 @@ impl Cluster {
         let ports_clock = NodeClock::new(self.clock.clone());
         let clock = Arc::new(SkewedClock::new(ports_clock.clone()));
         let sync_delay = SyncDelay::default();
+        let cpu = SimCpu::default();
         let failure = Failure::default();
         let engine: OpenEngine = Arc::new(Mutex::new(Weak::new()));
         let running: RunningNode = Arc::new(Mutex::new(Weak::new()));
@@ -328,7 +334,7 @@ impl Cluster {
                 snapshots: self.layout.snapshots,
                 rebalance: self.layout.rebalance,
                 auto_split: true,
-                thresholds: latitude_node::Thresholds::default(),
+                thresholds: self.layout.thresholds,
                 replace_after: self.layout.replace_after,
                 adversary: self.layout.adversary,
             },
@@ -336,6 +342,7 @@ impl Cluster {
             disk: disk.clone(),
             clock: Arc::clone(&clock),
             sync_delay: sync_delay.clone(),
+            cpu: cpu.clone(),
             net: SimNet::new(Arc::clone(&host), self.links.clone(), self.trace.clone())
                 .of_node(self.invariants.clone()),
             trace: self.trace.clone(),
@@ -364,6 +371,7 @@ impl Cluster {
             ports_clock,
             clock,
             sync_delay,
+            cpu,
             paused: 0,
             up: true,
             failure,
@@ -402,6 +410,11 @@ impl Cluster {
     /// The node numbers.
     pub fn nodes(&self) -> Vec<u32> {
         self.nodes.keys().copied().collect()
+    }
+
+    /// Sets the CPU that a node measures from now on. With `None` it reports none.
+    pub fn set_cpu(&self, node: u32, cpu: Option<Cpu>) {
+        self.sim_node(node).cpu.set(cpu);
     }
 
     /// Time since the simulation began.

@@ -22,6 +22,7 @@
 
 mod clock;
 pub mod cluster;
+mod cpu;
 mod delay;
 mod disk;
 mod freshness;

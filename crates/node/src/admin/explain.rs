@@ -1,13 +1,14 @@
 //! Explains the placement of a range and suggests improvements.
 
 use latitude_placement::plan;
-use latitude_placement::plan::Explanation;
+use latitude_placement::plan::{Explanation, split_gain};
 use latitude_rpc::pb::v1::{self, Heat};
 use latitude_types::{Error, NodeId, RangeId, Reason};
 
 use crate::admin::load::range_load;
 use crate::control::Control;
-use crate::control::loads::{Loads, why_no_split};
+use crate::control::loads::Loads;
+use crate::control::loads::limits::{is_large, why_no_split, why_no_split_to_move};
 use crate::control::planner::view::cluster;
 
 pub(crate) async fn explain(
@@ -29,15 +30,19 @@ pub(crate) async fn explain(
     if !control.host.config.rebalance || directory.is_paused() {
         reasons.push("The rebalancer is off or paused, so nothing moves automatically.".into());
     }
-    let split = |state: &str| match why_no_split(&control.host, &directory, record, range.bytes) {
-        Some(why) => format!("It is {state}, and does not split: {why}."),
-        None => format!("It is {state}: its leader splits it if it finds a split key."),
-    };
-    let is_large = id != RangeId::META && range.bytes > control.host.config.thresholds.bytes;
-    improvements.extend(is_large.then(|| split("large")));
+    let (host, leader) = (&*control.host, NodeId(range.leader));
+    let obstacle = why_no_split(host, &directory, record);
+    if id != RangeId::META && is_large(host, &directory, record, range.bytes) {
+        improvements.push(split("large", obstacle.map(String::from)));
+    }
     improvements.extend(match range.heat() {
         Heat::Unspecified => None,
-        Heat::Divisible => Some(split("hot")),
+        Heat::Divisible => {
+            let obstacle = obstacle.or(why_no_split_to_move(host, &directory)).map(String::from);
+            let gain =
+                split_gain(&cluster, &cluster.ranges[&id], leader, loads.applying(leader, id));
+            Some(split("hot", obstacle.or(gain.err().map(|why| why.to_string()))))
+        }
         Heat::OneKey => Some(ONE_KEY.into()),
         Heat::Moving => Some(MOVING.into()),
     });
@@ -82,6 +87,13 @@ pub(crate) async fn explain(
         reasons,
         improvements,
     })
+}
+
+fn split(state: &str, obstacle: Option<String>) -> String {
+    match obstacle {
+        Some(why) => format!("It is {state}, and does not split: {why}."),
+        None => format!("It is {state}: its leader splits it if it finds a split key."),
+    }
 }
 
 const ONE_KEY: &str =

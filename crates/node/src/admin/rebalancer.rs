@@ -50,6 +50,11 @@ pub(crate) async fn plan_moves(
         }
     }
     let plan = preview(cluster, &Limits::default());
+    stuck.extend(plan.split.map(|split| Blocked {
+        range: split.range,
+        reason: split.reason,
+        why: "it is too large for the move, so it splits first: this plan omits the moves of its halves".into(),
+    }));
     let rate = control.host.config.snapshots.bytes_per_second.max(1);
     let keyspace = |range: RangeId| name_of_keyspace(&directory, range);
     let blocked = plan.blocked.iter().chain(&stuck).map(|one| v1::BlockedMove {

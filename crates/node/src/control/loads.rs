@@ -1,25 +1,43 @@
 //! Collects the size and traffic of every range from all nodes.
 //!
 //! ```text
-//!   request ─▶ meters ─┬─▶ hot_ranges: the ranges led here split
+//!   request ─▶ meters ─┬─────────────────────────────────┬─▶ hot_ranges: the ranges led here split
 //!                      └─▶ report ─ from every node ─▶ Loads ─▶ planner, `admin hot`, `top`
 //! ```
 
 pub(super) mod hot_ranges;
+pub(crate) mod limits;
 mod report;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
-use latitude_placement::load::Traffic;
+use latitude_placement::load::{Cpu, Traffic};
 use latitude_rpc::pb::peer::LoadAnswer;
 use latitude_rpc::pb::v1::Heat;
 use latitude_types::{NodeId, RangeId};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::kv::Kv;
-pub(crate) use hot_ranges::why_no_split;
 pub(crate) use report::{add_traffic, own_report};
+
+/// How often a busy replica's apply task is sampled in each period.
+const APPLY_SAMPLES: u32 = 16;
+
+/// Samples whether each busy replica is applying entries, until the node stops.
+pub(crate) async fn sample_applies(kv: Arc<Kv>) {
+    loop {
+        sleep(kv.host.config.thresholds.period() / APPLY_SAMPLES).await;
+        kv.meters.each(|id, meter| {
+            if meter.is_busy()
+                && let Some(handle) = kv.replicas.get(id)
+            {
+                meter.sample_apply(handle.group.is_applying());
+            }
+        });
+    }
+}
 
 /// The load reports of the reachable nodes.
 #[derive(Default)]
@@ -80,6 +98,18 @@ impl Loads {
     /// The approximate size of one replica of the range. 0 if unknown.
     pub(crate) fn bytes(&self, range: RangeId) -> u64 {
         self.ranges.get(&range).map_or(0, |load| load.bytes)
+    }
+
+    /// The CPU of a node, if it has reported it.
+    pub(crate) fn cpu(&self, node: NodeId) -> Option<Cpu> {
+        let cpu = self.nodes.get(&node)?.cpu.as_ref()?;
+        Some(Cpu { cores: cpu.cores, used: cpu.used, idle: cpu.idle })
+    }
+
+    /// The share of the last window in which a node was applying the entries of a range. 0 if unknown.
+    pub(crate) fn applying(&self, node: NodeId, range: RangeId) -> f64 {
+        let mut ranges = self.nodes.get(&node).into_iter().flat_map(|report| &report.ranges);
+        ranges.find(|load| load.range_id == range.0).map_or(0.0, |load| load.applying)
     }
 
     /// The used and total bytes of a node's disk. 0 if unknown.

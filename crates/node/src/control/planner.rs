@@ -60,7 +60,7 @@ pub(crate) async fn run(control: Arc<Control>) {
             loads.refresh(&control.kv).await;
         }
         let cluster = cluster(&control, &directory, &loads);
-        let Plan { next, blocked: now } = plan(&cluster, &Limits::default());
+        let Plan { next, blocked: now, .. } = plan(&cluster, &Limits::default());
         if now != blocked {
             now.iter().filter(|one| !blocked.contains(one)).for_each(log_blocked);
             blocked = now;

@@ -1,10 +1,12 @@
-//! The interfaces through which a node accesses time, network, disk and randomness.
+//! The interfaces through which a node accesses time, network, disk, CPU usage and randomness.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use latitude_clock::PhysicalClock;
 use latitude_consensus::{Failpoints, Flush};
+use latitude_placement::load::Cpu;
 use latitude_rpc::net::Net;
 use latitude_storage::Engine;
 
@@ -22,8 +24,16 @@ pub struct Ports {
     pub failpoints: Arc<dyn Failpoints>,
     /// Generates tokens and hashes passwords.
     pub secrets: Arc<dyn Secrets>,
+    /// Measures the CPU that the process uses and could get.
+    pub cpu: Box<dyn CpuMeter>,
     /// The seed for all other randomness.
     pub seed: u64,
+}
+
+/// Measures the CPU of the node's process.
+pub trait CpuMeter: Send + Sync {
+    /// The mean since the previous call, which was `elapsed` ago. `None` if it is unknown.
+    fn measure(&mut self, elapsed: Duration) -> Option<Cpu>;
 }
 
 /// Cryptography for credentials: randomness that is independent of the seed, and slow hashes that do not

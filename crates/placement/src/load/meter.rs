@@ -26,6 +26,8 @@ pub struct Meter {
     offered: u64,
     sample: Vec<Key>,
     random: u64,
+    /// The samples of the apply task in this period: those that found it working, and all.
+    applying: (u32, u32),
     /// The most recent periods, oldest first.
     periods: Vec<Period>,
 }
@@ -87,6 +89,16 @@ impl Meter {
         self.is_busy = all.recent >= thresholds.busy();
     }
 
+    /// Records a sample of whether the replica is applying log entries.
+    pub fn sample_apply(&mut self, is_applying: bool) {
+        self.applying = (self.applying.0 + u32::from(is_applying), self.applying.1 + 1);
+    }
+
+    /// The share of the last window in which the replica was applying log entries.
+    pub fn applying(&self) -> f64 {
+        self.periods.iter().map(|period| period.applying).sum::<f64>() / PERIODS as f64
+    }
+
     /// The number of requests in this period so far.
     pub fn requests(&self) -> u64 {
         self.count
@@ -102,7 +114,9 @@ impl Meter {
             self.periods.remove(0);
         }
         let (rate, share) = (count / elapsed.as_secs_f64(), count / of_node.max(1) as f64);
-        self.periods.push(Period { rate, share, keys });
+        let (working, samples) = std::mem::take(&mut self.applying);
+        let applying = f64::from(working) / f64::from(samples.max(1));
+        self.periods.push(Period { rate, share, applying, keys });
     }
 
     /// Records a split. The range keeps about half of its load, and must be hot for a whole window before it
@@ -141,7 +155,7 @@ impl Meter {
         self.periods.last().map(|period| period.hot_keys(thresholds)).unwrap_or_default()
     }
 
-    /// Decides from the last window whether the range should split.
+    /// Decides from the last window whether a split would divide the load.
     pub fn verdict(&self, thresholds: &Thresholds) -> Verdict {
         verdict::of(&self.periods, thresholds)
     }

@@ -94,5 +94,50 @@ fn made_up_regions_take_bounded_memory() {
 fn load_splits_create_a_limited_number_of_small_ranges() {
     let thresholds = Thresholds::default();
     assert!(thresholds.may_split(0, 95, 3) && !thresholds.may_split(0, 96, 3));
-    assert!(thresholds.may_split(64 << 20, 96, 3) && !thresholds.may_split(64 << 20, 1, 1));
+    assert!(thresholds.may_split(64 << 20, 96, 3));
+}
+
+/// The ranges of a keyspace that grows evenly to `size` times the base limit.
+fn ranges_after_growth(thresholds: &Thresholds, size: u64, nodes: usize) -> usize {
+    // Each range as the number of times that its share of the keys was halved.
+    let mut ranges = vec![0];
+    for bytes in (1..=size * 8).map(|step| step * thresholds.bytes / 8) {
+        // All leaders decide before any of them sees another split.
+        let limit = thresholds.size_limit(ranges.len(), nodes);
+        let halves =
+            |depth: u32| if bytes >> depth > limit { vec![depth + 1; 2] } else { vec![depth] };
+        ranges = ranges.into_iter().flat_map(halves).collect();
+    }
+    ranges.len()
+}
+
+#[test]
+fn the_default_size_limit_gives_each_node_a_range_and_then_grows() {
+    let growing = Thresholds::default();
+    assert_eq!([2, 3].map(|ranges| growing.size_limit(ranges, 3)), [512 << 20, 16 << 30]);
+    assert_eq!([1, 3, 200].map(|size| ranges_after_growth(&growing, size, 3)), [1, 4, 8]);
+    assert_eq!(ranges_after_growth(&growing, 200, 30), 32);
+    assert_eq!(ranges_after_growth(&Thresholds { grows: false, ..growing }, 200, 3), 256);
+}
+
+#[test]
+fn the_cpu_is_known_only_for_a_whole_window() {
+    let cpu = |idle| Some(Cpu { cores: 2.0, used: 1.0, idle });
+    let mut window = CpuWindow::default();
+    let means = [cpu(1.0), cpu(0.0), cpu(0.0), cpu(0.0), cpu(0.0), None, cpu(0.0)].map(|period| {
+        window.end_period(period);
+        window.mean()
+    });
+    assert_eq!(means, [None, None, None, cpu(0.25), cpu(0.0), None, None]);
+}
+
+#[test]
+fn the_time_spent_applying_covers_a_whole_window() {
+    let mut run = Run::default();
+    let shares = [(); 5].map(|()| {
+        [true, false].into_iter().for_each(|sample| run.meter.sample_apply(sample));
+        run.send(1, 1, |n| n);
+        run.meter.applying()
+    });
+    assert_eq!(shares, [0.125, 0.25, 0.375, 0.5, 0.5]);
 }

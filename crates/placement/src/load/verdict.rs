@@ -5,8 +5,7 @@ use latitude_types::Key;
 
 use super::{PERIODS, Thresholds};
 
-/// A range splits only above this share of its node's requests. A uniform load therefore stops splitting at a
-/// few ranges.
+/// A range splits only above this share of its node's requests.
 const SHARE: f64 = 0.25;
 /// The minimum share of the requests on each side of a split.
 const SIDE_MIN: f64 = 0.2;
@@ -32,6 +31,8 @@ pub(super) struct Period {
     pub(super) rate: f64,
     /// The replica's share of the node's requests.
     pub(super) share: f64,
+    /// The share of the period in which the replica was applying log entries.
+    pub(super) applying: f64,
     /// The sampled keys, sorted.
     pub(super) keys: Vec<Key>,
 }

@@ -125,12 +125,26 @@ fn by_load(planner: &Planner<'_>) -> Vec<NodeId> {
     nodes.into_iter().map(|(id, _)| id).collect()
 }
 
-/// Finds a replica to move from a node to the least loaded node that can take it. The source must be above
-/// its fair share and the target below it, or the replica would move again later.
+/// Finds a replica to move from a node to the least loaded node that can take it.
 fn balancing_move(planner: &Planner<'_>, from: NodeId) -> Option<(RangeId, Replicas, f64)> {
     if !planner.can_give(from) {
         return None;
     }
+    // A node that is too busy to give a replica is also too busy to take one. This skips the search through
+    // all replicas.
+    uneven_nodes(planner, from).filter(|(to, _)| planner.can_give(*to)).find_map(|(to, gap)| {
+        let (id, next) = best_replica(planner, from, to, gap)?;
+        let moved = planner.load(&planner.cluster.ranges[&id]);
+        Some((id, next, gap - (gap - 2.0 * moved).abs()))
+    })
+}
+
+/// The nodes that should get load from a node, least loaded first, each with the gap between the two. The
+/// source must be above its fair share and the target below it, or a replica would move again later.
+pub(super) fn uneven_nodes(
+    planner: &Planner<'_>,
+    from: NodeId,
+) -> impl Iterator<Item = (NodeId, f64)> {
     let targets = by_load(planner);
     // For each region: the total load, including that of nodes that will lose it, and the number of nodes
     // that share it.
@@ -142,22 +156,12 @@ fn balancing_move(planner: &Planner<'_>, from: NodeId) -> Option<(RangeId, Repli
         regions.entry(planner.nodes[target].region).or_default().1 += 1.0;
     }
     let source = &planner.nodes[&from];
-    targets.into_iter().find_map(|to| {
+    targets.into_iter().filter_map(move |to| {
         let target = &planner.nodes[&to];
         let (a, b) = (regions[&source.region], regions[&target.region]);
         let mean = (a.0 + b.0) / (a.1 + b.1);
         let gap = source.load - target.load;
-        if gap <= mean / 10.0 || source.load <= mean || target.load >= mean {
-            return None;
-        }
-        // A node that is too busy to give a replica is also too busy to take one. This skips the search
-        // through all replicas.
-        if !planner.can_give(to) {
-            return None;
-        }
-        let (id, next) = best_replica(planner, from, to, gap)?;
-        let moved = planner.load(&planner.cluster.ranges[&id]);
-        Some((id, next, gap - (gap - 2.0 * moved).abs()))
+        (gap > mean / 10.0 && source.load > mean && target.load < mean).then_some((to, gap))
     })
 }
 
@@ -196,7 +200,7 @@ pub(super) fn may_move(
 ) -> Option<Replicas> {
     let range = &planner.cluster.ranges[&id];
     let old = range.record.current.iter().find(|replica| replica.node == from)?;
-    let is_fit = spread_gain(planner, range, old, to)? >= (0, 0)
+    let is_fit = keeps_spread(planner, range, from, to)
         && planner.may_improve(id)
         && planner.can_take(to, range).is_ok();
     is_fit.then(|| match heat::is_busy(planner.cluster, range) {
@@ -204,6 +208,12 @@ pub(super) fn may_move(
         true => range.with_replaced(from, to),
         false => range.with_moved(old, range.new_on(to)),
     })
+}
+
+/// Whether the replica on `from` may move to `to` without making the range's spread worse.
+pub(super) fn keeps_spread(planner: &Planner<'_>, range: &Range, from: NodeId, to: NodeId) -> bool {
+    let old = range.record.current.iter().find(|replica| replica.node == from);
+    old.and_then(|old| spread_gain(planner, range, old, to)).is_some_and(|gain| gain >= (0, 0))
 }
 
 /// How much the spread improves if `old` moves to `to`. `None` if the replica may not leave its region.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use latitude_types::{Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use super::{Action, Proposal};
-use crate::load::{Thresholds, Traffic};
+use crate::load::{Cpu, Thresholds, Traffic};
 use crate::{Desired, PerRegion, Policy, Replicas};
 
 /// The nodes, keyspaces and ranges. Nodes that have left permanently are not included.
@@ -17,12 +17,14 @@ pub struct Cluster {
     pub keyspaces: BTreeMap<KeyspaceId, Keyspace>,
     /// The ranges that may move.
     pub ranges: BTreeMap<RangeId, Range>,
-    /// The thresholds for hot ranges and nodes.
+    /// The thresholds for large and hot ranges, and for hot nodes.
     pub thresholds: Thresholds,
+    /// Whether a range may split so that its halves can move.
+    pub splits_for_moves: bool,
 }
 
 /// A node.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct Node {
     /// The region.
     pub region: String,
@@ -36,6 +38,8 @@ pub struct Node {
     pub disk_used: u64,
     /// The disk capacity in bytes, or 0 if it is unknown.
     pub disk_size: u64,
+    /// The CPU in the last window, if the node has reported it.
+    pub cpu: Option<Cpu>,
 }
 
 /// The reachability of a node.

@@ -25,7 +25,11 @@ pub fn explain(cluster: &Cluster, id: RangeId, name: &str) -> Option<Explanation
     let blocked = plan.blocked.iter().filter(|one| one.range == id);
     let blocked =
         blocked.map(|one| format!("A change for {} is blocked: {}.", one.reason, one.why));
-    let improvements = next.chain(blocked).chain(advice(cluster, range, name)).collect();
+    let split = plan.split.filter(|split| split.range == id).map(|split| {
+        format!("It is too large for a move ({}), so its leader splits it.", split.reason)
+    });
+    let improvements =
+        next.chain(blocked).chain(split).chain(advice(cluster, range, name)).collect();
     Some(Explanation { reasons: reasons(cluster, range), improvements })
 }
 

@@ -4,16 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
-use super::{Action, Blocked, Cluster, Health, Limits, Node, Plan, Proposal, Range, Reason, heat};
+use super::{
+    Action, Blocked, Cluster, Health, Limits, Node, Plan, Proposal, Range, Reason, Split, heat,
+};
 use crate::Replicas;
+use crate::load::Thresholds;
 
 /// A disk is nearly full above this usage, in percent.
 pub(super) const DISK_FULL: u64 = 85;
-/// A disk gets no replica that would raise its usage above this, in percent.
+/// Only a repair gives a disk a replica that would raise its usage above this, in percent.
 const DISK_TARGET: u64 = 75;
+/// No move may raise the usage of a disk above this at any time, in percent.
+const DISK_PEAK: u64 = 95;
 /// The lower limit for the mean range size. Smaller sizes are unreliable: recent writes may not be counted
 /// yet, and replicas would move back and forth as the numbers change.
-const MEAN_BYTES_MIN: f64 = (64 << 20) as f64;
+const MEAN_BYTES_MIN: u64 = 64 << 20;
 
 pub(super) struct Planner<'a> {
     pub(super) cluster: &'a Cluster,
@@ -27,6 +32,8 @@ pub(super) struct Planner<'a> {
     changes: usize,
     /// Whether a required change is waiting for capacity.
     pub(super) has_waiting_change: bool,
+    /// The ranges whose required change is blocked, but would be possible for a piece.
+    pub(super) too_large: Vec<Split>,
     plan: Plan,
 }
 
@@ -44,9 +51,19 @@ pub(super) struct NodeStats<'a> {
     /// The number of ranges that have this node as their preferred leader.
     pub(super) leaders: usize,
     pub(super) disk_used: u64,
+    /// The further space that the moves in progress occupy until they finish.
+    disk_transient: u64,
     pub(super) ranges: BTreeSet<RangeId>,
     /// The number of replicas that are moving to or from the node.
     moves: usize,
+}
+
+impl NodeStats<'_> {
+    /// Whether the disk stays within its target usage with this many further bytes.
+    pub(super) fn is_below_target_with(&self, bytes: u64) -> bool {
+        let size = self.node.disk_size;
+        size == 0 || self.disk_used + bytes <= size / 100 * DISK_TARGET
+    }
 }
 
 /// Why a node cannot take a replica.
@@ -56,7 +73,9 @@ pub(super) enum Rejection {
     Unreachable,
     HasReplica,
     Full,
-    /// The node is at its limit of concurrent moves, and can take the replica soon.
+    /// The disk has room for a piece of the range, but not for all of it.
+    TooLarge,
+    /// The node can take the replica once its other moves have finished.
     Busy,
 }
 
@@ -73,20 +92,25 @@ impl<'a> Planner<'a> {
             heat: 0.0,
             leaders: 0,
             disk_used: node.disk_used,
+            disk_transient: 0,
             ranges: BTreeSet::new(),
             moves: 0,
         };
         let ranges = cluster.ranges.len().max(1) as f64;
         let bytes: f64 = cluster.ranges.values().map(|range| range.bytes as f64).sum();
+        // Ranges split for balance down to the base of a growing limit, so such sizes must count.
+        let Thresholds { bytes: base, grows, .. } = cluster.thresholds;
+        let mean_min = if grows { MEAN_BYTES_MIN.min(base.div_ceil(8)) } else { MEAN_BYTES_MIN };
         let mut planner = Self {
             cluster,
             limits,
             nodes: cluster.nodes.iter().map(|(id, node)| (*id, stats(node))).collect(),
             staying: cluster.nodes.values().filter(|node| !node.is_leaving).count(),
-            bytes_mean: (bytes / ranges).max(MEAN_BYTES_MIN),
+            bytes_mean: (bytes / ranges).max(mean_min as f64),
             busy: BTreeSet::new(),
             changes: 0,
             has_waiting_change: false,
+            too_large: Vec::new(),
             plan: Plan::default(),
         };
         for (id, range) in &cluster.ranges {
@@ -133,6 +157,11 @@ impl<'a> Planner<'a> {
     /// Whether the limits allow another change to start.
     pub(super) fn has_capacity(&self) -> bool {
         self.changes < self.limits.changes
+    }
+
+    /// Whether the replicas of any range are changing.
+    pub(super) fn has_changes(&self) -> bool {
+        self.changes > 0
     }
 
     pub(super) fn is_busy(&self, id: RangeId) -> bool {
@@ -198,6 +227,7 @@ impl<'a> Planner<'a> {
             if let Some(node) = self.nodes.get_mut(&old.node) {
                 node.load -= load;
                 node.disk_used = node.disk_used.saturating_sub(range.bytes);
+                node.disk_transient += range.bytes;
                 node.ranges.remove(&id);
                 node.moves += 1;
             }
@@ -206,6 +236,7 @@ impl<'a> Planner<'a> {
             if let Some(node) = self.nodes.get_mut(&new.node) {
                 node.load += load;
                 node.disk_used += range.bytes;
+                node.disk_transient += range.bytes;
                 node.ranges.insert(id);
                 node.moves += 1;
             }
@@ -250,10 +281,19 @@ impl<'a> Planner<'a> {
         let is_there = |replica: &ReplicaId| replica.node == id;
         let at_rest = range.record.current.iter().find(is_there);
         let size = stats.node.disk_size;
-        let is_full = match at_rest {
-            // A rebuild needs room only for the snapshot, which is stored twice while it is installed.
-            Some(_) => stats.disk_used + 2 * range.bytes > size,
-            None => stats.disk_used + range.bytes > size / 100 * DISK_TARGET,
+        let is_repair = || !range.record.current.iter().all(|one| self.is_healthy(range, one));
+        let fits = |used: u64, bytes: u64| {
+            // A snapshot is staged and then copied, so it is stored twice while it is installed.
+            let peak = used + 2 * bytes;
+            match at_rest {
+                _ if size == 0 => true,
+                // A rebuild leaves the usage as it was.
+                Some(_) => peak <= size,
+                None => {
+                    peak <= size / 100 * DISK_PEAK
+                        && (stats.is_below_target_with(bytes) || is_repair())
+                }
+            }
         };
         if stats.node.is_leaving {
             Err(Rejection::Leaving)
@@ -263,13 +303,22 @@ impl<'a> Planner<'a> {
             || range.record.leaving.iter().any(is_there)
         {
             Err(Rejection::HasReplica)
-        } else if size > 0 && is_full {
-            Err(Rejection::Full)
-        } else if stats.moves >= self.limits.per_node {
+        } else if !fits(stats.disk_used, range.bytes) {
+            let piece_fits =
+                at_rest.is_none() && fits(stats.disk_used, self.cluster.thresholds.bytes);
+            Err(if piece_fits { Rejection::TooLarge } else { Rejection::Full })
+        } else if stats.moves >= self.limits.per_node
+            || !fits(stats.disk_used + stats.disk_transient, range.bytes)
+        {
             Err(Rejection::Busy)
         } else {
             Ok(())
         }
+    }
+
+    /// Whether a node could take a replica of a small piece of the range now.
+    pub(super) fn can_take_piece(&self, id: NodeId, range: &Range) -> bool {
+        matches!(self.can_take(id, range), Ok(()) | Err(Rejection::TooLarge))
     }
 
     /// Whether an optional change of the range is allowed: all its replicas are healthy, and every member is

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use super::planner::{Planner, Rejection};
-use super::{Health, Range, Reason, quorum, readers};
+use super::{Health, Range, Reason, Split, quorum, readers};
 use crate::controller::{keeps_quorum, set};
 use crate::{Policy, REPLICAS_DEFAULT, Replicas, meta_replicas};
 
@@ -60,9 +60,10 @@ fn propose_for(planner: &mut Planner<'_>, id: RangeId, range: &Range, reason: Re
     }
     let wanted = requirements.replicas();
     let blocked = match &wanted {
-        Err(Shortage::Nodes(why)) => Some(why.clone()),
+        Err(Shortage::Nodes { why, .. }) => Some(why.clone()),
         _ => None,
     };
+    let piece_fits = matches!(wanted, Err(Shortage::Nodes { piece_fits: true, .. }));
     let step = wanted.as_ref().ok().map(|wanted| requirements.first_step(wanted));
     // Replacing one replica may be possible even if the step towards the desired replicas is not.
     let is_urgent = blocked.is_some() || requirements.lost_voters(&range.record.current) > 0;
@@ -82,6 +83,7 @@ fn propose_for(planner: &mut Planner<'_>, id: RangeId, range: &Range, reason: Re
     if let Some(why) = blocked.or_else(|| quorum_error.clone()) {
         planner.block(id, reason, why);
     }
+    planner.too_large.extend(piece_fits.then_some(Split { range: id, reason }));
     match next {
         Some(next) if quorum_error.is_none() && has_capacity => {
             planner.begin(id, next, reason, 1.0);
@@ -97,8 +99,8 @@ fn propose_for(planner: &mut Planner<'_>, id: RangeId, range: &Range, reason: Re
 enum Shortage {
     /// The suitable nodes are temporarily busy.
     Capacity,
-    /// There is no suitable node. An operator must act.
-    Nodes(String),
+    /// There is no suitable node. An operator must act, unless a piece of the range fits on a node.
+    Nodes { why: String, piece_fits: bool },
 }
 
 struct Requirements<'a> {
@@ -224,8 +226,8 @@ impl Requirements<'_> {
     }
 
     /// Chooses the node for a new replica: the node of a damaged replica if there is one, otherwise the least
-    /// crowded node. If the best node is busy, waits for it unless a replica is lost, because another node
-    /// costs a second move later.
+    /// crowded node, preferably one whose disk stays within its target. If the best node is busy, waits for it
+    /// unless a replica is lost, because another node costs a second move later.
     fn new_replica(
         &self,
         region: Option<&str>,
@@ -247,15 +249,20 @@ impl Requirements<'_> {
             }
         }
         if candidates.is_empty() {
-            return Err(Shortage::Nodes(explain(region, &rejections)));
+            let piece_fits = rejections.contains_key(&Rejection::TooLarge);
+            return Err(Shortage::Nodes { why: explain(region, &rejections), piece_fits });
         }
         let is_other = |id| self.range.record.current.iter().all(|old| old.node != id);
         if !self.range.record.current.iter().all(|replica| self.exists(replica)) {
             candidates.retain(|(id, is_free)| *is_free || !is_other(*id));
         }
+        let rank = |id: NodeId| {
+            let (neighbours, load) = self.crowding(id, chosen);
+            let is_tight = !self.planner.nodes[&id].is_below_target_with(self.range.bytes);
+            (is_other(id), neighbours, is_tight, load)
+        };
         let best = candidates.into_iter().min_by(|(a, _), (b, _)| {
-            let crowds = compare(self.crowding(*a, chosen), self.crowding(*b, chosen));
-            is_other(*a).cmp(&is_other(*b)).then(crowds)
+            rank(*a).partial_cmp(&rank(*b)).unwrap_or(std::cmp::Ordering::Equal)
         });
         let free = best.filter(|(_, is_free)| *is_free);
         free.map(|(node, _)| self.range.new_on(node)).ok_or(Shortage::Capacity)
@@ -384,6 +391,7 @@ fn explain(region: Option<&str>, rejections: &BTreeMap<Rejection, usize>) -> Str
             Rejection::Leaving => "leaving",
             Rejection::Unreachable => "unreachable",
             Rejection::Full => "without enough disk",
+            Rejection::TooLarge => "without enough disk for the whole range",
             Rejection::Busy => "busy",
         };
         format!("{count} {cause}")

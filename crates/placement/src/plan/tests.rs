@@ -4,7 +4,9 @@ use super::*;
 use crate::Desired;
 use crate::load::{Kind, Rate, Traffic};
 
+mod gain;
 mod load;
+mod pieces;
 mod properties;
 mod repair;
 

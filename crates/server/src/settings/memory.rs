@@ -5,6 +5,8 @@ use std::path::Path;
 
 use latitude_cli::units::ByteCount;
 
+use crate::cgroup::Cgroup;
+
 /// The smallest default: the lower bound of `--memory`.
 const MIN: ByteCount = ByteCount::mib(128);
 /// The budget on a system that does not report its memory.
@@ -69,27 +71,10 @@ fn machine_memory(root: &Path) -> Option<u64> {
 
 /// The lowest limit of this process's cgroup and its ancestors, in cgroups v2 or v1.
 fn cgroup_limit(root: &Path) -> Option<u64> {
-    let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
-    let limits = groups.lines().filter_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (mount, file) = match controllers {
-            "" => ("sys/fs/cgroup", "memory.max"),
-            _ if controllers.split(',').any(|name| name == "memory") => {
-                ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
-            }
-            _ => return None,
-        };
-        // A container may see its own group at the root of the mount, which is the last ancestor.
-        let limit = |group: &Path| {
-            fs::read_to_string(root.join(mount).join(group).join(file))
-                .ok()?
-                .trim()
-                .parse::<u64>()
-                .ok()
-        };
-        Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit).min()
-    });
-    limits.min()
+    let limit = |group: &Cgroup| {
+        group.read(if group.is_v2 { "memory.max" } else { "memory.limit_in_bytes" })?.parse().ok()
+    };
+    Cgroup::all(root, "memory").iter().filter_map(limit).min()
 }
 
 #[cfg(test)]

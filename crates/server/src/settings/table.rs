@@ -57,17 +57,24 @@ settings! {
 
         /// Split large and hot ranges automatically
         ///
-        /// Ranges never merge. The leader of each range decides, so set the same value on every node. `latitude admin
-        /// rebalancer pause` pauses the splits in a running cluster.
+        /// A hot range splits only if CPU limits it and another node has CPU to spare. Ranges never merge. The leader
+        /// of each range decides, so set the same value on every node. `latitude admin rebalancer pause` pauses the
+        /// splits in a running cluster.
         auto_split: bool { value: "BOOL", default: "true" }
 
         /// Split a range whose size on disk exceeds this
-        split_size: ByteCount { value: "BYTES", default: "512MiB", bounds: "1MiB"..="1TiB" }
+        ///
+        /// Any value that you set, even 512MiB, is a fixed limit.
+        split_size: ByteCount {
+            value: "BYTES",
+            default: "512MiB until a keyspace has one range per node, then 16GiB" => ByteCount::mib(512),
+            bounds: "1MiB"..="1TiB",
+        }
 
         /// The operations per second at which a range or a node counts as hot
         hot_rate: u32 { value: "N", default: "2500", bounds: "10"..="1000000000" }
 
-        /// Split a range that stays hot for this long. Replica moves use the load of several such windows
+        /// A range must stay hot for this long before it splits. Replica moves use the load of several such windows
         load_window: Millis { value: "DURATION", default: "1m", bounds: "1s"..="10m" }
     }
 
@@ -126,7 +133,8 @@ settings! {
 
         /// Truncate a range's Raft log when it reaches this size
         ///
-        /// A replica that returns and lags by more than half of this size receives a snapshot.
+        /// A replica that returns and lags by more than half of this size receives a snapshot. The logs of all
+        /// ranges on a node share a budget of 8 times this size.
         snapshot_log_bytes: ByteCount { value: "BYTES", default: "64MiB", bounds: "1MiB"..="1TiB" }
 
         /// The rate limit for the snapshots that this node sends, for all ranges together

@@ -177,6 +177,20 @@ fn printed_defaults_are_comments_and_follow_a_later_join() {
 }
 
 #[test]
+fn only_a_split_size_that_is_set_is_a_fixed_limit_even_after_printing() {
+    let limit = |flags, text| {
+        let options = loaded(flags, text).unwrap();
+        let reloaded = loaded(StartFlags::default(), &to_toml(&options)).unwrap();
+        assert_eq!(reloaded.thresholds(), options.thresholds());
+        options.thresholds().size_limit(3, 3)
+    };
+    assert_eq!(limit(StartFlags::default(), ""), 16 << 30);
+    assert_eq!(limit(StartFlags::default(), "node.split_size = '512MiB'"), 512 << 20);
+    let flag = Flags { split_size: Some("512MiB".parse().unwrap()), ..Default::default() };
+    assert_eq!(limit(start_flags(flag), ""), 512 << 20);
+}
+
+#[test]
 fn the_region_variable_ranks_below_the_file_and_the_store() {
     let flags = StartFlags { first_region: Some("us".parse().unwrap()), ..Default::default() };
     let options = loaded(flags.clone(), "").unwrap();

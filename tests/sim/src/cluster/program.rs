@@ -13,6 +13,7 @@ use latitude_types::RangeId;
 
 use super::NO_PANIC;
 use crate::clock::NodeClock;
+use crate::cpu::SimCpu;
 use crate::disk::{SimEngine, SlowFlush, SyncDelay};
 use crate::invariants::Invariants;
 use crate::net::SimNet;
@@ -26,6 +27,7 @@ pub(super) struct Program {
     pub(super) disk: MemoryDisk,
     pub(super) clock: Arc<SkewedClock<NodeClock>>,
     pub(super) sync_delay: SyncDelay,
+    pub(super) cpu: SimCpu,
     pub(super) net: SimNet,
     pub(super) trace: Trace,
     pub(super) invariants: Invariants,
@@ -72,6 +74,7 @@ impl Program {
             // Never called: simulated clusters have no users.
             secrets: Arc::new(latitude_node::adapters::SystemSecrets),
             failpoints: Arc::clone(&self.crash_point) as Arc<dyn Failpoints>,
+            cpu: Box::new(self.cpu.clone()),
             seed,
         };
         let read_mode = *self.read_mode.lock().expect(NO_PANIC);

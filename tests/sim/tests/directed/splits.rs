@@ -1,6 +1,8 @@
 //! Ranges that split, while clients read and write at every level and nodes fail. The prefixes `m28` to `m38`
 //! are the numbers of pitfalls in `docs/internals/pitfalls.md`.
 
+mod automatic;
+
 use std::time::Duration;
 
 use anyhow::{Result, ensure};

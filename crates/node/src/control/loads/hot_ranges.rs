@@ -3,14 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_directory::{Directory, RangeRecord, SPLIT_LEVEL};
+use latitude_directory::{Directory, RangeRecord};
 use latitude_placement::load::{Meter, Verdict};
+use latitude_placement::plan::{Cluster, Limits, is_cpu_bound, plan, split_gain};
 use latitude_storage::middle_key;
-use latitude_types::{Key, KeySpan, RangeId};
+use latitude_types::{Key, RangeId};
+use tokio::time::Instant;
 
+use super::Loads;
+use super::limits::{is_large, why_no_split, why_no_split_to_move};
 use super::report::bytes;
+use crate::control::Control;
+use crate::control::planner::view;
 use crate::control::split::split;
-use crate::host::Host;
 use crate::kv::Kv;
 use crate::replica::handle::Replica;
 
@@ -18,84 +23,118 @@ use crate::replica::handle::Replica;
 enum Cause {
     Size,
     Load,
+    /// The range is too large for a move.
+    Move,
+}
+
+/// The ranges led here whose split depends on the reports of other nodes.
+#[derive(Default)]
+struct Candidates {
+    /// The hot ranges that CPU limits, each with the key that halves its load.
+    hot: Vec<(RangeId, Key)>,
+    /// The ranges that may be too large for a move.
+    divisible: Vec<RangeId>,
 }
 
 /// Checks the ranges that this node leads, one at a time, until the node stops.
-pub(crate) async fn run(kv: Arc<Kv>) {
+pub(crate) async fn run(control: Arc<Control>) {
+    let (kv, mut planned) = (&*control.kv, Instant::now());
     loop {
         kv.meters.period_ended.notified().await;
+        let mut candidates = Candidates::default();
         for handle in kv.replicas.all() {
             if handle.id() != RangeId::META && handle.leads() && !kv.host.is_draining() {
-                relieve(&kv, &handle).await;
+                relieve(kv, &handle, &mut candidates).await;
                 tokio::task::coop::consume_budget().await;
             }
         }
+        // A plan needs a report from every node, so each node makes at most one per window.
+        match planned.elapsed() < kv.host.config.thresholds.window {
+            true => candidates.divisible.clear(),
+            false => planned = Instant::now(),
+        }
+        split_candidate(&control, candidates).await;
     }
 }
 
-async fn relieve(kv: &Kv, handle: &Replica) {
+async fn relieve(kv: &Kv, handle: &Replica, candidates: &mut Candidates) {
     let (range, directory) = (handle.id(), kv.cluster.catalog.current());
     let Some(record) = directory.range(range) else { return };
-    let Some((at, cause)) = split_point(kv, &directory, record, handle) else {
-        return hand_over(kv, &directory, record, handle).await;
+    if why_no_split(&kv.host, &directory, record).is_none() {
+        let bytes = bytes(kv, handle);
+        if is_large(&kv.host, &directory, record, bytes) {
+            if let Some(at) = middle(kv, handle) {
+                return split_at(kv, range, at, Cause::Size).await;
+            }
+        } else if bytes > kv.host.config.thresholds.bytes {
+            candidates.divisible.push(range);
+        }
+        candidates.hot.extend(load_key(kv, handle).map(|at| (range, at)));
+    }
+    hand_over(kv, &directory, record, handle).await;
+}
+
+/// Splits at most one candidate, because a split outdates the reports.
+async fn split_candidate(control: &Control, Candidates { hot, divisible }: Candidates) {
+    let kv = &*control.kv;
+    if (hot.is_empty() && divisible.is_empty())
+        || why_no_split_to_move(&kv.host, &kv.cluster.catalog.current()).is_some()
+    {
+        return;
+    }
+    let Ok(own) = kv.cluster.node() else { return };
+    let loads = Loads::collect(kv).await;
+    let cluster = view::cluster(control, &kv.cluster.catalog.current(), &loads);
+    let gains = |id: &RangeId| {
+        let range = cluster.ranges.get(id);
+        range
+            .is_some_and(|range| split_gain(&cluster, range, own, loads.applying(own, *id)).is_ok())
     };
+    if let Some((range, at)) = hot.into_iter().find(|(range, _)| gains(range)) {
+        split_at(kv, range, at, Cause::Load).await;
+    } else if let Some(range) = too_large_to_move(&cluster, &divisible)
+        && let Some(at) = kv.replicas.get(range).and_then(|handle| middle(kv, &handle))
+    {
+        split_at(kv, range, at, Cause::Move).await;
+    }
+}
+
+/// The range that the plan splits, if it is among these. All nodes compute the same plan from the same reports.
+fn too_large_to_move(cluster: &Cluster, ranges: &[RangeId]) -> Option<RangeId> {
+    if ranges.is_empty() {
+        return None;
+    }
+    Some(plan(cluster, &Limits::default()).split?.range).filter(|range| ranges.contains(range))
+}
+
+/// The key that halves the requests of a hot range, if CPU limits the range.
+fn load_key(kv: &Kv, handle: &Replica) -> Option<Key> {
+    let cpu = kv.host.cpu.lock().mean()?;
+    kv.meters.read(handle, |meter| match meter.verdict(&kv.host.config.thresholds) {
+        Verdict::SplitAt(at) if is_cpu_bound(&cpu, meter.applying()) => Some(at),
+        _ => None,
+    })?
+}
+
+/// The key that halves the bytes of a range.
+fn middle(kv: &Kv, handle: &Replica) -> Option<Key> {
+    let middle = middle_key(&*kv.host.engine, handle.record.keyspace, &handle.group.span());
+    let middle = middle.inspect_err(|error| {
+        tracing::warn!(range = %handle.id(), %error, "cannot find the split key of a large range");
+    });
+    middle.ok()?
+}
+
+async fn split_at(kv: &Kv, range: RangeId, at: Key, cause: Cause) {
     match Box::pin(split(kv, range, at)).await {
         Ok(child) => {
             tracing::info!(%range, %child, ?cause, "split a range automatically");
             match cause {
-                Cause::Size => kv.host.metrics.size_splits.inc(),
+                Cause::Size | Cause::Move => kv.host.metrics.size_splits.inc(),
                 Cause::Load => kv.host.metrics.load_splits.inc(),
             };
         }
         Err(error) => tracing::debug!(%range, ?cause, %error, "an automatic split failed"),
-    }
-}
-
-fn split_point(
-    kv: &Kv,
-    directory: &Directory,
-    record: &RangeRecord,
-    handle: &Replica,
-) -> Option<(Key, Cause)> {
-    let (thresholds, bytes) = (&kv.host.config.thresholds, bytes(kv, handle));
-    let may_split = || why_no_split(&kv.host, directory, record, bytes).is_none();
-    match kv.meters.read(handle, |meter| meter.verdict(thresholds)) {
-        Some(Verdict::SplitAt(at)) if may_split() => Some((at, Cause::Load)),
-        _ if bytes > thresholds.bytes && may_split() => {
-            let middle = middle_key(&*kv.host.engine, record.keyspace, &handle.group.span());
-            let middle = middle.inspect_err(|error| {
-                tracing::warn!(range = %record.id, %error, "cannot find the split key of a large range");
-            });
-            Some((middle.ok()??, Cause::Size))
-        }
-        _ => None,
-    }
-}
-
-/// Why a large or hot range cannot split automatically. `None` if it can.
-pub(crate) fn why_no_split(
-    host: &Host,
-    directory: &Directory,
-    record: &RangeRecord,
-    bytes: u64,
-) -> Option<&'static str> {
-    let thresholds = &host.config.thresholds;
-    let has_room = || {
-        let ranges = directory.ranges_in(record.keyspace, &KeySpan::all()).count();
-        thresholds.may_split(bytes, ranges, directory.nodes().count())
-    };
-    if !host.config.auto_split {
-        Some("--auto-split is off")
-    } else if directory.level() < SPLIT_LEVEL {
-        Some("not all nodes are known to run a version with splits")
-    } else if directory.is_paused() {
-        Some("the rebalancer is paused")
-    } else if record.next().is_some() || !record.leaving().is_empty() {
-        Some("its replicas are changing")
-    } else if bytes <= thresholds.bytes && !has_room() {
-        Some("the keyspace has enough ranges for this number of nodes")
-    } else {
-        None
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use latitude_placement::load::{Kind, Rate, Traffic, Verdict};
-use latitude_rpc::pb::peer::{KeyLoad, LoadAnswer, RangeLoad, RegionRates};
+use latitude_rpc::pb::peer::{CpuLoad, KeyLoad, LoadAnswer, RangeLoad, RegionRates};
 use latitude_rpc::pb::v1::Heat;
 use latitude_storage::{Column, key};
 
@@ -13,7 +13,7 @@ use crate::replica::handle::Replica;
 
 const KEYS_MAX: usize = 16;
 
-/// The sizes, traffic and hot keys of this node's ranges.
+/// This node's disk and CPU, and the sizes, traffic and hot keys of its ranges.
 pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
     let thresholds = &kv.host.config.thresholds;
     let replicas = kv.replicas.all().into_iter().map(|handle| {
@@ -30,6 +30,7 @@ pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
     kv.meters.each(|id, meter| {
         let load = ranges.entry(id).or_default();
         (load.range_id, load.traffic) = (id.0, to_wire(&meter.traffic()));
+        load.applying = meter.applying();
         load.heat = match meter.verdict(thresholds) {
             Verdict::NotHot => Heat::Unspecified,
             Verdict::SplitAt(_) => Heat::Divisible,
@@ -44,7 +45,9 @@ pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
         rate,
     });
     let unfolded = kv.streams.unfolded_total();
+    let cpu = kv.host.cpu.lock().mean();
     LoadAnswer {
+        cpu: cpu.map(|cpu| CpuLoad { cores: cpu.cores, used: cpu.used, idle: cpu.idle }),
         disk_size: kv.host.engine.total_space().unwrap_or(0),
         disk_free: kv.host.engine.free_space().unwrap_or(0),
         ranges: ranges.into_values().collect(),

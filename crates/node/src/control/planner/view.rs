@@ -13,6 +13,7 @@ use latitude_types::{Epoch, Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
 use crate::control::Control;
 use crate::control::health::{damaged_replicas, has_damaged_store};
 use crate::control::loads::Loads;
+use crate::control::loads::limits::{is_large, why_no_split_to_move};
 use crate::control::move_history::now_ms;
 use crate::control::records::to_replicas;
 
@@ -34,13 +35,15 @@ pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -
             is_leaving: record.state != NodeState::Up,
             disk_used,
             disk_size,
+            cpu: loads.cpu(record.id),
         }
     };
     // A range does not split while it moves, and its halves move faster.
     let splits_first = |record: &RangeRecord| {
         control.host.config.auto_split
             && record.id != RangeId::META
-            && loads.bytes(record.id) > thresholds.bytes.max(DIVISIBLE_BYTES)
+            && loads.bytes(record.id) > DIVISIBLE_BYTES
+            && is_large(&control.host, directory, record, loads.bytes(record.id))
     };
     let reported = damaged_replicas(control);
     let range = |record: &RangeRecord| Range {
@@ -65,6 +68,7 @@ pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -
         nodes: directory.nodes().map(|record| (record.id, node(record))).collect(),
         keyspaces,
         thresholds,
+        splits_for_moves: why_no_split_to_move(&control.host, directory).is_none(),
         ranges: directory.ranges().map(|record| (record.id, range(record))).collect(),
     }
 }
