@@ -8,7 +8,8 @@
 //! | any other | wakes its leader, and starts openraft's ticker |
 //!
 //! That ticker wakes a replica five times per interval, so it runs only while an election may be due.
-//! openraft still runs the elections, with its leases, its random timeouts and the silence after a restart.
+//! openraft still runs the elections. After shared heartbeats its own timer has expired, so a follower campaigns as soon
+//! as the driver starts the ticker.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -68,10 +68,12 @@ impl Group {
         }
         self.wake();
         self.activity.record_heartbeat();
-        let commit = heartbeat.commit.map(LogId::from);
+        // A deposed leader may have learned its successor's commit index. That says nothing about the entries which
+        // this replica has accepted from the deposed one (pitfall H15).
+        let commit = heartbeat.commit.map(LogId::from).filter(|id| id.leader_id == vote.leader_id);
         if commit.is_some_and(|commit| self.progress.borrow().index < commit.index) {
-            // Raft checks this like any other append, so the replica commits only entries that match the leader's. If
-            // they have not arrived yet, Raft remembers the index. If its queue is full, the next heartbeat repeats it.
+            // Raft commits only entries that it has accepted from this leader. If they have not arrived yet, it
+            // remembers the index. If its queue is full, the next heartbeat repeats the index.
             let notice = AppendEntriesRequest {
                 vote,
                 prev_log_id: commit,

@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -27,6 +28,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 pub(crate) use self::budget::LogBudget;
 pub(crate) use self::cache::CacheBudget;
@@ -60,6 +62,8 @@ struct Shared {
     /// From this size on, each append notifies `grown`.
     bytes_max: u64,
     grown: Notify,
+    /// The start of the write that is in progress.
+    writing_since: Mutex<Option<Instant>>,
     budget: OnceLock<Arc<CacheBudget>>,
     /// The budget for the size of the log, and the number of its account there.
     account: OnceLock<(Arc<LogBudget>, u64)>,
@@ -147,6 +151,7 @@ impl RangeLog {
                 generation,
                 bytes_max,
                 grown: Notify::new(),
+                writing_since: Mutex::default(),
                 budget: OnceLock::new(),
                 account: OnceLock::new(),
                 state: Mutex::new(state),
@@ -288,7 +293,15 @@ impl RangeLog {
     }
 
     fn write(&self, batch: Batch) -> io::Result<()> {
-        self.shared.engine.write(batch).map_err(io::Error::other)
+        *self.shared.writing_since.lock() = Some(Instant::now());
+        let written = self.shared.engine.write(batch);
+        *self.shared.writing_since.lock() = None;
+        written.map_err(io::Error::other)
+    }
+
+    /// Whether a write has been blocking the replica's Raft task for longer than `limit`.
+    pub(crate) fn is_stalled(&self, limit: Duration) -> bool {
+        self.shared.writing_since.lock().is_some_and(|since| since.elapsed() > limit)
     }
 
     /// Reads the entries `start..end` that fit into `bytes_max`, and at least the first one. Ignores indexes

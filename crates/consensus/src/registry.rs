@@ -284,6 +284,32 @@ mod tests {
         assert!(!accepts(&registry, 1, 1).await);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_index_of_a_later_term_commits_no_entry_of_the_sender() {
+        let (registry, group) = (Registry::default(), follower().await);
+        registry.insert(group.clone());
+        registry.dispatch(NodeId(2), RANGE, Generation(1), &append(1)).unwrap().await.unwrap();
+        let vote = wire::Vote::from(LeaderToken { term: 1, replica: replica(2) });
+        for (term, leader, index, applied) in [(2, 3, 2, 0), (1, 2, 1, 1)] {
+            let commit = LogId { leader_id: LeaderId { term, node_id: replica(leader) }, index };
+            let commit = Some(wire::LogId::from(&commit));
+            let body = wire::encode(&vec![(RANGE, Generation(1), vote, commit)]);
+            registry.dispatch(NodeId(2), ALL_RANGES, Generation(0), &body).unwrap().await.unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            assert_eq!(group.applied_position().0.index, applied, "term {term}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_whose_raft_task_waits_for_the_disk_sends_no_shared_heartbeat() {
+        let (group, leadership) = (follower().await, LeaderToken { term: 1, replica: replica(1) });
+        let mut log = group.log.clone();
+        log.save_vote(&Vote::new_committed(1, replica(1))).await.unwrap();
+        assert!(group.may_send_heartbeats(leadership));
+        assert!(log.save_vote(&Vote::new(2, replica(3))).now_or_never().is_none());
+        assert!(!group.may_send_heartbeats(leadership));
+    }
+
     /// Sends more messages than tokio's task budget allows in one poll. Each extends the log by one entry, so
     /// a reordered message would conflict.
     #[tokio::test(start_paused = true)]

@@ -214,6 +214,14 @@ pub(super) const ALL: &[Patch] = &[
         program: CONSENSUS,
         test: "a_follower_that_misses_heartbeats_cannot_depose_the_leader",
     },
+    Patch {
+        name: "h15-later-commit-accepted",
+        file: "crates/consensus/src/heartbeat.rs",
+        right: "id.leader_id == vote.leader_id",
+        wrong: "id.leader_id >= vote.leader_id",
+        program: "-p latitude-consensus --lib",
+        test: "a_commit_index_of_a_later_term_commits_no_entry_of_the_sender",
+    },
 ];
 
 /// Applies each patch in turn. Returns the names of those that their tests did not find.

@@ -30,7 +30,7 @@ pub enum ReadError {
 impl Group {
     /// Returns the read index under the leader's lease, without sending a message. A linearizable read that
     /// began before this call must wait until that index is applied. `None` unless a quorum has acknowledged
-    /// a message that this leader sent less than `age_max` ago.
+    /// an append that this leader sent less than `age_max` ago.
     ///
     /// `age_max` must be shorter than the lease that the voters promise (see the lease rule in
     /// `latitude-consistency`).

@@ -13,9 +13,10 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{ALL_RANGES, Heartbeat};
+use crate::group::Group;
 use crate::registry::Registry;
 use crate::replication::network::Class;
-use crate::types::{LeaderToken, LogId};
+use crate::types::{LeaderToken, LogId, Vote};
 use crate::wire;
 
 /// The shortest time between two messages to a node that carry only commit indexes. Followers apply the entries of that
@@ -26,7 +27,7 @@ const ROUNDS_PER_ROUND_TRIP: u32 = 4;
 /// ... or for this time, if that is longer.
 const ROUND_SPACING_MIN: Duration = Duration::from_millis(1);
 
-/// The heartbeat that one leader owes one follower.
+/// An unsent heartbeat from a leader to one follower.
 #[derive(Clone, Copy)]
 pub(crate) struct Due {
     pub(crate) range: RangeId,
@@ -168,6 +169,17 @@ impl Outbox {
     }
 }
 
+impl Group {
+    /// Whether this replica still works as the leader. Otherwise the range needs an election, which each heartbeat
+    /// would delay. A Raft task that waits for the disk cannot report that itself.
+    pub(crate) fn may_send_heartbeats(&self, leadership: LeaderToken) -> bool {
+        let vote = Vote { leader_id: leadership.leader_id(), committed: true };
+        self.log.vote_and_last().0 == Some(vote)
+            && !self.log.is_stalled(self.settings().election_timeout_min)
+            && self.transfer_target(leadership).is_none()
+    }
+}
+
 impl Registry {
     /// Sends the heartbeats for reads and commits when they are due. Never returns.
     pub(crate) async fn run_outbox(&self) {
@@ -194,8 +206,7 @@ impl Registry {
         let (mut heartbeats, mut senders) = (Vec::new(), Vec::new());
         for &Due { range, follower, leadership, commit } in due {
             let Some(group) = self.shared(range) else { continue };
-            // If a transfer fails, the group needs an election, and each heartbeat would delay it.
-            if group.transfer_target(leadership).is_some() {
+            if !group.may_send_heartbeats(leadership) {
                 group.network.acks.record_rejection(leadership, follower);
                 continue;
             }

@@ -63,8 +63,8 @@ struct Acked {
     append: Option<Instant>,
     /// When the last shared heartbeat was sent. `None` after a rejection.
     shared: Option<Instant>,
-    /// When the first append was sent since the last acknowledgement of one.
-    awaited: Option<Instant>,
+    /// While appends are unanswered: the time since which there has been no reply, and the ticket of the last one.
+    awaited: Option<(Instant, Ticket)>,
 }
 
 impl Acked {
@@ -118,7 +118,7 @@ impl Acks {
     pub(crate) fn sending_append(&self, leadership: LeaderToken, replica: ReplicaId) -> Sent {
         let sent = self.sending();
         self.lock().update(leadership, replica, |acked| {
-            acked.awaited.get_or_insert(sent.at);
+            acked.awaited = Some((acked.awaited.map_or(sent.at, |(since, _)| since), sent.ticket));
         });
         sent
     }
@@ -126,7 +126,9 @@ impl Acks {
     /// Records that `replica` replied to an append of this leadership without reporting a higher vote.
     pub(crate) fn record(&self, leadership: LeaderToken, replica: ReplicaId, sent: Sent) {
         self.change(leadership, replica, |acked| {
-            (acked.append, acked.awaited) = (acked.append.max(Some(sent.at)), None);
+            acked.append = acked.append.max(Some(sent.at));
+            let later = acked.awaited.filter(|(_, last)| *last > sent.ticket);
+            acked.awaited = later.map(|(_, last)| (Instant::now(), last));
             acked.advance(sent);
         });
     }
@@ -143,7 +145,7 @@ impl Acks {
         patience: Duration,
     ) {
         self.change(leadership, replica, |acked| {
-            if acked.awaited.is_some_and(|since| since + patience < sent.at) {
+            if acked.awaited.is_some_and(|(since, _)| since + patience < sent.at) {
                 acked.shared = None;
             } else {
                 acked.shared = acked.shared.max(Some(sent.at));
@@ -400,6 +402,18 @@ mod tests {
         assert_eq!(since(&[voters(1..=3)]), Some(AGE));
         assert_eq!(since(&[voters(1..=3), voters(1..=4)]), Some(2 * AGE));
         assert_eq!(since(&[voters(1..=3), voters(3..=5)]), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shared_heartbeat_does_not_count_while_the_last_append_is_overdue() {
+        let (acks, leader, follower) = (Acks::default(), leadership(1), replica(2));
+        let [first, second] = [(); 2].map(|()| acks.sending_append(leader, follower));
+        for (answered, counts) in [(first, false), (second, true)] {
+            acks.record(leader, follower, answered);
+            tokio::time::advance(2 * AGE).await;
+            acks.record_shared(leader, follower, acks.sending(), AGE);
+            assert_eq!(acks.last_shared(leader, follower).is_some(), counts);
+        }
     }
 
     #[tokio::test(start_paused = true)]

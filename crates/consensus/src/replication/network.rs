@@ -436,7 +436,8 @@ where
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let (target, known_logs) = (self.peer.target, self.peer.network.known_logs.clone());
-        // openraft needs replies to its own heartbeats in order to accept entries. Reads do not rely on these.
+        // openraft needs replies to its own heartbeats in order to accept entries. Read indexes and leases never count
+        // this local reply.
         let is_replaced = self.peer.class == Class::Heartbeat
             && self.peer.network.shares_heartbeats(LeaderToken::of(request.vote.leader_id), target);
         if is_replaced || known_logs.hold(target, request) {

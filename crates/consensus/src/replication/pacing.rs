@@ -14,7 +14,7 @@
 //! their entries were committed. If the quorum loses a member, the commit index stops advancing. The batch is
 //! then sent early, its reply commits the entries, and the follower is no longer spare.
 //!
-//! Both stop while a request waits for the followers.
+//! Commit indexes and entries are sent at once while a request waits for the followers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
