@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_probe::InjectedBug;
 use latitude_range::{ImageChecksum, image_spans};
-use latitude_storage::{Column, Engine, Lane, key, offload};
+use latitude_storage::{Column, Engine, Lane, key, offload, Tier};
 
 use super::Header;
 use super::install::ReplicaStore;
@@ -47,7 +47,7 @@ impl Parts {
 async fn read(store: ReplicaStore, parts: mpsc::Sender<Part>) -> io::Result<()> {
     // The receiver is gone if the transfer was dropped during this poll.
     let produce = |part| drop(parts.send(part));
-    let view = store.engine.snapshot();
+    let view = store.engine.snapshot_in(Tier::Bulk);
     let header = Header::read(store.range, &*view)?;
     let header =
         header.ok_or_else(|| io::Error::other("the replica has not applied any entry yet"))?;
