@@ -33,12 +33,10 @@ mod ownership;
 mod ranges;
 mod receiving;
 mod retention;
-mod runs;
 mod seal;
 mod sending;
 mod sequencer;
 mod sweeper;
-mod tail;
 #[cfg(test)]
 mod testing;
 mod thin;
@@ -109,9 +107,6 @@ struct Inner {
     reports: watch::Sender<()>,
     /// Wakes the seal task when this node must stop accepting local writes in a range.
     sealing: Notify,
-    /// Held while remote rows are recorded and written, and while runs are selected and deleted. Otherwise
-    /// the deletion of a span could remove a row that arrived in between.
-    storing: tokio::sync::Mutex<()>,
     /// Requests to the folder.
     fold_requests: mpsc::UnboundedSender<folding::FoldRequest>,
     /// The subscriptions that this node serves, by subscriber and origin.
@@ -164,7 +159,6 @@ struct State {
     unclaimed: Unclaimed,
     /// The location of each stream's rows in the store.
     row_index: retention::RowIndex,
-    tail: tail::Tail,
     /// The origin timestamp of this node's last local write.
     last_write: Timestamp,
     /// The approximate size of this node's own stream in the store.
@@ -188,7 +182,7 @@ impl Streams {
         limits: &Limits,
         folded_after: Histogram,
     ) -> Result<(Self, Folder), String> {
-        let (mut unclaimed, mut row_index) = (Unclaimed::default(), retention::RowIndex::default());
+        let mut unclaimed = Unclaimed::default();
         let (mut last_write, mut own_bytes) = (Timestamp::ZERO, 0);
 
         let everything = key::stream::everything();
@@ -199,7 +193,6 @@ impl Streams {
                 last_write = last_write.max(delta.origin_ts);
                 own_bytes += row.len();
             }
-            row_index.runs(delta.origin).record(delta.origin_ts, None, row.len());
             unclaimed.insert(Arc::new(delta));
         }
         let mut owners = Spans::default();
@@ -233,8 +226,7 @@ impl Streams {
             own_changes: 1,
             refused_below: BTreeMap::new(),
             unclaimed,
-            row_index,
-            tail: tail::Tail::default(),
+            row_index: retention::RowIndex::default(),
             last_write,
             own_bytes,
             active: None,
@@ -259,7 +251,6 @@ impl Streams {
             nudged: Mutex::default(),
             reports: watch::Sender::new(()),
             sealing: Notify::new(),
-            storing: tokio::sync::Mutex::default(),
             fold_requests,
             subscribers: Mutex::default(),
         };

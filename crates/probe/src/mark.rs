@@ -140,8 +140,6 @@ marks! {
     FoldRestored = "fold-restored",
     /// A follower lacks a delta that a thin entry refers to.
     FoldRefused = "fold-refused",
-    /// A node drops a run of deltas without reading them.
-    RunDropped = "run-dropped",
     /// A stream resumes after a gap that its sender has dropped and the base includes.
     StreamResumesAfterGap = "stream-resumes-after-gap",
     /// Local writes have arrived, and stay invisible until their dependencies arrive.

@@ -78,6 +78,5 @@ fn folds_carry_only_the_deltas_that_a_follower_lacks() {
     cluster.restart(origin);
     cluster.run_for(Duration::from_secs(20)).unwrap();
     assert!(cluster.replicas_differ().is_none());
-    assert!(Mark::RunDropped.count() > 0);
     assert_eq!(cluster.stream_rows(follower, leader), Some([].into()));
 }

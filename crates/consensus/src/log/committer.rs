@@ -186,7 +186,7 @@ fn stopped() -> io::Error {
 #[cfg(test)]
 mod tests {
 
-    use latitude_storage::memory::MemoryEngine;
+    use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_storage::{Error, Kind};
     use parking_lot::Mutex;
 
@@ -251,7 +251,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_busy_committer_waits_for_the_writers_that_are_ready_to_run() {
         for (writes_before, gathers) in [(1, false), (MANY_WRITES, true)] {
-            let engine = Arc::new(MemoryEngine::new());
+            let engine = Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap());
             let (committer, run) = Committer::new(FlushInline(engine));
             let mut run = std::pin::pin!(run);
             let write = || committer.push(Waiter::Caller(oneshot::channel().0));

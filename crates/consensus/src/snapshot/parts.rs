@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_probe::InjectedBug;
 use latitude_range::{ImageChecksum, image_spans};
-use latitude_storage::{Column, Engine, Lane, key, offload, Tier};
+use latitude_storage::{Column, Engine, Lane, Tier, key, offload};
 
 use super::Header;
 use super::install::ReplicaStore;

@@ -20,7 +20,7 @@ use futures::stream::FuturesOrdered;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Delta, Origin};
 use latitude_rpc::pb::peer as pb;
-use latitude_storage::Batch;
+use latitude_storage::{Batch, Column, key};
 use latitude_types::{Dependencies, Epoch, Error, NodeId, RangeId, Reason, Timestamp};
 use rand::Rng;
 use tokio::time::{Instant, sleep};
@@ -316,16 +316,17 @@ impl Streams {
         from: Timestamp,
         mut rows: Vec<(Arc<Delta>, &Bytes)>,
     ) -> Result<Vec<Arc<Delta>>, Error> {
-        let (storing, mut batch) = (self.inner.storing.lock().await, Batch::new());
         {
-            let mut state = self.state();
+            let state = self.state();
             rows.retain(|(delta, _)| state.wants(ranges, from, delta));
-            rows.iter().for_each(|(delta, row)| state.stage(delta, Bytes::clone(row), &mut batch));
+        }
+        let mut batch = Batch::new();
+        for (delta, row) in &rows {
+            let key = key::stream::delta(delta.origin, delta.origin_ts);
+            batch.put(Column::Stream, key, Bytes::clone(row));
         }
         if !rows.is_empty() {
-            let durable = self.store(batch);
-            drop(storing);
-            durable.await?;
+            self.store(batch).await?;
         }
         Ok(rows.into_iter().map(|(delta, _)| delta).collect())
     }

@@ -11,21 +11,18 @@
 //! limit. It retains remote deltas for [`RELAYED_MS`], to relay them. It retains nothing for a range that has
 //! left the node.
 //!
-//! A span is deleted at once only if every row in it is known ([`runs`](super::runs)). Other rows are read
-//! and deleted one by one, because a lagging range may concurrently store a row inside the span. Deletions
-//! leave tombstones that slow down scans, so [`RowIndex`] tracks where each range's rows begin, and scans
-//! start there.
+//! Rows are read and deleted one by one, because a lagging range may concurrently store a row inside a span.
+//! Deletions leave tombstones that slow down scans, so [`RowIndex`] tracks where each range's rows begin, and
+//! scans start there.
 //!
 //! A subscriber that requests deleted deltas is refused, and waits until its base has caught up from the log
 //! (pitfall B16). That limit is tracked per range, because one range's log does not advance another range.
 //! After a restart, all folded deltas count as deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, RangeInclusive};
+use std::ops::Bound;
 use std::time::Duration;
 
-use bytes::Bytes;
-use latitude_probe::Mark;
 use latitude_range::Delta;
 use latitude_storage::{Batch, Column, key};
 use latitude_types::{KeyspaceId, NodeId, RangeId, Timestamp};
@@ -33,7 +30,6 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::ownership::NOWHERE;
-use super::runs::Runs;
 use super::{State, Streams};
 
 /// The interval between retention passes.
@@ -62,7 +58,6 @@ pub(crate) async fn run(streams: Streams) {
 pub(super) struct RowIndex {
     /// Where the rows begin, for each origin and range that may have any.
     rows: BTreeMap<(NodeId, RangeId), Rows>,
-    runs: BTreeMap<NodeId, Runs>,
 }
 
 /// The rows of one origin in one range.
@@ -95,10 +90,6 @@ struct Pass {
 }
 
 impl RowIndex {
-    pub(super) fn runs(&mut self, origin: NodeId) -> &mut Runs {
-        self.runs.entry(origin).or_default()
-    }
-
     /// Records that rows may appear from `from` onwards. Does nothing if the range already has rows.
     pub(super) fn expect(&mut self, origin: NodeId, range: RangeId, from: Timestamp) {
         let new = Rows { from, ..Rows::default() };
@@ -124,9 +115,8 @@ impl RowIndex {
         }
     }
 
-    /// Records that rows of `from` may belong to `to`, and discards all runs.
+    /// Records that rows of `from` may belong to `to`.
     pub(super) fn share(&mut self, from: RangeId, to: RangeId) {
-        self.runs.values_mut().for_each(Runs::forget);
         let mut next = self.rows.keys().next().map(|(origin, _)| *origin);
         while let Some(origin) = next {
             if let Some(rows) = self.rows.get(&(origin, from)) {
@@ -180,43 +170,14 @@ impl RowIndex {
 impl Streams {
     /// Deletes an origin's rows that need not be retained.
     async fn drop_folded(&self, origin: NodeId) -> Result<(), String> {
-        // Begin the pass before deleting runs, so that it detects a row that is stored later in a span that
-        // it skips.
         let Some(mut pass) = self.begin_pass(origin) else { return Ok(()) };
-        let dropped = self.drop_runs(origin).await?;
-        let end = pass.to;
-        for span in dropped.into_iter().chain([end.next()..=end.next()]) {
-            // Scan up to the next deleted span.
-            pass.to = end.min(Timestamp(span.start().0 - 1));
-            while pass.from <= pass.to && self.drop_some(&mut pass)? {
-                yield_now().await;
-            }
-            pass.from = pass.from.max(span.end().next());
+        let mut has_more = Ok(true);
+        while has_more.clone()? && pass.from <= pass.to {
+            self.inner.engine.block(&mut || has_more = self.drop_some(&mut pass));
+            yield_now().await;
         }
         self.state().row_index.end(&pass);
         Ok(())
-    }
-
-    /// Deletes the expired runs, and returns their spans.
-    async fn drop_runs(&self, origin: NodeId) -> Result<Vec<RangeInclusive<Timestamp>>, String> {
-        let _storing = self.inner.storing.lock().await;
-        let mut state = self.state();
-        let limits = self.drop_limits(&state, origin);
-        let taken = state
-            .row_index
-            .runs(origin)
-            .take(|range, last| limits.get(&range).is_some_and(|limit| last <= limit.up_to));
-        for (range, last) in taken.last {
-            state.mark_dropped(self.inner.node, origin, range, last);
-        }
-        drop(state);
-        let mut batch = Batch::new();
-        for span in &taken.spans {
-            Mark::RunDropped.hit();
-            let span = key::stream::span(origin, span.clone());
-            batch.delete_range(Column::Stream, span.start, span.end);
-        }
-        self.delete(origin, batch, taken.bytes).map(|()| taken.spans)
     }
 
     fn begin_pass(&self, origin: NodeId) -> Option<Pass> {
@@ -262,7 +223,6 @@ impl Streams {
             if limits.get(&range).is_some_and(|limit| origin_ts <= limit.up_to) {
                 // Raise the limit before deleting, so that no sender builds a stretch with missing rows.
                 state.mark_dropped(self.inner.node, *origin, range, origin_ts);
-                state.row_index.runs(*origin).dropped(origin_ts, row.len());
                 bytes += row.len();
                 batch.delete(Column::Stream, row_key);
             }
@@ -284,13 +244,6 @@ impl Streams {
 }
 
 impl State {
-    /// Adds the row of a delta to a batch that is about to be written.
-    pub(super) fn stage(&mut self, delta: &Delta, row: Bytes, batch: &mut Batch) {
-        let range = self.retaining_range(delta.keyspace, delta.key.as_bytes());
-        self.row_index.runs(delta.origin).record(delta.origin_ts, range, row.len());
-        batch.put(Column::Stream, key::stream::delta(delta.origin, delta.origin_ts), row);
-    }
-
     /// Records that this node's own deltas in a range may be missing from the stream up to `up_to`.
     pub(super) fn keep_own_above(&mut self, range: RangeId, up_to: Timestamp) {
         let above = self.own_above.entry(range).or_default();
@@ -337,6 +290,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use std::sync::Arc;
 
     use latitude_storage::key::Span;
@@ -344,7 +298,6 @@ mod tests {
     use latitude_storage::{Damage, Done, Engine, Result, Rows, Scan, SetName, Staging, View};
     use parking_lot::Mutex;
 
-    use super::super::runs::ROWS;
     use super::super::testing::{HERE, delta, keyspace, origins, row, rows, streams};
     use super::*;
 
@@ -485,73 +438,47 @@ mod tests {
         }
     }
 
-    /// Stores rows as a running node does. Unless `is_readable`, a retention pass fails if it reads one.
-    fn stream(
-        streams: &Streams,
-        origin: NodeId,
-        range: RangeId,
-        origin_timestamps: impl IntoIterator<Item = u64>,
-        is_readable: bool,
-    ) {
+    /// Stores the rows 1 to `last` of range A, as a running node does.
+    fn stream(streams: &Streams, origin: NodeId, last: u64) {
         let (mut state, mut batch) = (streams.state(), Batch::new());
-        for delta in origin_timestamps.into_iter().map(|origin_ts| delta(origin, range, origin_ts))
-        {
-            let row = if is_readable { delta.encode() } else { "unreadable".into() };
+        for delta in (1..=last).map(|origin_ts| delta(origin, A, origin_ts)) {
+            let row = delta.encode();
             state.own_bytes += if origin == HERE { row.len() } else { 0 };
-            state.stage(&delta, row, &mut batch);
-            state.row_index.stored(origin, range, delta.origin_ts);
+            batch.put(Column::Stream, key::stream::delta(origin, delta.origin_ts), row);
+            state.row_index.stored(origin, A, delta.origin_ts);
         }
         streams.inner.engine.write(batch).unwrap();
     }
 
-    const RUN: u64 = ROWS as u64;
-
     #[tokio::test]
-    async fn folded_runs_are_dropped_without_being_read() {
+    async fn folded_rows_are_dropped_in_several_steps() {
+        let last = 2 * ROWS_MAX as u64 + 10;
         for origin in [OTHER, HERE] {
             let store = engine(&[]);
             let streams = streams(&store);
             open(&streams, A, &[(origin, 0)]);
             streams.state().checkpoint.share_with([]);
-            stream(&streams, origin, A, 1..=2 * RUN, false);
-            stream(&streams, origin, A, 2 * RUN + 1..=3 * RUN, true);
-            for folded in [2 * RUN, 3 * RUN - 1, 3 * RUN] {
+            stream(&streams, origin, last);
+            for folded in [last - 5, last] {
                 streams.on_folded(A, &origins(A, &[(origin, folded)]));
                 streams.drop_folded(origin).await.unwrap();
-                assert_eq!(rows(&store, origin), Vec::from_iter(folded + 1..=3 * RUN));
+                assert_eq!(rows(&store, origin), Vec::from_iter(folded + 1..=last));
                 assert_eq!(streams.state().kept_above(HERE, origin, A), Some(at(folded)));
             }
             assert_eq!(streams.state().own_bytes, 0);
         }
     }
 
-    /// The row of B was stored before a restart, arrives in order, or arrives late.
     #[tokio::test]
-    async fn dropping_a_run_keeps_unfolded_rows_of_other_ranges() {
-        for arrival in ["before", "in order", "late"] {
-            let store = engine(if arrival == "before" { &[(OTHER, B, 9)] } else { &[] });
-            let streams = streams(&store);
-            open(&streams, A, &[(OTHER, 4 * RUN)]);
-            open(&streams, B, &[(OTHER, 0)]);
-            stream(&streams, OTHER, A, 1..9, true);
-            stream(&streams, OTHER, B, (arrival == "in order").then_some(9), true);
-            stream(&streams, OTHER, A, 10..4 * RUN, true);
-            stream(&streams, OTHER, B, (arrival == "late").then_some(9), true);
-            streams.drop_folded(OTHER).await.unwrap();
-            assert_eq!(rows(&store, OTHER), [9], "{arrival}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_fold_of_the_parent_drops_no_run_of_the_child() {
+    async fn a_fold_of_the_parent_drops_no_row_of_the_child() {
         let store = engine(&[]);
         let streams = streams(&store);
         open(&streams, A, &[(OTHER, 0)]);
-        stream(&streams, OTHER, A, 1..=RUN, true);
+        stream(&streams, OTHER, 9);
         streams.state().shrink(A, b"k");
-        streams.on_folded(A, &origins(A, &[(OTHER, RUN)]));
+        streams.on_folded(A, &origins(A, &[(OTHER, 9)]));
         streams.drop_folded(OTHER).await.unwrap();
-        assert_eq!(rows(&store, OTHER).len(), ROWS);
+        assert_eq!(rows(&store, OTHER).len(), 9);
     }
 
     /// A node restarts before it has deleted all rows of a dropped keyspace.

@@ -320,7 +320,6 @@ impl Streams {
         if refused.is_empty() {
             subscriber.checked.store(state.own_changes, Ordering::Relaxed);
         }
-        let tail = (origin == self.inner.node).then(|| state.tail.between(from, to)).flatten();
         drop(state);
         if !refused.is_empty() {
             Mark::StreamRefused.hit();
@@ -330,8 +329,7 @@ impl Streams {
             return Ok(stretch);
         }
         let mut bytes = 0;
-        let stored = tail.is_none().then(|| stored(&*view, origin, from, to));
-        for row in tail.into_iter().flatten().map(Ok).chain(stored.into_iter().flatten()) {
+        for row in stored(&*view, origin, from, to) {
             let (origin_ts, row) = row?;
             if bytes >= STRETCH_BYTES_MAX {
                 // The stretch has every delta below this row.

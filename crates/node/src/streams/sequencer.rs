@@ -8,7 +8,7 @@ use futures::stream::FuturesOrdered;
 use latitude_clock::ClockError;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Delta, Op, Origin, OriginState, Refusal};
-use latitude_storage::Batch;
+use latitude_storage::{Batch, Column, key};
 use latitude_types::{
     CommitTimestamp, Dependencies, Error, Key, KeyspaceId, Level, OperationId, RangeId, Reason,
     Timestamp,
@@ -222,8 +222,7 @@ impl Streams {
         let (mut state, mut batch) = (self.state(), Batch::new());
         for (delta, row) in rows {
             state.own_bytes += row.len();
-            state.tail.push(delta.origin_ts, row.clone());
-            state.stage(delta, row, &mut batch);
+            batch.put(Column::Stream, key::stream::delta(delta.origin, delta.origin_ts), row);
         }
         batch
     }
