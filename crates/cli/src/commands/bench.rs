@@ -30,21 +30,21 @@ use crate::{message, text};
 pub(super) const EXAMPLES: &str = "\
 Without --to, the command starts a temporary cluster on this machine, also measures the resource usage of its nodes, \
 and removes it afterwards. Each client sends its next request when it receives the reply. Each figure is the median \
-of the rounds.
+of the rounds, or the higher middle value if their number is even.
 
   OPS/S         operations per second; MIN-MAX is the spread over the rounds
+  P50 to MAX    latency, in milliseconds
   SERVER        CPU time of all nodes per operation, in microseconds; CLIENT: of this process
-  SYNCS/1000 W  disk syncs of each node per 1,000 writes
+  SYNCS/1000 W  disk syncs per 1,000 writes, one number for each node
   OPS/ENTRY     operations per Raft log entry
   OTHERS        cores used by other processes; below 0.2, the machine was quiet
   REQUESTS/OP   requests between nodes per operation; FRAMES/OP: the frames that carry them and their replies
-  CPU/1ST ...   SERVER relative to the first of --ranges or of --binary in the same round: the geometric mean
-                and its standard error
+  CPU/1ST ...   SERVER divided by that of the first --ranges or --binary, ± the standard error
   FOLLOWERS %   reads that a follower served, according to their receipts
   WAITS %       reads that waited for their replica to catch up with the session
 
 A dash marks a figure that is not available: older nodes do not count requests and frames, and nodes with TLS \
-provide no counts. With --to, counts cover only the listed nodes.
+provide no counts. With --to, counts cover only the listed nodes, and SERVER and OTHERS are not measured.
 
 With --binary, etcd runs with as many nodes as Latitude and receives requests at its leader; Redis runs with one \
 node. Both sync every write. etcd reads are linearizable at level strict and serializable at other levels. Apart \
@@ -103,8 +103,8 @@ pub struct BenchArgs {
     /// Keyspace to use; created if it does not exist
     #[arg(long, short, value_name = "NAME", default_value = "bench")]
     keyspace: String,
-    /// Number of ranges, if the keyspace is created. Each count gets a temporary cluster of its own, and their
-    /// rounds alternate
+    /// Numbers of ranges to compare, comma-separated. Each gets a temporary cluster, and their rounds alternate. With
+    /// --to, pass one number; a keyspace that already exists keeps its ranges
     #[arg(long, value_name = "COUNT", value_delimiter = ',', default_value = "1")]
     ranges: Vec<u32>,
     /// Consistency levels to measure

@@ -37,7 +37,9 @@ impl fmt::Display for NoGain {
             Self::Unmeasured(node) => {
                 write!(f, "{node} has not measured its CPU for a whole window")
             }
-            Self::NotShort(node, cpu) => write!(f, "CPU does not limit its leader {node} ({cpu})"),
+            Self::NotShort(node, cpu) => {
+                write!(f, "its leader {node} uses too little CPU for a split to help ({cpu})")
+            }
             Self::NoOtherLeader => f.write_str("no other node could lead a half"),
             Self::NoIdleCpu(node, cpu) => write!(
                 f,

@@ -26,6 +26,10 @@ pub(crate) fn to_toml(options: &StartOptions) -> String {
         for (key, name) in names {
             let Some(value) = values.get(name) else { continue };
             let comment = if options.explicit.contains(name) { "" } else { "# " };
+            if name == "split_size" && !comment.is_empty() {
+                // No value stands for this default.
+                text += "# The default grows to 16GiB once a keyspace has one range per node. A value that you set is fixed.\n";
+            }
             text += &format!("{comment}{key} = {value}\n");
         }
     }

@@ -64,7 +64,7 @@ settings! {
 
         /// Split a range whose size on disk exceeds this
         ///
-        /// Any value that you set, even 512MiB, is a fixed limit.
+        /// Any value that you set, even 512MiB, is a fixed limit. The size omits the node's last 32MiB of writes.
         split_size: ByteCount {
             value: "BYTES",
             default: "512MiB until a keyspace has one range per node, then 16GiB" => ByteCount::mib(512),

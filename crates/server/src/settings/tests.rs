@@ -185,6 +185,8 @@ fn only_a_split_size_that_is_set_is_a_fixed_limit_even_after_printing() {
         options.thresholds().size_limit(3, 3)
     };
     assert_eq!(limit(StartFlags::default(), ""), 16 << 30);
+    let printed = to_toml(&loaded(StartFlags::default(), "").unwrap());
+    assert!(printed.contains("A value that you set is fixed.\n# split_size = "), "{printed}");
     assert_eq!(limit(StartFlags::default(), "node.split_size = '512MiB'"), 512 << 20);
     let flag = Flags { split_size: Some("512MiB".parse().unwrap()), ..Default::default() };
     assert_eq!(limit(start_flags(flag), ""), 512 << 20);

@@ -76,7 +76,7 @@ fn a_hot_range_stays_whole_unless_a_split_gains_cpu_and_the_explanation_gives_th
         (None, None, "has not measured its CPU"),
         (Some(SHORT), None, "no other node that could lead reports enough idle CPU"),
         (shared, shared, "(0.6 of 2.0 cores used, 0.0 idle), but no other node"),
-        (Some(IDLE), Some(IDLE), "CPU does not limit its leader"),
+        (Some(IDLE), Some(IDLE), "uses too little CPU for a split to help"),
     ] {
         set_cpus(&mut cluster, leader, others);
         cluster.run_for(2 * WINDOW).unwrap();
