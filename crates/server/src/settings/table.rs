@@ -137,7 +137,7 @@ settings! {
         /// ranges on a node share a budget of 8 times this size.
         snapshot_log_bytes: ByteCount { value: "BYTES", default: "64MiB", bounds: "1MiB"..="1TiB" }
 
-        /// The rate limit for the snapshots that this node sends, for all ranges together
+        /// The rate limit for the snapshots that this node sends and the audits that it runs, for all ranges together
         snapshot_bytes_per_second: ByteCount { value: "BYTES", default: "32MiB", bounds: "64KiB"..="1TiB" }
 
         /// The maximum clock offset between nodes. A node that exceeds it stops serving
