@@ -3,6 +3,9 @@
 //! openraft draws its election timeouts from its runtime. A simulation must be able to repeat them, so they
 //! come from a thread-local generator that [`seed_thread_rng`] seeds. (openraft has a seedable runtime of its
 //! own, but that one panics in any task not spawned through it.)
+//!
+//! With tokio's channels instead of [`latest`] and [`queue`], a put at 64 ranges takes about 11 % more CPU time, and an
+//! idle replica about 40 KiB more memory.
 
 mod latest;
 mod queue;
