@@ -219,7 +219,7 @@ fn h6_a_strict_read_waits_for_an_entry_that_is_not_in_the_log_yet() {
         let reader = host.client.keyspace(KEYSPACE).with_session(Session::new());
         // A leader confirms its leadership before it assigns its first timestamp. The range then becomes quiet again.
         writer.put(key.clone(), "old").await?;
-        pause(5_000).await;
+        pause(15_000).await;
         reader.put(elsewhere.clone(), "awake").await?;
         shared.set(1);
         pause(10).await;
