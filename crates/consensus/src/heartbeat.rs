@@ -10,7 +10,7 @@
 //! the follower had not voted for a later leader, which is all that a read index needs.
 //!
 //! HAZARD: a shared heartbeat does not renew Raft's lease at the follower, so its reply must never count for a read
-//! lease. The follower refuses pre-votes by itself instead, as it does after a [quiet](crate::quiet) period.
+//! lease. `Group::trusts_leader` rejects pre-votes in Raft's place, as it does after a [quiet](crate::quiet) period.
 //!
 //! A follower that rejects a shared heartbeat gets Raft's own heartbeats, read probes and commit notices, until it
 //! accepts one. That covers a higher vote, a stopped replica, and a node of an older version.

@@ -336,7 +336,7 @@ async fn logs_above_their_budget_are_assigned_purges_to_one_size() {
         append(log, entries(0..count)).await;
     }
     assert_eq!(logs.each_ref().map(RangeLog::purge_due), [None; 4]);
-    // Of the 24 entries that stay, the small logs keep their 6, and the large ones 9 each.
+    // The purge leaves 24 entries in total: all 6 of the two small logs, and 9 in each large log.
     append(&mut logs[3], entries(0..3)).await;
     assert_eq!(logs.each_ref().map(RangeLog::purge_due), [Some(8), Some(0), None, None]);
     logs[0].purge(id(1, 8)).await.expect("the disk has space");

@@ -31,8 +31,8 @@ use crate::snapshot::creation::Creation;
 use crate::types::{TypeConfig, Vote};
 use crate::wire::{self, Part, SnapshotPart, SnapshotReply};
 
-/// A transfer is aborted if no part arrives for this long. By then its sender has noticed the interruption, and
-/// has stopped retrying.
+/// A transfer is aborted if no part arrives for this long. The sender retries for [`RESUMABLE_FOR`], and the extra
+/// minute covers the time that it needs to detect the interruption.
 const IDLE_TIMEOUT: Duration = RESUMABLE_FOR.saturating_add(Duration::from_secs(60));
 /// Another transfer with the same vote may replace one that creates a replica, once no part has arrived for
 /// this long.

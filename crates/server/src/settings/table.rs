@@ -58,8 +58,8 @@ settings! {
         /// Split large and hot ranges automatically
         ///
         /// A hot range splits only if CPU limits it and another node has CPU to spare. Ranges never merge. The leader
-        /// of each range decides, so set the same value on every node. `latitude admin rebalancer pause` pauses the
-        /// splits in a running cluster.
+        /// of each range decides whether it splits, so set the same value on every node. `latitude admin rebalancer
+        /// pause` pauses the splits in a running cluster.
         auto_split: bool { value: "BOOL", default: "true" }
 
         /// Split a range whose size on disk exceeds this
