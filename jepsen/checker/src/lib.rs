@@ -7,6 +7,7 @@
 //!
 //!   consistency levels   linearizable   sequential   causal
 //!   single guarantees    sessions   counter   set   durability   convergence
+//!   features             expiry   locks   watch   bank
 //! ```
 //!
 //! A checker knows the definition of one consistency level or one guarantee, and nothing about the database.
@@ -16,18 +17,23 @@
 //! An operation is *certain* if its outcome is known. It is *indeterminate* if it ended with `info` or never
 //! completed.
 //!
-//! This crate never reads a clock. The line order of a history is its clock.
+//! This crate never reads a clock. The line order of a history is its clock. The checkers of features take
+//! plain records instead, whose times come from one monotonic clock of the caller.
 
+pub mod bank;
 pub mod causal;
 pub mod convergence;
 pub mod counter;
 pub mod durability;
+pub mod expiry;
 pub mod history;
 mod levels;
 pub mod linearizable;
+pub mod locks;
 #[cfg(test)]
 mod measure;
 pub mod mixed;
+mod problem;
 pub mod promise;
 pub mod recorder;
 mod report;
@@ -42,8 +48,10 @@ mod simulated_store;
 #[cfg(test)]
 mod test_history;
 mod visibility;
+pub mod watch;
 
 pub use history::{History, HistoryError};
 pub use levels::Level;
+pub use problem::Problem;
 pub use recorder::Recorder;
 pub use report::{CitedOperation, Counts, Violation};
