@@ -101,7 +101,12 @@ mod tests {
                 | Reason::IdRetired
                 | Reason::TokenInvalid
                 | Reason::TokenForeign
-                | Reason::TokenFromFuture => 2,
+                | Reason::TokenFromFuture
+                | Reason::NotEnabled
+                | Reason::NotOneGroup
+                | Reason::PositionInvalid
+                | Reason::PositionForeign
+                | Reason::LockLost => 2,
                 Reason::DeadlinePast
                 | Reason::DeadlineExceeded
                 | Reason::NotLeader

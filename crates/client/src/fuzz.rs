@@ -47,7 +47,12 @@ fn replies() -> Vec<Vec<u8>> {
     use v1::typed_value::Value;
     let (value, version) = (Bytes::from_static(b"v"), Some(version()));
     let typed = |value| v1::TypedValue { value: Some(value) };
-    let got = v1::GetResult { value: Some(value.clone()), version: version.clone(), typed: None };
+    let got = v1::GetResult {
+        value: Some(value.clone()),
+        version: version.clone(),
+        typed: None,
+        ..Default::default()
+    };
     let siblings = v1::Siblings {
         siblings: vec![v1::Sibling { value: value.clone(), version: version.clone() }],
         context: "c".into(),
@@ -96,7 +101,13 @@ fn replies_to_operations() {
 /// After any reply, a scan continues with keys that it has not read yet.
 #[test]
 fn continuations_of_scans() {
-    let row = v1::Row { key: "d".into(), value: "v".into(), version: Some(version()), typed: None };
+    let row = v1::Row {
+        key: "d".into(),
+        value: "v".into(),
+        version: Some(version()),
+        typed: None,
+        expiry: None,
+    };
     let result = |resume: &'static str| {
         let resume = Some(resume.into());
         v1::ScanResult { rows: vec![row.clone()], resume }.encode_to_vec()

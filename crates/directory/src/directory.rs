@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use latitude_types::{Epoch, Error, Key, KeySpan, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
 
 use crate::moves::Move;
+use crate::options::KeyspaceOptions;
 use crate::record::{
     KeyspaceRecord, KeyspaceState, NodeRecord, NodeState, RangeRecord, RecordError, key,
 };
@@ -73,7 +75,9 @@ impl Directory {
             } else if starts(key::RANGE) {
                 let range = RangeRecord::decode(value)?;
                 ranges.insert(range.id, range);
-            } else if starts(key::NEXT) || row == key::SPLITS.as_bytes() {
+            } else if starts(key::NEXT)
+                || [key::SPLITS, key::EXPIRY].map(str::as_bytes).contains(&row)
+            {
                 // A user or role record from a later version grants nothing.
                 if starts(key::USER) {
                     if let Ok(user) = User::decode(value) {
@@ -88,6 +92,7 @@ impl Directory {
                 return Err(DirectoryError::Unknown(row.escape_ascii().to_string()));
             }
         }
+        directory.read_options();
         let meta_row = ranges.remove(&RangeId::META);
         directory.has_meta_row = meta_row.is_some();
         directory.add_range(meta_row.unwrap_or(meta));
@@ -111,6 +116,21 @@ impl Directory {
         }
         directory.shrink_parents();
         Ok(directory)
+    }
+
+    /// Copies the rows with the options of each keyspace into its record.
+    fn read_options(&mut self) {
+        let mut keyspaces = std::mem::take(&mut self.keyspaces);
+        for keyspace in keyspaces.values_mut() {
+            let duration = |key| self.text_row(&key)?.parse().ok().map(Duration::from_millis);
+            let separator = self.other_rows.get(key::group_separator(keyspace.id).as_bytes());
+            Arc::make_mut(keyspace).options = KeyspaceOptions {
+                default_ttl: duration(key::default_ttl(keyspace.id)),
+                group_separator: separator.cloned().unwrap_or_default(),
+                keep_deletes: duration(key::keep_deletes(keyspace.id)),
+            };
+        }
+        self.keyspaces = keyspaces;
     }
 
     /// Ends each range where the next one begins. A split writes only the child's record, so no key is ever without a
@@ -142,6 +162,11 @@ impl Directory {
     /// Whether the marker row that precedes the first split exists.
     pub fn has_splits(&self) -> bool {
         self.text_row(&key::splits()).is_some()
+    }
+
+    /// Whether the marker row that precedes the first TTL, lock, transaction or group exists.
+    pub fn has_expiry(&self) -> bool {
+        self.other_rows.contains_key(key::EXPIRY.as_bytes())
     }
 
     fn add_range(&mut self, range: RangeRecord) {
@@ -374,6 +399,7 @@ mod tests {
             default_level: Level::Strict,
             log_only: false,
             value_len_max: 1 << 20,
+            options: Default::default(),
         }
     }
 

@@ -28,8 +28,12 @@ pub const META_LEVEL: u32 = 3;
 
 /// The first feature level at which nodes apply splits.
 pub const SPLIT_LEVEL: u32 = 4;
+
+/// The first feature level at which nodes support TTLs, locks, watches and transactions.
+pub const EXPIRY_LEVEL: u32 = 5;
+
 /// The highest feature level that this version knows.
-pub const LEVEL: u32 = SPLIT_LEVEL;
+pub const LEVEL: u32 = EXPIRY_LEVEL;
 
 /// Serializes a field that version 3 lacks as zero bytes, and fails unless it has its default value. A node's
 /// own store holds some records without a version byte, which must keep the layout of version 3.
@@ -185,6 +189,7 @@ pub(crate) mod tests {
             default_level: Level::Sequential,
             log_only: false,
             value_len_max: 1 << 20,
+            options: Default::default(),
         }
     }
 

@@ -27,13 +27,15 @@ mod format;
 #[cfg(test)]
 mod fuzz;
 mod moves;
+mod options;
 mod record;
 mod users;
 
 pub use change::{Change, ChangeError, Members, Placement};
 pub use directory::{Directory, DirectoryError};
-pub use format::{CHANGES_LEVEL, LEVEL, META_LEVEL, SPLIT_LEVEL};
+pub use format::{CHANGES_LEVEL, EXPIRY_LEVEL, LEVEL, META_LEVEL, SPLIT_LEVEL};
 pub use moves::{Ending, Move, Stage};
+pub use options::KeyspaceOptions;
 pub use record::{
     Address, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, NodeState, RangeRecord,
     RecordError, RegionReplicas, key,

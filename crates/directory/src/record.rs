@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::Change;
 use crate::format;
+use crate::options::KeyspaceOptions;
 
 /// The keys of the meta range.
 pub mod key {
@@ -49,6 +50,14 @@ pub mod key {
         make(SPLITS, "")
     }
 
+    pub(crate) const EXPIRY: &str = "feature/expiry";
+
+    /// The key of the marker row that precedes a cluster's first TTL, lock, transaction or group. An older
+    /// version cannot read their log entries and rows. This row makes it reject the directory instead.
+    pub fn expiry() -> Key {
+        make(EXPIRY, "")
+    }
+
     // The keys below share the prefix of the counters, because every version ignores unknown keys with that
     // prefix.
 
@@ -75,6 +84,21 @@ pub mod key {
     /// The key of the flag that makes learners follow a keyspace's readers.
     pub fn readers(keyspace: KeyspaceId) -> Key {
         make(NEXT, &format!("readers/{:010}", keyspace.0))
+    }
+
+    /// The key of a keyspace's default TTL: decimal milliseconds.
+    pub fn default_ttl(keyspace: KeyspaceId) -> Key {
+        make(NEXT, &format!("ttl/{:010}", keyspace.0))
+    }
+
+    /// The key of the separator of a keyspace's groups.
+    pub fn group_separator(keyspace: KeyspaceId) -> Key {
+        make(NEXT, &format!("group/{:010}", keyspace.0))
+    }
+
+    /// The key of the time for which a keyspace keeps its tombstones: decimal milliseconds.
+    pub fn keep_deletes(keyspace: KeyspaceId) -> Key {
+        make(NEXT, &format!("keep-deletes/{:010}", keyspace.0))
     }
 
     pub(crate) const USER: &str = "next/user/";
@@ -204,6 +228,9 @@ pub struct KeyspaceRecord {
     pub log_only: bool,
     /// The maximum length of a value, in bytes.
     pub value_len_max: u32,
+    /// The settings that are stored in other rows. The [`Directory`](crate::Directory) fills them in.
+    #[serde(skip)]
+    pub options: KeyspaceOptions,
 }
 
 /// Whether a keyspace can be used.

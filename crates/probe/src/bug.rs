@@ -95,6 +95,30 @@ bugs! {
     SealIgnored = "seal-ignored",
     /// A local write that is retried on another node is applied twice.
     CountedTwice = "retry-counted-twice",
+    /// The tombstone of an expired key gets the time of the expiry as its version.
+    ExpiryBumpsVersion = "expiry-bumps-version",
+    /// An expired key is removed without a tombstone.
+    ExpiryWithoutTombstone = "expiry-without-tombstone",
+    /// A fold skips a delta that has expired.
+    ExpiredFoldSkipped = "expired-fold-skipped",
+    /// A fold leaves an expired register in the base.
+    ExpiredFoldShown = "expired-fold-shown",
+    /// A client counts the time of a lock from the reply, not from its first request.
+    GuardFromReply = "guard-from-reply",
+    /// A watch catches up without a reset, although tombstones after its mark were dropped.
+    ResetIgnored = "reset-ignored",
+    /// An expiry keeps the commit timestamp of the key's last change.
+    ExpiryNotAChange = "expiry-not-a-change",
+    /// After a split, the parent's marks still cover the keys of the child.
+    MarkPastSplit = "mark-past-split",
+    /// A change buffer continues after a snapshot has replaced the base.
+    BufferKeptOverSnapshot = "buffer-kept-over-snapshot",
+    /// A replica that is behind a watch's mark moves the mark back.
+    MarkIgnored = "mark-ignored",
+    /// A read of several ranges returns their rows without checking that they stand at one moment.
+    MomentUnchecked = "moment-unchecked",
+    /// A read of several ranges takes a key whose tombstone was dropped for one that was never written.
+    DroppedTombstoneIgnored = "dropped-tombstone-ignored",
 }
 
 impl InjectedBug {

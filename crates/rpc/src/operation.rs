@@ -3,6 +3,7 @@
 //! These traits are known before a command is parsed. `latitude_crdt::Op::traits` describes a parsed write.
 
 use bytes::Bytes;
+use prost::Message;
 
 use crate::pb::v1::command::Operation;
 use crate::pb::v1::compare_and_set::Expected;
@@ -23,9 +24,9 @@ pub struct WireTraits {
 pub enum OperationClass {
     /// Reads one key. The reply holds its value.
     Get,
-    /// Reads a span. The reply holds many rows.
+    /// Reads a span or a list of keys. The reply holds many rows.
     Scan,
-    /// Writes one key. The reply is short.
+    /// Writes. The reply is short.
     Write,
 }
 
@@ -55,6 +56,11 @@ impl Operation {
             Self::MapRemove(op) => ("map_remove", Write, op.key.len() + op.field.len()),
             Self::FlagEnable(op) => ("flag_enable", Write, op.key.len()),
             Self::FlagDisable(op) => ("flag_disable", Write, op.key.len()),
+            Self::GetMany(op) => ("get_many", Scan, op.keys.iter().map(Bytes::len).sum()),
+            Self::Transact(op) => ("transact", Write, op.encoded_len()),
+            Self::Lock(op) => ("lock", Write, op.key.len() + op.value.len()),
+            Self::RenewLock(op) => ("renew_lock", Write, op.key.len()),
+            Self::Unlock(op) => ("unlock", Write, op.key.len()),
         };
         WireTraits { name, class, data_len }
     }

@@ -186,6 +186,16 @@ reasons! {
     DiskFull = "DISK_FULL", Exhausted;
     /// An internal error.
     Internal = "INTERNAL", Internal;
+    /// The request uses a feature that not all nodes of the cluster support yet.
+    NotEnabled = "NOT_ENABLED", Precondition;
+    /// The keys of a transaction are not all in one group of the keyspace.
+    NotOneGroup = "NOT_ONE_GROUP", Invalid;
+    /// The position of a watch is corrupt or truncated.
+    PositionInvalid = "POSITION_INVALID", Invalid;
+    /// The position of a watch belongs to another cluster, another keyspace or other keys.
+    PositionForeign = "POSITION_FOREIGN", Invalid;
+    /// The lock has expired or was removed, so another client may hold it.
+    LockLost = "LOCK_LOST", Precondition;
 }
 
 impl fmt::Display for Reason {

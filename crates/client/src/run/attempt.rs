@@ -102,6 +102,7 @@ impl Run<'_> {
             region: self.client.region.clone(),
             ack_replicas: if read { 0 } else { options.ack_replicas },
             operation: Some((self.call.operation)(&route)),
+            ttl_ms: None,
         };
         self.attempts += 1;
         if self.unknown {

@@ -242,6 +242,11 @@ impl State {
         let range = match &operation {
             Operation::Get(get) => self.range_of(&get.key),
             Operation::Put(put) => self.range_of(&put.key),
+            Operation::GetMany(many) => self.range_of(&many.keys[0]),
+            Operation::Transact(_) => self.range_of(&Bytes::new()),
+            Operation::Lock(lock) => self.range_of(&lock.key),
+            Operation::RenewLock(renew) => self.range_of(&renew.key),
+            Operation::Unlock(unlock) => self.range_of(&unlock.key),
             Operation::Delete(delete) => self.range_of(&delete.key),
             Operation::CompareAndSet(cas) => self.range_of(&cas.key),
             Operation::Scan(scan) => self.range_of(&scan.start),
@@ -283,7 +288,12 @@ impl State {
                     return v1::reply::Result::Get(typed);
                 }
                 let (value, version) = self.values.get(&get.key).cloned().unzip();
-                return v1::reply::Result::Get(v1::GetResult { value, version, typed: None });
+                return v1::reply::Result::Get(v1::GetResult {
+                    value,
+                    version,
+                    typed: None,
+                    ..Default::default()
+                });
             }
             Operation::Scan(scan) => return self.scan(&scan),
             Operation::Put(put) if !siblings => {
@@ -328,6 +338,7 @@ impl State {
             value: if scan.keys_only { Bytes::new() } else { value.clone() },
             version: Some(version.clone()),
             typed: None,
+            expiry: None,
         };
         let limit = scan.limit as usize;
         let (rows, resume): (Vec<_>, _) = if scan.reverse {
@@ -486,6 +497,15 @@ impl Latitude for FakeNode {
         let outgoing = futures::stream::poll_fn(move |cx| ready.poll_recv(cx))
             .map(|reply| Ok(v1::ReplyFrame { replies: vec![reply] }));
         Ok(Response::new(outgoing.boxed()))
+    }
+
+    type WatchStream = BoxStream<'static, Result<v1::WatchFrame, Status>>;
+
+    async fn watch(
+        &self,
+        _: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        Err(Status::unimplemented("this node has no watches"))
     }
 
     async fn hello(

@@ -15,7 +15,12 @@ impl Types {
     /// Reads a key. `None` unless it was written as one of these types.
     pub(super) fn get(&self, key: &Bytes, version: &v1::Version) -> Option<v1::GetResult> {
         let typed = v1::TypedValue { value: Some(self.0.get(key)?.clone()) };
-        Some(v1::GetResult { value: None, version: Some(version.clone()), typed: Some(typed) })
+        Some(v1::GetResult {
+            value: None,
+            version: Some(version.clone()),
+            typed: Some(typed),
+            ..Default::default()
+        })
     }
 
     /// Applies a write.

@@ -95,6 +95,7 @@ pub(crate) async fn create_keyspace(
         default_level,
         log_only: request.log_only,
         value_len_max,
+        options: Default::default(),
     };
     let status = prefer::set(kv, &record, request.prefer, request.follow_readers).await;
     let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(not_applied)? };
@@ -210,6 +211,7 @@ pub(super) fn keyspace_status(cluster: &Cluster, record: &KeyspaceRecord) -> v1:
         value_len_max: record.value_len_max,
         prefer: directory.prefer(record.id).unwrap_or_default().into(),
         follow_readers: directory.follows_readers(record),
+        ..Default::default()
     }
 }
 

@@ -53,6 +53,7 @@ pub(crate) fn meta_keyspace() -> Arc<KeyspaceRecord> {
         default_level: Level::Strict,
         log_only: true,
         value_len_max: 8 << 20,
+        options: Default::default(),
     })
 }
 

@@ -256,6 +256,9 @@ impl Metrics {
             Some(Answer::CompareAndSet(_)) => ("compare_and_set", "ok".to_string()),
             Some(Answer::CounterAdd(_)) => ("counter_add", "ok".to_string()),
             Some(Answer::Scan(_)) => ("scan", "ok".to_string()),
+            Some(Answer::GetMany(_)) => ("get_many", "ok".to_string()),
+            Some(Answer::Transact(_)) => ("transact", "ok".to_string()),
+            Some(Answer::Lock(_)) => ("lock", "ok".to_string()),
             Some(Answer::Error(error)) => ("any", error.reason.clone()),
             None => ("any", "INTERNAL".to_string()),
         };

@@ -49,14 +49,14 @@ pub(crate) fn get_result(value: Value, version: Option<WriteTime>) -> v1::GetRes
     let exists = exists(&value);
     let (value, typed) = to_wire(value);
     let version = version.filter(|_| exists).as_ref().map(ToWire::to_wire);
-    v1::GetResult { value, version, typed }
+    v1::GetResult { value, version, typed, ..Default::default() }
 }
 
 /// A row of a scan; without a value if only keys were wanted.
 pub(crate) fn row(key: Bytes, value: Option<Value>, version: WriteTime) -> v1::Row {
     let (value, typed) = value.map_or((None, None), to_wire);
     let version = Some(version.to_wire());
-    v1::Row { key, value: value.unwrap_or_default(), version, typed }
+    v1::Row { key, value: value.unwrap_or_default(), version, typed, expiry: None }
 }
 
 fn exists(value: &Value) -> bool {

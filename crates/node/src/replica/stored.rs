@@ -206,6 +206,7 @@ mod tests {
                 default_level: Level::Strict,
                 log_only: false,
                 value_len_max: 1 << 20,
+                options: Default::default(),
             };
             [
                 (directory_key::keyspace(&keyspace.name), keyspace.encode()),

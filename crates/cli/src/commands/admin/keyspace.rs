@@ -203,6 +203,7 @@ fn create_request(args: CreateKeyspaceArgs) -> Result<CreateKeyspaceRequest, Fai
         value_len_max,
         prefer: args.prefer.map(String::from).unwrap_or_default(),
         follow_readers: args.follow_readers,
+        ..Default::default()
     })
 }
 
@@ -215,6 +216,7 @@ fn alter_request(args: SetKeyspaceArgs) -> Result<AlterKeyspaceRequest, Failure>
         value_len_max: value_len_max(args.value_limit)?,
         prefer: args.prefer.map(String::from).unwrap_or_default(),
         follow_readers: args.follow_readers,
+        ..Default::default()
     })
 }
 
@@ -402,6 +404,7 @@ mod tests {
             value_len_max: 1 << 20,
             prefer: "us".to_string(),
             follow_readers: false,
+            ..Default::default()
         };
         assert_eq!(
             keyspaces_table(std::slice::from_ref(&keyspace)),

@@ -83,6 +83,15 @@ impl Latitude for Services {
         Ok(Response::new(replies.boxed()))
     }
 
+    type WatchStream = BoxStream<'static, Result<v1::WatchFrame, Status>>;
+
+    async fn watch(
+        &self,
+        _: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        Err(status(Error::new(Reason::NotEnabled, "this node does not support watches")))
+    }
+
     async fn hello(
         &self,
         _request: Request<v1::HelloRequest>,
@@ -105,6 +114,7 @@ impl Latitude for Services {
             clock: clock.0,
             version: env!("CARGO_PKG_VERSION").to_string(),
             not_serving: not_serving.unwrap_or_default(),
+            feature_level: latitude_directory::LEVEL,
         }))
     }
 

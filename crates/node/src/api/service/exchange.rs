@@ -164,6 +164,9 @@ impl Peer {
             MessageKind::Load => self.load(call),
             MessageKind::Tokens => self.tokens(call, body),
             MessageKind::Health => self.health(call, body),
+            MessageKind::Changes => {
+                Reply::Ready(call.failure("this node does not support watches"))
+            }
         }
     }
 

@@ -310,6 +310,7 @@ async fn write_first_records(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<
         default_level: Level::DEFAULT,
         log_only: false,
         value_len_max: VALUE_LEN_MAX,
+        options: Default::default(),
     };
     meta::insert(kv, &keyspace, deadline).await?;
     wait_until_founded(kv, deadline).await

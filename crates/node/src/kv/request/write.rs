@@ -36,6 +36,13 @@ pub(super) fn parse_write(wire: &Wire, keyspace: &KeyspaceRecord) -> Result<Oper
         }
         Wire::FlagEnable(enable) => (&enable.key, Op::Enable, &none),
         Wire::FlagDisable(disable) => (&disable.key, Op::Disable, &none),
+        Wire::GetMany(_)
+        | Wire::Transact(_)
+        | Wire::Lock(_)
+        | Wire::RenewLock(_)
+        | Wire::Unlock(_) => {
+            return Err(Error::new(Reason::NotEnabled, "this node does not support the operation"));
+        }
         Wire::Get(_) | Wire::Scan(_) => {
             return Err(Error::new(Reason::Internal, "a read was parsed as a write"));
         }
