@@ -296,7 +296,7 @@ impl Builder {
     }
 
     /// Seeds the random number generator, so that the client id and the retry delays are reproducible. Meant
-    /// for simulations.
+    /// for simulations. Lock guards then use only Tokio's clock, which stops while the machine sleeps.
     ///
     /// HAZARD: two clients with the same random seed have the same id. A cluster that serves both treats the
     /// writes of one as retries of the other's, and drops them.
@@ -322,6 +322,7 @@ impl Builder {
                 cluster: OwnCluster::default(),
             },
             ids,
+            is_simulated: self.random_seed.is_some(),
             rng: Mutex::new(rng),
             routes: Mutex::default(),
             links: Mutex::default(),
@@ -350,6 +351,8 @@ pub(crate) struct Inner {
     pub(crate) timeout: Duration,
     transport: Transport,
     pub(crate) ids: Arc<Ids>,
+    /// Whether the client must read no clock but Tokio's.
+    pub(crate) is_simulated: bool,
     rng: Mutex<SmallRng>,
     pub(crate) routes: Mutex<Routes>,
     /// By address. Lock order: routes before links.

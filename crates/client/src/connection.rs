@@ -30,6 +30,8 @@ struct State {
     redialed: bool,
     /// The node at the other end, once it has passed the check.
     node: Option<NodeId>,
+    /// The feature level of that node.
+    feature_level: u32,
 }
 
 impl Connection {
@@ -48,6 +50,11 @@ impl Connection {
         lock(&self.state).node
     }
 
+    /// The feature level of the node at the other end. 0 until it has passed the check.
+    pub(crate) fn feature_level(&self) -> u32 {
+        lock(&self.state).feature_level
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         let state = lock(&self.state);
         state.redialed || state.socket.as_ref().is_some_and(|socket| socket.strong_count() == 0)
@@ -55,10 +62,11 @@ impl Connection {
 
     /// Records the node that replied to `Hello`. Returns false if the reply may have come from an earlier
     /// socket.
-    pub(crate) fn confirm(&self, node: NodeId) -> bool {
+    pub(crate) fn confirm(&self, node: NodeId, feature_level: u32) -> bool {
         let mut state = lock(&self.state);
         if !state.redialed {
             state.node = Some(node);
+            state.feature_level = feature_level;
         }
         state.node.is_some()
     }

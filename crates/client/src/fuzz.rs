@@ -1,4 +1,5 @@
-//! Fuzzes the parsers of the SDK: replies from a faulty or newer server, and tokens and URLs from users.
+//! Fuzzes the parsers of the SDK: replies from a faulty or newer server, and tokens, positions and URLs from
+//! users.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -18,6 +19,8 @@ use crate::receipt::Receipt;
 use crate::routes::{Routes, Target};
 use crate::scan::{Row, Scan};
 use crate::session::Session;
+use crate::watch::Cursor;
+use crate::{Entry, Event, Position};
 
 fn version() -> v1::Version {
     WriteTime { time: Timestamp::from_ms(9), writer: Writer::Node(NodeId(1)), sequence: 3 }
@@ -170,6 +173,55 @@ fn tokens_as_text() {
         let Ok(text) = std::str::from_utf8(bytes) else { return false };
         let Ok(session) = Session::from_token(text) else { return false };
         assert_eq!(session.token().as_deref(), Some(text.trim()));
+        true
+    });
+}
+
+#[test]
+fn entries_and_events() {
+    let expiry = Some(v1::Expiry { at_unix_ms: 9000, remaining_ms: 70 });
+    let event = |kind| {
+        let (key, version) = ("k".into(), Some(version()));
+        v1::Event { kind, key, version, expiry, changed: 9, ..v1::Event::default() }.encode_to_vec()
+    };
+    fuzz([1, 2, 3, 4].map(event), |bytes| {
+        v1::Event::decode(bytes).is_ok_and(|event| Event::from_wire(event).is_ok())
+    });
+    let got = v1::GetResult {
+        value: Some("v".into()),
+        version: Some(version()),
+        expiry,
+        ..v1::GetResult::default()
+    };
+    fuzz([got.encode_to_vec()], |bytes| {
+        v1::GetResult::decode(bytes).is_ok_and(|got| Entry::of_get("k".into(), got).is_ok())
+    });
+}
+
+fn positions() -> [Position; 2] {
+    let token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 });
+    let cursor = Cursor { marks: b"marks".to_vec(), token: token.encode().into() };
+    [Cursor::default().position(), cursor.position()]
+}
+
+#[test]
+fn positions_as_text() {
+    fuzz(positions().map(|position| position.to_string()), |bytes| {
+        let text = String::from_utf8_lossy(bytes);
+        let Ok(position) = text.parse::<Position>() else { return false };
+        assert_eq!(position.to_string(), text.trim());
+        true
+    });
+}
+
+/// The checksum is added here, so that the mutations reach the parser behind it.
+#[test]
+fn positions_as_bytes() {
+    let body = |position: Position| position.as_bytes().split_last_chunk::<4>().unwrap().0.to_vec();
+    fuzz(positions().map(body), |body| {
+        let bytes = [body, &crc32c::crc32c(body).to_le_bytes()].concat();
+        let Ok(position) = Position::from_bytes(bytes) else { return false };
+        assert_eq!(Cursor::at(&position).position(), position);
         true
     });
 }

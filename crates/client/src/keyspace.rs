@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use crate::answer::{Answer, CasOutcome, Outcome, Value, unexpected_reply};
 use crate::client::Client;
+use crate::entry::ttl_ms;
 use crate::operation::{Expected, Operation};
 use crate::receipt::{Receipt, ReceiptDetail};
-use crate::routes::Target;
 use crate::run::Call;
 use crate::scan::{self, Page, Scan};
 use crate::session::Session;
@@ -52,6 +52,8 @@ pub(crate) struct Options {
     pub(crate) ack_replicas: u32,
     /// Set for a pinned handle: the keyspace that served its first request.
     pub(crate) pin: Option<Arc<OnceLock<KeyspaceId>>>,
+    /// `None`: the keyspace's default TTL, if it has one.
+    ttl: Option<Duration>,
 }
 
 impl Options {
@@ -86,6 +88,7 @@ impl Keyspace {
             accept: Arc::new([]),
             ack_replicas: 0,
             pin: None,
+            ttl: None,
         };
         Self { client, name: name.into(), options }
     }
@@ -108,6 +111,23 @@ impl Keyspace {
     #[must_use]
     pub fn with_level(mut self, level: Level) -> Self {
         self.options.level = Some(level);
+        self
+    }
+
+    /// Makes the keys that this handle writes expire `ttl` after the write. The TTL is rounded up to
+    /// milliseconds. Writes fail with [`Reason::ArgumentInvalid`] if it is zero or above 3650 days.
+    ///
+    /// A register gets the expiry of its latest write, so a put without a TTL removes it. In other value types,
+    /// a write without a TTL keeps the expiry. Locks have their own TTL.
+    ///
+    /// ```no_run
+    /// # async fn example(carts: latitude_client::Keyspace) -> latitude_client::Result<()> {
+    /// carts.with_ttl(std::time::Duration::from_secs(1800)).put("7", "milk").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn with_ttl(mut self, ttl: Duration) -> Self {
+        self.options.ttl = Some(ttl);
         self
     }
 
@@ -199,6 +219,11 @@ impl Keyspace {
         self
     }
 
+    /// A handle with the same options for another keyspace.
+    pub(crate) fn renamed(self, name: &str) -> Self {
+        Self { name: name.into(), ..self }
+    }
+
     /// Validates the options and the session before a request is sent.
     pub(crate) fn check(&self) -> Result<()> {
         self.options.check()?;
@@ -263,7 +288,8 @@ impl Keyspace {
     /// of the last read, and the guarantees that hold for the whole page. If the keyspace is dropped during a
     /// scan or between its pages, the scan fails.
     pub async fn scan(&self, scan: Scan) -> Result<Answer<Page>> {
-        scan::run(&self.client.inner, self, scan).await
+        let answer = scan::run(self, scan, |row, _| Ok(row)).await?;
+        Ok(answer.map(|(rows, next)| Page { rows, next }))
     }
 
     /// Runs independent operations concurrently, and returns their results in the same order.
@@ -280,22 +306,30 @@ impl Keyspace {
         started + self.options.timeout.min(TIMEOUT_MAX)
     }
 
+    /// The TTL of the handle's writes, in milliseconds.
+    pub(crate) fn ttl_ms(&self) -> Result<Option<u64>> {
+        self.options.ttl.map(ttl_ms).transpose()
+    }
+
     pub(crate) async fn operate(&self, operation: &Operation) -> Result<Answer<Outcome>> {
-        let started = Instant::now();
         let wire = operation.to_wire();
+        let wire = |_: &_| wire.clone();
         let call = Call {
-            name: operation.name(),
-            keyspace: self,
-            target: Target::At(operation.key()?.clone()),
             write: operation.is_write(),
             conditional: operation.is_conditional(),
-            operation: &|_| wire.clone(),
+            ttl_ms: if operation.takes_ttl() { self.ttl_ms()? } else { None },
+            ..Call::read(operation.name(), self, operation.key()?, &wire)
         };
-        let deadline = self.deadline(started);
+        self.send(&call).await?.try_map(|result| Outcome::from_wire(operation, result))
+    }
+
+    /// Runs a call of this handle, and returns its unparsed result.
+    pub(crate) async fn send(&self, call: &Call<'_>) -> Result<Answer<Option<v1::reply::Result>>> {
+        let started = Instant::now();
         self.client.refresh_routes(&self.name);
-        let served = self.client.inner.run(&call, started, deadline).await?;
+        let served = self.client.inner.run(call, started, self.deadline(started)).await?;
         Ok(Answer {
-            value: Outcome::from_wire(operation, served.reply.result)?,
+            value: served.reply.result,
             receipt: receipt(served.reply.receipt),
             token: served.reply.token,
             attempts: served.attempts,

@@ -15,7 +15,8 @@
 //! ```
 //!
 //! [`Session`] orders operations across nodes and processes. [`Url`] configures a client from one string.
-//! [`Admin`] manages the cluster.
+//! [`Admin`] manages the cluster. A [`Guard`] holds a lock, a [`Watch`] reports changes, and a [`Transaction`]
+//! writes several keys atomically.
 //!
 //! # Guarantees
 //!
@@ -24,6 +25,8 @@
 //!   soon as any attempt may have taken effect, even if later attempts were rejected.
 //! - An operation ends by its deadline. A single unresponsive node does not use up the whole timeout.
 //! - An operation uses a weaker level only if you allow it with [`Keyspace::with_accept`].
+//! - A request with a TTL, a lock, a watch or several keys is never sent to a node that is too old for it. It
+//!   fails with [`Reason::NotEnabled`].
 //! - A session keeps the dependencies of all its replies.
 //! - A client binds to the cluster of the first seed that replies, and checks every connection against it.
 //! - One reachable seed is enough: it forwards commands if the advertised addresses of the nodes are
@@ -52,6 +55,8 @@ mod admin;
 mod answer;
 mod client;
 mod connection;
+mod entry;
+mod feature;
 #[cfg(test)]
 mod fuzz;
 mod gateway;
@@ -60,6 +65,7 @@ mod keyspace;
 mod limit;
 mod link;
 mod locate;
+mod locks;
 mod operation;
 mod race;
 mod receipt;
@@ -67,13 +73,16 @@ mod routes;
 mod run;
 mod scan;
 mod session;
+mod transaction;
 mod transport;
 mod typed;
 mod url;
+mod watch;
 
 pub use admin::Admin;
 pub use answer::{Answer, CasOutcome, Outcome, Value};
 pub use client::{Builder, Client, Cluster};
+pub use entry::{Entry, EntryPage, EntryValue, Expiry};
 pub use keyspace::Keyspace;
 pub use latitude_rpc::Credentials;
 pub use latitude_rpc::net::{Net, Tcp};
@@ -84,12 +93,15 @@ pub use latitude_types::{
     Allowance, ClientId, ClusterIdentity, Error, Kind, Level, NodeId, RangeId, Rate, Reason,
     Result, Timestamp, WriteTime,
 };
+pub use locks::{Guard, Leader, Observer};
 pub use operation::{Expected, Operation};
 pub use receipt::{Duplicate, Proof, Receipt, ReceiptDetail, Role, Unfolded};
 pub use scan::{Page, Row, Scan};
 pub use session::Session;
+pub use transaction::{TransactOutcome, Transaction};
 pub use typed::{AddOutcome, Added, Held, Sibling, Siblings, TypedValue};
 pub use url::Url;
+pub use watch::{Changes, Event, Position, Watch, WatchBuilder};
 
 /// Locks a mutex whose critical sections neither block nor panic.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -15,6 +15,8 @@
 //! way to detect a network that drops packets. The probes also measure the round-trip time without the
 //! server's work.
 
+mod watches;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::iter::successors;
@@ -36,7 +38,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Streaming;
 use tracing::debug;
 
+pub(crate) use self::watches::WatchSlot;
 use crate::connection::Connection;
+use crate::feature::{self, VERSIONS_LEVEL};
 use crate::ids::Ids;
 use crate::lock;
 use crate::transport::{Channel, OPEN_TIMEOUT, Transport};
@@ -119,6 +123,7 @@ impl Link {
             suspect: AtomicBool::new(false),
             refused: AtomicBool::new(false),
             untrusted: Mutex::default(),
+            watches: watches::Pool::default(),
         });
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(run(Arc::clone(&shared), queue, SmallRng::seed_from_u64(seed)));
@@ -363,6 +368,7 @@ struct Shared {
     refused: AtomicBool,
     /// The last certificate error, kept until a call succeeds.
     untrusted: Mutex<Option<String>>,
+    watches: watches::Pool,
 }
 
 impl fmt::Debug for Shared {
@@ -475,7 +481,7 @@ impl Shared {
             return Ok(());
         }
         cluster.check(&self.address, &reply.cluster_id)?;
-        if connection.confirm(NodeId(reply.node)) {
+        if connection.confirm(NodeId(reply.node), reply.feature_level) {
             return Ok(());
         }
         Err(Error::new(Reason::Unreachable, format!("{} closed the connection", self.address)))
@@ -665,7 +671,7 @@ impl<'a> Pump<'a> {
                         check_at = Instant::now() + CHECK_INTERVAL;
                         received = self.shared.frames_received.load(Ordering::Relaxed);
                     }
-                    let frame = self.frame(node);
+                    let frame = self.frame(node, connection.feature_level());
                     if !frame.commands.is_empty() {
                         used = true;
                         permit.send(frame);
@@ -704,7 +710,7 @@ impl<'a> Pump<'a> {
 
     /// Builds the next frame from as much of the backlog as fits. It is empty if all those commands were
     /// withdrawn.
-    fn frame(&mut self, node: NodeId) -> v1::CommandFrame {
+    fn frame(&mut self, node: NodeId, feature_level: u32) -> v1::CommandFrame {
         let mut bytes = 0;
         let mut fits = 0;
         for job in self.backlog.iter().take(FRAME_COMMANDS_MAX) {
@@ -722,6 +728,12 @@ impl<'a> Pump<'a> {
                 let message =
                     format!("{expected} advertises {address}, but that address leads to {node}");
                 job.refuse(&Error::new(Reason::Unreachable, message));
+                continue;
+            }
+            if feature_level < VERSIONS_LEVEL
+                && let Some(used) = feature::used_by(&job.command)
+            {
+                job.refuse(&feature::not_enabled(&self.shared.address, used));
                 continue;
             }
             if job.reply.is_closed() || !job.claim.send() {

@@ -279,6 +279,14 @@ impl Operation {
         }
     }
 
+    /// Whether a TTL applies to the operation. A delete leaves nothing that could expire.
+    pub(crate) fn takes_ttl(&self) -> bool {
+        !matches!(
+            self,
+            Self::Get { .. } | Self::Delete { .. } | Self::CompareAndSet { new_value: None, .. }
+        )
+    }
+
     /// Whether the operation goes through the log at every level. So does the delete of a counter, but only
     /// the server knows the value type, and it redirects the client to the leader.
     pub(crate) fn is_conditional(&self) -> bool {

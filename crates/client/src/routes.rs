@@ -46,6 +46,11 @@ pub(crate) struct Route {
 }
 
 impl Route {
+    /// The keyspace, unless the route is a placeholder for a keyspace that does not exist yet.
+    pub(crate) fn known_keyspace(&self) -> Option<KeyspaceId> {
+        Some(self.keyspace).filter(|id| id.0 != 0)
+    }
+
     fn covers(&self, target: &Target) -> bool {
         match target {
             Target::At(key) => self.start <= *key && self.end.as_ref().is_none_or(|end| key < end),

@@ -24,12 +24,14 @@ mod attempt;
 mod failure;
 mod replica_choice;
 mod retry;
+mod unrouted;
 mod write_id;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeyspaceId, Kind, Level, NodeId, Reason, Result};
@@ -40,6 +42,7 @@ use crate::client::Inner;
 use crate::ids::Ticket;
 use crate::keyspace::Keyspace;
 use crate::link::Link;
+use crate::lock;
 use crate::routes::{Route, Target};
 use crate::session::{Scope, Sent};
 
@@ -64,11 +67,59 @@ pub(crate) struct Call<'a> {
     pub(crate) write: bool,
     /// Goes through the log at every level.
     pub(crate) conditional: bool,
-    /// Builds the wire operation for a route. A scan requests a different span from each range.
-    pub(crate) operation: &'a (dyn Fn(&Route) -> v1::command::Operation + Send + Sync),
+    pub(crate) ttl_ms: Option<u64>,
+    /// Whether the server creates the keyspace for this operation if it does not exist.
+    pub(crate) creates_keyspace: bool,
+    /// Keeps the id of the write if it fails with an unknown outcome.
+    pub(crate) unsettled: Option<&'a Unsettled>,
+    pub(crate) operation: &'a ToOperation<'a>,
 }
 
-impl Call<'_> {
+/// Builds the wire operation for a route. A scan requests a different span from each range.
+type ToOperation<'a> = dyn Fn(&Route) -> v1::command::Operation + Send + Sync + 'a;
+
+/// The id of a write whose outcome is unknown, and the keyspace in which it may have taken effect. A later call
+/// with it continues that write, and so learns its result.
+#[derive(Default)]
+pub(crate) struct Unsettled(Mutex<Option<(Ticket, Option<KeyspaceId>)>>);
+
+impl Unsettled {
+    pub(crate) fn is_pending(&self) -> bool {
+        lock(&self.0).is_some()
+    }
+}
+
+impl<'a> Call<'a> {
+    /// A read that goes to the range of `key`.
+    pub(crate) fn read(
+        name: &'static str,
+        keyspace: &'a Keyspace,
+        key: &Bytes,
+        operation: &'a ToOperation<'a>,
+    ) -> Self {
+        Self {
+            name,
+            keyspace,
+            target: Target::At(key.clone()),
+            write: false,
+            conditional: false,
+            ttl_ms: None,
+            creates_keyspace: false,
+            unsettled: None,
+            operation,
+        }
+    }
+
+    /// A write that goes through the log of the range of `key` at every level.
+    pub(crate) fn log_write(
+        name: &'static str,
+        keyspace: &'a Keyspace,
+        key: &Bytes,
+        operation: &'a ToOperation<'a>,
+    ) -> Self {
+        Self { write: true, conditional: true, ..Self::read(name, keyspace, key, operation) }
+    }
+
     /// The levels that a write may fall back to. A conditional write has none, because it needs the log. If
     /// the requested level uses the log, other such levels are skipped, because they would fail for the same
     /// reason.
@@ -268,7 +319,13 @@ impl Inner {
         };
         // No attempt has been made yet.
         call.keyspace.check()?;
+        if let Some((ticket, written_to)) = call.unsettled.and_then(|kept| lock(&kept.0).take()) {
+            (run.ticket, run.written_to, run.unknown) = (Some(ticket), written_to, true);
+        }
         let served = run.run().await;
+        if let Some(kept) = call.unsettled.filter(|_| served.is_err() && run.unknown) {
+            *lock(&kept.0) = run.ticket.take().map(|ticket| (ticket, run.written_to));
+        }
         if run.waits > 0 {
             self.backoff_cause.send_replace(None);
         }

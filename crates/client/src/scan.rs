@@ -7,7 +7,6 @@ use latitude_types::{Error, KeySpan, KeyspaceId, Level, Reason, Result, WriteTim
 use tokio::time::Instant;
 
 use crate::answer::{Answer, unexpected_reply};
-use crate::client::Inner;
 use crate::keyspace::{Keyspace, receipt};
 use crate::receipt::{Receipt, ReceiptDetail};
 use crate::routes::{Route, Target};
@@ -192,8 +191,21 @@ impl Row {
     }
 }
 
+/// The error for a span without keys.
+pub(crate) fn empty_span(start: &[u8], end: &[u8]) -> Error {
+    let (start, end) = (start.escape_ascii(), end.escape_ascii());
+    let message = format!("the end \"{end}\" is not greater than the start \"{start}\": swap them");
+    Error::new(Reason::ScanSpanEmpty, message)
+}
+
 /// Reads range after range until the page is full or the span ends. One deadline applies to the whole page.
-pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Result<Answer<Page>> {
+/// Returns the converted rows, and the scan for the next page.
+pub(crate) async fn run<T>(
+    keyspace: &Keyspace,
+    scan: Scan,
+    convert: impl Fn(Row, Option<v1::Expiry>) -> Result<T>,
+) -> Result<Answer<(Vec<T>, Option<Scan>)>> {
+    let client = &keyspace.client().inner;
     let started = Instant::now();
     let deadline = keyspace.deadline(started);
     let pinned = match &scan.origin.0 {
@@ -213,15 +225,10 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
     };
     let is_requested = !own_session || keyspace.options().receipt != ReceiptDetail::None;
     if KeySpan::new(&scan.start, scan.end.as_deref()).is_none() {
-        let message = format!(
-            "the end \"{}\" is not greater than the start \"{}\": swap them",
-            scan.end.unwrap_or_default().escape_ascii(),
-            scan.start.escape_ascii()
-        );
-        return Err(Error::new(Reason::ScanSpanEmpty, message));
+        return Err(empty_span(&scan.start, &scan.end.unwrap_or_default()));
     }
     let (limit, page_bytes) = (scan.limit, scan.page_bytes);
-    let mut rows: Vec<Row> = Vec::new();
+    let mut rows: Vec<T> = Vec::new();
     let mut bytes = 0usize;
     let mut attempts = 0;
     let mut so_far: Option<Receipt> = None;
@@ -234,6 +241,9 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
             target: rest.target(),
             write: false,
             conditional: false,
+            ttl_ms: None,
+            creates_keyspace: false,
+            unsettled: None,
             operation: &|route| v1::command::Operation::Scan(rest.part(route, wanted)),
         };
         let served = client.run(&call, started, deadline).await?;
@@ -254,9 +264,10 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
         };
         let had = rows.len();
         for row in result.rows {
+            let expiry = row.expiry;
             let row = Row::from_wire(row)?;
             bytes = bytes.saturating_add(row.key.len() + row.size());
-            rows.push(row);
+            rows.push(convert(row, expiry)?);
         }
         let next = rest.after(&rest.part(&served.route, wanted), result.resume)?;
         let page_ends = rows.len() == limit || bytes >= page_bytes || next.is_none();
@@ -264,7 +275,7 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
             let origin = Origin(Some((keyspace.name().to_owned(), served.route.keyspace)));
             let next = next.map(|next| Scan { origin, ..next });
             return Ok(Answer {
-                value: Page { rows, next },
+                value: (rows, next),
                 receipt: so_far.filter(|_| is_requested),
                 token: if is_requested { served.reply.token } else { Bytes::new() },
                 attempts,

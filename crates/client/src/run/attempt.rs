@@ -6,47 +6,45 @@ use std::time::Duration;
 use latitude_probe::Mark;
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
-use latitude_types::{Error, KeyspaceId, Level, Outcome, Reason, Result};
+use latitude_types::{Error, KeyspaceId, Level, NodeId, Outcome, Reason, Result};
 use tokio::time::Instant;
 
-use super::{Place, Run, Served, attempt_timeout};
+use super::{Next, Place, Run, Served, attempt_timeout};
 use crate::client::IntoRead;
 use crate::ids::Ticket;
-use crate::link::Reach;
+use crate::link::{Link, Reach};
 use crate::lock;
 use crate::receipt::ReceiptDetail;
 use crate::routes::Route;
 use crate::session::Session;
+
+/// Where an attempt is sent.
+pub(super) struct Destination {
+    pub(super) route: Arc<Route>,
+    pub(super) next: Next,
+    pub(super) link: Arc<Link>,
+    /// The node that the link must lead to. `None` for a gateway.
+    pub(super) for_node: Option<NodeId>,
+}
 
 impl Run<'_> {
     /// Makes one attempt. An error includes where it occurred.
     pub(super) async fn attempt(&mut self) -> Result<Served, (Error, Place)> {
         let keyspace = self.call.keyspace.name();
         let known = lock(&self.client.routes).find(keyspace, &self.call.target);
-        let route = match known {
-            Some(route) => route,
+        let located = match known {
+            Some(route) => Ok(route),
             None => {
                 self.located += 1;
-                self.client
-                    .locate(keyspace, &self.call.target, self.located - 1, self.deadline)
-                    .await
-                    .map_err(|error| (error.into_read(), Place::Seeds))?
+                let Self { client, call, located, deadline, .. } = self;
+                client.locate(keyspace, &call.target, *located - 1, *deadline).await
             }
         };
-        self.check_keyspace(&route).map_err(|error| (error, Place::Seeds))?;
-        let mut next = self.choose(&route);
-        let mut link = self.client.link_of(next.node).map_err(|error| {
-            // The next lookup may return the node's address.
-            lock(&self.client.routes).forget_range(keyspace, &route);
-            (error, Place::Seeds)
-        })?;
-        let mut for_node = Some(next.node);
-        if link.reach(next.node) != Reach::Works
-            && let Some(gateway) = self.client.gateway(&route, self.detours)
-        {
-            self.detours += 1;
-            (link, for_node, next.forward) = (gateway, None, true);
+        let Destination { route, next, link, for_node } = match located {
+            Ok(route) => self.destination(route),
+            Err(error) => self.unrouted(error.into_read()),
         }
+        .map_err(|error| (error, Place::Seeds))?;
         let options = self.call.keyspace.options();
         // Read the token before assigning the id, so that the birth is above every timestamp in it.
         self.sent = options.session.as_ref().map(Session::to_send).unwrap_or_default();
@@ -102,7 +100,7 @@ impl Run<'_> {
             region: self.client.region.clone(),
             ack_replicas: if read { 0 } else { options.ack_replicas },
             operation: Some((self.call.operation)(&route)),
-            ttl_ms: None,
+            ttl_ms: self.call.ttl_ms,
         };
         self.attempts += 1;
         if self.unknown {
@@ -127,7 +125,8 @@ impl Run<'_> {
             }
             _ => {
                 // Concurrent first requests of a pinned handle may find different keyspaces.
-                let pinned = options.pin.as_ref().map(|pin| *pin.get_or_init(|| route.keyspace));
+                let pinned = options.pin.as_ref().zip(route.known_keyspace());
+                let pinned = pinned.map(|(pin, id)| *pin.get_or_init(|| id));
                 if pinned.is_some_and(|pinned| pinned != route.keyspace) {
                     self.unknown = self.call.write;
                     return Err((self.keyspace_changed(), place));
@@ -138,6 +137,24 @@ impl Run<'_> {
                 Ok(Served { reply, route, attempts: self.attempts })
             }
         }
+    }
+
+    /// Chooses a replica of the route, or a gateway if no replica is reachable.
+    fn destination(&mut self, route: Arc<Route>) -> Result<Destination> {
+        self.check_keyspace(&route)?;
+        let next = self.choose(&route);
+        let link = self.client.link_of(next.node).inspect_err(|_| {
+            // The next lookup may return the node's address.
+            lock(&self.client.routes).forget_range(self.call.keyspace.name(), &route);
+        })?;
+        if link.reach(next.node) != Reach::Works
+            && let Some(link) = self.client.gateway(&route, self.detours)
+        {
+            self.detours += 1;
+            let next = Next { forward: true, ..next };
+            return Ok(Destination { route, next, link, for_node: None });
+        }
+        Ok(Destination { route, next, link, for_node: Some(next.node) })
     }
 
     /// The keyspace that the operation must stay with, if it may not follow the name.

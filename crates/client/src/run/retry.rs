@@ -27,7 +27,7 @@ impl Run<'_> {
             && let Place::Node { route, .. } = &place
         {
             self.unknown = true;
-            self.written_to = Some(route.keyspace);
+            self.written_to = route.known_keyspace();
         }
         let step = self.decide(&error, &place);
         let answered = matches!(place, Place::Node { .. }) && error.reason != Reason::Unreachable;
@@ -75,6 +75,11 @@ impl Run<'_> {
             | Kind::Deadline => Step::Fail(error.clone()),
             Kind::NotFound => {
                 routes().forget_keyspace(keyspace);
+                // The cached route may be that of a dropped keyspace.
+                self.keyspace_changes += 1;
+                if self.creates_keyspace_after(error) && self.keyspace_changes <= 2 {
+                    return Step::Wait(None);
+                }
                 Step::Fail(error.clone())
             }
             Kind::Precondition => {

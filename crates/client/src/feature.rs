@@ -1,0 +1,28 @@
+//! Keeps requests away from nodes that are too old for them.
+//!
+//! HAZARD: an old node ignores the fields that it does not know, so it would store a value without its TTL. The
+//! level is checked for each connection, because a node may restart with an older version.
+
+use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::command::Operation;
+use latitude_types::{Error, Reason};
+
+/// The feature level that has TTLs, locks, watches, transactions and reads of several keys.
+pub(crate) const VERSIONS_LEVEL: u32 = 5;
+
+/// Returns the name of the feature that a command uses, if the feature needs [`VERSIONS_LEVEL`].
+pub(crate) fn used_by(command: &v1::Command) -> Option<&'static str> {
+    match command.operation {
+        Some(Operation::GetMany(_)) => Some("reads of several keys"),
+        Some(Operation::Transact(_)) => Some("transactions"),
+        Some(Operation::Lock(_) | Operation::RenewLock(_) | Operation::Unlock(_)) => Some("locks"),
+        _ => command.ttl_ms.map(|_| "TTLs"),
+    }
+}
+
+pub(crate) fn not_enabled(address: &str, feature: &str) -> Error {
+    let message = format!(
+        "the node at {address} runs a version without {feature}: upgrade all nodes of the cluster"
+    );
+    Error::new(Reason::NotEnabled, message)
+}

@@ -1,0 +1,77 @@
+//! A stopwatch that keeps running while the machine sleeps.
+//!
+//! HAZARD: Tokio's clock stops while Linux is suspended, but a lock expires meanwhile. So the stopwatch also reads
+//! the boot clock, and the faster of the two counts.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::client::Inner;
+
+/// How often a wait reads the boot clock. Tokio's timers do not count the time of a suspension either.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Stopwatch {
+    started: Instant,
+    /// The boot clock at the start. `None` in a simulation, and on a system without that clock.
+    since_boot: Option<Duration>,
+}
+
+impl Stopwatch {
+    pub(super) fn start(client: &Inner) -> Self {
+        let since_boot = if client.is_simulated { None } else { since_boot() };
+        Self { started: Instant::now(), since_boot }
+    }
+
+    /// The time until the stopwatch shows `time`.
+    pub(super) fn until(&self, time: Duration) -> Duration {
+        let with_sleep = self.since_boot.and_then(|then| since_boot()?.checked_sub(then));
+        time.saturating_sub(self.started.elapsed().max(with_sleep.unwrap_or_default()))
+    }
+
+    /// Waits until the stopwatch shows `time`.
+    pub(super) async fn reach(self, time: Duration) {
+        loop {
+            let left = self.until(time);
+            if left.is_zero() {
+                return;
+            }
+            sleep(if self.since_boot.is_some() { left.min(CHECK_INTERVAL) } else { left }).await;
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn since_boot() -> Option<Duration> {
+    rustix::time::clock_gettime(rustix::time::ClockId::Boottime).try_into().ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn since_boot() -> Option<Duration> {
+    None
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use crate::Client;
+
+    #[tokio::test(start_paused = true)]
+    async fn time_counts_that_only_the_boot_clock_has_seen() {
+        let slept = Duration::from_secs(1);
+        let mut stopwatch = Stopwatch::start(&Client::builder().build().inner);
+        stopwatch.since_boot = Some(stopwatch.since_boot.unwrap() - slept);
+        assert_eq!(stopwatch.started.elapsed(), Duration::ZERO);
+        assert_eq!(stopwatch.until(slept), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_simulated_client_uses_only_the_clock_of_the_runtime() {
+        let stopwatch = Stopwatch::start(&Client::builder().random_seed(1).build().inner);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(stopwatch.since_boot, None);
+        assert_eq!(stopwatch.until(Duration::from_secs(3)), Duration::from_secs(2));
+    }
+}
