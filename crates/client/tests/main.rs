@@ -3,7 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod client;
+mod entries;
+mod locks;
 mod sequential;
 mod sessions;
 mod support;
 mod types;
+mod watches;

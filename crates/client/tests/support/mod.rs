@@ -2,8 +2,10 @@
 //! deduplicates writes by id, so that a test can count how often a write took effect.
 
 mod admin;
+mod locks;
 mod net;
 mod types;
+mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -21,11 +23,12 @@ use latitude_rpc::pb::v1::admin_server::AdminServer;
 use latitude_rpc::pb::v1::latitude_server::{Latitude, LatitudeServer};
 use latitude_rpc::{error_to_pb, status_from_error};
 use latitude_types::{ClusterId, CommitTimestamp, Epoch, LeaderHint, Timestamp};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use net::MemoryNet;
+pub(crate) use watches::{WatchCall, event, frame, heartbeat, put};
 
 /// How a node handles a command.
 #[derive(Debug, Clone)]
@@ -38,6 +41,8 @@ pub(crate) enum Act {
     Silent,
     /// Applies it and cuts the connection before the reply.
     ApplyAndCut,
+    /// Applies it and never replies.
+    ApplyOnly,
     /// Serves it after a while.
     After(Duration),
     /// Serves it and changes the reply.
@@ -90,6 +95,12 @@ struct State {
     regions: BTreeMap<u32, &'static str>,
     /// Each node's delay before it replies to `Hello`.
     round_trips: BTreeMap<u32, Duration>,
+    /// The feature level of each node. The default is 5.
+    feature_levels: BTreeMap<u32, u32>,
+    /// Whether a lock has created the keyspace `locks`.
+    has_locks: bool,
+    /// The watch calls that the test has not taken yet.
+    watches: VecDeque<WatchCall>,
 }
 
 /// The cluster: three nodes at `n1:7400` to `n3:7400`, one range led by n1.
@@ -98,6 +109,7 @@ pub(crate) struct Cluster {
     pub(crate) net: Arc<MemoryNet>,
     state: Arc<Mutex<State>>,
     started: Instant,
+    watch_opened: Arc<Notify>,
 }
 
 pub(crate) const NODES: [u32; 3] = [1, 2, 3];
@@ -118,6 +130,7 @@ impl Cluster {
             net: Arc::new(MemoryNet::default()),
             state: Arc::new(Mutex::new(state)),
             started: Instant::now(),
+            watch_opened: Arc::default(),
         };
         for node in NODES {
             cluster.serve(node).await;
@@ -130,6 +143,7 @@ impl Cluster {
         let fake = FakeNode { node, cluster: self.clone() };
         let admin = admin::FakeAdmin { node, cluster: self.clone() };
         let server = tonic::transport::Server::builder()
+            .max_concurrent_streams(1024)
             .add_service(LatitudeServer::new(fake))
             .add_service(AdminServer::new(admin));
         tokio::spawn(server.serve_with_incoming(incoming));
@@ -137,7 +151,12 @@ impl Cluster {
 
     /// A client with n1 and n2 as its seeds.
     pub(crate) fn client(&self) -> Client {
+        self.client_in("")
+    }
+
+    pub(crate) fn client_in(&self, region: &str) -> Client {
         Client::builder()
+            .region(region)
             .seeds([address(1), address(2)])
             .net(Arc::clone(&self.net) as Arc<dyn Net>)
             .random_seed(7)
@@ -152,6 +171,20 @@ impl Cluster {
     /// Sets how a node handles all commands after its script has ended.
     pub(crate) fn set_default(&self, node: u32, act: Act) {
         self.state.lock().unwrap().defaults.insert(node, act);
+    }
+
+    pub(crate) fn set_feature_level(&self, node: u32, level: u32) {
+        self.state.lock().unwrap().feature_levels.insert(node, level);
+    }
+
+    /// Waits for the next watch call at any node.
+    pub(crate) async fn next_watch(&self) -> WatchCall {
+        loop {
+            if let Some(call) = self.state.lock().unwrap().watches.pop_front() {
+                return call;
+            }
+            self.watch_opened.notified().await;
+        }
     }
 
     pub(crate) fn set_ranges(&self, ranges: Vec<FakeRange>) {
@@ -228,6 +261,14 @@ impl State {
         next.or_else(|| self.defaults.get(&node).cloned()).unwrap_or(Act::Serve)
     }
 
+    fn check_keyspace(&self, name: &str) -> Result<(), Error> {
+        if name == "nowhere" || name == "locks" && !self.has_locks {
+            let message = format!("no keyspace is called {name:?}");
+            return Err(Error::new(Reason::KeyspaceUnknown, message));
+        }
+        Ok(())
+    }
+
     fn range_of(&self, key: &[u8]) -> FakeRange {
         let covers = |range: &&FakeRange| {
             range.start.as_bytes() <= key && range.end.is_none_or(|end| key < end.as_bytes())
@@ -259,10 +300,11 @@ impl State {
             Operation::FlagEnable(enable) => self.range_of(&enable.key),
             Operation::FlagDisable(disable) => self.range_of(&disable.key),
         };
-        if range.id != command.range_id {
+        if range.id != command.range_id && command.range_id != 0 {
             return error(&Error::new(Reason::RangeMoved, "the key is in another range"));
         }
-        let read = matches!(operation, Operation::Get(_) | Operation::Scan(_));
+        let read =
+            matches!(operation, Operation::Get(_) | Operation::GetMany(_) | Operation::Scan(_));
         let any_replica = read && command.level > v1::Level::Strict as i32;
         if range.leader != node && command.no_forward && !any_replica {
             return error(&not_leader(range.id, Some(range.leader)));
@@ -283,17 +325,25 @@ impl State {
         // The one keyspace whose values are siblings.
         let siblings = command.keyspace == "notes";
         let result = match operation {
-            Operation::Get(get) => {
-                if let Some(typed) = self.types.get(&get.key, &version) {
-                    return v1::reply::Result::Get(typed);
-                }
-                let (value, version) = self.values.get(&get.key).cloned().unzip();
-                return v1::reply::Result::Get(v1::GetResult {
-                    value,
-                    version,
-                    typed: None,
-                    ..Default::default()
+            Operation::Get(get) => return v1::reply::Result::Get(self.get(&get.key, &version)),
+            Operation::GetMany(many) => {
+                let results = many.keys.iter().map(|key| self.get(key, &version)).map(|got| {
+                    let changed = got.version.as_ref().map_or(0, |version| version.time);
+                    v1::GetResult { changed, ..got }
                 });
+                return v1::reply::Result::GetMany(v1::GetManyResult {
+                    results: results.collect(),
+                });
+            }
+            // Only counted: the tests look at the command and its id.
+            Operation::Transact(_) => v1::reply::Result::Transact(v1::TransactResult {
+                applied: true,
+                version: Some(version),
+                failed_condition: 0,
+            }),
+            Operation::Lock(_) | Operation::RenewLock(_) | Operation::Unlock(_) => {
+                self.has_locks |= command.keyspace == "locks";
+                locks::apply(&mut self.values, operation, version)
             }
             Operation::Scan(scan) => return self.scan(&scan),
             Operation::Put(put) if !siblings => {
@@ -328,6 +378,13 @@ impl State {
         self.applied += 1;
         self.results.extend(id.map(|id| (id, result.clone())));
         result
+    }
+
+    fn get(&self, key: &Bytes, now: &v1::Version) -> v1::GetResult {
+        self.types.get(key, now).unwrap_or_else(|| {
+            let (value, version) = self.values.get(key).cloned().unzip();
+            v1::GetResult { value, version, ..Default::default() }
+        })
     }
 
     fn scan(&self, scan: &v1::Scan) -> v1::reply::Result {
@@ -448,6 +505,7 @@ impl FakeNode {
                 drop(replies.send(v1::Reply { tag, result, ..Default::default() }));
             }
             Act::Silent => {}
+            Act::ApplyOnly => drop(serve()),
             Act::ApplyAndCut => {
                 serve();
                 self.cluster.net.cut(&address(node));
@@ -503,9 +561,15 @@ impl Latitude for FakeNode {
 
     async fn watch(
         &self,
-        _: Request<v1::WatchRequest>,
+        request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        Err(Status::unimplemented("this node has no watches"))
+        let request = request.into_inner();
+        let mut state = self.cluster.state.lock().unwrap();
+        state.check_keyspace(&request.keyspace).map_err(|error| status_from_error(&error))?;
+        let (frames, mut ready) = mpsc::channel(1);
+        state.watches.push_back(WatchCall { node: self.node, request, frames });
+        self.cluster.watch_opened.notify_one();
+        Ok(Response::new(futures::stream::poll_fn(move |cx| ready.poll_recv(cx)).boxed()))
     }
 
     async fn hello(
@@ -514,7 +578,10 @@ impl Latitude for FakeNode {
     ) -> Result<Response<v1::HelloReply>, Status> {
         let round_trip = self.cluster.state.lock().unwrap().round_trips.get(&self.node).copied();
         tokio::time::sleep(round_trip.unwrap_or_default()).await;
+        let feature_level =
+            self.cluster.state.lock().unwrap().feature_levels.get(&self.node).copied();
         Ok(Response::new(v1::HelloReply {
+            feature_level: feature_level.unwrap_or(5),
             node: self.node,
             clock: self.cluster.clock().0,
             ..Default::default()
@@ -528,10 +595,7 @@ impl Latitude for FakeNode {
         let request = request.into_inner();
         let mut state = self.cluster.state.lock().unwrap();
         state.locates += 1;
-        if request.keyspace == "nowhere" {
-            let unknown = Error::new(Reason::KeyspaceUnknown, "no keyspace is called \"nowhere\"");
-            return Err(status_from_error(&unknown));
-        }
+        state.check_keyspace(&request.keyspace).map_err(|error| status_from_error(&error))?;
         let above_start =
             |range: &&FakeRange| range.end.is_none_or(|end| *request.start < *end.as_bytes());
         let ranges = state.ranges.iter().filter(above_start).map(|range| v1::RangeLocation {
