@@ -12,7 +12,7 @@ use crate::answer::{Answer, unexpected_reply};
 use crate::keyspace::Keyspace;
 use crate::run::Call;
 use crate::scan::{self, Row, Scan};
-use crate::typed::TypedValue;
+use crate::typed::{Held, TypedValue};
 
 /// The most keys in one read, and the most conditions and writes in one transaction.
 pub(crate) const KEYS_MAX: usize = 128;
@@ -56,6 +56,18 @@ pub struct Expiry {
     pub remaining: Duration,
 }
 
+/// The state of a key that may not exist. Returned by [`Keyspace::get_state`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyState {
+    /// The value and the version.
+    pub held: Held,
+    /// As [`Entry::expiry`].
+    pub expiry: Option<Expiry>,
+    /// As [`Entry::changed`].
+    pub changed: Timestamp,
+}
+
 /// One page of [`Keyspace::scan_entries`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -93,16 +105,27 @@ impl Entry {
             changed: Timestamp::ZERO,
         })
     }
+}
 
+impl KeyState {
     /// `None` if the key does not exist.
-    pub(crate) fn of_get(key: Bytes, result: v1::GetResult) -> Result<Option<Self>> {
-        let v1::GetResult { value, version, typed, expiry, changed } = result;
-        if value.is_none() && (typed.is_none() || version.is_none()) {
-            return Ok(None);
+    fn into_entry(self, key: Bytes) -> Option<Entry> {
+        let Self { held: Held { value, version }, expiry, changed } = self;
+        let value = match value {
+            TypedValue::Register(bytes) => EntryValue::Register(bytes?),
+            typed => EntryValue::Typed(typed),
+        };
+        Some(Entry { key, value, version: version?, expiry, changed })
+    }
+}
+
+impl FromWire<v1::GetResult> for KeyState {
+    fn from_wire(wire: v1::GetResult) -> Result<Self> {
+        if wire.value.is_some() && wire.version.is_none() {
+            return Err(unexpected_reply("get", false));
         }
-        let row = v1::Row { key, value: value.unwrap_or_default(), version, typed, expiry: None };
-        let entry = Self::of_row(Row::from_wire(row)?, expiry)?;
-        Ok(Some(Self { changed: Timestamp(changed), ..entry }))
+        let (expiry, changed) = (wire.expiry.map(Expiry::from_wire).transpose()?, wire.changed);
+        Ok(Self { held: Held::from_wire(wire)?, expiry, changed: Timestamp(changed) })
     }
 }
 
@@ -144,10 +167,16 @@ impl Keyspace {
     /// ```
     pub async fn get_entry(&self, key: impl AsRef<[u8]>) -> Result<Answer<Option<Entry>>> {
         let key = checked_key(key)?;
+        Ok(self.get_state(&key).await?.map(|state| state.into_entry(key)))
+    }
+
+    /// Like [`Keyspace::get_entry`], but also returns the empty value of a key that does not exist, such as a
+    /// sum of 0.
+    pub async fn get_state(&self, key: impl AsRef<[u8]>) -> Result<Answer<KeyState>> {
+        let key = checked_key(key)?;
         let get = |_: &_| Wire::Get(v1::Get { key: key.clone() });
-        let answer = self.send(&Call::read("get", self, &key, &get)).await?;
-        answer.try_map(|result| match result {
-            Some(v1::reply::Result::Get(result)) => Entry::of_get(key, result),
+        self.send(&Call::read("get", self, &key, &get)).await?.try_map(|result| match result {
+            Some(v1::reply::Result::Get(result)) => KeyState::from_wire(result),
             _ => Err(unexpected_reply("get", false)),
         })
     }
@@ -176,12 +205,26 @@ impl Keyspace {
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Result<Answer<Vec<Option<Entry>>>> {
         let keys = checked_keys(keys)?;
-        let get = |_: &_| Wire::GetMany(v1::GetMany { keys: keys.clone() });
+        Ok(self.read_many(&keys).await?.map(|states| {
+            states.into_iter().zip(keys).map(|(state, key)| state.into_entry(key)).collect()
+        }))
+    }
+
+    /// Like [`Keyspace::get_many`], but also returns the empty values of keys that do not exist.
+    pub async fn get_states(
+        &self,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Answer<Vec<KeyState>>> {
+        let keys = checked_keys(keys)?;
+        self.read_many(&keys).await
+    }
+
+    async fn read_many(&self, keys: &[Bytes]) -> Result<Answer<Vec<KeyState>>> {
+        let get = |_: &_| Wire::GetMany(v1::GetMany { keys: keys.to_vec() });
         let answer = self.send(&Call::read("get_many", self, &keys[0], &get)).await?;
         answer.try_map(|result| match result {
             Some(v1::reply::Result::GetMany(many)) if many.results.len() == keys.len() => {
-                let results = keys.into_iter().zip(many.results);
-                results.map(|(key, result)| Entry::of_get(key, result)).collect()
+                many.results.into_iter().map(KeyState::from_wire).collect()
             }
             _ => Err(unexpected_reply("get_many", false)),
         })

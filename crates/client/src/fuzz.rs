@@ -20,7 +20,7 @@ use crate::routes::{Routes, Target};
 use crate::scan::{Row, Scan};
 use crate::session::Session;
 use crate::watch::Cursor;
-use crate::{Entry, Event, Position};
+use crate::{Event, KeyState, Position};
 
 fn version() -> v1::Version {
     WriteTime { time: Timestamp::from_ms(9), writer: Writer::Node(NodeId(1)), sequence: 3 }
@@ -194,7 +194,7 @@ fn entries_and_events() {
         ..v1::GetResult::default()
     };
     fuzz([got.encode_to_vec()], |bytes| {
-        v1::GetResult::decode(bytes).is_ok_and(|got| Entry::of_get("k".into(), got).is_ok())
+        v1::GetResult::decode(bytes).is_ok_and(|got| KeyState::from_wire(got).is_ok())
     });
 }
 

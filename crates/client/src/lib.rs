@@ -82,7 +82,7 @@ mod watch;
 pub use admin::Admin;
 pub use answer::{Answer, CasOutcome, Outcome, Value};
 pub use client::{Builder, Client, Cluster};
-pub use entry::{Entry, EntryPage, EntryValue, Expiry};
+pub use entry::{Entry, EntryPage, EntryValue, Expiry, KeyState};
 pub use keyspace::Keyspace;
 pub use latitude_rpc::Credentials;
 pub use latitude_rpc::net::{Net, Tcp};

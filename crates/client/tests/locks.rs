@@ -263,3 +263,24 @@ async fn an_observer_reports_no_leader_until_the_first_lock_creates_the_keyspace
     call.send(frame("c", vec![event(EventKind::Expire, "job", guard.fence())])).await;
     assert_eq!(observer.next().await.unwrap(), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn guards_watches_and_their_futures_move_between_tasks() {
+    let (cluster, locks) = start().await;
+    let task = tokio::spawn(async move {
+        let guard = locks.lock("job", TTL).await?;
+        locks.get_many(["a", "b"]).await?;
+        locks.transact(latitude_client::Transaction::new().delete("a")).await?;
+        locks.observe("job").await?.next().await?;
+        let mut watch = locks.watch("").await?;
+        tokio::select! {
+            error = guard.lost() => return Err(error),
+            events = watch.barrier() => events?,
+        };
+        guard.release().await
+    });
+    for _ in ["observer", "watch", "barrier"] {
+        cluster.next_watch().await.repeat(heartbeat());
+    }
+    task.await.unwrap().unwrap();
+}
