@@ -9,12 +9,14 @@ mod bench;
 mod cas;
 mod certs;
 mod delete;
+mod elect;
 mod export;
 mod flag;
 mod get;
 mod import;
 mod init;
 mod limit;
+mod lock;
 mod map;
 mod put;
 mod reset;
@@ -23,10 +25,14 @@ mod session;
 mod set;
 mod shell;
 mod top;
+mod ttl;
+mod txn;
+mod watch;
 
 use std::future::Future;
 
 use clap::Subcommand;
+use tokio::runtime::Builder;
 
 use crate::context::Context;
 use crate::exit::Exit;
@@ -75,6 +81,9 @@ pub enum Command {
     /// Explain the exit codes
     #[command(long_about = Exit::MEANING)]
     ExitCodes,
+    /// Run the command of `lock` or `elect`, which start this process themselves
+    #[command(hide = true)]
+    Supervise(lock::supervisor::SuperviseArgs),
 }
 
 impl Command {
@@ -87,6 +96,7 @@ impl Command {
             Self::Top(args) => args.output.output,
             Self::Bench(args) => args.output.output,
             Self::Session(args) => args.output.output,
+            Self::Supervise(args) => args.output.output,
             Self::Certs(_) | Self::Completions { .. } | Self::Version | Self::ExitCodes => {
                 Format::Text
             }
@@ -113,6 +123,21 @@ pub enum ClusterCommand {
     /// Read a span of keys in order
     #[command(after_help = scan::EXAMPLES)]
     Scan(scan::ScanArgs),
+    /// Print the time until a key expires
+    #[command(after_help = ttl::EXAMPLES)]
+    Ttl(ttl::TtlArgs),
+    /// Check conditions and write several keys atomically
+    #[command(after_help = txn::EXAMPLES)]
+    Txn(Box<txn::TxnArgs>),
+    /// Print the changes of keys as they happen
+    #[command(after_help = watch::EXAMPLES, mut_arg("cert_key", import::rename_tls_key))]
+    Watch(watch::WatchArgs),
+    /// Hold a lock, and run a command under it
+    #[command(after_help = lock::EXAMPLES)]
+    Lock(lock::LockArgs),
+    /// Campaign to be a leader, or follow the leader
+    #[command(after_help = elect::EXAMPLES)]
+    Elect(elect::ElectArgs),
     /// Add to a counter, or subtract from it
     #[command(after_help = add::EXAMPLES)]
     Add(add::AddArgs),
@@ -145,7 +170,12 @@ pub enum ClusterCommand {
 impl ClusterCommand {
     /// Whether the command only reads keys.
     pub(crate) fn reads(&self) -> bool {
-        matches!(self, Self::Get(_) | Self::Scan(_) | Self::Export(_))
+        matches!(self, Self::Get(_) | Self::Scan(_) | Self::Ttl(_) | Self::Export(_))
+    }
+
+    /// Whether the command can run without end. Such a command handles Ctrl-C itself.
+    pub(crate) fn runs_until_stopped(&self) -> bool {
+        matches!(self, Self::Watch(_) | Self::Lock(_) | Self::Elect(_))
     }
 
     /// The output format for results and errors.
@@ -156,6 +186,11 @@ impl ClusterCommand {
             Self::Delete(args) => args.data.output.output,
             Self::Cas(args) => args.data.output.output,
             Self::Scan(args) => args.data.output.output,
+            Self::Ttl(args) => args.data.output.output,
+            Self::Txn(args) => args.data.output.output,
+            Self::Watch(args) => args.output.output,
+            Self::Lock(args) => args.hold.output.output,
+            Self::Elect(args) => args.hold.output.output,
             Self::Add(args) => args.data.output.output,
             Self::Reset(args) => args.data.output.output,
             Self::Set(args) => args.data.output.output,
@@ -182,9 +217,16 @@ pub fn run(
 ) -> Result<Exit, Failure> {
     match command {
         Command::Init(args) => wait_for(init::run(args, output)),
+        Command::Cluster(command) if command.runs_until_stopped() => {
+            // A worker thread renews locks and receives signals while this thread is blocked on its output.
+            let context = Context::of_command_line();
+            let run = run_on_cluster(command, &context, output);
+            wait_on(Builder::new_multi_thread().worker_threads(1), run)
+        }
         Command::Cluster(command) => {
             wait_for(run_on_cluster(command, &Context::of_command_line(), output))
         }
+        Command::Supervise(args) => wait_for(lock::supervisor::run(args, output)),
         Command::Shell(args) => shell::run(args, output),
         Command::Top(args) => wait_for(top::run(args, output)),
         Command::Bench(args) => wait_for(bench::run(*args, output)),
@@ -238,6 +280,11 @@ async fn dispatch(
         ClusterCommand::Delete(args) => delete::run(args, context, output).await,
         ClusterCommand::Cas(args) => cas::run(args, context, output).await,
         ClusterCommand::Scan(args) => scan::run(args, context, output).await,
+        ClusterCommand::Ttl(args) => ttl::run(args, context, output).await,
+        ClusterCommand::Txn(args) => txn::run(*args, context, output).await,
+        ClusterCommand::Watch(args) => Box::pin(watch::run(args, context, output)).await,
+        ClusterCommand::Lock(args) => Box::pin(lock::run(args, context, output)).await,
+        ClusterCommand::Elect(args) => Box::pin(elect::run(args, context, output)).await,
         ClusterCommand::Add(args) => add::run(args, context, output).await,
         ClusterCommand::Reset(args) => reset::run(args, context, output).await,
         ClusterCommand::Set(args) => set::run(args, context, output).await,
@@ -260,7 +307,14 @@ async fn interrupted() {
 
 /// Runs an asynchronous command on this thread.
 fn wait_for(command: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
+    wait_on(&mut Builder::new_current_thread(), command)
+}
+
+fn wait_on(
+    runtime: &mut Builder,
+    command: impl Future<Output = Result<Exit, Failure>>,
+) -> Result<Exit, Failure> {
+    let runtime = runtime
         .enable_all()
         .build()
         .map_err(|error| anyhow::anyhow!("the async runtime cannot be started: {error}"))?;

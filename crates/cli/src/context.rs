@@ -27,8 +27,19 @@ pub(crate) struct Context {
     typed: RefCell<Vec<String>>,
     /// The unknown regions that have been reported.
     warned: RefCell<BTreeSet<PlaceName>>,
-    /// Whether stdin carries the shell's commands, so that a command cannot read data from it.
-    stdin_taken: bool,
+    mode: Cell<Mode>,
+}
+
+/// The source of the commands. In a shell they come from stdin, so a command cannot read data from it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Mode {
+    /// The arguments of the process.
+    #[default]
+    CommandLine,
+    /// A shell that runs a script.
+    Script,
+    /// A shell on a terminal.
+    Prompt,
 }
 
 /// The connection settings that identify a client.
@@ -52,12 +63,21 @@ impl Context {
 
     /// The context for a shell, which reads its commands from stdin.
     pub(crate) fn of_shell() -> Self {
-        Self { stdin_taken: true, ..Self::default() }
+        Self { mode: Cell::new(Mode::Script), ..Self::default() }
     }
 
     /// Whether the command runs in a shell.
     pub(crate) fn is_shell(&self) -> bool {
-        self.stdin_taken
+        self.mode() != Mode::CommandLine
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        self.mode.get()
+    }
+
+    /// Records that the shell reads its commands from a terminal.
+    pub(crate) fn set_at_prompt(&self) {
+        self.mode.set(Mode::Prompt);
     }
 
     /// Records the words of the current command.
@@ -162,7 +182,7 @@ impl Context {
     /// # Errors
     /// In a shell, where the command would consume the following lines.
     pub(crate) fn take_stdin(&self) -> Result<(), Failure> {
-        if self.stdin_taken {
+        if self.is_shell() {
             let message = "- (stdin) is not available in the shell, which reads its commands from stdin: name a file".to_string();
             return Err(Failure::Usage(message));
         }

@@ -1,23 +1,27 @@
 //! The exit codes. Scripts rely on them, so they change only with a major version.
 
-use latitude_types::{Error, Kind};
+use latitude_types::{Error, Kind, Reason};
 
 /// The exit code of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
     /// The command succeeded.
-    Success = 0,
+    Success,
     /// The request was served with a negative result: the key does not exist, the condition failed, or
     /// replicas differ.
-    No = 1,
+    No,
     /// The request cannot succeed without a change.
-    Refused = 2,
+    Refused,
     /// The request cannot be served now, and had no effect.
-    Unavailable = 3,
+    Unavailable,
     /// A write may have been applied, or may still be.
-    OutcomeUnknown = 4,
+    OutcomeUnknown,
     /// An internal error, or a failure of this machine.
-    Fault = 5,
+    Fault,
+    /// A lock was lost while it was in use.
+    LockLost,
+    /// The code of the command that ran under a lock, or of the signal that ended the wait for it.
+    Command(u8),
 }
 
 impl Exit {
@@ -26,9 +30,10 @@ impl Exit {
 Exit codes:
 
   0  Success.
-  1  A negative result: `get` did not find a key, the condition of `cas` or the bounds of `add` did
-     not hold, `limit take` found too few tokens, `admin audit` found replicas that differ,
-     `admin status` found the cluster unhealthy, or `admin node can-stop` found the node needed.
+  1  A negative result: `get` did not find a key, a condition of `cas` or `txn` or the bounds of `add`
+     did not hold, `lock` or `elect` gave up waiting, `limit take` found too few tokens,
+     `admin audit` found replicas that differ, `admin status` found the cluster unhealthy, or
+     `admin node can-stop` found the node needed.
   2  The command or request is invalid, or the cluster's state does not allow it. Fix the cause
      before you retry.
   3  Temporarily unavailable: no node or quorum replied in time, or a node is overloaded. A write
@@ -36,8 +41,37 @@ Exit codes:
   4  The outcome of a write is unknown: it may have been applied, or may still be. Check the result
      before you retry.
   5  An internal error, or a failure of this machine. See the message.
+  125  `lock` or `elect` lost its lock, and stopped its command.
+
+Otherwise `lock` and `elect` exit with the code of their command: 128 plus the signal if it was
+killed, 126 if it cannot be run, and 127 if it was not found.
 
 With --output json, the error on stderr has the same information in `reason` and `outcome`.";
+
+    /// The number that the process exits with.
+    pub fn code(self) -> u8 {
+        match self {
+            Self::Success => 0,
+            Self::No => 1,
+            Self::Refused => 2,
+            Self::Unavailable => 3,
+            Self::OutcomeUnknown => 4,
+            Self::Fault => 5,
+            // Few commands use this code themselves.
+            Self::LockLost => 125,
+            Self::Command(code) => code,
+        }
+    }
+
+    /// Passes on the exit code of another process.
+    pub(crate) fn of_command(code: i32) -> Self {
+        if code == 0 { Self::Success } else { Self::Command(code as u8) }
+    }
+
+    /// The code that a Unix shell reports for a process that this signal has killed.
+    pub(crate) fn of_signal(signal: i32) -> Self {
+        Self::of_command(128 + signal)
+    }
 
     /// The exit code for a failed request. An unknown outcome overrides the reason, because a script must
     /// always detect it.
@@ -46,6 +80,7 @@ With --output json, the error on stderr has the same information in `reason` and
             return Self::OutcomeUnknown;
         }
         match error.kind() {
+            _ if error.reason == Reason::LockLost => Self::LockLost,
             Kind::Invalid
             | Kind::NotFound
             | Kind::Precondition
@@ -62,14 +97,12 @@ With --output json, the error on stderr has the same information in `reason` and
 
 impl From<Exit> for std::process::ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
+        Self::from(exit.code())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::Reason;
-
     use super::*;
 
     #[test]
@@ -105,8 +138,8 @@ mod tests {
                 | Reason::NotEnabled
                 | Reason::NotOneGroup
                 | Reason::PositionInvalid
-                | Reason::PositionForeign
-                | Reason::LockLost => 2,
+                | Reason::PositionForeign => 2,
+                Reason::LockLost => 125,
                 Reason::DeadlinePast
                 | Reason::DeadlineExceeded
                 | Reason::NotLeader
@@ -131,14 +164,14 @@ mod tests {
                 | Reason::DiskFull => 3,
                 Reason::Internal => 5,
             };
-            assert_eq!(Exit::of(&Error::new(*reason, "why")) as u8, expected, "{reason}");
+            assert_eq!(Exit::of(&Error::new(*reason, "why")).code(), expected, "{reason}");
         }
     }
 
     #[test]
     fn a_write_that_may_have_happened_exits_with_4_whatever_the_reason() {
         for reason in Reason::ALL {
-            assert_eq!(Exit::of(&Error::unknown(*reason, "why")) as u8, 4, "{reason}");
+            assert_eq!(Exit::of(&Error::unknown(*reason, "why")).code(), 4, "{reason}");
         }
     }
 
@@ -151,8 +184,9 @@ mod tests {
             Exit::Unavailable,
             Exit::OutcomeUnknown,
             Exit::Fault,
+            Exit::LockLost,
         ] {
-            assert!(Exit::MEANING.contains(&format!("\n  {}  ", exit as u8)), "{exit:?}");
+            assert!(Exit::MEANING.contains(&format!("\n  {}  ", exit.code())), "{exit:?}");
         }
     }
 }

@@ -123,7 +123,7 @@ impl Failure {
                 json!({ "reason": "LOCAL", "message": self.to_string() })
             }
         };
-        error["exit_code"] = json!(self.exit() as u8);
+        error["exit_code"] = json!(self.exit().code());
         if let Some(hint) = self.hint() {
             error["hint"] = json!(hint);
         }
@@ -173,6 +173,9 @@ impl Failure {
             }
             Reason::ValueTooLarge => {
                 "raise the limit, up to 8 MiB, with `latitude admin keyspace set NAME --value-limit 8MiB`"
+            }
+            Reason::PositionInvalid | Reason::PositionForeign => {
+                "start a new watch with --initial: omit --from, or remove the position file"
             }
             Reason::LevelUnimplemented => "use --level strict",
             Reason::PlacementUnsatisfiable => "list the nodes with `latitude admin nodes`",

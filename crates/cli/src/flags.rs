@@ -4,6 +4,7 @@ pub(crate) mod data;
 pub(crate) mod receipt;
 pub(crate) mod session;
 pub(crate) mod tls;
+pub(crate) mod ttl;
 pub(crate) mod url;
 
 use std::time::Duration;

@@ -11,7 +11,7 @@
 //! | `commands` | one file or folder for each command: its arguments, action and output |
 //! | `grammar` | the top of the command line, tips for typos, environment variables |
 //! | `flags` | flags that several commands share: connection, TLS, URL, keyspace, session, receipt |
-//! | `context`, `waiting` | clients and the session of a running command; the notice for a slow one |
+//! | `context`, `waiting`, `signals` | clients and the session of a running command; the notice for a slow one; Ctrl-C |
 //! | `output`, `message` | text and JSON writers, tables, values, receipts; escaping for messages |
 //! | `input`, `password`, `session_file`, `rows` | readers for stdin and files; the formats of `import` and `export` |
 //! | `address`, `units`, `text` | parsers for addresses, sizes, durations, keys and versions |
@@ -31,6 +31,7 @@ mod output;
 mod password;
 mod rows;
 mod session_file;
+mod signals;
 mod text;
 pub mod units;
 mod waiting;

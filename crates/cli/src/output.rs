@@ -1,6 +1,7 @@
 //! The output of commands: results on stdout, notes and errors on stderr, as text or JSON. The writers are
 //! passed in, so that tests can capture them.
 
+pub(crate) mod entry;
 pub(crate) mod grid;
 pub(crate) mod human;
 pub(crate) mod load;

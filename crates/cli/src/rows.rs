@@ -5,6 +5,8 @@
 //!   jsonl   {"key":"…","value":"…"}     `key_base64` and `value_base64` for invalid UTF-8
 //!   csv     key,value           a header first, cells quoted where necessary; text only
 //!
+//!   a key that expires has the time as `expires_at`: a third cell `expires_at=…`, a field, or a column
+//!
 //!   file ─▶ source (UTF-8) ─▶ pieces (one per row) ─▶ parser (table │ jsonl │ tsv) ─▶ key, value
 //! ```
 //!
@@ -24,12 +26,15 @@ mod pieces;
 mod source;
 mod splitter;
 mod table;
+#[cfg(test)]
+mod tests;
 mod tsv;
 mod value;
 mod warning;
 
 use std::path::Path;
 
+use bytes::Bytes;
 use latitude_types::KEY_LEN_MAX;
 
 pub(crate) use parser::{Layout, OpenError, Parser};
@@ -44,6 +49,21 @@ pub(crate) const VALUE_LEN_MAX: usize = 8 << 20;
 
 /// The maximum length of a valid line. The longest encoding of a byte has six characters (`\u0000` in JSON).
 pub(crate) const LINE_LEN_MAX: usize = 6 * (KEY_LEN_MAX + VALUE_LEN_MAX) + 4096;
+
+/// The name of the field, column or cell that has the time at which a key expires.
+pub(crate) const EXPIRES_AT: &str = "expires_at";
+
+/// A key with its value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Row {
+    pub key: Bytes,
+    pub value: Value,
+    /// The time at which the key expires, in milliseconds since the Unix epoch.
+    pub expires_at: Option<u64>,
+}
+
+/// A key, its value, and the text of its expiry, which is not parsed yet.
+type Cells = (Bytes, Value, Option<Bytes>);
 
 /// A file format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -68,26 +88,35 @@ impl RowFormat {
         }
     }
 
-    /// The header that precedes the rows.
-    pub(crate) fn header(self) -> &'static [u8] {
+    /// The header that precedes the rows. Only CSV must announce expiries, with a third column.
+    pub(crate) fn header(self, has_expiry: bool) -> &'static [u8] {
         match self {
+            Self::Csv if has_expiry => b"key,value,expires_at\n",
             Self::Csv => b"key,value\n",
             Self::Tsv | Self::Jsonl => b"",
         }
     }
 
-    /// Appends a row as a line, including the newline.
+    /// Appends a row as a line, including the newline. `has_expiry` is that of the header.
     ///
     /// # Errors
     /// If the format cannot represent the row: CSV holds only text.
-    pub(crate) fn write(self, key: &[u8], value: &Value, to: &mut Vec<u8>) -> Result<(), RowError> {
+    pub(crate) fn write(
+        self,
+        row: &Row,
+        has_expiry: bool,
+        to: &mut Vec<u8>,
+    ) -> Result<(), RowError> {
+        let (key, value) = (&row.key[..], &row.value);
+        let expiry = row.expires_at.map(crate::text::date);
+        let expiry = expiry.as_deref();
         match self {
-            Self::Tsv => tsv::write(key, &value.cell(), to),
-            Self::Jsonl => jsonl::write(key, value, to),
+            Self::Tsv => tsv::write(key, &value.cell(), expiry, to),
+            Self::Jsonl => jsonl::write(key, value, expiry, to),
             Self::Csv => {
                 let cells = [key, &value.cell()];
                 cells.iter().try_for_each(|cell| text(cell, self).map(drop))?;
-                formula::write(key, value, to);
+                formula::write(key, value, has_expiry.then(|| expiry.unwrap_or_default()), to);
             }
         }
         Ok(())
@@ -101,6 +130,13 @@ pub(crate) struct Columns {
     pub key: String,
     /// The column of the value. `None`: the whole row is the value.
     pub value: Option<String>,
+}
+
+impl Columns {
+    /// Whether the rows can have an expiry. With other columns, `expires_at` is ordinary data of another program.
+    fn have_expiry(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The names that `export` writes.
@@ -217,6 +253,15 @@ pub(crate) enum RowError {
         /// The keyspace's type.
         wanted: &'static str,
     },
+    /// The expiry is not an RFC 3339 time.
+    #[error(
+        "\"{found}\" is not a valid expires_at: write a date, a time and a zone, like 2030-01-31T12:00:00Z, or \
+         ignore all expiries with --no-expiry"
+    )]
+    Expiry {
+        /// An excerpt of the text.
+        found: String,
+    },
     /// An earlier row has the same key.
     #[error(
         "duplicate key {key}, first seen at line {first}: check that the key column is the right one"
@@ -246,6 +291,7 @@ impl RowError {
             Self::Base64 { .. } => "LINE_BASE64",
             Self::Value { .. } => "LINE_VALUE",
             Self::Type { .. } => "LINE_TYPE",
+            Self::Expiry { .. } => "LINE_EXPIRY",
             Self::DuplicateKey { .. } => "LINE_KEY_TWICE",
         }
     }
@@ -255,161 +301,4 @@ impl RowError {
 fn text(line: &[u8], format: RowFormat) -> Result<&str, RowError> {
     std::str::from_utf8(line)
         .map_err(|error| RowError::NotUtf8 { at: error.valid_up_to() + 1, format })
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const FORMATS: [RowFormat; 3] = [RowFormat::Tsv, RowFormat::Jsonl, RowFormat::Csv];
-
-    /// Parses a file. Returns its rows, or the line number and the error of the first malformed row.
-    pub(super) async fn rows(
-        file: &[u8],
-        format: RowFormat,
-        columns: Option<(&str, Option<&str>)>,
-        value_type: ValueType,
-    ) -> Result<Vec<(Bytes, Value)>, String> {
-        let columns = columns
-            .map(|(key, value)| Columns { key: key.into(), value: value.map(ToString::to_string) });
-        let layout = Layout { format, columns, separator: None };
-        // A tiny buffer makes reads end in the middle of rows.
-        let file = tokio::io::BufReader::with_capacity(7, file);
-        let source = Source::open(file, None).await.map_err(|error| error.to_string())?;
-        let opened = Parser::open(source, layout).await;
-        let (parser, mut pieces) = opened.map_err(|error| error.to_string())?;
-        let mut parser = parser.of(value_type);
-        let mut rows = Vec::new();
-        while let Some(piece) = pieces.next().await.unwrap() {
-            match parser.read(&piece) {
-                Ok(row) => rows.extend(row),
-                Err(error) => return Err(format!("{} {}: {error}", piece.number, error.name())),
-            }
-        }
-        Ok(rows)
-    }
-
-    fn file(format: RowFormat, key: &[u8], value: &Value) -> Result<Vec<u8>, RowError> {
-        let mut file = format.header().to_vec();
-        format.write(key, value, &mut file)?;
-        assert_eq!(file.last(), Some(&b'\n'), "a row ends with a newline");
-        Ok(file)
-    }
-
-    #[test]
-    fn the_extension_selects_the_format() {
-        for (path, format) in [
-            ("a/b.tsv", Some(RowFormat::Tsv)),
-            ("A/B.TSV", Some(RowFormat::Tsv)),
-            ("b.jsonl", Some(RowFormat::Jsonl)),
-            ("b.ndjson", Some(RowFormat::Jsonl)),
-            ("b.Json", Some(RowFormat::Jsonl)),
-            ("b.csv", Some(RowFormat::Csv)),
-            ("b.txt", None),
-            ("tsv", None),
-            ("-", None),
-        ] {
-            assert_eq!(RowFormat::of_path(Path::new(path)), format, "{path}");
-        }
-    }
-
-    #[test]
-    fn the_longest_row_fits_a_line() {
-        let value = Value::Register(vec![0; VALUE_LEN_MAX].into());
-        let row = file(RowFormat::Jsonl, &[0; KEY_LEN_MAX], &value).unwrap();
-        assert!(row.len() <= LINE_LEN_MAX, "{}", row.len());
-    }
-
-    #[test]
-    fn csv_rejects_invalid_utf8() {
-        let value = Value::Register(Bytes::from_static(b"\xff"));
-        let refused = file(RowFormat::Csv, b"k", &value).unwrap_err();
-        assert_eq!(refused.name(), "LINE_NOT_UTF8");
-    }
-
-    #[test]
-    fn a_key_of_spaces_is_not_a_blank_row() {
-        for (key, value) in [(&b" "[..], &b""[..]), (b" ", b" "), (b"\t", b"")] {
-            for format in FORMATS {
-                let value = Value::Register(Bytes::from_static(value));
-                let file = file(format, key, &value).unwrap();
-                let rows = wait(rows(&file, format, None, ValueType::Register));
-                assert_eq!(rows, Ok(vec![(Bytes::from_static(key), value)]), "{format:?} {key:?}");
-            }
-        }
-    }
-
-    /// Byte strings in which the characters that need escapes are frequent.
-    fn bytes() -> impl Strategy<Value = Bytes> {
-        let odd = prop::sample::select(b"\\\t\n\r\0x4\"{},;'=- \x7f\x80\xc3\xa9\xff".to_vec());
-        prop_oneof![
-            prop::collection::vec(any::<u8>(), 0..64),
-            prop::collection::vec(odd, 0..32),
-            any::<String>().prop_map(String::into_bytes),
-        ]
-        .prop_map(Bytes::from)
-    }
-
-    /// Values of every type, as `export` receives them.
-    fn value() -> impl Strategy<Value = Value> {
-        let some = || prop::collection::btree_set(bytes(), 1..4);
-        prop_oneof![
-            bytes().prop_map(Value::Register),
-            any::<i64>().prop_map(Value::Counter),
-            any::<bool>().prop_map(Value::Flag),
-            some().prop_map(|elements| Value::Set(elements.into_iter().collect())),
-            some().prop_map(|values| Value::Siblings(values.into_iter().collect())),
-            prop::collection::btree_map(bytes(), bytes(), 1..4)
-                .prop_map(|fields| Value::Map(fields.into_iter().collect())),
-        ]
-    }
-
-    pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
-        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
-    }
-
-    proptest! {
-        #[test]
-        fn every_row_reads_back_as_it_was(key in bytes(), value in value()) {
-            prop_assume!(!key.is_empty());
-            for format in FORMATS {
-                let Ok(file) = file(format, &key, &value) else {
-                    prop_assert_eq!(format, RowFormat::Csv);
-                    continue;
-                };
-                let lines = file.iter().filter(|byte| **byte == b'\n').count();
-                prop_assert!(lines == 1 || format == RowFormat::Csv);
-                let rows = wait(rows(&file, format, None, value.value_type()));
-                prop_assert_eq!(rows, Ok(vec![(key.clone(), value.clone())]));
-            }
-        }
-
-        #[test]
-        fn arbitrary_input_is_rejected_or_round_trips(file in bytes(), header in any::<bool>()) {
-            for format in FORMATS {
-                let file = [if header { format.header() } else { b"" }, &file].concat();
-                for (key, value) in wait(rows(&file, format, None, ValueType::Register)).unwrap_or_default() {
-                    // Every accepted row survives a round trip.
-                    let mut again = format.header().to_vec();
-                    format.write(&key, &value, &mut again).unwrap();
-                    if !key.is_empty() {
-                        let again = wait(rows(&again, format, None, ValueType::Register));
-                        prop_assert_eq!(again, Ok(vec![(key, value)]));
-                    }
-                }
-            }
-        }
-
-        #[test]
-        fn a_truncated_json_line_is_rejected(key in bytes(), value in bytes(), keep in 0.01..1.0f64) {
-            let mut file = file(RowFormat::Jsonl, &key, &Value::Register(value)).unwrap();
-            file.pop();
-            file.truncate((file.len() as f64 * keep) as usize);
-            let read = wait(rows(&file, RowFormat::Jsonl, None, ValueType::Register));
-            prop_assert!(read.is_err() || file.is_empty());
-        }
-    }
 }

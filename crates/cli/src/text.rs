@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use latitude_types::{ClientId, Error, Key, NodeId, RangeId, Reason, Timestamp, WriteTime, Writer};
+use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 /// Parses bytes from text or hexadecimal.
@@ -78,19 +79,35 @@ pub(crate) fn date(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
+/// Parses an RFC 3339 time to Unix milliseconds, limited to the years 1970 to 9999.
+pub(crate) fn parse_date(text: &str) -> Option<u64> {
+    const LAST_MS: i128 = 253_402_300_799_999;
+    let ms = OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp_nanos() / 1_000_000;
+    Some(ms.clamp(0, LAST_MS) as u64)
+}
+
+/// Parses a timestamp: `MILLISECONDS.COUNTER`.
+pub(crate) fn parse_timestamp(text: &str) -> Result<Timestamp, String> {
+    let parse = || {
+        let (ms, counter) = text.split_once('.')?;
+        let (ms, counter) = (ms.parse().ok()?, counter.parse().ok()?);
+        let time = Timestamp(Timestamp::from_ms(ms).0.checked_add(counter)?);
+        // Reject milliseconds or a counter that overflow their bits.
+        (time.ms() == ms && u64::from(time.counter()) == counter).then_some(time)
+    };
+    parse().ok_or_else(|| {
+        format!(
+            "{text:?} is not a timestamp: copy it from the output of `get --changed`, like 91234567.0"
+        )
+    })
+}
+
 /// Parses a version: `TIME@nNODE#PLACE` for a log write, `TIME@CLIENT#SEQUENCE` for a local write.
 pub(crate) fn parse_version(text: &str) -> Result<WriteTime, String> {
     let parse = || {
         let (time, rest) = text.split_once('@')?;
         let (writer, sequence) = rest.split_once('#')?;
-        let (ms, counter) = time.split_once('.')?;
-        let (ms, counter) = (ms.parse().ok()?, counter.parse().ok()?);
-        let least = Timestamp::from_ms(ms);
-        let time = Timestamp(least.0.checked_add(counter)?);
-        // Reject milliseconds or a counter that overflow their bits.
-        if time.ms() != ms || u64::from(time.counter()) != counter {
-            return None;
-        }
+        let time = parse_timestamp(time).ok()?;
         let writer = match writer.strip_prefix('n') {
             Some(node) => Writer::Node(NodeId(node.parse().ok()?)),
             None => Writer::Client(writer.parse::<ClientId>().ok()?),
@@ -175,6 +192,7 @@ mod tests {
             (4_107_542_400_000, "2100-03-01T00:00:00.000Z"),
         ] {
             assert_eq!(date(unix_ms), text);
+            assert_eq!(parse_date(text), Some(unix_ms));
         }
     }
 

@@ -124,6 +124,45 @@ pub fn duration(text: &str) -> Result<Duration, ParseDurationError> {
     text.parse::<Millis>().map(|millis| millis.0)
 }
 
+/// A TTL or another long duration, from 1 ms to 3650 days. Written with ms, s, m, h or d.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Lifetime(pub Duration);
+
+impl Lifetime {
+    const DAY_MS: u64 = 86_400_000;
+
+    /// The duration in milliseconds.
+    pub(crate) fn ms(self) -> u64 {
+        self.0.as_millis() as u64
+    }
+}
+
+impl fmt::Display for Lifetime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.ms() {
+            ms if ms.is_multiple_of(Self::DAY_MS) => write!(f, "{}d", ms / Self::DAY_MS),
+            ms => Millis::new(ms).fmt(f),
+        }
+    }
+}
+
+impl FromStr for Lifetime {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (number, unit) = split(text);
+        let mut units = Millis::UNITS.into_iter().chain([("d", Self::DAY_MS)]);
+        let size = units.find(|(name, _)| *name == unit).map(|(_, size)| size);
+        let ms = size.zip(number.parse().ok()).and_then(|(size, n)| u64::checked_mul(size, n));
+        let ms = ms.filter(|ms| (1..=3650 * Self::DAY_MS).contains(ms)).ok_or_else(|| {
+            format!(
+                "{text:?} is not a duration from 1ms to 3650d: write a whole number with ms, s, m, h or d, like 30m"
+            )
+        })?;
+        Ok(Self(Duration::from_millis(ms)))
+    }
+}
+
 /// Splits text into its leading digits and its unit.
 fn split(text: &str) -> (&str, &str) {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -215,6 +254,17 @@ mod tests {
     fn a_timeout_without_a_unit_is_refused() {
         assert_eq!(duration("10s"), Ok(Duration::from_secs(10)));
         assert_eq!(duration("10"), Err(ParseDurationError("10".into())));
+    }
+
+    #[test]
+    fn a_lifetime_has_a_unit_and_lasts_up_to_ten_years() {
+        for (text, seconds) in [("30m", 1800), ("36h", 129_600), ("3650d", 315_360_000)] {
+            let lifetime = Lifetime(Duration::from_secs(seconds));
+            assert_eq!((text.parse(), lifetime.to_string().as_str()), (Ok(lifetime), text));
+        }
+        for text in ["", "30", "0s", "-1s", "1.5h", "3651d", "1y", "99999999999999999d"] {
+            assert!(text.parse::<Lifetime>().is_err(), "{text}");
+        }
     }
 
     proptest! {

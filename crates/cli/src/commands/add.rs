@@ -9,6 +9,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keyspace};
 use crate::flags::session::{CommandSession, DurabilityFlags, durable};
+use crate::flags::ttl::TtlFlag;
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::value::KeyForm;
 use crate::output::{Format, Output};
@@ -39,6 +40,8 @@ pub struct AddArgs {
     #[arg(long, value_name = "SUM", allow_negative_numbers = true)]
     max: Option<i64>,
     #[command(flatten)]
+    ttl: TtlFlag,
+    #[command(flatten)]
     durability: DurabilityFlags,
     #[command(flatten)]
     pub(super) data: DataArgs,
@@ -53,7 +56,7 @@ pub(super) async fn run(
     let key = text::key(&args.key, data.hex)?;
     let mut session = CommandSession::of(&data.session)?;
     let keyspace = durable(keyspace(data, context)?, &args.durability);
-    let keyspace = session.on(keyspace, &data.session);
+    let keyspace = session.on(args.ttl.on(keyspace), &data.session);
     let answer = if min.is_none() && max.is_none() {
         keyspace.add(&key, *amount).await?.map(AddOutcome::Applied)
     } else {

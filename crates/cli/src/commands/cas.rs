@@ -15,6 +15,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keyspace, value};
 use crate::flags::session::{CommandSession, DurabilityFlags, durable};
+use crate::flags::ttl::TtlFlag;
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::value::KeyForm;
 use crate::output::{Format, Output};
@@ -25,8 +26,8 @@ If the condition holds, the command writes, prints the new version and exits wit
 prints the current version if the key exists, and exits with 1.
 
 Examples:
-  latitude cas lock --expect-absent me            acquire a lock
-  latitude cas lock --expect me --delete          release it
+  latitude cas name/ada --expect-absent me --ttl 1h    reserve a name
+  latitude cas name/ada --expect me --delete           release it
   latitude cas counter --expect 41 42
   latitude cas doc --expect-version 91234567.0@n1#0 --file doc.json";
 
@@ -57,8 +58,10 @@ pub struct CasArgs {
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Delete the key instead of writing a new value
-    #[arg(long)]
+    #[arg(long, conflicts_with = "ttl")]
     delete: bool,
+    #[command(flatten)]
+    ttl: TtlFlag,
     #[command(flatten)]
     durability: DurabilityFlags,
     #[command(flatten)]
@@ -81,7 +84,7 @@ pub(super) async fn run(
     let new = value(args.new.as_deref(), args.file.as_deref(), context)?;
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
-    let keyspace = session.on(keyspace, &args.data.session);
+    let keyspace = session.on(args.ttl.on(keyspace), &args.data.session);
     let answer = keyspace.compare_and_set(&key, expected, new).await?;
     let saved = session.save();
     match output.format() {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use latitude_client::{ReceiptDetail, Row};
+use latitude_client::{Entry, EntryValue, Keyspace, ReceiptDetail, Scan};
 use serde_json::json;
 
 use super::import::format_unknown;
@@ -14,11 +14,12 @@ use crate::failure::Failure;
 use crate::flags::data::span_of;
 use crate::flags::{ConnectArgs, KeyspaceArgs, OutputArgs};
 use crate::message::excerpt;
+use crate::output::entry::unix_ms;
 use crate::output::human::count;
 use crate::output::progress::Progress;
 use crate::output::sink::{Sink, refuse_overwrite};
 use crate::output::{Format, Output};
-use crate::rows::{RowFormat, Value};
+use crate::rows::{Row, RowFormat, Value};
 
 pub(super) const EXAMPLES: &str = "\
 Exports a keyspace of any type in a form that `latitude import` restores; `latitude help import` describes the \
@@ -27,6 +28,8 @@ bytes; CSV holds only text.
 
 An export is not a snapshot. It reads the keyspace page by page at the requested level, so it may include some \
 concurrent writes and miss others.
+
+A key that expires is written with that time, as expires_at. A CSV file has this column only if a key needs it.
 
 In CSV, a cell that starts with =, +, - or @ gets a leading apostrophe, so that a spreadsheet does not run it as a \
 formula. `latitude import` removes the apostrophe.
@@ -61,6 +64,12 @@ pub struct ExportArgs {
     /// The file format [default: from the extension .csv, .tsv or .jsonl; tsv on stdout]
     #[arg(long, value_name = "FORMAT")]
     format: Option<RowFormat>,
+    /// Always give CSV the column expires_at. On stdout, the header cannot be changed when a later key needs it
+    #[arg(long, conflicts_with = "no_expiry")]
+    with_expiry: bool,
+    /// Omit the expiries
+    #[arg(long)]
+    no_expiry: bool,
     #[command(flatten)]
     at: KeyspaceArgs,
     #[command(flatten)]
@@ -82,35 +91,15 @@ pub(super) async fn run(
         None => return Err(format_unknown(&args.out)),
     };
     let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
-    let mut next = Some(span_of(prefix, start, end, args.hex)?);
+    let span = span_of(prefix, start, end, args.hex)?;
     let keyspace =
         context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
-    let mut sink = Sink::create(&args.out)?;
-    let progress = Progress::new(None, output.format());
-    sink.write(format.header(), output)?;
-    let (mut rows, mut bytes) = (0u64, format.header().len() as u64);
-    let mut line = Vec::new();
-    while let Some(scan) = next {
-        let page = keyspace.scan(scan.limit(PAGE_ROWS as usize).page_bytes(PAGE_BYTES)).await?;
-        for Row { key, value, typed, .. } in page.value.rows {
-            let value = typed.map_or(Value::Register(value), Value::from);
-            line.clear();
-            if format.write(&key, &value, &mut line).is_err() {
-                let message = format!(
-                    "the key {} or its value is not UTF-8 text, which CSV requires: export with --format jsonl",
-                    excerpt(&key)
-                );
-                return Err(Failure::Usage(message));
-            }
-            sink.write(&line, output)?;
-            rows += 1;
-            bytes += line.len() as u64;
+    let mut export = Export { keyspace, span, format, has_expiry: args.with_expiry, args: &args };
+    let (rows, bytes) = loop {
+        if let Some(counts) = export.write(output).await? {
+            break counts;
         }
-        progress.set(rows, bytes);
-        next = page.value.next;
-    }
-    sink.finish()?;
-    drop(progress);
+    };
     let summary = format!("{} exported, {}", count(rows, "row"), count(bytes, "byte"));
     match output.format() {
         Format::Json if !to_stdout => {
@@ -119,4 +108,73 @@ pub(super) async fn run(
         _ => output.note(&summary)?,
     }
     Ok(Exit::Success)
+}
+
+struct Export<'a> {
+    keyspace: Keyspace,
+    span: Scan,
+    format: RowFormat,
+    /// Whether the header announces expiries.
+    has_expiry: bool,
+    args: &'a ExportArgs,
+}
+
+impl Export<'_> {
+    /// Writes all rows, and returns their number and size. Returns `None` if the export must start again, because
+    /// a key needs a column that the header lacks.
+    async fn write(&mut self, output: &mut Output<'_>) -> Result<Option<(u64, u64)>, Failure> {
+        let mut sink = Sink::create(&self.args.out)?;
+        let progress = Progress::new(None, output.format());
+        let (mut rows, mut bytes) = (0u64, 0u64);
+        let (mut next, mut header, mut line) = (Some(self.span.clone()), None, Vec::new());
+        while let Some(scan) = next {
+            let scan = scan.limit(PAGE_ROWS as usize).page_bytes(PAGE_BYTES);
+            let page = self.keyspace.scan_entries(scan).await?.value;
+            let keeps_expiry = !self.args.no_expiry;
+            self.has_expiry |=
+                keeps_expiry && page.entries.iter().any(|entry| entry.expiry.is_some());
+            let needed = self.format.header(self.has_expiry);
+            match header.replace(needed) {
+                None => {
+                    sink.write(needed, output)?;
+                    bytes += needed.len() as u64;
+                }
+                Some(written) if written == needed => {}
+                Some(_) if matches!(sink, Sink::New { .. }) => return Ok(None),
+                Some(_) => {
+                    let message = "a key expires, but the CSV header was written without the column expires_at: \
+                                   export again with --with-expiry, or with --no-expiry to omit the expiries";
+                    return Err(Failure::Usage(message.to_string()));
+                }
+            }
+            for entry in page.entries {
+                let row = row_of(entry, keeps_expiry);
+                line.clear();
+                if self.format.write(&row, self.has_expiry, &mut line).is_err() {
+                    let message = format!(
+                        "the key {} or its value is not UTF-8 text, which CSV requires: export with --format jsonl",
+                        excerpt(&row.key)
+                    );
+                    return Err(Failure::Usage(message));
+                }
+                sink.write(&line, output)?;
+                rows += 1;
+                bytes += line.len() as u64;
+            }
+            progress.set(rows, bytes);
+            next = page.next;
+        }
+        sink.finish()?;
+        Ok(Some((rows, bytes)))
+    }
+}
+
+fn row_of(entry: Entry, keeps_expiry: bool) -> Row {
+    let bytes = entry.bytes().cloned().unwrap_or_default();
+    let value = match entry.value {
+        EntryValue::Typed(typed) => typed.into(),
+        _ => Value::Register(bytes),
+    };
+    let expiry = entry.expiry.filter(|_| keeps_expiry);
+    Row { key: entry.key, value, expires_at: expiry.map(|expiry| unix_ms(expiry.at)) }
 }

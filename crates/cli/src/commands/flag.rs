@@ -7,6 +7,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, keyspace};
 use crate::flags::session::{CommandSession, DurabilityFlags, durable};
+use crate::flags::ttl::TtlFlag;
 use crate::output::Output;
 use crate::output::receipt::print_written;
 use crate::text;
@@ -27,6 +28,8 @@ pub struct FlagArgs {
     /// The key of a flag, 1 to 4096 bytes
     #[arg(value_name = "KEY")]
     key: String,
+    #[command(flatten)]
+    ttl: TtlFlag,
     #[command(flatten)]
     durability: DurabilityFlags,
     #[command(flatten)]
@@ -50,7 +53,7 @@ pub(super) async fn run(
     let key = text::key(&args.key, args.data.hex)?;
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
-    let keyspace = session.on(keyspace, &args.data.session);
+    let keyspace = session.on(args.ttl.on(keyspace), &args.data.session);
     let answer = match args.action {
         FlagAction::Enable => keyspace.enable(&key).await?,
         FlagAction::Disable => keyspace.disable(&key).await?,

@@ -1,11 +1,13 @@
 //! `latitude get`: reads keys.
 
+use std::io::{IsTerminal, stderr};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use futures::StreamExt;
-use latitude_client::{Answer, Held, TypedValue, Value};
+use futures::{StreamExt, stream};
+use latitude_client::{Answer, Expiry, Held, KeyState, Keyspace, Reason, TypedValue, Value};
+use latitude_types::Timestamp;
 
 use crate::context::Context;
 use crate::exit::Exit;
@@ -13,6 +15,7 @@ use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keys, keyspace};
 use crate::flags::receipt::ReceiptArg;
 use crate::flags::session::{CommandSession, FreshnessFlags, fresh};
+use crate::output::entry::{add_expiry, expires_in, with_expiry};
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::sink::{Sink, refuse_overwrite};
 use crate::output::value::{KeyForm, row_json, value_json, value_lines, value_row};
@@ -23,6 +26,10 @@ pub(super) const EXAMPLES: &str = "\
 With one key, prints the value and a newline; --raw and --out give the exact bytes. With several keys, prints \
 `key<TAB>value` lines, and escapes backslashes, tabs, newlines and invalid UTF-8. If a key does not exist, prints no \
 value for it and exits with 1.
+
+At strict and sequential, up to 128 keys are read at one moment. More keys are read one by one, with a note on stderr.
+
+A terminal also shows the remaining time of a key that expires. JSON has it in `expires_at` and `ttl_ms`.
 
 The output depends on the keyspace's type:
   counter   the sum
@@ -53,6 +60,13 @@ pub struct GetArgs {
     /// unchanged
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    /// Show the remaining time of keys that expire, also if the output is not a terminal
+    #[arg(long)]
+    show_ttl: bool,
+    /// Print `key<TAB>time<TAB>value` lines with the time of each key's last change, for `txn --if-changed`.
+    /// It needs the level strict or sequential
+    #[arg(long, conflicts_with_all = ["raw", "out"])]
+    changed: bool,
     #[command(flatten)]
     freshness: FreshnessFlags,
     #[command(flatten)]
@@ -62,6 +76,24 @@ pub struct GetArgs {
 /// The maximum number of concurrent reads. It hides the round trip, and is far below a node's request limit.
 const GETS_IN_FLIGHT: usize = 64;
 
+/// How a value is printed.
+#[derive(Clone, Copy)]
+struct Style {
+    form: KeyForm,
+    /// Whether the value is printed without its key.
+    alone: bool,
+    show_ttl: bool,
+    receipt: ReceiptArg,
+}
+
+/// The state of a key, as far as it is printed.
+struct Found {
+    held: Held,
+    expiry: Option<Expiry>,
+    /// The last change, with `--changed`.
+    changed: Option<Timestamp>,
+}
+
 pub(super) async fn run(
     args: GetArgs,
     context: &Context,
@@ -69,7 +101,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let form = key_form(&args.data);
     let keys = keys(&args.keys, &args.data)?;
-    let alone = keys.len() == 1;
+    let alone = keys.len() == 1 && !args.changed;
     if let Some(out) = &args.out {
         let inputs = args.data.connect.tls.files().chain(args.data.session.session.clone());
         refuse_overwrite("--out", out, inputs)?;
@@ -86,47 +118,86 @@ pub(super) async fn run(
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace =
         session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
+    let moment = if alone { None } else { at_one_moment(&keyspace, &keys, &args, output).await? };
+    // Keys that are read together share one receipt. JSON repeats it in each object.
+    let shares_receipt = moment.is_some() && output.format() == Format::Text;
+    let answers = match moment {
+        Some(answers) => stream::iter(answers).map(Ok).left_stream(),
+        None => {
+            let reads = stream::iter(&keys).map(|key| keyspace.get_state(key));
+            reads.buffered(GETS_IN_FLIGHT).right_stream()
+        }
+    };
+    let mut answers = answers.zip(stream::iter(keys.iter().enumerate()));
     let mut exit = Exit::Success;
-    let mut answers = futures::stream::iter(keys)
-        .map(|key| {
-            let keyspace = keyspace.clone();
-            async move {
-                let answer = keyspace.get_any(&key).await;
-                (key, answer)
-            }
-        })
-        .buffered(GETS_IN_FLIGHT);
-    while let Some((key, answer)) = answers.next().await {
+    while let Some((answer, (index, key))) = answers.next().await {
         let answer = answer.inspect_err(|_| {
             if !alone {
                 // The caller prints the failure itself, which matters more than this note.
-                let _ = output.note(&format!("failed at key {}", form.line(&key)));
+                let _ = output.note(&format!("failed at key {}", form.line(key)));
             }
         })?;
-        if answer.value.version.is_none() {
+        let answer = answer.map(|KeyState { held, expiry, changed, .. }| Found {
+            held,
+            expiry,
+            changed: args.changed.then_some(changed),
+        });
+        if answer.value.held.version.is_none() {
             exit = Exit::No;
         }
+        let has_receipt = !shares_receipt || index + 1 == keys.len();
+        let receipt = if has_receipt { args.data.receipt } else { ReceiptArg::None };
+        let style = Style { form, alone, show_ttl: args.show_ttl, receipt };
         let saved = session.save();
         match bytes_to {
-            Some(path) => write_raw(&key, &answer, form, path, args.data.receipt, output)?,
-            None => print_value(&key, &answer, form, alone, args.data.receipt, output)?,
+            Some(path) => write_raw(key, &answer, path, style, output)?,
+            None => print_value(key, &answer, style, output)?,
         }
         saved?;
     }
     Ok(exit)
 }
 
+/// Reads all keys in one request. Returns `None`, after a note, if they must be read one by one: the keys or
+/// their values exceed a request's limits, or the cluster has nodes of an older version.
+async fn at_one_moment(
+    keyspace: &Keyspace,
+    keys: &[Bytes],
+    args: &GetArgs,
+    output: &mut Output<'_>,
+) -> Result<Option<Vec<Answer<KeyState>>>, Failure> {
+    let mut answer = match keyspace.get_states(keys).await {
+        Ok(answer) => answer,
+        Err(error)
+            if matches!(error.reason, Reason::BatchTooLarge | Reason::NotEnabled)
+                && !args.changed =>
+        {
+            let why = error.message;
+            output.note(&format!("the keys are read one by one, not at one moment: {why}"))?;
+            return Ok(None);
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let states = std::mem::take(&mut answer.value);
+    let lacks_change =
+        |state: &KeyState| state.held.version.is_some() && state.changed == Timestamp::ZERO;
+    if args.changed && states.iter().any(lacks_change) {
+        let message = "--changed needs --level strict or --level sequential".to_string();
+        return Err(Failure::Usage(message));
+    }
+    Ok(Some(states.into_iter().map(|state| answer.clone().map(|_| state)).collect()))
+}
+
 /// Writes the exact bytes of a value to a file or to stdout. If the key does not exist, the file is
 /// unchanged.
 fn write_raw(
     key: &Bytes,
-    answer: &Answer<Held>,
-    form: KeyForm,
+    answer: &Answer<Found>,
     path: &Path,
-    receipt: ReceiptArg,
+    Style { form, receipt, .. }: Style,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let Held { value, version } = &answer.value;
+    let Held { value, version } = &answer.value.held;
     if version.is_none() {
         output.note(&format!("not found: {}", form.line(key)))?;
     } else {
@@ -159,23 +230,26 @@ fn bytes_of(value: &TypedValue) -> Option<Bytes> {
 
 fn print_value(
     key: &Bytes,
-    answer: &Answer<Held>,
-    form: KeyForm,
-    alone: bool,
-    receipt: ReceiptArg,
+    answer: &Answer<Found>,
+    Style { form, alone, show_ttl, receipt }: Style,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let Held { value, version } = &answer.value;
+    let Found { held, expiry, changed } = &answer.value;
+    let Held { value, version } = held;
     match output.format() {
         Format::Json => {
-            let row = match (value, version) {
+            let mut row = match (value, version) {
                 (TypedValue::Register(Some(bytes)), Some(version)) => {
                     let value = Value { bytes: bytes.clone(), version: *version };
                     row_json(form, key, Some(&value), true)
                 }
                 (TypedValue::Register(_), _) => row_json(form, key, None, true),
-                _ => value_json(form, key, &answer.value),
+                _ => value_json(form, key, held),
             };
+            add_expiry(&mut row, expiry.as_ref());
+            if let Some(changed) = changed {
+                row["changed"] = changed.to_string().into();
+            }
             print_json(row, answer, receipt.is_wanted(), output)?;
         }
         Format::Text => {
@@ -187,7 +261,19 @@ fn print_value(
                 TypedValue::Flag(_) if alone => print_lines(value, output)?,
                 _ if version.is_none() => output.note(&format!("not found: {}", form.line(key)))?,
                 _ if alone => print_lines(value, output)?,
-                _ => output.line(&value_row(form, key, value))?,
+                _ => {
+                    let mut row = value_row(form, key, value);
+                    if let Some(changed) = changed {
+                        row.insert_str(form.line(key).len(), &format!("\t{changed}"));
+                    }
+                    output.line(&with_expiry(row, expiry.as_ref(), show_ttl))?;
+                }
+            }
+            if let Some(expiry) = expiry
+                && alone
+                && (show_ttl || stderr().is_terminal())
+            {
+                output.note(&expires_in(expiry))?;
             }
             if let TypedValue::Siblings(siblings) = value
                 && !siblings.context.is_empty()
@@ -207,7 +293,7 @@ fn print_lines(value: &TypedValue, output: &mut Output<'_>) -> Result<(), Failur
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{CommitTimestamp, NodeId, Timestamp, WriteTime};
+    use latitude_types::{CommitTimestamp, NodeId, WriteTime};
     use serde_json::{Value as Json, json};
 
     use super::*;
@@ -219,7 +305,12 @@ mod tests {
         )
     }
 
-    fn answer<T>(value: T) -> Answer<T> {
+    fn style(alone: bool, receipt: ReceiptArg) -> Style {
+        Style { form: KeyForm::Text, alone, show_ttl: true, receipt }
+    }
+
+    fn answer(held: Held) -> Answer<Found> {
+        let value = Found { held, expiry: None, changed: None };
         let latency = std::time::Duration::from_millis(1);
         Answer { value, receipt: None, token: Bytes::new(), attempts: 1, latency }
     }
@@ -233,7 +324,7 @@ mod tests {
         (out, String::from_utf8(err).unwrap())
     }
 
-    fn got(bytes: Option<&'static [u8]>) -> Answer<Held> {
+    fn got(bytes: Option<&'static [u8]>) -> Answer<Found> {
         let value = TypedValue::Register(bytes.map(Bytes::from_static));
         answer(Held { value, version: bytes.map(|_| version()) })
     }
@@ -242,14 +333,7 @@ mod tests {
     fn a_single_value_is_printed_unescaped() {
         let key = Bytes::from_static(b"k");
         let (out, err) = printed(Format::Text, |output| {
-            print_value(
-                &key,
-                &got(Some(b"a\tb\xff")),
-                KeyForm::Text,
-                true,
-                ReceiptArg::None,
-                output,
-            )
+            print_value(&key, &got(Some(b"a\tb\xff")), style(true, ReceiptArg::None), output)
         });
         assert_eq!((out.as_slice(), err.as_str()), (&b"a\tb\xff\n"[..], ""));
     }
@@ -258,7 +342,7 @@ mod tests {
     fn one_of_several_values_is_printed_with_its_key_on_one_line() {
         let key = Bytes::from_static(b"k");
         let (out, _) = printed(Format::Text, |output| {
-            print_value(&key, &got(Some(b"a\tb")), KeyForm::Text, false, ReceiptArg::None, output)
+            print_value(&key, &got(Some(b"a\tb")), style(false, ReceiptArg::None), output)
         });
         assert_eq!(out, b"k\ta\\tb\n");
     }
@@ -267,7 +351,7 @@ mod tests {
     fn an_absent_key_prints_nothing_a_script_could_take_for_a_value() {
         let key = Bytes::from_static(b"k");
         let (out, err) = printed(Format::Text, |output| {
-            print_value(&key, &got(None), KeyForm::Text, true, ReceiptArg::None, output)
+            print_value(&key, &got(None), style(true, ReceiptArg::None), output)
         });
         assert_eq!((out.as_slice(), err.as_str()), (&b""[..], "not found: k\n"));
     }
@@ -278,7 +362,7 @@ mod tests {
         let print = |value: TypedValue, alone| {
             printed(Format::Text, |output| {
                 let held = answer(Held { value, version: None });
-                print_value(&key, &held, KeyForm::Text, alone, ReceiptArg::None, output)
+                print_value(&key, &held, style(alone, ReceiptArg::None), output)
             })
         };
         assert_eq!(print(TypedValue::Flag(false), true), (b"off\n".to_vec(), String::new()));
@@ -296,7 +380,7 @@ mod tests {
         };
         let held = Held { value: TypedValue::Siblings(siblings), version: Some(version()) };
         let (out, err) = printed(Format::Text, |output| {
-            print_value(&key, &answer(held), KeyForm::Text, true, ReceiptArg::None, output)
+            print_value(&key, &answer(held), style(true, ReceiptArg::None), output)
         });
         assert_eq!((out.as_slice(), err.as_str()), (&b"a\n"[..], "context: AQ==\n"));
     }
@@ -305,12 +389,12 @@ mod tests {
     fn a_receipt_goes_to_stderr_as_text_and_into_the_object_as_json() {
         let key = Bytes::from_static(b"k");
         let (out, err) = printed(Format::Text, |output| {
-            print_value(&key, &got(Some(b"v")), KeyForm::Text, true, ReceiptArg::Full, output)
+            print_value(&key, &got(Some(b"v")), style(true, ReceiptArg::Full), output)
         });
         assert_eq!(out, b"v\n");
         assert!(err.contains("attempts        1"), "{err}");
         let (out, err) = printed(Format::Json, |output| {
-            print_value(&key, &got(Some(b"v")), KeyForm::Text, true, ReceiptArg::Full, output)
+            print_value(&key, &got(Some(b"v")), style(true, ReceiptArg::Full), output)
         });
         let object: Json = serde_json::from_slice(&out).unwrap();
         assert_eq!((&object["value"], &object["receipt"]["attempts"]), (&json!("v"), &json!(1)));

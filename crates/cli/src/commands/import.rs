@@ -54,6 +54,10 @@ The syntax of a value, in JSON or in a cell, depends on the keyspace's type:
   siblings  [{\"value\":\"one\"},{\"value\":\"other\"}]
 Write bytes that are not UTF-8 as {\"base64\":\"...\"} in a set, and as field_base64 or value_base64 elsewhere.
 
+A key that expires has the time, like 2030-01-31T12:00:00Z, in the field or column expires_at, or in TSV in a third \
+cell expires_at=TIME. Rows that have expired are skipped and counted. With another --key-column or --value, \
+expires_at is ordinary data.
+
 An import replaces the value of each key, even of a counter, so it is safe to repeat after any interruption, \
 including kill -9. Concurrent adds to a counter count on top. Where duplicate keys are allowed, the last line wins.
 
@@ -94,6 +98,9 @@ pub struct ImportArgs {
     /// The file's encoding, such as windows-1252 [default: from the byte-order mark, else UTF-8]
     #[arg(long, value_name = "ENCODING", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
+    /// Ignore the expiries in the file, and also import the rows that have expired
+    #[arg(long)]
+    no_expiry: bool,
     /// The maximum number of rows in flight [default: 64 to 2048, depending on the cluster's speed; 64 for
     /// sets, maps and siblings]
     #[arg(long, value_name = "N")]
@@ -140,7 +147,7 @@ fn encoding(label: &str) -> Result<&'static Encoding, String> {
     })
 }
 
-/// In `import`, `--key` can name a column, so the TLS key flag becomes `--tls-key`. `--cert-key` is a
+/// In `import` and `watch`, `--key` has another meaning, so the TLS key flag becomes `--tls-key`. `--cert-key` is a
 /// released alias.
 pub(super) fn rename_tls_key(key: clap::Arg) -> clap::Arg {
     key.long("tls-key").alias(None).alias("cert-key")
@@ -202,14 +209,14 @@ pub(super) async fn run(
     let mut tally = Tally::default();
     let progress = Progress::new(size, output.format());
     let options = pipeline::Options {
-        parser: parser.of(value_type),
+        parser: parser.of(value_type).ignoring_expiry(args.no_expiry),
         window: Window::new(args.concurrency, value_type),
         on_error: args.on_error,
         rejects: rejects.as_mut().map(|file| file as &mut dyn Write),
         progress: &progress,
     };
     let writer = Writer::new(keyspace);
-    let put = |key, value| writer.write(key, value);
+    let put = |row| writer.write(row);
     let mut done = tokio::select! {
         done = pipeline::run(&mut pieces, options, put, &mut tally) => done,
         // The shell handles Ctrl-C itself.

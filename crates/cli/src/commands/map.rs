@@ -9,6 +9,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, keyspace, value};
 use crate::flags::session::{CommandSession, DurabilityFlags, durable};
+use crate::flags::ttl::TtlFlag;
 use crate::output::Output;
 use crate::output::receipt::print_written;
 use crate::text;
@@ -37,6 +38,8 @@ pub struct MapArgs {
     #[arg(value_name = "VALUE", required_if_eq("action", "put"))]
     value: Option<OsString>,
     #[command(flatten)]
+    ttl: TtlFlag,
+    #[command(flatten)]
     durability: DurabilityFlags,
     #[command(flatten)]
     pub(super) data: DataArgs,
@@ -59,7 +62,7 @@ pub(super) async fn run(
     let key = text::key(&args.key, args.data.hex)?;
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
-    let keyspace = session.on(keyspace, &args.data.session);
+    let keyspace = session.on(args.ttl.on(keyspace), &args.data.session);
     let answer = match args.action {
         MapAction::Put => {
             let value = value(args.value.as_deref(), None, context)?

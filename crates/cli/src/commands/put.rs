@@ -11,15 +11,17 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, keyspace, value};
 use crate::flags::session::{CommandSession, DurabilityFlags, durable};
+use crate::flags::ttl::TtlFlag;
 use crate::output::Output;
 use crate::output::receipt::print_written;
 use crate::text::{self, parse_context};
 
 pub(super) const EXAMPLES: &str = "\
-Replaces any old value, and prints the version of the write. Put `--` before a value that starts with a dash.
+Replaces any old value and its expiry, and prints the version of the write. Put `--` before a value that starts with a dash.
 
 Examples:
   latitude put greeting hello
+  latitude put session/7 ada --ttl 30m
   latitude put photo --file photo.jpg
   date | latitude put now -
   latitude put note both --keyspace notes --context AZkD
@@ -41,6 +43,8 @@ pub struct PutArgs {
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context)]
     context: Option<Bytes>,
     #[command(flatten)]
+    ttl: TtlFlag,
+    #[command(flatten)]
     durability: DurabilityFlags,
     #[command(flatten)]
     pub(super) data: DataArgs,
@@ -56,7 +60,7 @@ pub(super) async fn run(
         .ok_or_else(|| Failure::Usage("the value is missing: give VALUE or --file".to_string()))?;
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
-    let keyspace = session.on(keyspace, &args.data.session);
+    let keyspace = session.on(args.ttl.on(keyspace), &args.data.session);
     let answer = match args.context {
         Some(context) => keyspace.put_sibling(&key, value, context).await?,
         None => keyspace.put(&key, value).await?,

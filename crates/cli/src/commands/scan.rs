@@ -1,7 +1,7 @@
 //! `latitude scan`: reads keys in order.
 
 use clap::Args;
-use latitude_client::{Answer, Held, Row, Scan, Value};
+use latitude_client::{Answer, Entry, Scan};
 use serde_json::json;
 
 use crate::context::Context;
@@ -10,8 +10,8 @@ use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keyspace, span_of};
 use crate::flags::receipt::ReceiptArg;
 use crate::flags::session::{CommandSession, FreshnessFlags, fresh};
+use crate::output::entry::{entry_json, entry_line, with_expiry};
 use crate::output::receipt::{full_receipt, print_receipt};
-use crate::output::value::{KeyForm, row_json, row_line, value_json, value_row};
 use crate::output::{Format, Output};
 
 pub(super) const EXAMPLES: &str = "\
@@ -48,6 +48,9 @@ pub struct ScanArgs {
     /// Print keys without their values
     #[arg(long)]
     keys_only: bool,
+    /// Add the remaining time to keys that expire, also if stdout is not a terminal
+    #[arg(long)]
+    show_ttl: bool,
     #[command(flatten)]
     freshness: FreshnessFlags,
     #[command(flatten)]
@@ -64,7 +67,6 @@ pub(super) async fn run(
     context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
-    let form = key_form(&args.data);
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace =
         session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
@@ -72,15 +74,16 @@ pub(super) async fn run(
     // The number of rows still to read.
     let mut left = if args.all { u64::MAX } else { args.limit };
     while let Some(scan) = next.take().filter(|_| left > 0) {
-        let answer =
-            keyspace.scan(scan.limit(left.min(PAGE_ROWS) as usize).page_bytes(PAGE_BYTES)).await?;
+        let answer = keyspace
+            .scan_entries(scan.limit(left.min(PAGE_ROWS) as usize).page_bytes(PAGE_BYTES))
+            .await?;
         let saved = session.save();
-        for row in &answer.value.rows {
-            print_row(row, form, args.keys_only, output)?;
+        for entry in &answer.value.entries {
+            print_entry(entry, &args, output)?;
         }
         print_page_receipt(&answer, args.data.receipt, output)?;
         saved?;
-        left = left.saturating_sub(answer.value.rows.len() as u64);
+        left = left.saturating_sub(answer.value.entries.len() as u64);
         next = answer.value.next;
     }
     if next.is_some() {
@@ -102,27 +105,13 @@ fn span(args: &ScanArgs) -> Result<Scan, Failure> {
     Ok(scan)
 }
 
-fn print_row(
-    row: &Row,
-    form: KeyForm,
-    keys_only: bool,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    match (output.format(), &row.typed) {
-        (Format::Json, Some(typed)) => {
-            let held = Held { value: typed.clone(), version: Some(row.version) };
-            output.json(&value_json(form, &row.key, &held))?;
-        }
-        (Format::Json, None) => {
-            let value = Value { bytes: row.value.clone(), version: row.version };
-            output.json(&row_json(form, &row.key, Some(&value), !keys_only))?;
-        }
-        (Format::Text, Some(typed)) => {
-            output.line(&value_row(form, &row.key, typed))?;
-        }
-        (Format::Text, None) => {
-            let value = (!keys_only).then_some(row.value.as_ref());
-            output.line(&row_line(form, &row.key, value))?;
+fn print_entry(entry: &Entry, args: &ScanArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+    let (form, with_value) = (key_form(&args.data), !args.keys_only);
+    match output.format() {
+        Format::Json => output.json(&entry_json(form, entry, with_value))?,
+        Format::Text => {
+            let line = entry_line(form, entry, with_value);
+            output.line(&with_expiry(line, entry.expiry.as_ref(), args.show_ttl))?;
         }
     }
     Ok(())

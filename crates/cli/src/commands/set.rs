@@ -7,6 +7,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, keyspace};
 use crate::flags::session::{CommandSession, DurabilityFlags, durable};
+use crate::flags::ttl::TtlFlag;
 use crate::output::Output;
 use crate::output::receipt::print_written;
 use crate::text;
@@ -31,6 +32,8 @@ pub struct SetArgs {
     #[arg(value_name = "ELEMENT", required = true)]
     elements: Vec<String>,
     #[command(flatten)]
+    ttl: TtlFlag,
+    #[command(flatten)]
     durability: DurabilityFlags,
     #[command(flatten)]
     pub(super) data: DataArgs,
@@ -53,7 +56,7 @@ pub(super) async fn run(
     let key = text::key(&args.key, args.data.hex)?;
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
-    let keyspace = session.on(keyspace, &args.data.session);
+    let keyspace = session.on(args.ttl.on(keyspace), &args.data.session);
     let alone = args.elements.len() == 1;
     // Write one element at a time, so that after a failure the state of the other elements is known.
     for element in &args.elements {

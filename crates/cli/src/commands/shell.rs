@@ -41,7 +41,7 @@ use crate::rows::LINE_LEN_MAX;
 pub(super) const EXAMPLES: &str = "\
 Type `help` to list the commands. Data and admin commands work as on the command line. The flags of `latitude shell` \
 are the defaults for every line; `use`, `level` and `receipt` change them, and a flag on a line overrides them. \
-Ctrl-C cancels the running command, and Ctrl-D exits.
+Ctrl-C cancels the running command or ends a watch or a lock, and Ctrl-D exits.
 
 All lines share one session, so each command sees the effects of earlier reads and writes, at any level. `session \
 save` and `session load` transfer the session to another shell. `session off` and --no-session turn it off.
@@ -131,6 +131,7 @@ impl<'a> Shell<'a> {
 
     /// Reads and runs lines from the terminal.
     fn run_interactive(&mut self, output: &mut Output<'_>) -> Result<Exit, Failure> {
+        self.context.set_at_prompt();
         let lookup =
             completion::Lookup::new(self.runtime.handle().clone(), Rc::clone(&self.context));
         let mut terminal = Terminal::open(lookup, output)?;
@@ -214,12 +215,13 @@ impl<'a> Shell<'a> {
             Line::Cluster(command) => {
                 self.context.set_typed(shlex::split(text).unwrap_or_default());
                 let (format, reads) = (command.format(), command.reads());
+                let cancels = is_interactive && !command.runs_until_stopped();
                 let mut output = output.of(format);
                 let run = commands::run_on_cluster(command, &self.context, &mut output);
                 let exit = self.runtime.block_on(async {
                     tokio::select! {
                         exit = run => exit.map(Some),
-                        () = commands::interrupted(), if is_interactive => Ok(None),
+                        () = commands::interrupted(), if cancels => Ok(None),
                     }
                 });
                 match exit {

@@ -38,10 +38,15 @@ impl KeyForm {
     }
 
     pub(crate) fn put_into(self, object: &mut Map<String, Json>, key: &[u8]) {
+        self.put_as(object, "key", key);
+    }
+
+    /// Adds a key under `name`, with the suffix `_hex` or `_base64` if it is not given as text.
+    pub(crate) fn put_as(self, object: &mut Map<String, Json>, name: &str, key: &[u8]) {
         match self {
-            Self::Text => put_bytes(object, "key", key),
+            Self::Text => put_bytes(object, name, key),
             Self::Hex => {
-                object.insert("key_hex".to_string(), json!(hex::encode(key)));
+                object.insert(format!("{name}_hex"), json!(hex::encode(key)));
             }
         }
     }
@@ -151,7 +156,7 @@ fn field((field, value): &(Bytes, Bytes)) -> Json {
     Json::Object(object)
 }
 
-fn put_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]) {
+pub(crate) fn put_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_string(), json!(text)),
         Err(_) => object.insert(format!("{name}_base64"), json!(to_base64(bytes))),

@@ -16,8 +16,8 @@ use std::borrow::Cow;
 
 use super::Value;
 
-/// Appends a row as a line.
-pub(super) fn write(key: &[u8], value: &Value, to: &mut Vec<u8>) {
+/// Appends a row as a line. `expiry` is the third cell, if the table has one. It takes no part in the mark.
+pub(super) fn write(key: &[u8], value: &Value, expiry: Option<&str>, to: &mut Vec<u8>) {
     let cell = value.cell();
     // A negative sum must stay a number.
     let is_text = !matches!(value, Value::Counter(_));
@@ -34,18 +34,28 @@ pub(super) fn write(key: &[u8], value: &Value, to: &mut Vec<u8>) {
             builder.terminator(csv::Terminator::CRLF);
         }
     }
-    let mut writer = builder.buffer_capacity(256).from_writer(to);
+    let mut writer = builder.buffer_capacity(256).from_writer(&mut *to);
     let written = writer.write_record(&cells).and_then(|()| Ok(writer.flush()?));
     written.expect("writing to memory cannot fail");
+    drop(writer);
+    if let Some(expiry) = expiry {
+        // A carriage return in a cell is followed by a quote.
+        let line_end = to.len() - if to.ends_with(b"\r\n") { 2 } else { 1 };
+        to.splice(line_end..line_end, format!(",{expiry}").into_bytes());
+    }
 }
 
 /// Removes the escapes from the `cells` of `line`, if it is marked. `ends_in_cr`: the line ends in CR LF, and the
 /// header does not.
 pub(super) fn restore(line: &[u8], ends_in_cr: bool, cells: &mut [&[u8]]) {
-    let [key, value] = cells else { return };
+    let (key, value, expiry_len) = match cells {
+        [key, value] => (key, value, 0),
+        [key, value, expiry] => (key, value, 1 + expiry.len()),
+        _ => return,
+    };
     let quoted_len =
         |cell: &[u8]| cell.len() + cell.iter().filter(|byte| **byte == b'"').count() + 2;
-    let is_quoted = line.len() == quoted_len(key) + 1 + quoted_len(value);
+    let is_quoted = line.len() == quoted_len(key) + 1 + quoted_len(value) + expiry_len;
     if is_quoted && (ends_in_cr || !needs_quotes(key) || !needs_quotes(value)) {
         for cell in [key, value] {
             let escaped = *cell;
@@ -94,10 +104,10 @@ mod tests {
         })
     }
 
-    fn export(table: &Rows) -> Vec<u8> {
-        let mut file = RowFormat::Csv.header().to_vec();
+    fn export(table: &Rows, has_expiry: bool) -> Vec<u8> {
+        let mut file = RowFormat::Csv.header(has_expiry).to_vec();
         for (key, value) in table {
-            write(key, value, &mut file);
+            write(key, value, has_expiry.then_some(""), &mut file);
         }
         file
     }
@@ -117,7 +127,7 @@ mod tests {
             (Bytes::from("-f"), Value::Counter(-3)),
         ];
         let file = "key,value\na,'=1\n\"b\",\"'=1\"\n\"c,d\",\"'@1,2\"\r\ne,-3\n\"'-f\",\"-3\"\n";
-        assert_eq!(String::from_utf8(export(&table)).unwrap(), file);
+        assert_eq!(String::from_utf8(export(&table, false)).unwrap(), file);
     }
 
     #[test]
@@ -128,8 +138,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_export_has_no_formula_and_imports_as_the_same_rows(table in table()) {
-            let file = export(&table);
+        fn an_export_has_no_formula_and_imports_as_the_same_rows(table in table(), has_expiry: bool) {
+            let file = export(&table, has_expiry);
             for record in csv::Reader::from_reader(file.as_slice()).records() {
                 for cell in &record.unwrap() {
                     prop_assert!(!cell.trim_start().starts_with(['=', '+', '-', '@']), "{:?}", cell);

@@ -7,7 +7,7 @@ use tokio::io::BufReader;
 use super::*;
 
 /// The result of parsing a file: for each row, its line number and the row or its error.
-type ParsedRows = Vec<(u64, Result<Option<(bytes::Bytes, Value)>, RowError>)>;
+type ParsedRows = Vec<(u64, Result<Option<Row>, RowError>)>;
 
 const LEN_MAX: usize = 2048;
 /// The number of rows per file that get a round trip, which is slower than parsing.
@@ -63,17 +63,18 @@ fn check(file: &[u8], format: RowFormat) -> bool {
         let Ok(parsed) = parsed else { continue };
         assert!(parsed.is_sorted_by_key(|(line, _)| *line), "{parsed:?}");
         for row in parsed.into_iter().filter_map(|(_, row)| row.transpose()).take(ROWS_WRITTEN) {
-            let Ok((key, value)) = row else { continue };
+            let Ok(row) = row else { continue };
             holds_rows = true;
             // Every accepted row survives a round trip.
-            let mut again = format.header().to_vec();
-            if key.is_empty() || format.write(&key, &value, &mut again).is_err() {
+            let has_expiry = row.expires_at.is_some();
+            let mut again = format.header(has_expiry).to_vec();
+            if row.key.is_empty() || format.write(&row, has_expiry, &mut again).is_err() {
                 continue;
             }
             let layout = Layout { format, columns: None, separator: None };
             let again = read(&again, &layout, value_type, None, 64 << 10).expect("it was written");
             let rows: Vec<_> = again.into_iter().map(|(_, row)| row).collect();
-            assert_eq!(rows, [Ok(Some((key, value)))]);
+            assert_eq!(rows, [Ok(Some(row))]);
         }
     }
     holds_rows
@@ -81,8 +82,11 @@ fn check(file: &[u8], format: RowFormat) -> bool {
 
 #[test]
 fn files_with_tabs() {
-    let seeds =
-        ["key\tvalue\nuser/1\tZoë\n\nuser/2\t42\n\t\n", "\\x61\t\\xFF\\t\\\\\r\nb\t[\"x\"]\t\n"];
+    let seeds = [
+        "key\tvalue\nuser/1\tZoë\n\nuser/2\t42\n\t\n",
+        "\\x61\t\\xFF\\t\\\\\r\nb\t[\"x\"]\t\n",
+        "a\t1\texpires_at=2030-01-31T12:00:00.070Z\nb\t\texpires_at=2030-01-31 12:00:00+01:00\t\n",
+    ];
     fuzz(seeds, |file| check(file, RowFormat::Tsv));
 }
 
@@ -93,6 +97,7 @@ fn files_of_objects() {
         "[{\"key\":\"a\",\n\"value\":{\"x\":[1,\"}\"]}},\n{\"value\":42,\"key\":\"b\"}]\n",
         "{\"key\":\"k\",\"type\":\"map\",\"value\":[{\"field\":\"city\",\"value\":\"Lima\"}]}",
         "{\"key\":\"k\",\"value\":[{\"value\":\"one\"},{\"value_base64\":\"/w==\"}]}",
+        "{\"key\":\"a\",\"value\":1,\"expires_at\":\"2030-01-31T12:00:00.070Z\"}\n",
     ];
     fuzz(seeds, |file| check(file, RowFormat::Jsonl));
 }
@@ -103,6 +108,7 @@ fn files_of_tables() {
         "key,value\nuser/1,Zoë\n\n\"user/2\",42\n,\n",
         "People\n\n# Today\nkey; name; value\n1; \"Zoë; the \"\"first\"\"\"; \"a\nb\"\n2; Li; Lima\n",
         "sep=|\r\nkey|value\r\n1|{\"x\":\"y\"}\r\n",
+        "key,value,expires_at\n\"a\",\"'=1\",2030-01-31T12:00:00.070Z\nb,2,\n",
     ];
     fuzz(seeds, |file| check(file, RowFormat::Csv));
 }

@@ -1,15 +1,14 @@
 //! The JSON Lines format: `{"key":"…","value":"…"}` for a register, and
-//! `{"key":"…","type":"counter","value":42}` for other types. Unknown fields are ignored, so the output of
-//! `scan --output json` can be imported too.
+//! `{"key":"…","type":"counter","value":42}` for other types. A key that expires also has `expires_at`.
+//! Unknown fields are ignored, so the output of `scan --output json` can be imported too.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bytes::Bytes;
 
 use super::object::{Object, compact, text_of};
-use super::{Columns, RowError, RowFormat, Value, ValueType};
+use super::{Cells, Columns, EXPIRES_AT, RowError, RowFormat, Value, ValueType};
 
-pub(super) fn write(key: &[u8], value: &Value, to: &mut Vec<u8>) {
+pub(super) fn write(key: &[u8], value: &Value, expiry: Option<&str>, to: &mut Vec<u8>) {
     to.push(b'{');
     write_field("key", key, to);
     to.push(b',');
@@ -19,6 +18,10 @@ pub(super) fn write(key: &[u8], value: &Value, to: &mut Vec<u8>) {
             let name = typed.value_type().name();
             to.extend_from_slice(format!(r#""type":"{name}","value":{}"#, typed.json()).as_bytes());
         }
+    }
+    if let Some(expiry) = expiry {
+        to.push(b',');
+        write_field(EXPIRES_AT, expiry.as_bytes(), to);
     }
     to.extend_from_slice(b"}\n");
 }
@@ -44,7 +47,7 @@ pub(super) fn read(
     json: &[u8],
     columns: &Columns,
     value_type: ValueType,
-) -> Result<(Bytes, Value), RowError> {
+) -> Result<Cells, RowError> {
     let json = super::text(json, RowFormat::Jsonl)?;
     let object = Object::parse(json)?;
     let key = object.bytes(&columns.key)?;
@@ -53,7 +56,7 @@ pub(super) fn read(
             ValueType::Register => Value::Register(compact(json).into()),
             other => Value::from_json(other, super::object::parse(json)?)?,
         };
-        return Ok((key, whole));
+        return Ok((key, whole, None));
     };
     let value = match object.get(name)? {
         // A string is parsed like a table cell, as is a base64 value. `null` fails here.
@@ -66,7 +69,8 @@ pub(super) fn read(
         }
         _ => Value::from_cell(value_type, object.bytes(name)?)?,
     };
-    Ok((key, value))
+    let expiry = if columns.have_expiry() { object.get(EXPIRES_AT)? } else { None };
+    Ok((key, value, expiry.filter(|json| json.get() != "null").map(text_of).transpose()?))
 }
 
 /// Checks the `type` field that `export` and `scan` write.
@@ -82,10 +86,12 @@ fn check_type(object: &Object<'_>, wanted: ValueType) -> Result<(), RowError> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     fn read_as(line: &[u8], value_type: ValueType) -> Result<(Bytes, Value), RowError> {
-        read(line, &Columns::default(), value_type)
+        read(line, &Columns::default(), value_type).map(|(key, value, _)| (key, value))
     }
 
     fn register(value: &str) -> Value {
@@ -95,14 +101,19 @@ mod tests {
     #[test]
     fn text_stays_text_and_other_bytes_become_base64() {
         let mut line = Vec::new();
-        write("größe\"".as_bytes(), &Value::Register(Bytes::from_static(b"\x00\xff")), &mut line);
+        write(
+            "größe\"".as_bytes(),
+            &Value::Register(Bytes::from_static(b"\x00\xff")),
+            None,
+            &mut line,
+        );
         assert_eq!(line, "{\"key\":\"größe\\\"\",\"value_base64\":\"AP8=\"}\n".as_bytes());
     }
 
     #[test]
     fn other_types_than_register_have_a_type_field() {
         let mut line = Vec::new();
-        write(b"likes", &Value::Counter(-3), &mut line);
+        write(b"likes", &Value::Counter(-3), None, &mut line);
         assert_eq!(line, b"{\"key\":\"likes\",\"type\":\"counter\",\"value\":-3}\n");
         assert_eq!(read_as(&line, ValueType::Counter), Ok(("likes".into(), Value::Counter(-3))));
         assert_eq!(read_as(&line, ValueType::Register).unwrap_err().name(), "LINE_TYPE");

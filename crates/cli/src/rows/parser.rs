@@ -12,7 +12,9 @@ use super::pieces::{Ending, Piece, Pieces};
 use super::source::Source;
 use super::splitter::Splitter;
 use super::table::{Header, HeaderError, Table};
-use super::{Columns, LINE_LEN_MAX, RowError, RowFormat, RowWarning, Value, ValueType, jsonl, tsv};
+use super::{Columns, LINE_LEN_MAX, Row, RowError, RowFormat, RowWarning, ValueType, jsonl, tsv};
+use crate::message::excerpt;
+use crate::text::parse_date;
 
 /// The number of keys that are remembered to detect duplicates. They take about 70 MB.
 const KEYS_REMEMBERED: usize = (4 << 20) / 8 * 7;
@@ -32,6 +34,7 @@ pub(crate) struct Layout {
 pub(crate) struct Parser {
     kind: Kind,
     value_type: ValueType,
+    ignores_expiry: bool,
     /// The keys seen so far, if duplicates are errors.
     seen: Option<SeenKeys>,
     warning: Option<RowWarning>,
@@ -101,7 +104,8 @@ impl Parser {
             }
         };
         let pieces = Pieces::new(source, splitter, line, LINE_LEN_MAX);
-        Ok((Self { kind, value_type: ValueType::Register, seen, warning: None }, pieces))
+        let value_type = ValueType::Register;
+        Ok((Self { kind, value_type, ignores_expiry: false, seen, warning: None }, pieces))
     }
 
     /// Sets the type of the values.
@@ -110,8 +114,14 @@ impl Parser {
         Self { value_type, ..self }
     }
 
+    /// Sets whether rows are read without their expiry.
+    #[must_use]
+    pub(crate) fn ignoring_expiry(self, ignores_expiry: bool) -> Self {
+        Self { ignores_expiry, ..self }
+    }
+
     /// Parses a piece as a row. Returns `None` for a blank line.
-    pub(crate) fn read(&mut self, piece: &Piece) -> Result<Option<(Bytes, Value)>, RowError> {
+    pub(crate) fn read(&mut self, piece: &Piece) -> Result<Option<Row>, RowError> {
         self.warning = None;
         match (piece.ending, &self.kind) {
             (Ending::Limit, _) => return Err(RowError::TooLong),
@@ -139,14 +149,17 @@ impl Parser {
                 let ends_in_cr = line.len() < piece.bytes.len() && !names.ends_with(b"\r\n");
                 table.read(line, ends_in_cr, self.value_type)?.map(|row| {
                     self.warning = row.warning;
-                    (row.key, row.value)
+                    row.cells
                 })
             }
         };
-        if let (Some((key, _)), Some(seen)) = (&row, &mut self.seen) {
-            seen.check(key, piece.number)?;
+        let Some((key, value, expiry)) = row else { return Ok(None) };
+        let expiry = expiry.filter(|text| !self.ignores_expiry && !text.trim_ascii().is_empty());
+        let expires_at = expiry.map(|text| parse_expiry(&text)).transpose()?;
+        if let Some(seen) = &mut self.seen {
+            seen.check(&key, piece.number)?;
         }
-        Ok(row)
+        Ok(Some(Row { key, value, expires_at }))
     }
 
     /// Whether a truncated last value would still parse.
@@ -180,6 +193,11 @@ impl Parser {
     }
 }
 
+fn parse_expiry(text: &[u8]) -> Result<u64, RowError> {
+    let time = std::str::from_utf8(text.trim_ascii()).ok().and_then(parse_date);
+    time.ok_or_else(|| RowError::Expiry { found: excerpt(text) })
+}
+
 /// Whether the JSON has one row per line. It does not if it starts with an array, or with a brace alone on a
 /// line.
 fn has_one_row_per_line(head: &[u8], is_all: bool, line_end: u8) -> Option<bool> {
@@ -207,10 +225,7 @@ impl SeenKeys {
     fn check(&mut self, key: &[u8], line: u64) -> Result<(), RowError> {
         let hash = self.hash.hash_one(key);
         if let Some(first) = self.lines.get(&hash) {
-            return Err(RowError::DuplicateKey {
-                key: crate::message::excerpt(key),
-                first: *first,
-            });
+            return Err(RowError::DuplicateKey { key: excerpt(key), first: *first });
         }
         if self.lines.len() < KEYS_REMEMBERED {
             self.lines.insert(hash, line);
@@ -221,6 +236,7 @@ impl SeenKeys {
 
 #[cfg(test)]
 mod tests {
+    use super::super::Value;
     use super::super::tests::rows;
     use super::*;
 

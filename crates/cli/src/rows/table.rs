@@ -8,7 +8,9 @@ use serde_json::{Map, Value as Json};
 
 use super::source::HEAD_BYTES;
 use super::splitter::{Cell, Separators, Splitter};
-use super::{Columns, RowError, RowFormat, RowWarning, Value, ValueType, formula};
+use super::{
+    Cells, Columns, EXPIRES_AT, RowError, RowFormat, RowWarning, Value, ValueType, formula,
+};
 use crate::message::excerpt;
 
 /// The separators to try if none is given.
@@ -25,6 +27,7 @@ pub(super) struct Table {
     key: usize,
     /// `None`: the whole row is the value.
     value: Option<usize>,
+    expiry: Option<usize>,
     separators: Separators,
     /// Whether the header is spelled as `export` writes it. Only such a table can have escaped formulas.
     is_export: bool,
@@ -32,8 +35,7 @@ pub(super) struct Table {
 
 /// A row of a table.
 pub(super) struct Row {
-    pub(super) key: Bytes,
-    pub(super) value: Value,
+    pub(super) cells: Cells,
     pub(super) warning: Option<RowWarning>,
 }
 
@@ -196,8 +198,14 @@ impl Table {
                 .filter(|name| !name.is_empty())
                 .try_for_each(|name| find(&names, name, line).map(drop))?;
         }
-        let is_export = header.trim_ascii_end() == RowFormat::Csv.header().trim_ascii_end();
-        Ok(Self { names, key, value, separators, is_export })
+        let expiry = match columns.have_expiry().then(|| find(&names, EXPIRES_AT, line)) {
+            None | Some(Err(HeaderError::Missing { .. })) => None,
+            found => found.transpose()?,
+        };
+        let is_export = [false, true].into_iter().any(|has_expiry| {
+            header.trim_ascii_end() == RowFormat::Csv.header(has_expiry).trim_ascii_end()
+        });
+        Ok(Self { names, key, value, expiry, separators, is_export })
     }
 
     /// A splitter for the rows of this table.
@@ -251,7 +259,7 @@ impl Table {
                 whole(named.map(|(column, name)| (name.as_str(), cell(column))), value_type)
             }
         };
-        Ok(Some(Row { key: cell(self.key), value, warning }))
+        Ok(Some(Row { cells: (cell(self.key), value, self.expiry.map(cell)), warning }))
     }
 
     /// The warning for a row that looks like a mistake. `cells` has one cell per column.
@@ -261,7 +269,12 @@ impl Table {
         }
         let (first, others) = cells.split_first()?;
         let is_words = first.contains(&b' ') || !first.iter().any(u8::is_ascii_digit);
-        if others.len() > 1 && others.iter().all(|cell| cell.is_empty()) && is_words {
+        // An export can have an empty value without an expiry.
+        if !self.is_export
+            && others.len() > 1
+            && others.iter().all(|cell| cell.is_empty())
+            && is_words
+        {
             return Some(RowWarning::Title);
         }
         let is_row = |part: &[u8]| {

@@ -1,14 +1,15 @@
-//! The TSV format: `key<TAB>value`, with backslash escapes.
+//! The TSV format: `key<TAB>value`, with backslash escapes. A key that expires has a third cell,
+//! `expires_at=TIME`. Its name keeps a third column of another program from being read as an expiry.
 
 use bytes::Bytes;
 
-use super::{RowError, RowFormat, RowWarning, Value, ValueType};
+use super::{Cells, EXPIRES_AT, RowError, RowFormat, RowWarning, Value, ValueType};
 use crate::text::one_line;
 
 /// A byte order mark, which readers skip at the beginning of a file.
 const MARK: char = '\u{feff}';
 
-pub(super) fn write(key: &[u8], value: &[u8], to: &mut Vec<u8>) {
+pub(super) fn write(key: &[u8], value: &[u8], expiry: Option<&str>, to: &mut Vec<u8>) {
     let key = one_line(key);
     match key.strip_prefix(MARK) {
         Some(rest) => to.extend([br"\xef\xbb\xbf", rest.as_bytes()].concat()),
@@ -16,23 +17,29 @@ pub(super) fn write(key: &[u8], value: &[u8], to: &mut Vec<u8>) {
     }
     to.push(b'\t');
     to.extend_from_slice(one_line(value).as_bytes());
+    if let Some(expiry) = expiry {
+        to.extend_from_slice(format!("\t{EXPIRES_AT}={expiry}").as_bytes());
+    }
     to.push(b'\n');
 }
 
-pub(super) fn read(line: &[u8], value_type: ValueType) -> Result<(Bytes, Value), RowError> {
+pub(super) fn read(line: &[u8], value_type: ValueType) -> Result<Cells, RowError> {
     let line = super::text(line, RowFormat::Tsv)?;
     let (key, rest) = line.split_once('\t').ok_or(RowError::NoTab)?;
+    let (value, more) = rest.split_once('\t').unwrap_or((rest, ""));
     // Spreadsheets leave a tab for each empty column.
-    let value = match rest.split_once('\t') {
-        Some((value, more)) if more.bytes().all(|byte| byte == b'\t') => value,
-        Some(_) => return Err(RowError::TwoTabs),
-        None => rest,
+    let expiry = match more.trim_end_matches('\t') {
+        "" => None,
+        third => match third.split_once('=') {
+            Some((EXPIRES_AT, time)) if !time.contains('\t') => Some(time.to_string().into()),
+            _ => return Err(RowError::TwoTabs),
+        },
     };
     // CR LF and CR line endings were removed earlier, so this one is inside the line.
     if line.contains(['\r', '\n']) {
         return Err(RowError::CarriageReturn);
     }
-    Ok((unescaped(key)?, Value::from_cell(value_type, unescaped(value)?)?))
+    Ok((unescaped(key)?, Value::from_cell(value_type, unescaped(value)?)?, expiry))
 }
 
 /// The warning for a line that looks like a mistake.
@@ -89,16 +96,16 @@ mod tests {
     #[test]
     fn a_key_that_starts_with_a_byte_order_mark_survives() {
         let mut row = Vec::new();
-        write("\u{feff}b".as_bytes(), b"v", &mut row);
+        write("\u{feff}b".as_bytes(), b"v", None, &mut row);
         assert_eq!(row, b"\\xef\\xbb\\xbfb\tv\n");
-        let (key, _) = read(row.trim_ascii_end(), ValueType::Register).unwrap();
+        let (key, ..) = read(row.trim_ascii_end(), ValueType::Register).unwrap();
         assert_eq!(key, "\u{feff}b");
     }
 
     #[test]
     fn a_row_is_written_as_scan_prints_it() {
         let mut line = Vec::new();
-        write("größe\t".as_bytes(), b"\x00\xff\\n", &mut line);
+        write("größe\t".as_bytes(), b"\x00\xff\\n", None, &mut line);
         assert_eq!(line, "größe\\t\t\\x00\\xff\\\\n\n".as_bytes());
     }
 
@@ -112,7 +119,7 @@ mod tests {
             ("\\x61\t\\xFF\\xfF", b"a", b"\xff\xff"),
             ("\\\\\t\\t\\n\\r", b"\\", b"\t\n\r"),
         ] {
-            let row = (Bytes::from_static(key), Value::Register(Bytes::from_static(value)));
+            let row = (Bytes::from_static(key), Value::Register(Bytes::from_static(value)), None);
             assert_eq!(read(line.as_bytes(), ValueType::Register), Ok(row), "{line:?}");
         }
     }

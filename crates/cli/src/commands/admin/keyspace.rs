@@ -1,8 +1,10 @@
 //! `latitude admin keyspace`: creates, changes, lists and drops keyspaces.
 
 use std::io::{BufRead, IsTerminal};
+use std::time::Duration;
 
 use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use latitude_client::Admin;
 use latitude_client::wire::{
@@ -20,7 +22,8 @@ use crate::failure::Failure;
 use crate::flags::level;
 use crate::output::table::{print_all, table, yes};
 use crate::output::{Format, Output};
-use crate::units::ByteCount;
+use crate::text::one_line;
+use crate::units::{ByteCount, Lifetime};
 
 /// The subcommands of `latitude admin keyspace`.
 #[derive(Subcommand, Debug)]
@@ -51,6 +54,8 @@ Examples:
   latitude admin keyspace create users
   latitude admin keyspace create orders --place eu=2,us=1 --default-level causal
   latitude admin keyspace create likes --type counter
+  latitude admin keyspace create sessions --ttl 30m
+  latitude admin keyspace create shows --group / --log-only
   latitude admin keyspace create events --split-at g --split-at n --split-at t";
 
 /// The arguments of `latitude admin keyspace create`.
@@ -92,6 +97,28 @@ pub(crate) struct CreateKeyspaceArgs {
     /// without --place]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     follow_readers: Option<bool>,
+    /// Group the keys that are equal up to this separator, so that a transaction can use them together. It
+    /// cannot be changed later
+    #[arg(long, value_name = "SEPARATOR", value_parser = NonEmptyStringValueParser::new())]
+    group: Option<String>,
+    #[command(flatten)]
+    lifetimes: LifetimeArgs,
+}
+
+/// The durations of a keyspace, in milliseconds. 0 stands for `none`.
+#[derive(Args, Debug)]
+struct LifetimeArgs {
+    /// The TTL of later writes that have none of their own, like 30m or 7d, or `none`
+    #[arg(long, value_name = "DURATION", value_parser = ms_or_none)]
+    ttl: Option<u64>,
+    /// How long deleted keys are remembered, so that a watch resumes without a reset. `none` means the minimum,
+    /// ten minutes
+    #[arg(long, value_name = "DURATION", value_parser = ms_or_none)]
+    keep_deletes: Option<u64>,
+}
+
+fn ms_or_none(text: &str) -> Result<u64, String> {
+    if text == "none" { Ok(0) } else { text.parse().map(Lifetime::ms) }
 }
 
 /// The type of a keyspace's values.
@@ -140,6 +167,8 @@ pub(crate) struct SetKeyspaceArgs {
     /// Add a learner to a range in any region that reads it heavily, while the load lasts
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     follow_readers: Option<bool>,
+    #[command(flatten)]
+    lifetimes: LifetimeArgs,
 }
 
 pub(super) async fn run(
@@ -203,7 +232,9 @@ fn create_request(args: CreateKeyspaceArgs) -> Result<CreateKeyspaceRequest, Fai
         value_len_max,
         prefer: args.prefer.map(String::from).unwrap_or_default(),
         follow_readers: args.follow_readers,
-        ..Default::default()
+        default_ttl_ms: args.lifetimes.ttl.unwrap_or(0),
+        group_separator: args.group.unwrap_or_default().into(),
+        keep_deletes_ms: args.lifetimes.keep_deletes.unwrap_or(0),
     })
 }
 
@@ -216,7 +247,8 @@ fn alter_request(args: SetKeyspaceArgs) -> Result<AlterKeyspaceRequest, Failure>
         value_len_max: value_len_max(args.value_limit)?,
         prefer: args.prefer.map(String::from).unwrap_or_default(),
         follow_readers: args.follow_readers,
-        ..Default::default()
+        default_ttl_ms: args.lifetimes.ttl,
+        keep_deletes_ms: args.lifetimes.keep_deletes,
     })
 }
 
@@ -254,6 +286,8 @@ fn keyspaces_table(keyspaces: &[KeyspaceStatus]) -> String {
 }
 
 fn optional_settings(keyspace: &KeyspaceStatus) -> Option<String> {
+    let duration =
+        |name, ms| (ms > 0).then(|| format!("{name} {}", Lifetime(Duration::from_millis(ms))));
     let settings = [
         (!keyspace.learners.is_empty())
             .then(|| format!("learners {}", regions(&keyspace.learners))),
@@ -262,9 +296,17 @@ fn optional_settings(keyspace: &KeyspaceStatus) -> Option<String> {
         // Shown only if it differs from the default.
         (keyspace.follow_readers != keyspace.place.is_empty())
             .then(|| format!("follow readers: {}", yes(keyspace.follow_readers))),
+        duration("ttl", keyspace.default_ttl_ms),
+        group(keyspace).map(|separator| format!("group \"{separator}\"")),
+        duration("keep deletes", keyspace.keep_deletes_ms),
     ];
     let settings: Vec<String> = settings.into_iter().flatten().collect();
     (!settings.is_empty()).then(|| format!("\n{}: {}", keyspace.name, settings.join(", ")))
+}
+
+/// The escaped separator of a keyspace's groups, if it has one.
+fn group(keyspace: &KeyspaceStatus) -> Option<String> {
+    (!keyspace.group_separator.is_empty()).then(|| one_line(&keyspace.group_separator))
 }
 
 fn regions(regions: &[RegionReplicas]) -> String {
@@ -291,6 +333,9 @@ fn keyspace_json(keyspace: &KeyspaceStatus) -> Json {
         "value_len_max": keyspace.value_len_max,
         "prefer": (!keyspace.prefer.is_empty()).then_some(&keyspace.prefer),
         "follow_readers": keyspace.follow_readers,
+        "default_ttl_ms": (keyspace.default_ttl_ms > 0).then_some(keyspace.default_ttl_ms),
+        "group_separator": group(keyspace),
+        "keep_deletes_ms": (keyspace.keep_deletes_ms > 0).then_some(keyspace.keep_deletes_ms),
     })
 }
 
@@ -312,108 +357,4 @@ fn default_level(keyspace: &KeyspaceStatus) -> Option<Level> {
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::Parser;
-
-    use super::*;
-    use crate::commands::admin::{AdminArgs, AdminCommand};
-    use crate::commands::{ClusterCommand, Command};
-    use crate::grammar::Cli;
-
-    fn request(line: &str) -> Result<CreateKeyspaceRequest, Failure> {
-        match Cli::try_parse_from(line.split_whitespace()).unwrap().command {
-            Command::Cluster(ClusterCommand::Admin(AdminArgs {
-                command: AdminCommand::Keyspace(KeyspaceCommand::Create(args)),
-                ..
-            })) => create_request(args),
-            other => panic!("{other:?} creates no keyspace"),
-        }
-    }
-
-    #[test]
-    fn omitted_flags_leave_the_defaults_to_the_cluster() {
-        let request = request("latitude admin keyspace create users").unwrap();
-        let expected = CreateKeyspaceRequest {
-            name: "users".to_string(),
-            r#type: ValueType::Register as i32,
-            ..Default::default()
-        };
-        assert_eq!(request, expected);
-    }
-
-    #[test]
-    fn create_flags_reach_the_request() {
-        let request = request(
-            "latitude admin keyspace create users --split-at g --split-at n --place eu=2,us=1 \
-             --log-only --default-level strict --value-limit 2MiB",
-        )
-        .unwrap();
-        assert_eq!(request.split_at, ["g", "n"]);
-        assert_eq!(request.place[0], RegionReplicas { region: "eu".to_string(), replicas: 2 });
-        assert_eq!(request.place[1], RegionReplicas { region: "us".to_string(), replicas: 1 });
-        assert!(request.log_only);
-        assert_eq!(request.default_level(), latitude_client::wire::Level::Strict);
-        assert_eq!(request.value_len_max, 2 << 20);
-    }
-
-    #[test]
-    fn set_changes_only_the_given_settings() {
-        let alter = |line: &str| match Cli::try_parse_from(line.split_whitespace()).unwrap().command
-        {
-            Command::Cluster(ClusterCommand::Admin(AdminArgs {
-                command: AdminCommand::Keyspace(KeyspaceCommand::Set(args)),
-                ..
-            })) => alter_request(args),
-            other => panic!("{other:?} changes no keyspace"),
-        };
-        let request = alter("latitude admin keyspace set users --value-limit 2MiB").unwrap();
-        let (name, value_len_max) = ("users".to_string(), 2 << 20);
-        let expected = AlterKeyspaceRequest { name, value_len_max, ..Default::default() };
-        assert_eq!(request, expected);
-        let set = "latitude admin keyspace set users";
-        let request = alter(&format!("{set} --place eu=2,us=1 --learners none")).unwrap();
-        assert_eq!(request.place.unwrap().regions.len(), 2);
-        assert_eq!(request.learners, Some(Placement::default()));
-        assert_eq!(
-            alter(&format!("{set} --place spread")).unwrap().place,
-            Some(Placement::default())
-        );
-        assert!(alter(&format!("{set} --place eu")).is_err());
-    }
-
-    #[test]
-    fn a_value_limit_that_does_not_fit_the_request_is_refused() {
-        let error = request("latitude admin keyspace create users --value-limit 8GiB").unwrap_err();
-        assert!(error.to_string().contains("8MiB"), "{error}");
-    }
-
-    #[test]
-    fn a_keyspace_shows_its_placement_and_its_limit() {
-        let keyspace = KeyspaceStatus {
-            keyspace_id: 16,
-            name: "users".to_string(),
-            r#type: ValueType::Register as i32,
-            ranges: 4,
-            place: vec![
-                RegionReplicas { region: "eu".to_string(), replicas: 2 },
-                RegionReplicas { region: "us".to_string(), replicas: 1 },
-            ],
-            learners: vec![RegionReplicas { region: "ap".to_string(), replicas: 1 }],
-            log_only: true,
-            default_level: latitude_client::wire::Level::Strict as i32,
-            value_len_max: 1 << 20,
-            prefer: "us".to_string(),
-            follow_readers: false,
-            ..Default::default()
-        };
-        assert_eq!(
-            keyspaces_table(std::slice::from_ref(&keyspace)),
-            "\
-KEYSPACE  ID   TYPE      RANGES  PLACE      LEVEL   VALUE LIMIT
-users     k16  register  4       eu=2,us=1  strict  1MiB
-
-users: learners ap=1, log only, prefer us"
-        );
-        assert_eq!(keyspace_json(&keyspace)["default_level"], "strict");
-    }
-}
+mod tests;

@@ -21,8 +21,9 @@ use tokio::time::Instant;
 use super::OnError;
 use super::tally::Tally;
 use super::window::Window;
+use super::write::time_until;
 use crate::output::progress::Progress;
-use crate::rows::{Ending, Parser, Piece, Pieces, VALUE_LEN_MAX, Value};
+use crate::rows::{Ending, Parser, Piece, Pieces, Row, VALUE_LEN_MAX, Value};
 
 /// The approximate limit on the bytes of lines and rows in flight. A single row may exceed it.
 const BYTES_IN_FLIGHT: usize = 32 << 20;
@@ -57,7 +58,7 @@ pub(super) async fn run<'a, R, P, F>(
 ) -> Result<(), Aborted>
 where
     R: AsyncRead + Unpin,
-    P: Fn(Bytes, Value) -> F,
+    P: Fn(Row) -> F,
     F: Future<Output = Result<(), Error>>,
 {
     let mut pipeline = Pipeline {
@@ -74,13 +75,13 @@ where
     };
     let mut in_flight = FuturesUnordered::new();
     loop {
-        if let Some(row) = pipeline.next_to_send(in_flight.len()) {
-            let answer = put(row.key.clone(), row.value.clone());
-            in_flight.push(async move { (row, answer.await) });
+        if let Some(pending) = pipeline.next_to_send(in_flight.len()) {
+            let answer = put(pending.row.clone());
+            in_flight.push(async move { (pending, answer.await) });
         }
         tokio::select! {
             biased;
-            Some((row, answer)) = in_flight.next() => pipeline.on_reply(row, answer),
+            Some((pending, answer)) = in_flight.next() => pipeline.on_reply(pending, answer),
             piece = pieces.next(), if pipeline.reads() => pipeline.take(piece),
             else => break,
         }
@@ -89,18 +90,18 @@ where
     pipeline.aborted.map_or(Ok(()), Err)
 }
 
-struct Row {
+/// A row, and its place in the file.
+struct Pending {
     /// The number of the row's first line.
     number: u64,
-    key: Bytes,
-    value: Value,
+    row: Row,
     /// The original line; empty without `--rejects`.
     line: Bytes,
 }
 
-impl Row {
+impl Pending {
     fn size(&self) -> usize {
-        self.key.len() + self.value.size() + self.line.len()
+        self.row.key.len() + self.row.value.size() + self.line.len()
     }
 }
 
@@ -108,7 +109,7 @@ struct Pipeline<'a> {
     options: Options<'a>,
     tally: &'a mut Tally,
     /// The row that has been parsed but not sent yet.
-    waiting: Option<Row>,
+    waiting: Option<Pending>,
     /// The keys in flight.
     keys: BTreeSet<Bytes>,
     /// The total size of the rows in flight.
@@ -130,26 +131,26 @@ impl Pipeline<'_> {
     }
 
     /// Takes the waiting row if the limits allow it and its key is not in flight.
-    fn next_to_send(&mut self, in_flight: usize) -> Option<Row> {
-        let row = self.waiting.take_if(|row| {
+    fn next_to_send(&mut self, in_flight: usize) -> Option<Pending> {
+        let pending = self.waiting.take_if(|pending| {
             in_flight < self.options.window.limit(Instant::now())
-                && !self.keys.contains(&row.key)
-                && (in_flight == 0 || self.bytes + row.size() <= BYTES_IN_FLIGHT)
+                && !self.keys.contains(&pending.row.key)
+                && (in_flight == 0 || self.bytes + pending.size() <= BYTES_IN_FLIGHT)
         })?;
-        self.keys.insert(row.key.clone());
-        self.bytes += row.size();
-        Some(row)
+        self.keys.insert(pending.row.key.clone());
+        self.bytes += pending.size();
+        Some(pending)
     }
 
-    fn on_reply(&mut self, row: Row, answer: Result<(), Error>) {
-        self.keys.remove(&row.key);
-        self.bytes -= row.size();
+    fn on_reply(&mut self, pending: Pending, answer: Result<(), Error>) {
+        self.keys.remove(&pending.row.key);
+        self.bytes -= pending.size();
         match answer {
             Ok(()) => {
                 self.tally.written += 1;
                 self.options.window.on_written(Instant::now());
             }
-            Err(error) => self.failed(row.number, &row.line, &error),
+            Err(error) => self.failed(pending.number, &pending.line, &error),
         }
     }
 
@@ -178,7 +179,7 @@ impl Pipeline<'_> {
         }
         match self.options.parser.read(&piece) {
             Ok(None) => {}
-            Ok(Some((key, value))) => {
+            Ok(Some(row)) => {
                 let parser = &self.options.parser;
                 self.tally.lacks_final_newline =
                     ending == Ending::FileEnd && parser.may_hide_truncation();
@@ -187,7 +188,10 @@ impl Pipeline<'_> {
                 }
                 let keeps_lines = self.options.rejects.is_some();
                 let line = if keeps_lines { self.options.parser.copy(piece) } else { Bytes::new() };
-                match &value {
+                match &row.value {
+                    _ if row.expires_at.is_some_and(|at| time_until(at).is_zero()) => {
+                        self.tally.expired += 1;
+                    }
                     Value::Register(bytes) if bytes.len() > VALUE_LEN_MAX => {
                         let message = format!(
                             "the value has {} bytes, but no keyspace accepts more than {VALUE_LEN_MAX}",
@@ -195,7 +199,7 @@ impl Pipeline<'_> {
                         );
                         self.failed(number, &line, &Error::new(Reason::ValueTooLarge, message));
                     }
-                    _ => self.waiting = Some(Row { number, key, value, line }),
+                    _ => self.waiting = Some(Pending { number, row, line }),
                 }
             }
             Err(error) => {
@@ -240,10 +244,10 @@ impl Pipeline<'_> {
             self.reject(b"\n");
         }
         match self.waiting.take() {
-            Some(row) => {
+            Some(pending) => {
                 // The waiting row was read but will not be sent.
-                self.tally.lines = row.number - 1;
-                self.tally.stopped_after = Some(row.number - 1);
+                self.tally.lines = pending.number - 1;
+                self.tally.stopped_after = Some(pending.number - 1);
             }
             None if self.ended => {}
             None => self.tally.stopped_after = Some(self.tally.lines),
@@ -289,7 +293,7 @@ mod tests {
     }
 
     impl Store {
-        async fn put(&self, key: Bytes, value: Value) -> Result<(), Error> {
+        async fn put(&self, Row { key, value, .. }: Row) -> Result<(), Error> {
             let Value::Register(value) = value else { panic!("{value:?} is not a register") };
             {
                 let mut busy = self.busy.borrow_mut();
@@ -343,7 +347,7 @@ mod tests {
             rejects: Some(&mut rejects),
             progress: &Progress::new(None, Format::Json),
         };
-        let put = |key, value| store.put(key, value);
+        let put = |row| store.put(row);
         run(&mut pieces, options, put, &mut tally).await.unwrap();
         (tally, String::from_utf8(rejects).unwrap())
     }
@@ -374,7 +378,7 @@ mod tests {
             progress: &Progress::new(None, Format::Json),
         };
         let (turn, busy, peak) = (&Cell::new(Instant::now()), &Cell::new(0), &Cell::new(0));
-        let put = |_, _| async move {
+        let put = |_| async move {
             busy.set(busy.get() + 1);
             peak.set(peak.get().max(busy.get()));
             turn.set(turn.get().max(Instant::now()) + interval);
@@ -454,12 +458,20 @@ mod tests {
                 rejects: Some(&mut rejected),
                 progress: &Progress::new(None, Format::Json),
             };
-            run(&mut pieces, options, |key, value| store.put(key, value), &mut tally)
-                .await
-                .unwrap();
+            run(&mut pieces, options, |row| store.put(row), &mut tally).await.unwrap();
             rejects = String::from_utf8(rejected).unwrap();
             assert_eq!((tally.written, rejects.as_str()), (1, expected));
         }
+    }
+
+    #[tokio::test]
+    async fn an_expired_row_is_counted_and_neither_written_nor_rejected() {
+        let store = Store::default();
+        let text = "a\t1\texpires_at=2001-01-01T00:00:00Z\nb\t2\texpires_at=9001-01-01T00:00:00Z\n";
+        let (tally, rejects) = import(text, &store, OnError::Stop, 1).await;
+        assert_eq!(tally.text("rows.tsv"), "1 row written, 1 skipped as expired");
+        assert_eq!((tally.exit(), rejects.as_str()), (Exit::Success, ""));
+        assert_eq!((store.get("a"), store.get("b").as_deref()), (None, Some("2")));
     }
 
     #[tokio::test]
@@ -522,7 +534,7 @@ mod tests {
             rejects: Some(&mut Full),
             progress: &Progress::new(None, Format::Json),
         };
-        let put = |key, value| store.put(key, value);
+        let put = |row| store.put(row);
         let aborted = run(&mut pieces, options, put, &mut tally).await;
         assert!(matches!(aborted, Err(Aborted::Rejects(_))), "{aborted:?}");
         assert_eq!((tally.lines, tally.written), (1, 0));

@@ -20,6 +20,8 @@ pub(super) struct Tally {
     pub(super) lines: u64,
     /// Rows written.
     pub(super) written: u64,
+    /// Rows that were skipped, because their expiry has passed.
+    pub(super) expired: u64,
     /// Failures by outcome and reason, in the order of the summary.
     failures: BTreeMap<(RowOutcome, &'static str), Failures>,
     /// Whether the last line lacks a newline, so that its value may be truncated.
@@ -107,6 +109,9 @@ impl Tally {
     /// The summary as text. `file` is the display name of the input.
     pub(super) fn text(&self, file: &str) -> String {
         let mut text = format!("{} written", count(self.written, "row"));
+        if self.expired > 0 {
+            text += &format!(", {} skipped as expired", self.expired);
+        }
         for (outcome, label) in [
             (RowOutcome::Unknown, "with an unknown outcome (run the import again)"),
             (RowOutcome::NotApplied, "not written"),
@@ -145,6 +150,7 @@ impl Tally {
         json!({
             "lines": self.lines,
             "written": self.written,
+            "expired": self.expired,
             "unknown": self.sum(RowOutcome::Unknown),
             "not_applied": self.sum(RowOutcome::NotApplied),
             "malformed": self.sum(RowOutcome::Malformed),

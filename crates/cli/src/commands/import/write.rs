@@ -3,15 +3,19 @@
 //!
 //! A value with several parts is read first, and only the difference is written. A repeated import sees the
 //! writes of the previous one only if it reads through the log, so these types default to the strict level.
+//! Only a write can set an expiry, so a row that has one gets a write even if its value is already equal.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use latitude_client::{AddOutcome, Error, Keyspace, Operation};
 use tokio::sync::Semaphore;
 
-use crate::rows::Value;
+use crate::output::entry::unix_ms;
+use crate::rows::{Row, Value};
 
 /// The maximum number of element and field writes in flight, over all rows. It is far below a node's request
 /// limit.
@@ -34,16 +38,42 @@ impl Writer {
         Self { keyspace, parts: Semaphore::new(PARTS_IN_FLIGHT) }
     }
 
-    /// Sets the key to this value.
-    pub(super) async fn write(&self, key: Bytes, value: Value) -> Result<(), Error> {
+    /// Sets the row's key to its value and its expiry.
+    pub(super) async fn write(&self, Row { key, value, expires_at }: Row) -> Result<(), Error> {
+        let row = RowWriter { writer: self, expires_at };
         match value {
-            Value::Register(value) => self.keyspace.put(key, value).await.map(drop),
-            Value::Counter(sum) => self.count(&key, sum).await,
-            Value::Flag(true) => self.keyspace.enable(key).await.map(drop),
-            Value::Flag(false) => self.keyspace.disable(key).await.map(drop),
-            Value::Set(elements) => self.set(&key, elements).await,
-            Value::Map(fields) => self.map(&key, fields).await,
-            Value::Siblings(values) => self.siblings(&key, values).await,
+            Value::Register(value) => row.keyspace().put(key, value).await.map(drop),
+            Value::Counter(sum) => row.count(&key, sum).await,
+            Value::Flag(true) => row.keyspace().enable(key).await.map(drop),
+            Value::Flag(false) => row.keyspace().disable(key).await.map(drop),
+            Value::Set(elements) => row.set(&key, elements).await,
+            Value::Map(fields) => row.map(&key, fields).await,
+            Value::Siblings(values) => row.siblings(&key, values).await,
+        }
+    }
+}
+
+/// The time until a Unix time in milliseconds, or zero if it has passed.
+///
+/// HAZARD: an error of this machine's clock moves the expiries of an import by the same amount.
+#[expect(clippy::disallowed_methods, reason = "the command line does not run in a simulation")]
+pub(super) fn time_until(at: u64) -> Duration {
+    Duration::from_millis(at.saturating_sub(unix_ms(SystemTime::now())))
+}
+
+/// Writes the parts of one row.
+struct RowWriter<'a> {
+    writer: &'a Writer,
+    expires_at: Option<u64>,
+}
+
+impl RowWriter<'_> {
+    /// The handle for a request that is sent now. Its TTL ends at the row's expiry.
+    fn keyspace(&self) -> Cow<'_, Keyspace> {
+        let keyspace = &self.writer.keyspace;
+        match self.expires_at.map(|at| time_until(at).max(Duration::from_millis(1))) {
+            Some(ttl) => Cow::Owned(keyspace.clone().with_ttl(ttl)),
+            None => Cow::Borrowed(keyspace),
         }
     }
 
@@ -53,9 +83,9 @@ impl Writer {
         // Usually the counter does not exist yet.
         let mut missing = sum;
         for _ in 0..ATTEMPTS {
-            let added = self.keyspace.add_within(key, missing, Some(sum), Some(sum)).await?.value;
+            let added = self.keyspace().add_within(key, missing, Some(sum), Some(sum)).await?.value;
             let AddOutcome::OutOfBounds { found } = added else { return Ok(()) };
-            if found == sum {
+            if found == sum && self.expires_at.is_none() {
                 return Ok(());
             }
             // A sum beyond 64 bits is reported saturated, so the difference is unknown.
@@ -63,50 +93,61 @@ impl Writer {
             match sum.checked_sub(found).filter(|_| is_known) {
                 Some(difference) => missing = difference,
                 None => {
-                    self.keyspace.reset(key).await?;
+                    self.keyspace().reset(key).await?;
                     missing = sum;
                 }
             }
         }
         // Other clients keep adding. Their adds count on top, as they would a moment later.
-        self.keyspace.add(key, missing).await.map(drop)
+        self.keyspace().add(key, missing).await.map(drop)
     }
 
     async fn set(&self, key: &Bytes, elements: Vec<Bytes>) -> Result<(), Error> {
-        let held: BTreeSet<Bytes> = self.keyspace.members(key).await?.value.into_iter().collect();
+        let held: BTreeSet<Bytes> = self.keyspace().members(key).await?.value.into_iter().collect();
         let wanted: BTreeSet<Bytes> = elements.into_iter().collect();
         let gone = held.difference(&wanted).map(|element| Operation::set_remove(key, element));
         let new = wanted.difference(&held).map(|element| Operation::set_add(key, element));
-        self.all(gone.chain(new).collect()).await
+        let again = wanted.first().map(|element| Operation::set_add(key, element));
+        self.all(self.or_again(gone.chain(new).collect(), again)).await
     }
 
     async fn map(&self, key: &Bytes, fields: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
         let held: BTreeMap<Bytes, Bytes> =
-            self.keyspace.fields(key).await?.value.into_iter().collect();
+            self.keyspace().fields(key).await?.value.into_iter().collect();
         let wanted: BTreeMap<Bytes, Bytes> = fields.into_iter().collect();
         let gone = held.keys().filter(|field| !wanted.contains_key(*field));
         let gone = gone.map(|field| Operation::map_remove(key, field));
         let new = wanted.iter().filter(|(field, value)| held.get(*field) != Some(value));
         let new = new.map(|(field, value)| Operation::map_put(key, field, value.clone()));
-        self.all(gone.chain(new).collect()).await
+        let first = wanted.first_key_value();
+        let again = first.map(|(field, value)| Operation::map_put(key, field, value.clone()));
+        self.all(self.or_again(gone.chain(new).collect(), again)).await
+    }
+
+    /// Adds a write that changes no content, if the expiry needs one.
+    fn or_again(&self, mut changes: Vec<Operation>, again: Option<Operation>) -> Vec<Operation> {
+        if changes.is_empty() && self.expires_at.is_some() {
+            changes.extend(again);
+        }
+        changes
     }
 
     /// Each new value replaces all siblings that were read, but none of the other new values.
     async fn siblings(&self, key: &Bytes, wanted: Vec<Bytes>) -> Result<(), Error> {
         let read = loop {
-            let read = self.keyspace.siblings(key).await?.value;
+            let read = self.keyspace().siblings(key).await?.value;
             if read.values.len() <= CONTEXT_SIBLINGS_MAX {
                 break read;
             }
-            self.keyspace.delete_siblings(key, read.context).await?;
+            self.keyspace().delete_siblings(key, read.context).await?;
         };
         let mut held: Vec<Bytes> = read.values.into_iter().map(|sibling| sibling.value).collect();
         held.sort_unstable();
-        if held == wanted {
+        if held == wanted && (wanted.is_empty() || self.expires_at.is_none()) {
             return Ok(());
         }
         if wanted.is_empty() {
-            return self.keyspace.delete_siblings(key, read.context).await.map(drop);
+            return self.keyspace().delete_siblings(key, read.context).await.map(drop);
         }
         let put = |value| match read.context.is_empty() {
             true => Operation::put(key, value),
@@ -119,8 +160,8 @@ impl Writer {
     async fn all(&self, operations: Vec<Operation>) -> Result<(), Error> {
         let parts = operations.len();
         let run = |operation| async {
-            let _part = self.parts.acquire().await.expect("the semaphore is never closed");
-            self.keyspace.batch(vec![operation]).await
+            let _part = self.writer.parts.acquire().await.expect("the semaphore is never closed");
+            self.keyspace().batch(vec![operation]).await
         };
         let answers = futures::stream::iter(operations.into_iter().map(run));
         let answers: Vec<_> = answers.buffer_unordered(PARTS_IN_FLIGHT).collect().await;

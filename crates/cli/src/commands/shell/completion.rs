@@ -150,11 +150,11 @@ impl<'a> ParserState<'a> {
             return Kind::OneOf(possible.iter().map(|value| value.get_name().into()).collect());
         }
         match arg.get_id().as_str() {
-            "keyspace" => Kind::Keyspace,
+            "keyspace" | "lock_keyspace" => Kind::Keyspace,
             "key" | "keys" | "prefix" | "start" | "end" => {
                 Kind::Key { keyspace: self.keyspace.clone() }
             }
-            "file" | "out" | "rejects" => Kind::File,
+            "file" | "out" | "rejects" | "position_file" => Kind::File,
             _ => Kind::Anything,
         }
     }

@@ -10,7 +10,7 @@ use crate::commands::Command;
 use crate::failure::Failure;
 use crate::grammar::Cli;
 
-const LINES: [&str; 8] = [
+const LINES: [&str; 10] = [
     r#"get 'a b' "c d" e\ f "" # and a comment"#,
     "put k v --level causal --receipt=full --timeout 1s",
     "scan --prefix user/ --limit 10 -k users",
@@ -19,6 +19,8 @@ const LINES: [&str; 8] = [
     "session save file",
     "admin keyspace create k --type counter",
     "add stock -1 --min 0",
+    "txn --if-absent a/1 --put a/1=x --ttl 30m",
+    "lock job --wait 5s -- sleep 1",
 ];
 
 fn state() -> State {

@@ -271,6 +271,12 @@ mod tests {
     }
 
     #[test]
+    fn the_keyspace_of_the_shell_does_not_move_locks() {
+        let parsed = format!("{:?}", parse("lock job", &state("-k users")).unwrap());
+        assert!(parsed.contains(r#"lock_keyspace: "locks""#), "{parsed}");
+    }
+
+    #[test]
     fn words_are_split_as_a_unix_shell_does() {
         let args = get(r#"get 'a b' "c d" e\ f "" # and a comment"#, &state(""));
         assert_eq!(args.keys, ["a b", "c d", "e f", ""]);

@@ -1,0 +1,193 @@
+//! The hidden command `latitude supervise`: runs the command of `lock` or `elect`, and stops it in time.
+//!
+//! ```text
+//!   last renewal ───────────────────────── SIGTERM ──────── SIGKILL ──── deadline
+//!   time left, of the guard's whole time:  1/4, at most 10 s   1/10, at most 1 s
+//! ```
+//!
+//! All processes stay in the process group of `latitude lock`, so terminals and pipelines work as without a lock.
+
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use latitude_types::{Error, Reason};
+use rustix::process::{Pid, Signal, WaitStatus};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::unix::pipe;
+use tokio::time::sleep;
+
+use super::message::{Message, uptime};
+use super::processes::{self, POLL};
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::OutputArgs;
+use crate::output::Output;
+use crate::signals;
+
+/// Within this time, a forwarded SIGINT is taken for the one that this process has received itself.
+const SAME_INTERRUPT: Duration = Duration::from_secs(1);
+
+/// The arguments of `latitude supervise`.
+#[derive(Args, Debug)]
+pub struct SuperviseArgs {
+    /// The pipe with the messages of `latitude lock`
+    #[arg(value_name = "PIPE")]
+    pipe: PathBuf,
+    /// The first deadline, in milliseconds since the machine started
+    #[arg(value_name = "DEADLINE")]
+    deadline_ms: u64,
+    /// The command to run, and its arguments
+    #[arg(value_name = "COMMAND", last = true, required = true)]
+    command: Vec<OsString>,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+}
+
+/// The times at which the command gets its signals, as [`uptime`].
+#[derive(Debug, Default)]
+struct Schedule {
+    deadline: Duration,
+    /// The longest time that was ever left. It approaches the guard's whole time.
+    longest: Duration,
+}
+
+impl Schedule {
+    fn set(&mut self, deadline: Duration, now: Duration) {
+        self.deadline = deadline;
+        self.longest = self.longest.max(deadline.saturating_sub(now));
+    }
+
+    fn terminate_at(&self) -> Duration {
+        self.deadline.saturating_sub((self.longest / 4).min(Duration::from_secs(10)))
+    }
+
+    fn kill_at(&self) -> Duration {
+        self.deadline.saturating_sub((self.longest / 10).min(Duration::from_secs(1)))
+    }
+
+    /// The time between SIGTERM and SIGKILL.
+    fn grace(&self) -> Duration {
+        self.kill_at() - self.terminate_at()
+    }
+}
+
+pub(crate) async fn run(args: SuperviseArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    processes::adopt_orphans()?;
+    let pipe = pipe::OpenOptions::new().open_receiver(&args.pipe);
+    let pipe = pipe.context("the pipe from `latitude lock` cannot be opened")?;
+    let interrupts = signals::handle(Signal::INT)?;
+    // `latitude lock` forwards this signal, so this process only has to survive it.
+    drop(signals::handle(Signal::TERM)?);
+    let (mut schedule, now) = (Schedule::default(), uptime());
+    schedule.set(Duration::from_millis(args.deadline_ms), now);
+    if now >= schedule.terminate_at() {
+        return Err(lost("the lock was lost before the command started"));
+    }
+    let (program, arguments) = args.command.split_first().context("the command is missing")?;
+    let command = match Command::new(program).args(arguments).spawn() {
+        Ok(command) => Pid::from_child(&command),
+        Err(error) => {
+            output.note(&format!("error: {} cannot be run: {error}", program.display()))?;
+            return Ok(Exit::Command(if error.kind() == ErrorKind::NotFound { 127 } else { 126 }));
+        }
+    };
+    let done = supervise(command, schedule, pipe, interrupts).await;
+    processes::kill_all().await;
+    done
+}
+
+/// Returns when all processes have exited, or when it is time to kill them.
+async fn supervise(
+    command: Pid,
+    mut schedule: Schedule,
+    pipe: pipe::Receiver,
+    mut interrupts: tokio::signal::unix::Signal,
+) -> Result<Exit, Failure> {
+    // The terminal sends these to the whole group, and this process must outlast the others. They are handled
+    // only now, so that the command inherits an ignored one, as under `nohup`.
+    for signal in [Signal::HUP, Signal::QUIT, Signal::TSTP, Signal::TTIN, Signal::TTOU] {
+        drop(signals::handle(signal)?);
+    }
+    let mut messages = BufReader::new(pipe).lines();
+    let (mut outcome, mut terminated_at, mut interrupted_at) = (None, None, None);
+    let mut is_open = true;
+    loop {
+        let now = uptime();
+        // This comes first: after a pause, a command that has exited may have run without the lock.
+        if now >= schedule.terminate_at() {
+            outcome
+                .get_or_insert_with(|| Err(lost("the lock was lost, so the command was stopped")));
+        }
+        let is_running = processes::reap(|pid, status| {
+            if pid == command {
+                outcome.get_or_insert(Ok(exit_of(status)));
+            }
+        });
+        if outcome.is_some() && terminated_at.is_none() && is_running {
+            processes::signal_all(Signal::TERM);
+            terminated_at = Some(now);
+        }
+        let is_overdue = terminated_at
+            .is_some_and(|at: Duration| now >= schedule.kill_at().min(at + schedule.grace()));
+        if let Some(outcome) = outcome.take_if(|_| !is_running || is_overdue) {
+            return outcome;
+        }
+        tokio::select! {
+            biased;
+            _ = interrupts.recv() => interrupted_at = Some(now),
+            line = messages.next_line(), if is_open => {
+                match line.ok().flatten().as_deref().and_then(Message::parse) {
+                    Some(Message::HeldUntil(deadline)) => schedule.set(deadline, uptime()),
+                    // After Ctrl-C, the command has the signal already. Many programs abort at a second one.
+                    Some(Message::Interrupt) => {
+                        if interrupted_at.take().is_none_or(|at| now > at + SAME_INTERRUPT) {
+                            processes::signal_all(Signal::INT);
+                        }
+                    }
+                    Some(Message::Terminate) => processes::signal_all(Signal::TERM),
+                    None => {
+                        is_open = false;
+                        let why = "the holder of the lock has exited, so the command was stopped";
+                        outcome.get_or_insert_with(|| Err(lost(why)));
+                    }
+                }
+            }
+            () = sleep(POLL) => {}
+        }
+    }
+}
+
+fn exit_of(status: WaitStatus) -> Exit {
+    match status.exit_status() {
+        Some(code) => Exit::of_command(code),
+        None => Exit::of_signal(status.terminating_signal().unwrap_or_default()),
+    }
+}
+
+fn lost(message: &str) -> Failure {
+    Error::new(Reason::LockLost, message).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_signals_come_before_the_deadline() {
+        let ms = Duration::from_millis;
+        for (held, terminate, kill) in
+            [(2_000, 1_500, 1_800), (9_000, 6_750, 8_100), (600_000, 590_000, 599_000)]
+        {
+            let mut schedule = Schedule::default();
+            schedule.set(ms(held), ms(0));
+            assert_eq!((schedule.terminate_at(), schedule.kill_at()), (ms(terminate), ms(kill)));
+            schedule.set(Duration::ZERO, ms(5));
+            assert_eq!(schedule.kill_at(), Duration::ZERO, "a lost lock leaves no time");
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! `latitude watch`: prints the changes of keys.
+
+mod event;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use clap::Args;
+use latitude_client::{Position, Watch};
+use latitude_types::Error;
+use serde_json::json;
+
+use self::event::{event_json, event_line, stalled_note};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::{ConnectArgs, KeyspaceArgs, OutputArgs};
+use crate::output::sink::Sink;
+use crate::output::value::KeyForm;
+use crate::output::{Format, Output};
+use crate::signals::{self, StopSignals};
+use crate::{input, text};
+
+pub(super) const EXAMPLES: &str = "\
+Prints one line for each event, and escapes keys and values as `scan` does:
+  put<TAB>key<TAB>value     the key has this value now
+  delete<TAB>key            the key was deleted
+  expire<TAB>key            the key has expired
+  reset<TAB>start<TAB>end   forget these keys; those that exist follow. An empty end means no bound
+
+The watch continues at another node if its node fails. A position lets a later command continue where this one \
+stopped. It is printed on stderr after Ctrl-C, kept in --position-file, and with --output json is part of the last \
+event of each batch. After a pause, an event may have only the newest value of its key.
+
+Examples:
+  latitude watch orders/
+  latitude watch config/ --initial --level causal
+  latitude watch --key config/mode --count 1
+  latitude watch orders/ --position-file orders.position --output json
+  latitude watch orders/ --position-file orders.position --no-follow";
+
+/// The size limit of a position file. A position grows with the number of watched ranges.
+const POSITION_LEN_MAX: usize = 16 << 20;
+
+/// The arguments of `latitude watch`.
+#[derive(Args, Debug)]
+pub struct WatchArgs {
+    /// Watch the keys with this prefix; '' means all keys
+    #[arg(value_name = "PREFIX", required_unless_present = "key")]
+    prefix: Option<String>,
+    /// Watch only this key
+    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
+    key: Option<String>,
+    /// First print the keys that exist, unless the watch resumes from a position
+    #[arg(long)]
+    initial: bool,
+    /// Resume from this position of an earlier watch of the same keys
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
+    from: Option<String>,
+    /// Resume from the position in this file if it exists, and update the file after printing events
+    #[arg(long, value_name = "FILE", conflicts_with = "from")]
+    position_file: Option<PathBuf>,
+    /// Exit after N events. With --position-file, the rest of the last batch is printed too
+    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Exit after the initial keys or the changes since the position, instead of waiting for more
+    #[arg(long)]
+    no_follow: bool,
+    /// Add the remaining time to keys that expire, also if stdout is not a terminal
+    #[arg(long)]
+    show_ttl: bool,
+    /// Read and print keys as hexadecimal
+    #[arg(long)]
+    hex: bool,
+    #[command(flatten)]
+    at: KeyspaceArgs,
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+pub(super) async fn run(
+    args: WatchArgs,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let position = match (&args.from, &args.position_file) {
+        (Some(text), _) => Some(text.parse::<Position>()?),
+        (None, Some(path)) => load(path)?,
+        (None, None) => None,
+    };
+    let keyspace = context.keyspace(&args.at, &args.connect)?;
+    let builder = match (&args.key, &args.prefix) {
+        (Some(key), _) => keyspace.watch_key(text::key(key, args.hex)?),
+        (None, prefix) => keyspace.watch(text::bytes(prefix.as_deref().unwrap_or(""), args.hex)?),
+    };
+    let begins_now = position.is_none() && !args.initial;
+    let builder = match position {
+        Some(position) => builder.from(position),
+        None if args.initial => builder.initial(),
+        None => builder,
+    };
+    let mut signals = StopSignals::listen(context)?;
+    signals::exit_if_stuck(context)?;
+    let mut watch = tokio::select! {
+        watch = builder.into_future() => watch?,
+        _ = signals.next() => return Ok(Exit::Success),
+    };
+    if begins_now {
+        save(&watch, &args, output)?;
+        if args.no_follow {
+            return Ok(Exit::Success);
+        }
+    }
+    let done = tokio::select! {
+        done = Box::pin(follow(&mut watch, &args, output)) => match done {
+            Err(Failure::Request(error)) => Err(error.into()),
+            // After a failure of the output, the position is ahead of the printed events.
+            done => return done.map(|()| Exit::Success),
+        },
+        _ = signals.next() => Ok(Exit::Success),
+    };
+    let position = watch.position().to_string();
+    match output.format() {
+        Format::Text => output.error_line(&format!("position: {position}"))?,
+        Format::Json => output.error_line(&json!({ "position": position }).to_string())?,
+    }
+    done
+}
+
+/// Prints events until `--count` or `--no-follow` ends the watch. It can be cancelled only between batches.
+async fn follow(
+    watch: &mut Watch,
+    args: &WatchArgs,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let form = if args.hex { KeyForm::Hex } else { KeyForm::Text };
+    let mut left = args.count.map_or(usize::MAX, |count| count as usize);
+    let mut stalled: Vec<(Bytes, Option<Bytes>)> = Vec::new();
+    while left > 0 {
+        let changes = watch.next().await?;
+        // No position lies inside a batch, so the file would skip or repeat a part of it.
+        let limit = if args.position_file.is_some() { usize::MAX } else { left };
+        for (index, event) in changes.events.iter().enumerate().take(limit) {
+            match output.format() {
+                Format::Text => output.line(&event_line(form, event, args.show_ttl)?)?,
+                Format::Json => {
+                    let mut object = event_json(form, event)?;
+                    if index + 1 == changes.events.len() {
+                        object["position"] = json!(watch.position().to_string());
+                    }
+                    output.json(&object)?;
+                }
+            }
+        }
+        output.flush()?;
+        save(watch, args, output)?;
+        left = left.saturating_sub(changes.events.len());
+        if changes.stalled != stalled {
+            stalled = changes.stalled;
+            output.note(&stalled_note(form, &stalled))?;
+        }
+        if changes.caught_up && args.no_follow {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Reads a position file. Returns `None` if it does not exist yet.
+fn load(path: &Path) -> Result<Option<Position>, Failure> {
+    let name = path.display();
+    // A file that cannot be written must fail the command before any event is printed.
+    if !matches!(Sink::create(path)?, Sink::New { .. }) {
+        return Err(Failure::Usage(format!("the position file {name} is not a regular file")));
+    }
+    let text = match input::text_file(path, POSITION_LEN_MAX) {
+        Ok(text) => text,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(Failure::Usage(format!("{name} cannot be read: {error}"))),
+    };
+    if text.trim().is_empty() {
+        return Ok(None);
+    }
+    let position = text.trim().parse().map_err(|error: Error| {
+        let message = format!("the file {name} does not contain a position: {}", error.message);
+        Error { message, ..error }
+    })?;
+    Ok(Some(position))
+}
+
+/// Replaces the position file atomically, if there is one.
+fn save(watch: &Watch, args: &WatchArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+    let Some(path) = &args.position_file else { return Ok(()) };
+    let mut sink = Sink::create(path)?;
+    sink.write(format!("{}\n", watch.position()).as_bytes(), output)?;
+    sink.finish()
+}

@@ -1,0 +1,25 @@
+//! The flag `--ttl` of writes.
+
+use clap::Args;
+use latitude_client::Keyspace;
+
+use crate::units::Lifetime;
+
+/// The time to live of a write.
+#[derive(Args, Debug)]
+pub(crate) struct TtlFlag {
+    /// Expire the key this long after the write, like 30s, 15m, 12h or 7d [default: the keyspace's TTL, if it
+    /// has one]
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true)]
+    ttl: Option<Lifetime>,
+}
+
+impl TtlFlag {
+    /// Applies the flag to a keyspace handle.
+    pub(crate) fn on(&self, keyspace: Keyspace) -> Keyspace {
+        match self.ttl {
+            Some(ttl) => keyspace.with_ttl(ttl.0),
+            None => keyspace,
+        }
+    }
+}
