@@ -11,6 +11,7 @@ use tonic::{Response, Status};
 
 use crate::answer::unexpected_reply;
 use crate::client::{Client, IntoRead};
+use crate::feature::{VERSIONS_LEVEL, not_enabled};
 use crate::lock;
 use crate::race::race;
 use crate::run::attempt_timeout;
@@ -31,6 +32,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
+    /// The feature that the call uses, if an old node would ignore its fields.
+    feature: Option<&'static str>,
 }
 
 /// Whether a call may be retried when its outcome is unknown.
@@ -44,7 +47,13 @@ enum Repeat {
 
 impl Admin {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client }
+        Self { client, feature: None }
+    }
+
+    /// A client for a call that may set a default TTL, a group separator or the time to keep deletes.
+    fn for_keyspace_options(&self, are_set: bool) -> Self {
+        let feature = are_set.then_some("default TTLs, groups and kept deletes");
+        Self { client: self.client.clone(), feature }
     }
 
     /// Initializes a cluster from the first node that replies and its `--join` list. Waits up to `wait`
@@ -88,7 +97,11 @@ impl Admin {
         &self,
         request: v1::CreateKeyspaceRequest,
     ) -> Result<v1::KeyspaceStatus> {
-        let reply = self.change(Repeat::Unsafe, request, |mut admin, request| {
+        let v1::CreateKeyspaceRequest { default_ttl_ms, keep_deletes_ms, .. } = request;
+        let this = self.for_keyspace_options(
+            default_ttl_ms != 0 || keep_deletes_ms != 0 || !request.group_separator.is_empty(),
+        );
+        let reply = this.change(Repeat::Unsafe, request, |mut admin, request| {
             Box::pin(async move { admin.create_keyspace(request).await })
         });
         reply.await?.keyspace.ok_or_else(|| unexpected_reply("create_keyspace", true))
@@ -274,7 +287,9 @@ impl Admin {
         request: v1::AlterKeyspaceRequest,
     ) -> Result<v1::KeyspaceStatus> {
         let name = request.name.clone();
-        let reply = self.change(Repeat::Safe, request, |mut admin, request| {
+        let this =
+            self.for_keyspace_options(request.default_ttl_ms.or(request.keep_deletes_ms).is_some());
+        let reply = this.change(Repeat::Safe, request, |mut admin, request| {
             Box::pin(async move { admin.alter_keyspace(request).await })
         });
         let altered =
@@ -386,15 +401,22 @@ impl Admin {
         let mut links = self.client.inner.candidate_links()?;
         while !links.is_empty() {
             let hellos = links.iter().enumerate().map(|(number, link)| async move {
-                link.hello(attempt_timeout(link, 0)).await.map(|_| number)
+                link.hello(attempt_timeout(link, 0))
+                    .await
+                    .map(|hello| (number, hello.feature_level))
             });
-            let link = match race(hellos.collect()).await {
-                Ok(number) => links.remove(number),
+            let (link, feature_level) = match race(hellos.collect()).await {
+                Ok((number, feature_level)) => (links.remove(number), feature_level),
                 Err(failures) => {
                     last = last.or(failures.into_iter().next().map(IntoRead::into_read));
                     break;
                 }
             };
+            if let Some(feature) = self.feature.filter(|_| feature_level < VERSIONS_LEVEL) {
+                // An earlier node may have applied the call.
+                let rejected = not_enabled(link.address(), feature);
+                return Err(last.filter(Error::may_have_applied).unwrap_or(rejected));
+            }
             let error = match link.unary(timeout, call(link.admin(), request.clone())).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,

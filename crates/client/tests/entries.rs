@@ -79,8 +79,13 @@ async fn an_old_node_receives_none_of_the_new_requests() {
     assert_rejected(keys.watch("").await, Reason::NotEnabled);
     assert_rejected(client.locks().lock("job", MINUTE).await, Reason::NotEnabled);
     assert_rejected(client.locks().observe("job").await, Reason::NotEnabled);
-    assert_eq!(cluster.seen().len(), 0);
+    let grouped = wire::CreateKeyspaceRequest { group_separator: "/".into(), ..Default::default() };
+    assert_rejected(client.admin().create_keyspace(grouped).await, Reason::NotEnabled);
+    let expiring = wire::AlterKeyspaceRequest { default_ttl_ms: Some(9), ..Default::default() };
+    assert_rejected(client.admin().alter_keyspace(expiring).await, Reason::NotEnabled);
+    assert_eq!((cluster.seen().len(), cluster.take_admin_calls()), (0, vec![]));
 
+    client.admin().create_keyspace(Default::default()).await.unwrap();
     keys.put("k", "v").await.unwrap();
     assert_eq!(keys.get_entry("k").await.unwrap().value.unwrap().expiry, None);
 }
