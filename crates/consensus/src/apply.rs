@@ -3,6 +3,8 @@
 //! The state machine writes the rows. Audits and splits start when their entry is applied.
 
 pub(crate) mod audit;
+pub(crate) mod feed;
+pub(crate) mod hints;
 pub(crate) mod point_read;
 pub(crate) mod spans;
 pub(crate) mod split;

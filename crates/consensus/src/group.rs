@@ -23,6 +23,7 @@ pub use self::propose::{Appended, ProposeError};
 pub use self::read::ReadError;
 pub use self::status::{GroupStatus, Leadership, Role};
 use crate::apply::audit::{AuditOutcome, Audits};
+use crate::apply::feed::Feed;
 use crate::apply::point_read::Published;
 use crate::apply::state_machine::{ClosedUsed, Progress, StateMachine, Watched};
 use crate::log::RangeLog;
@@ -96,6 +97,7 @@ pub struct Group {
     origins: watch::Receiver<Arc<Origins>>,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
     published: Published,
+    feed: Feed,
     pub(crate) new_replicas: NewReplicas,
     closed_used: Arc<ClosedUsed>,
     audits: Audits,
@@ -148,7 +150,7 @@ impl Group {
         .map_err(fail)?;
         let closed_used = Arc::new(ClosedUsed::default());
         let audits = Audits::new(Arc::clone(&snapshots.pace));
-        let (machine, Watched { progress, origins, configuration, published }) =
+        let (machine, Watched { progress, origins, configuration, published, feed }) =
             StateMachine::open(
                 store.clone(),
                 replica,
@@ -186,6 +188,7 @@ impl Group {
             origins,
             configuration,
             published,
+            feed,
             new_replicas: NewReplicas::default(),
             closed_used,
             audits,
@@ -220,6 +223,11 @@ impl Group {
     /// readable.
     pub fn origins(&self) -> watch::Receiver<Arc<Origins>> {
         self.origins.clone()
+    }
+
+    /// The replica's recent changes, for watches.
+    pub fn feed(&self) -> &Feed {
+        &self.feed
     }
 
     /// This replica.

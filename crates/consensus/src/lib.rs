@@ -51,6 +51,8 @@ mod types;
 mod wire;
 
 pub use apply::audit::AuditOutcome;
+pub use apply::feed::{ChangeBuffers, Feed, FeedView, Waiter};
+pub use apply::hints::{Hints, Unhinted};
 pub use apply::point_read::{Base, Summary};
 pub use apply::spans::Bases;
 pub use apply::split::CHILD_GENERATION;

@@ -48,6 +48,8 @@ pub(crate) use header::Header;
 pub(crate) use pace::Pace;
 pub use steps::{Failpoints, NoFailpoints, Step};
 
+use crate::apply::feed::ChangeBuffers;
+use crate::apply::hints::Hints;
 use crate::apply::spans::Bases;
 use crate::log::{CacheBudget, LogBudget};
 use crate::wire;
@@ -170,6 +172,8 @@ pub struct Snapshots {
     bases: Bases,
     /// The fold cache of all replicas. A replica starts a new section of it whenever it installs a snapshot.
     pub(crate) recent: Arc<latitude_range::FoldCacheTable>,
+    change_buffers: ChangeBuffers,
+    hints: Arc<Hints>,
     pub(crate) log_cache: Arc<CacheBudget>,
     pub(crate) log_budget: Arc<LogBudget>,
     pub(crate) recipients: recipients::Recipients,
@@ -209,6 +213,8 @@ impl Snapshots {
             interrupted: Arc::new(Semaphore::new(INTERRUPTED_MAX)),
             installations: Default::default(),
             recent: Arc::default(),
+            change_buffers: ChangeBuffers::default(),
+            hints: Arc::default(),
             log_cache: Arc::new(CacheBudget::new(settings.log_cache_bytes)),
             log_budget: Arc::new(LogBudget::new(settings.log_bytes_total())),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
@@ -219,6 +225,16 @@ impl Snapshots {
     /// The bases that snapshots create and replace.
     pub fn bases(&self) -> &Bases {
         &self.bases
+    }
+
+    /// The change buffers of all replicas.
+    pub fn change_buffers(&self) -> &ChangeBuffers {
+        &self.change_buffers
+    }
+
+    /// The expiry hints of all replicas.
+    pub fn hints(&self) -> &Hints {
+        &self.hints
     }
 
     /// The counters.

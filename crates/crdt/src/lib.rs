@@ -49,7 +49,7 @@ pub use content::{Content, Element, WritePosition};
 pub use gc::Horizon;
 pub use ids::{IdStatus, Ids, Transient};
 pub use merge::{MergeError, Outcome, State, Write};
-pub use op::{Expected, Op, OpError, Returns, Traits};
+pub use op::{Expected, LockOp, Op, OpError, Returns, Traits};
 pub use size_limit::CONTENT_LEN_MAX;
 pub use value::{LIVE_IDS_KEPT, LIVE_IDS_KEPT_PER_FIELD, Sibling, Value};
 pub use value_type::{ParseValueTypeError, ValueType};

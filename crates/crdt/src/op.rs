@@ -3,7 +3,7 @@
 mod traits;
 
 use bytes::Bytes;
-use latitude_types::{Error, OperationKind, Reason, WriteTime};
+use latitude_types::{Error, OperationKind, Reason, Timestamp, WriteTime};
 use serde::{Deserialize, Serialize};
 
 pub use self::traits::{Returns, Traits};
@@ -81,6 +81,33 @@ pub enum Op {
     Enable,
     /// Flag: removes the listed ids, and as a log write all ids in the base. The flag is off if none is left.
     Disable,
+    /// Register, as a log write: takes, renews or releases a lock. The range turns it into a put or a delete.
+    Lock(LockOp),
+    /// Any type, as a log write: a transaction, which the range applies key by key. Its conditions and writes
+    /// are an extension of the operation.
+    Transact,
+}
+
+/// An operation on a lock. A fence is the `time` of the lock's version.
+///
+/// The order of the variants is part of the stored format: add new ones at the end.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum LockOp {
+    /// Writes the value if the key does not exist.
+    Take {
+        /// The value.
+        value: Bytes,
+    },
+    /// Restarts the TTL if the lock is held with this fence.
+    Renew {
+        /// The fence.
+        fence: Timestamp,
+    },
+    /// Deletes the key if the lock is held with this fence.
+    Release {
+        /// The fence.
+        fence: Timestamp,
+    },
 }
 
 /// The condition of a conditional write.
@@ -160,7 +187,9 @@ impl Op {
             | Self::AddWithin { .. }
             | Self::Reset
             | Self::Enable
-            | Self::Disable => &EMPTY,
+            | Self::Disable
+            | Self::Lock(_)
+            | Self::Transact => &EMPTY,
         }
     }
 
@@ -178,7 +207,9 @@ impl Op {
             | Self::Reset
             | Self::SetRemove { .. }
             | Self::MapRemove { .. }
-            | Self::Disable => None,
+            | Self::Disable
+            | Self::Lock(_)
+            | Self::Transact => None,
         }
     }
 }

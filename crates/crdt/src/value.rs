@@ -48,6 +48,37 @@ pub struct Sibling {
     pub value: Bytes,
 }
 
+impl Content {
+    /// Returns the value for a reader.
+    pub fn value(&self, value_type: ValueType) -> Value {
+        let live = self.elements();
+        match value_type {
+            ValueType::Register => Value::Register(match self {
+                Content::Plain(value) => Some(value.clone()),
+                _ => None,
+            }),
+            ValueType::Counter => Value::Counter(match *self {
+                Content::Counter(sum) => Some(saturated(sum)),
+                _ => None,
+            }),
+            ValueType::Siblings => Value::Siblings(live.iter().map(sibling).collect()),
+            ValueType::Set => Value::Set(by_name(live).map(|of| of[0].name.clone()).collect()),
+            ValueType::Map => Value::Map(
+                by_name(live).map(|of| (of[0].name.clone(), winner(of).clone())).collect(),
+            ),
+            ValueType::Flag => Value::Flag(!live.is_empty()),
+        }
+    }
+
+    /// The live elements; none for registers and counters.
+    pub fn elements(&self) -> &[Element] {
+        match self {
+            Content::Live(elements) => elements,
+            Content::Deleted | Content::Plain(_) | Content::Counter(_) => &[],
+        }
+    }
+}
+
 impl State {
     /// Returns this state of the base with the deltas merged into it, in any order. The base and its ids do not change.
     ///
@@ -69,31 +100,12 @@ impl State {
 
     /// Returns the value for a reader.
     pub fn value(&self, value_type: ValueType) -> Value {
-        let live = self.elements();
-        match value_type {
-            ValueType::Register => Value::Register(match &self.content {
-                Content::Plain(value) => Some(value.clone()),
-                _ => None,
-            }),
-            ValueType::Counter => Value::Counter(match self.content {
-                Content::Counter(sum) => Some(saturated(sum)),
-                _ => None,
-            }),
-            ValueType::Siblings => Value::Siblings(live.iter().map(sibling).collect()),
-            ValueType::Set => Value::Set(by_name(live).map(|of| of[0].name.clone()).collect()),
-            ValueType::Map => Value::Map(
-                by_name(live).map(|of| (of[0].name.clone(), winner(of).clone())).collect(),
-            ),
-            ValueType::Flag => Value::Flag(!live.is_empty()),
-        }
+        self.content.value(value_type)
     }
 
     /// The live elements; none for registers and counters.
     pub fn elements(&self) -> &[Element] {
-        match &self.content {
-            Content::Live(elements) => elements,
-            Content::Deleted | Content::Plain(_) | Content::Counter(_) => &[],
-        }
+        self.content.elements()
     }
 
     /// The ids that a write removes, if its node sees this state.
@@ -131,7 +143,9 @@ impl State {
             | Op::CompareAndSet { .. }
             | Op::Add { .. }
             | Op::AddWithin { .. }
-            | Op::Reset => Vec::new(),
+            | Op::Reset
+            | Op::Lock(_)
+            | Op::Transact => Vec::new(),
         }
     }
 }

@@ -7,15 +7,18 @@
 //! ```
 //!
 //! [`Kv::parse`] turns a command into a [`Request`](request::Request), and [`Kv::execute`] returns its reply. [`meta`]
-//! uses the same path for the records of the meta range. The layer exists once the node has joined. Its one task turns
-//! request counts into rates.
+//! uses the same path for the records of the meta range. The layer exists once the node has joined. Its tasks turn
+//! request counts into rates, expire keys, and serve the [`watch`]es.
 //!
 //! This layer knows nothing about users, quotas or connections. The gateway checks those before it calls.
 
 mod disk;
+mod expiry;
+pub(crate) mod features;
 pub(crate) mod lookup;
 pub(crate) mod meta;
 pub(crate) mod meters;
+mod moment;
 pub(crate) mod own_writes;
 pub(crate) mod probe;
 pub(crate) mod quorum;
@@ -24,14 +27,19 @@ pub(crate) mod request;
 pub(crate) mod router;
 pub(crate) mod serve;
 pub(crate) mod values;
+pub(crate) mod watch;
 pub(crate) mod write;
 pub(crate) mod write_ids;
 
 use std::sync::Arc;
 
+use latitude_consistency::Token;
+use latitude_types::Timestamp;
 use parking_lot::Mutex;
 
+use self::expiry::Expirer;
 use self::meters::Meters;
+use self::watch::keeper::{self, DeltaSignals};
 use self::write_ids::OwnIds;
 use crate::cluster::Cluster;
 use crate::host::Host;
@@ -47,6 +55,8 @@ pub(crate) struct Kv {
     pub(crate) streams: Streams,
     pub(crate) meters: Arc<Meters>,
     own_ids: Arc<Mutex<OwnIds>>,
+    expirer: Arc<Expirer>,
+    delta_signals: Arc<DeltaSignals>,
 }
 
 impl Kv {
@@ -57,12 +67,34 @@ impl Kv {
             replicas: Arc::clone(replicas),
             streams: streams.clone(),
             meters: Arc::default(),
+            expirer: Arc::default(),
+            delta_signals: Arc::default(),
             own_ids: Arc::new(Mutex::new(OwnIds::new(&mut replicas.host.random.lock()))),
         }
     }
 
-    /// Starts the layer's task.
+    /// Starts the layer's tasks.
     pub(crate) fn start(self: &Arc<Self>) {
         self.host.tasks.spawn("meters", meters::run(Arc::clone(self)));
+        self.host.tasks.spawn("expiry", expiry::run(Arc::clone(self)));
+        self.host.tasks.spawn("change buffers", keeper::keep_buffers(Arc::clone(self)));
+        self.host.tasks.spawn("delta signals", keeper::signal_deltas(Arc::clone(self)));
+    }
+
+    /// The time at which a causal or eventual read hides due registers. A node whose clock is out of sync uses only
+    /// the session's clock.
+    fn expiry_time(&self, session: Option<&Token>) -> Timestamp {
+        let of_session = session.map_or(Timestamp::ZERO, Token::clock);
+        if !self.cluster.catalog.current().has_expiry() || self.cluster.peers.is_unsynced() {
+            return of_session;
+        }
+        of_session.max(self.host.clock.estimate())
+    }
+
+    /// Drops the dependencies of a session that all replicas have.
+    fn forget_stable(&self, session: &mut Token) {
+        let replicas = self.streams.applied_by_all();
+        let is_applied = |range, _, commit_ts| replicas.have(range, commit_ts);
+        session.forget_stable(&self.streams.all_stable(), is_applied);
     }
 }

@@ -42,6 +42,7 @@ mod testing;
 mod thin;
 pub(crate) mod unfolded;
 mod visibility;
+mod watched;
 mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +68,7 @@ use crate::replica::Replicas;
 pub(crate) use dependencies::{behind_reported, demand_of, follow_base, has_logs, unmet_logs};
 pub(crate) use sending::serve as serve_pull;
 pub(crate) use sequencer::Draft;
+pub(crate) use watched::NewDeltas;
 pub use watermarks::LocalWatermarks;
 
 /// A node counts as active for this long after the last local write. Senders then advance idle streams more

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::codec::{self, DecodeError};
-use crate::entry::Extension;
+use crate::extension::{self, Extension};
 
 const VERSION: u8 = 1;
 const CHECKSUM_LEN: usize = 8;
@@ -49,7 +49,7 @@ pub struct Delta {
     pub level: Level,
     /// The ids of the live elements that it removes.
     pub removed_ids: Vec<OperationId>,
-    /// For later versions. Must-understand: this version knows none.
+    /// Its TTL.
     pub extensions: Vec<Extension>,
     /// Its causal dependencies; none for an eventual write.
     pub deps: Dependencies,
@@ -60,6 +60,11 @@ impl Delta {
     /// timestamp.
     pub fn time(&self) -> WriteTime {
         WriteTime::of_local_write(&self.id)
+    }
+
+    /// Its TTL in milliseconds, which counts from its birth.
+    pub fn ttl_ms(&self) -> Option<u64> {
+        extension::number(&self.extensions, extension::TTL)
     }
 
     /// The write in the form in which it is merged.
@@ -82,10 +87,8 @@ impl Delta {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let what = "delta";
         let delta: Self = codec::decode(what, VERSION, checked(bytes)?)?;
-        match delta.extensions.first() {
-            None => Ok(delta),
-            Some(extension) => Err(DecodeError::Extension { what, kind: extension.kind }),
-        }
+        extension::check(what, &delta.extensions, &[extension::TTL])?;
+        Ok(delta)
     }
 
     /// The keyspace and the key of an encoded delta, without a copy.
@@ -116,6 +119,7 @@ impl Delta {
             + self.key.as_bytes().len()
             + self.op.traits().data_len
             + self.removed_ids.len() * size_of::<OperationId>()
+            + extension::size(&self.extensions)
             + self.deps.size()
     }
 }

@@ -19,8 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::Audit;
 use crate::codec::{self, DecodeError};
+use crate::expiry::Expire;
+use crate::extension::{self, Extension};
 use crate::split::Split;
 use crate::sweep::Sweep;
+use crate::transaction::Transaction;
 
 const VERSION: u8 = 1;
 
@@ -44,6 +47,10 @@ pub enum EntryKind {
     Sweep = 13,
     /// Every replica computes the checksum of its base at this log position.
     Audit = 14,
+    /// Removes keys whose TTL has passed.
+    Expire = 15,
+    /// A sweep that keeps tombstones for longer than late writes require.
+    KeepingSweep = 16,
 }
 
 /// A log entry.
@@ -75,12 +82,14 @@ pub enum Body {
     Seal(Admission),
     /// Kind [`EntryKind::Sealed`]: this origin has stopped, and accepted nothing above this origin timestamp.
     Sealed(Admission, Timestamp),
-    /// Kind [`EntryKind::Sweep`]: collects the garbage of these keys.
+    /// Kind [`EntryKind::Sweep`] or [`EntryKind::KeepingSweep`]: collects the garbage of these keys.
     Sweep(Sweep),
     /// Kind [`EntryKind::Audit`]: changes nothing; every replica audits its base.
     Audit(Audit),
     /// Kind [`EntryKind::Split`]: the upper keys become a new range.
     Split(Split),
+    /// Kind [`EntryKind::Expire`]: removes those of these keys that are due.
+    Expire(Expire),
 }
 
 /// A node's admission as an origin. Entries that change an origin carry it, so that a late entry has no
@@ -146,8 +155,7 @@ pub struct Operation {
     pub must_fold: OriginTimestamps,
     /// The session's dependency set.
     pub deps: Dependencies,
-    /// For later versions (expiry, transaction, requested result). Must-understand: a replica stops at an
-    /// entry with an extension that this version does not know.
+    /// Its TTL, or its transaction.
     pub extensions: Vec<Extension>,
 }
 
@@ -166,17 +174,19 @@ impl Operation {
     /// Its approximate size in bytes.
     pub fn size(&self) -> usize {
         let removed_ids = self.removed_ids.len() * size_of::<OperationId>();
-        self.key.as_bytes().len() + self.op.traits().data_len + removed_ids
+        let data = self.op.traits().data_len + extension::size(&self.extensions);
+        self.key.as_bytes().len() + data + removed_ids
     }
-}
 
-/// Data that a later version adds to an operation or a value.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Extension {
-    /// The kind.
-    pub kind: u16,
-    /// Its content.
-    pub body: Bytes,
+    /// Its TTL in milliseconds.
+    pub fn ttl_ms(&self) -> Option<u64> {
+        extension::number(&self.extensions, extension::TTL)
+    }
+
+    /// Its conditions and writes, if it is a transaction.
+    pub fn transaction(&self) -> Result<Option<Transaction>, DecodeError> {
+        extension::transaction(&self.extensions)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -196,12 +206,14 @@ impl Entry {
             epoch: self.epoch,
             keyspace: self.keyspace,
         };
-        let kind = match self.body {
+        let kind = match &self.body {
             Body::Write(_) => EntryKind::Write,
             Body::Admit(_) | Body::AdmitAgain(_) => EntryKind::Admit,
             Body::Seal(_) => EntryKind::Seal,
             Body::Sealed(..) => EntryKind::Sealed,
+            Body::Sweep(sweep) if sweep.keep_deletes_ms > 0 => EntryKind::KeepingSweep,
             Body::Sweep(_) => EntryKind::Sweep,
+            Body::Expire(_) => EntryKind::Expire,
             Body::Audit(_) => EntryKind::Audit,
             Body::Split(_) => EntryKind::Split,
         };
@@ -211,6 +223,10 @@ impl Entry {
             Body::Admit(node) => codec::encode(VERSION, &(head, node)),
             Body::AdmitAgain(of) | Body::Seal(of) => codec::encode(VERSION, &(head, of)),
             Body::Sealed(of, last) => codec::encode(VERSION, &(head, of, last)),
+            Body::Sweep(sweep) if kind == EntryKind::KeepingSweep => {
+                codec::encode(VERSION, &(head, sweep, sweep.keep_deletes_ms))
+            }
+            Body::Expire(expire) => codec::encode(VERSION, &(head, expire)),
             Body::Sweep(sweep) => codec::encode(VERSION, &(head, sweep)),
             Body::Audit(audit) => codec::encode(VERSION, &(head, audit)),
             Body::Split(split) => codec::encode(VERSION, &(head, split)),
@@ -234,10 +250,12 @@ impl Entry {
         const SPLIT: u8 = EntryKind::Split as u8;
         const SWEEP: u8 = EntryKind::Sweep as u8;
         const AUDIT: u8 = EntryKind::Audit as u8;
+        const EXPIRE: u8 = EntryKind::Expire as u8;
+        const KEEPING: u8 = EntryKind::KeepingSweep as u8;
         match bytes {
             [
                 VERSION,
-                kind @ (WRITE | ADMIT | SEAL | SEALED | SPLIT | SWEEP | AUDIT),
+                kind @ (WRITE | ADMIT | SEAL | SEALED | SPLIT | SWEEP | AUDIT | EXPIRE | KEEPING),
                 rest @ ..,
             ] => {
                 let (header, rest) = postcard::take_from_bytes::<Header>(rest).map_err(damaged)?;
@@ -246,6 +264,11 @@ impl Entry {
                     WRITE => Body::Write(codec::decode_to_end("log entry", rest)?),
                     SPLIT => Body::Split(codec::decode_to_end("log entry", rest)?),
                     SWEEP => Body::Sweep(codec::decode_to_end("log entry", rest)?),
+                    KEEPING => {
+                        let (sweep, keep_deletes_ms) = codec::decode_to_end("log entry", rest)?;
+                        Body::Sweep(Sweep { keep_deletes_ms, ..sweep })
+                    }
+                    EXPIRE => Body::Expire(codec::decode_to_end("log entry", rest)?),
                     AUDIT => Body::Audit(codec::decode_to_end("log entry", rest)?),
                     SEAL => Body::Seal(codec::decode_to_end("log entry", rest)?),
                     SEALED => {
@@ -291,9 +314,10 @@ impl Entry {
         bytes.starts_with(&[VERSION, EntryKind::Split as u8])
     }
 
-    /// Whether an encoded entry is a sweep.
-    pub fn is_sweep(bytes: &[u8]) -> bool {
-        bytes.starts_with(&[VERSION, EntryKind::Sweep as u8])
+    /// Whether an encoded entry reads many rows when it is applied: a sweep or an expiry.
+    pub fn reads_many(bytes: &[u8]) -> bool {
+        let kinds = [EntryKind::Sweep, EntryKind::KeepingSweep, EntryKind::Expire];
+        kinds.iter().any(|kind| bytes.starts_with(&[VERSION, *kind as u8]))
     }
 
     /// The audit of an encoded entry, if it is an audit entry.
@@ -419,6 +443,7 @@ mod tests {
             span: KeySpan::new(b"a", Some(b"m")).unwrap(),
             ids_from: Some(Timestamp::from_ms(1)),
             work_max: 2048,
+            keep_deletes_ms: 0,
             stable,
         };
         let sweep = Entry { body: Body::Sweep(sweep), ..entry() };

@@ -111,6 +111,7 @@ fn entries() -> Vec<Entry> {
         deltas: deltas.collect(),
     };
     let sweep = Sweep {
+        keep_deletes_ms: 0,
         span: KeySpan::all(),
         ids_from: Some(Timestamp::from_ms(1)),
         work_max: 100,

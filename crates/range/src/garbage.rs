@@ -64,7 +64,13 @@ impl Sweep {
     /// The entry that ends a series of passes: no garbage of entries up to `time` is left. For the base it is
     /// an ordinary sweep of one row, because `ids_from` has no effect without a first key.
     pub(crate) fn closing(time: Timestamp, stable: &OriginTimestamps) -> Self {
-        Self { span: KeySpan::all(), ids_from: Some(time), work_max: 0, stable: stable.clone() }
+        Self {
+            span: KeySpan::all(),
+            ids_from: Some(time),
+            work_max: 0,
+            stable: stable.clone(),
+            keep_deletes_ms: 0,
+        }
     }
 
     fn clean_up_to(&self) -> Option<Timestamp> {

@@ -18,9 +18,13 @@
 //! This crate knows nothing of Raft, RocksDB, leadership or the current time.
 
 mod audit;
+mod changes;
 mod codec;
 mod delta;
 mod entry;
+mod expiry;
+mod extension;
+mod feed;
 mod fold;
 mod fold_cache;
 #[cfg(test)]
@@ -29,9 +33,11 @@ mod garbage;
 mod id_rows;
 mod ids;
 mod image;
+mod lock;
 mod merge;
 mod meta;
 mod overlay;
+mod position;
 mod range;
 mod reader;
 mod row;
@@ -40,23 +46,27 @@ mod staged;
 mod sweep;
 mod sweep_cursor;
 mod thin;
+mod transaction;
 
 pub use audit::{AUDIT_FORMAT, Audit, Audited, Auditor, differing};
+pub use changes::{Budget, Buffered, Cause, Change, ChangeBuffer, ENTRY_CHANGES_MAX};
 pub use codec::{DecodeError, encode_between};
 pub use delta::Delta;
-pub use entry::{
-    Admission, Body, Entry, EntryKind, Extension, Operation, Segment, SegmentDelta, Write,
-};
+pub use entry::{Admission, Body, Entry, EntryKind, Operation, Segment, SegmentDelta, Write};
+pub use expiry::{EXPIRE_KEYS_MAX, Expire};
+pub use extension::Extension;
+pub use feed::ChangePage;
 pub use fold::{FoldCursor, capped, has_folded};
 pub use fold_cache::{FoldCache, FoldCacheTable};
 pub use garbage::{Garbage, GarbageRow};
 pub use ids::{IdTable, Lookup, StoredResult};
 pub use image::{ImageChecksum, image_spans};
 pub use latitude_crdt::{
-    Content, Element, Expected, Op, OpError, Returns, Sibling, Traits, Value, ValueType,
+    Content, Element, Expected, LockOp, Op, OpError, Returns, Sibling, Traits, Value, ValueType,
 };
 pub use meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
 pub use overlay::{Overlay, Unfolded, VisibleDeltas};
+pub use position::{Position, Since};
 pub use range::{Applied, ApplyError, Range, Refusal, Reply, WriteResult};
 pub use reader::{Page, Reader, ScanRequest, ScanRow};
 pub use row::{FOLDED, ValueRow};
@@ -65,3 +75,4 @@ pub use staged::Staged;
 pub use sweep::{Remaining, Sweep, SweepPlan};
 pub use sweep_cursor::{SweepCursor, SweepStep};
 pub use thin::ThinEntry;
+pub use transaction::{Condition, Precondition, Transaction, TransactionWrite};

@@ -6,11 +6,13 @@ use latitude_crdt::{
 };
 use latitude_probe::InjectedBug;
 use latitude_storage::key;
-use latitude_types::{ClientId, Dependencies, Key, KeyspaceId, WriteTime};
+use latitude_types::{ClientId, Dependencies, Key, KeySpan, KeyspaceId, WriteTime};
 
+use crate::changes::Cause;
 use crate::codec::DecodeError;
 use crate::delta::Delta;
 use crate::entry::Operation;
+use crate::expiry::Lifetime;
 use crate::id_rows::StagedIds;
 use crate::range::{ApplyError, Refusal, WriteResult};
 use crate::row::ValueRow;
@@ -23,6 +25,9 @@ pub(crate) struct MergeContext {
     pub(crate) value_type: ValueType,
     pub(crate) at: WritePosition,
 }
+
+/// The result of a log write and, if that reveals the previous value, the value's dependencies.
+pub(crate) type Logged = Result<(WriteResult, Dependencies), Refusal>;
 
 /// The result of merging a write.
 enum Merged {
@@ -37,20 +42,41 @@ enum Merged {
 }
 
 impl MergeContext {
-    /// Applies a log write whose id is new and whose key is in the range. Returns its result and, if the
-    /// result reveals the previous value, that value's dependencies.
+    /// Applies a log write whose id is new and whose key is in a range with this span.
     pub(crate) fn log_write(
         &self,
         operation: &Operation,
+        span: &KeySpan,
         staged: &mut Staged<'_>,
-    ) -> Result<Result<(WriteResult, Dependencies), Refusal>, ApplyError> {
+    ) -> Result<Logged, ApplyError> {
         let Operation { id, key, op, removed_ids, deps, .. } = operation;
-        let write = Write::log(id, self.at, op, removed_ids);
-        Ok(Ok(match self.merge(key, &write, deps, staged)? {
+        match op {
+            Op::Lock(lock) => self.lock(operation, lock, staged),
+            Op::Transact => match operation.transaction()? {
+                Some(transaction) => transaction.apply(operation, span, *self, staged),
+                None => Ok(Err(Refusal::InvalidOp)),
+            },
+            _ => {
+                let write = Write::log(id, self.at, op, removed_ids);
+                self.write(key, &write, operation.ttl_ms(), deps, staged)
+            }
+        }
+    }
+
+    /// Applies a log write to one key.
+    pub(crate) fn write(
+        &self,
+        key: &Key,
+        write: &Write<'_>,
+        ttl_ms: Option<u64>,
+        deps: &Dependencies,
+        staged: &mut Staged<'_>,
+    ) -> Result<Logged, ApplyError> {
+        Ok(Ok(match self.merge(key, write, ttl_ms, deps, Cause::Written, staged)? {
             Merged::Full => return Ok(Err(Refusal::Full)),
             Merged::Mismatch { found, deps } => (WriteResult::Mismatch { found }, deps),
             Merged::OutOfBounds { found, deps } => (WriteResult::OutOfBounds { found }, deps),
-            Merged::Into(row) => match op.traits().returns {
+            Merged::Into(row) => match write.op.traits().returns {
                 Returns::Sum => {
                     let sum = match row.read(self.value_type) {
                         Value::Counter(sum) => sum.unwrap_or_default(),
@@ -60,7 +86,7 @@ impl MergeContext {
                 }
                 // A client whose condition held has learnt the previous value.
                 Returns::Comparison => (WriteResult::Written { version: row.version }, row.deps),
-                Returns::Version => {
+                Returns::Version | Returns::Fence | Returns::Verdict => {
                     (WriteResult::Written { version: row.version }, Dependencies::default())
                 }
             },
@@ -81,8 +107,23 @@ impl MergeContext {
             id.sequence += u64::from(delta.origin.0) << 32;
             write.id = &id;
         }
-        self.merge(&delta.key, &write, &delta.deps, staged)?;
+        let is_expired = |ttl_ms| delta.id.birth.plus_ms(ttl_ms) <= self.at.commit_ts.time;
+        if InjectedBug::ExpiredFoldSkipped.is_on() && delta.ttl_ms().is_some_and(is_expired) {
+            return Ok(());
+        }
+        let cause = Cause::Folded(delta.origin, delta.origin_ts);
+        self.merge(&delta.key, &write, delta.ttl_ms(), &delta.deps, cause, staged)?;
         Ok(())
+    }
+
+    /// The key's row as it is stored, even if it is due.
+    pub(crate) fn stored(
+        &self,
+        key: &Key,
+        staged: &Staged<'_>,
+    ) -> Result<Option<ValueRow>, ApplyError> {
+        let row = staged.get(&key::base::value_key(self.keyspace, key))?;
+        Ok(row.as_deref().map(ValueRow::decode).transpose()?)
     }
 
     /// Whether the new row does not depend on the old one: an unconditional log write to a register.
@@ -103,7 +144,9 @@ impl MergeContext {
             | Op::MapPut { .. }
             | Op::MapRemove { .. }
             | Op::Enable
-            | Op::Disable => false,
+            | Op::Disable
+            | Op::Lock(_)
+            | Op::Transact => false,
         };
         self.value_type == ValueType::Register && write.logged.is_some() && replaces_value
     }
@@ -112,7 +155,9 @@ impl MergeContext {
         &self,
         key: &Key,
         write: &Write<'_>,
+        ttl_ms: Option<u64>,
         deps: &Dependencies,
+        cause: Cause,
         staged: &mut Staged<'_>,
     ) -> Result<Merged, ApplyError> {
         let row_key = key::base::value_key(self.keyspace, key);
@@ -121,10 +166,15 @@ impl MergeContext {
             .filter(|_| self.value_type == ValueType::Register && write.logged.is_none());
         let superseded = cache
             .and_then(|cache| cache.take(&row_key))
-            .filter(|(version, _)| *version < write.time());
+            .filter(|(version, _)| *version < write.time() && ttl_ms.is_none());
         let found = match self.overwrites(write) || superseded.is_some() {
             true => None,
-            false => staged.get(&row_key)?.map(|row| ValueRow::decode(&row)).transpose()?,
+            false => self.current(key, staged)?,
+        };
+        // A write with a TTL needs the old expiry even if it overwrites, or each refresh would add a hint.
+        let before = match ttl_ms.is_some() && self.overwrites(write) {
+            true => Lifetime::of(self.stored(key, staged)?.as_ref()),
+            false => Lifetime::of(found.as_ref()),
         };
         // Moved, not cloned: a set may be large.
         let (mut state, found) = match found {
@@ -172,6 +222,14 @@ impl MergeContext {
             extensions: Vec::new(),
             deps: merged_deps,
         };
+        let row = row.expiring(before.merge(self.value_type, write.time(), ttl_ms).expires);
+        if self.is_due_register(&row) && !InjectedBug::ExpiredFoldShown.is_on() {
+            return Ok(Merged::Into(self.expire(key, row, staged)));
+        }
+        if let Some(expires) = row.expires() {
+            self.hint(key, expires, before.expires, staged);
+        }
+        staged.record(key, &row, self.at.commit_ts, cause);
         if !row.exists() {
             staged.release(&row_key);
         }

@@ -39,6 +39,14 @@ impl VisibleDeltas {
         self.0.get(key).map_or(&[], Vec::as_slice)
     }
 
+    /// Adds the deltas of other keys.
+    pub fn extend(&mut self, other: Self) {
+        match self.0.is_empty() {
+            true => *self = other,
+            false => self.0.extend(other.0),
+        }
+    }
+
     /// The keys with deltas, in order.
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &Key> {
         self.0.keys()
@@ -210,6 +218,12 @@ impl Overlay {
     /// The origin timestamp of the first delta of an origin.
     pub fn first_of(&self, origin: NodeId) -> Option<Timestamp> {
         Some(self.by_origin.get(&origin)?.deltas.front()?.origin_ts)
+    }
+
+    /// The origin timestamp of an origin's last delta up to `limit`.
+    pub fn last_up_to(&self, origin: NodeId, limit: Timestamp) -> Option<Timestamp> {
+        let held = self.by_origin.get(&origin)?;
+        Some(held.deltas[held.count_up_to(limit).checked_sub(1)?].origin_ts)
     }
 
     /// The visible deltas of these keys: those of each origin up to the origin timestamp that `limit`

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::DecodeError;
 use crate::delta::Delta;
 use crate::entry::{Admission, Body, Entry, Operation, Segment, SegmentDelta};
+use crate::extension;
 use crate::fold::has_folded;
 use crate::ids::{IdTable, Lookup, StoredResult};
 use crate::merge::MergeContext;
@@ -81,6 +82,11 @@ pub enum WriteResult {
         /// The new sum, clamped to 64 bits.
         sum: i64,
     },
+    /// A condition of a transaction did not hold.
+    Failed {
+        /// Its index.
+        condition: u32,
+    },
 }
 
 /// The reason why an operation had no effect. The log alone decides this, so all replicas agree.
@@ -105,13 +111,15 @@ pub enum Refusal {
     InvalidOp,
     /// The key is full.
     Full,
+    /// The lock may have had another holder in this entry, with the same fence: propose again.
+    FenceInUse,
 }
 
 impl Refusal {
     /// Converts the refusal into a client's error.
     pub fn into_error(self) -> Error {
         match self {
-            Self::StaleTimestamp => Error::new(
+            Self::StaleTimestamp | Self::FenceInUse => Error::new(
                 Reason::LeaderChanged,
                 "the write was not applied because its commit timestamp is out of order: retry",
             ),
@@ -244,7 +252,10 @@ impl Range {
             Body::Write(write) => &write.operations,
             _ => &[],
         };
-        if operations.iter().any(|operation| !operation.extensions.is_empty()) {
+        let known = [extension::TTL, extension::TRANSACTION];
+        let is_known =
+            |of: &Operation| extension::check("operation", &of.extensions, &known).is_ok();
+        if !operations.iter().all(is_known) {
             return Err(ApplyError::Unsupported("an extension"));
         }
         let refuse_all = |refusal: Refusal| Applied {
@@ -271,6 +282,13 @@ impl Range {
                 Body::Seal(of) => self.seal(*of),
                 Body::Sealed(of, last) => self.sealed(*of, *last, entry.commit_ts),
                 Body::Sweep(sweep) => self.sweep(sweep, staged)?,
+                Body::Expire(expire) => {
+                    expire.apply(
+                        &self.meta,
+                        self.merge_context(entry.commit_ts, FOLDED),
+                        staged,
+                    )?;
+                }
                 Body::Split(split) => {
                     // Both ranges keep the ids, so that a retry finds its first result in either.
                     let with_ids = |meta| Self { meta, ids: self.ids.copied(), failed: None };
@@ -484,11 +502,14 @@ impl Range {
         if operation.op.check(self.meta.value_type, OperationKind::Log).is_err() {
             return Ok(Reply::refused(Refusal::InvalidOp));
         }
-        let (done, mut deps) =
-            match self.merge_context(commit_ts, ordinal).log_write(operation, staged)? {
-                Ok(written) => written,
-                Err(refusal) => return Ok(Reply::refused(refusal)),
-            };
+        let (done, mut deps) = match self.merge_context(commit_ts, ordinal).log_write(
+            operation,
+            &self.meta.span,
+            staged,
+        )? {
+            Ok(written) => written,
+            Err(refusal) => return Ok(Reply::refused(refusal)),
+        };
         if operation.op.traits().reads_value() {
             // The key's tombstone may have been dropped. The commit timestamps of such tombstones are below
             // the entry's.
@@ -546,7 +567,8 @@ mod tests {
     };
 
     use super::*;
-    use crate::entry::{Extension, Write};
+    use crate::entry::Write;
+    use crate::extension::Extension;
 
     /// A store with only the metadata of one range, where key `bad` cannot be read.
     struct OneRange(Bytes);

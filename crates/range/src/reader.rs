@@ -9,6 +9,7 @@ use latitude_types::{
     CommitTimestamp, Dependencies, Key, KeySpan, OperationId, RangeId, Timestamp, WriteTime,
 };
 
+use crate::expiry::Lifetime;
 use crate::id_rows::ReadIds;
 use crate::merge::into_apply_error;
 use crate::meta::RangeMeta;
@@ -24,6 +25,8 @@ pub struct Reader<'a> {
     view: &'a dyn View,
     meta: Arc<RangeMeta>,
     visible: VisibleDeltas,
+    /// Registers that are due at this time count as deleted.
+    now: Timestamp,
 }
 
 /// The rows of a range to read.
@@ -57,6 +60,8 @@ pub struct Page {
     pub deps: Dependencies,
     /// The largest commit timestamp of an entry that changed one of the rows, including those of deleted keys.
     pub commit_ts: CommitTimestamp,
+    /// The latest expiry among the registers that the reader has hidden.
+    pub hidden: Timestamp,
 }
 
 /// A key and its value.
@@ -68,12 +73,15 @@ pub struct ScanRow {
     pub value: Option<Value>,
     /// The value's version.
     pub version: WriteTime,
+    /// The time at which the key expires.
+    pub expires: Option<Timestamp>,
 }
 
 impl Page {
     fn follow(&mut self, row: &ValueRow) {
         self.deps.join(&row.deps);
         self.commit_ts = self.commit_ts.max(row.commit_ts);
+        self.hidden = self.hidden.max(row.hidden_at());
     }
 }
 
@@ -90,13 +98,20 @@ impl<'a> Reader<'a> {
 
     /// Creates a reader from the range's metadata in `view`, which the caller already has.
     pub fn with_meta(meta: Arc<RangeMeta>, view: &'a dyn View) -> Self {
-        Self { view, meta, visible: VisibleDeltas::default() }
+        Self { view, meta, visible: VisibleDeltas::default(), now: Timestamp::ZERO }
     }
 
     /// Merges these deltas into all reads, unless the snapshot has folded them. They must have been looked up
     /// before the snapshot was taken.
     pub fn with_deltas(self, visible: VisibleDeltas) -> Self {
         Self { visible, ..self }
+    }
+
+    /// Shows the registers that are due at `now` as deleted, although the log has not removed them. In a range
+    /// without local writes, only the log decides: a lock that is due can still be renewed.
+    pub fn hiding_expired(self, now: Timestamp) -> Self {
+        let hides = self.meta.value_type == ValueType::Register && !self.meta.log_only;
+        Self { now: if hides { now } else { Timestamp::ZERO }, ..self }
     }
 
     /// Replaces the metadata with that of another snapshot. Only for the injected bug `TwoSnapshots`.
@@ -120,13 +135,40 @@ impl<'a> Reader<'a> {
     /// The key's row: `None` if it was never written; a row without a value if it was deleted. The
     /// caller has checked that the key is in the span of [`Reader::meta`].
     pub fn get(&self, key: &Key) -> Result<Option<ValueRow>, ApplyError> {
+        self.merged(key, self.stored(key)?)
+    }
+
+    /// The key's row in the base.
+    pub(crate) fn stored(&self, key: &Key) -> Result<Option<ValueRow>, ApplyError> {
         let row = self.view.get(Column::Base, &key::base::value_key(self.meta.keyspace, key))?;
-        self.merged(key, row.as_deref().map(ValueRow::decode).transpose()?)
+        Ok(row.as_deref().map(ValueRow::decode).transpose()?)
+    }
+
+    /// Whether the key has visible deltas that the snapshot has not folded.
+    pub(crate) fn has_deltas(&self, key: &Key) -> bool {
+        self.visible.of_key(key).iter().any(|delta| !is_folded(delta, &self.meta.origins))
+    }
+
+    /// The key's row as the reader sees it: with its deltas, and hidden if it is due.
+    pub(crate) fn merged(
+        &self,
+        key: &Key,
+        row: Option<ValueRow>,
+    ) -> Result<Option<ValueRow>, ApplyError> {
+        let mut row = self.merge_deltas(key, row)?;
+        if let Some(row) = row.as_mut().filter(|row| row.is_due(self.now)) {
+            row.content = Content::Deleted;
+        }
+        Ok(row)
     }
 
     /// Merges the key's deltas into its row of the base. The result depends on the deltas and on their
     /// dependencies.
-    fn merged(&self, key: &Key, row: Option<ValueRow>) -> Result<Option<ValueRow>, ApplyError> {
+    fn merge_deltas(
+        &self,
+        key: &Key,
+        row: Option<ValueRow>,
+    ) -> Result<Option<ValueRow>, ApplyError> {
         let origins = &self.meta.origins;
         let mut deltas =
             self.visible.of_key(key).iter().filter(|delta| !is_folded(delta, origins)).peekable();
@@ -135,11 +177,13 @@ impl<'a> Reader<'a> {
             row.as_ref().map_or((CommitTimestamp::ZERO, 0), |row| (row.commit_ts, row.ordinal));
         let base = row.as_ref().map(ValueRow::state).unwrap_or_default();
         let otherwise = first.time();
+        let mut lifetime = Lifetime::of(row.as_ref());
         let mut deps = row.map(|row| row.deps).unwrap_or_default();
         let writes = deltas.map(|delta| {
             deps.join(&delta.deps);
             deps.seen.advance(delta.origin, delta.origin_ts);
             deps.add_log(delta.range, self.meta.epoch, delta.admitted);
+            lifetime = lifetime.merge(self.meta.value_type, delta.time(), delta.ttl_ms());
             delta.write()
         });
         let ids = ReadIds { view: self.view, keyspace: self.meta.keyspace, key };
@@ -147,16 +191,16 @@ impl<'a> Reader<'a> {
             base.with_deltas(self.meta.value_type, &ids, writes).map_err(into_apply_error)?;
         let version = state.version.unwrap_or(otherwise);
         let extensions = Vec::new();
-        Ok(Some(ValueRow { commit_ts, ordinal, version, content: state.content, extensions, deps }))
+        let row =
+            ValueRow { commit_ts, ordinal, version, content: state.content, extensions, deps };
+        Ok(Some(row.expiring(lifetime.expires)))
     }
 
     /// Whether a local write with this id has taken effect in the base, or is spent. For a register this is
     /// known only while the write is the winning one: its version is its id.
     pub fn knows_id(&self, key: &Key, id: &OperationId) -> Result<bool, ApplyError> {
         if self.meta.value_type == ValueType::Register {
-            let row =
-                self.view.get(Column::Base, &key::base::value_key(self.meta.keyspace, key))?;
-            let row = row.as_deref().map(ValueRow::decode).transpose()?;
+            let row = self.stored(key)?;
             return Ok(row.is_some_and(|row| row.version == WriteTime::of_local_write(id)));
         }
         let ids = ReadIds { view: self.view, keyspace: self.meta.keyspace, key };
@@ -202,13 +246,13 @@ impl<'a> Reader<'a> {
             bytes += user_key.as_bytes().len();
             bytes += value.as_ref().map_or(0, |_| size(&row.content));
             let key = Bytes::copy_from_slice(user_key.as_bytes());
-            page.rows.push(ScanRow { key, value, version: row.version });
+            page.rows.push(ScanRow { key, value, version: row.version, expires: row.expires() });
         }
         Ok(page)
     }
 
     /// The keys of a span that have a row in the base or visible deltas, in order, with their rows.
-    fn rows(
+    pub(crate) fn rows(
         &self,
         span: &KeySpan,
         reverse: bool,
@@ -284,12 +328,12 @@ impl<'a> Reader<'a> {
 const WORK_PER_BYTE: usize = 8;
 const WORK_BYTES_MIN: usize = 1 << 10;
 /// The cost of a row in addition to its bytes, in bytes.
-const ROW_WORK: usize = 64;
+pub(crate) const ROW_WORK: usize = 64;
 /// The number of a key's id rows to skip one by one before a new scan is cheaper.
 const IDS_STEPPED_MAX: u32 = 16;
 
 /// The approximate size of a value in a reply, in bytes.
-fn size(content: &Content) -> usize {
+pub(crate) fn size(content: &Content) -> usize {
     match content {
         Content::Deleted => 0,
         Content::Plain(value) => value.len(),

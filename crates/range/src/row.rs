@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use latitude_crdt::{Content, State, Value, ValueType};
-use latitude_types::{CommitTimestamp, Dependencies, WriteTime};
+use latitude_types::{CommitTimestamp, Dependencies, Timestamp, WriteTime};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
-use crate::entry::Extension;
+use crate::extension::{self, Extension};
 
 const VERSION: u8 = 1;
 
-/// The ordinal of a row that was last changed by a fold.
+/// The ordinal of a row that was last changed by a fold or by an expiry entry.
 pub const FOLDED: u32 = u32::MAX;
 
 /// A key's row. A deleted key keeps one as a tombstone, with its commit timestamp and dependencies, until no
@@ -25,8 +25,7 @@ pub struct ValueRow {
     pub version: WriteTime,
     /// The content of the key.
     pub content: Content,
-    /// For later versions (expiry, codec). Must-understand: this version knows none, and does not read a row
-    /// that has one.
+    /// Its expiry.
     pub extensions: Vec<Extension>,
     /// The causal dependencies of the value. The last field, and not compared between replicas, because each
     /// may have trimmed a different stable part.
@@ -46,10 +45,30 @@ impl ValueRow {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let what = "value row";
         let row: Self = codec::decode(what, VERSION, bytes)?;
-        match row.extensions.first() {
-            None => Ok(row),
-            Some(extension) => Err(DecodeError::Extension { what, kind: extension.kind }),
-        }
+        extension::check(what, &row.extensions, &[extension::EXPIRY])?;
+        Ok(row)
+    }
+
+    /// The time at which the key expires. A tombstone in the base has none.
+    pub fn expires(&self) -> Option<Timestamp> {
+        extension::number(&self.extensions, extension::EXPIRY).map(Timestamp)
+    }
+
+    /// Whether the key's expiry is at or before `now`.
+    pub fn is_due(&self, now: Timestamp) -> bool {
+        self.expires().is_some_and(|expires| expires <= now)
+    }
+
+    /// The expiry of a register that a [reader has hidden](crate::Reader::hiding_expired). Otherwise zero.
+    pub fn hidden_at(&self) -> Timestamp {
+        self.expires().filter(|_| !self.exists()).unwrap_or_default()
+    }
+
+    /// Sets the expiry, unless the row is a tombstone.
+    pub(crate) fn expiring(mut self, expires: Option<Timestamp>) -> Self {
+        self.extensions =
+            expires.filter(|_| self.exists()).map(Extension::expiry).into_iter().collect();
+        self
     }
 
     /// The value as a reader of a keyspace of this type gets it.

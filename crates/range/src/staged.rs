@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Result, View};
-use latitude_types::Key;
+use latitude_types::{CommitTimestamp, Key, Timestamp};
 
+use crate::changes::{Cause, Change, Recording};
 use crate::fold_cache::FoldCache;
+use crate::row::ValueRow;
 
 /// The base as it will be after the writes collected here. Several entries can be applied on top of each
 /// other and written as one batch.
@@ -18,17 +21,61 @@ pub struct Staged<'a> {
     pub(crate) cache: Option<&'a FoldCache>,
     littered: Option<(Key, Key)>,
     released: Vec<Vec<u8>>,
+    /// The expiry hints to write (`true`) and to delete, in order. They are not part of the base.
+    hints: Vec<(Vec<u8>, bool)>,
+    pub(crate) first_hint: Option<Timestamp>,
+    /// `None` if nobody watches the range, or if the changes were too large.
+    recording: Option<Recording>,
 }
 
 impl<'a> Staged<'a> {
     /// Starts without writes on top of `view`.
     pub fn new(view: &'a dyn View) -> Self {
-        Self { view, writes: BTreeMap::new(), cache: None, littered: None, released: Vec::new() }
+        Self {
+            view,
+            writes: BTreeMap::new(),
+            cache: None,
+            littered: None,
+            released: Vec::new(),
+            hints: Vec::new(),
+            first_hint: None,
+            recording: None,
+        }
     }
 
     /// Lets folds use and update the replica's fold cache.
     pub fn with_cache(self, cache: &'a FoldCache) -> Self {
         Self { cache: Some(cache), ..self }
+    }
+
+    /// Records the changes of keys for [`Self::take_changes`], if `is_watched`.
+    pub fn recording(self, is_watched: bool) -> Self {
+        Self { recording: is_watched.then(Recording::default), ..self }
+    }
+
+    /// Records that the entry with this commit timestamp has changed a key.
+    pub(crate) fn record(&mut self, key: &Key, row: &ValueRow, at: CommitTimestamp, cause: Cause) {
+        if let Some(recording) = &mut self.recording
+            && !recording
+                .push(Change { commit_ts: at, ..Change::of(key.clone(), row.clone(), cause) })
+        {
+            self.recording = None;
+        }
+    }
+
+    /// All changes in log order, or `None` if they were not recorded.
+    pub fn take_changes(&mut self) -> Option<Vec<Arc<Change>>> {
+        self.recording.take().map(Recording::into_changes)
+    }
+
+    /// Writes an expiry hint, or deletes it.
+    pub(crate) fn hint(&mut self, row: Vec<u8>, exists: bool) {
+        self.hints.push((row, exists));
+    }
+
+    /// The earliest expiry among the hints written.
+    pub fn first_hint(&self) -> Option<Timestamp> {
+        self.first_hint
     }
 
     /// The row, including the writes so far.
@@ -119,6 +166,12 @@ impl<'a> Staged<'a> {
             match row {
                 Some(row) => batch.put(Column::Base, key, row),
                 None => batch.delete(Column::Base, key),
+            }
+        }
+        for (row, exists) in self.hints {
+            match exists {
+                true => batch.put(Column::Node, row, Bytes::new()),
+                false => batch.delete(Column::Node, row),
             }
         }
         batch

@@ -49,6 +49,10 @@ pub struct Sweep {
     /// The stable timestamp of each origin's stream. Dependencies up to these are dropped from values. If
     /// this is empty, dependencies do not change.
     pub stable: OriginTimestamps,
+    /// Tombstones stay for at least this long, so that watches can resume without a reset. Only an entry of
+    /// the kind [`KeepingSweep`](crate::EntryKind::KeepingSweep) stores it.
+    #[serde(skip)]
+    pub keep_deletes_ms: u64,
 }
 
 /// The changes that a sweep makes, and the garbage that it must leave.
@@ -172,7 +176,7 @@ pub(crate) fn plan(
             }
             work += 1 + row.len() / BYTES_OF_WORK;
             match birth {
-                None => plan.sweep_value(&horizon, &sweep.stable, &row_key, &row)?,
+                None => plan.sweep_value(&horizon, now, sweep, &row_key, &row)?,
                 Some(birth) if horizon.can_drop_id(birth) => {
                     plan.changes.push(Change::Id { row: row_key.to_vec() });
                 }
@@ -201,13 +205,15 @@ impl SweepPlan {
     fn sweep_value(
         &mut self,
         horizon: &Horizon,
-        stable: &OriginTimestamps,
+        now: Timestamp,
+        sweep: &Sweep,
         row_key: &[u8],
         row: &[u8],
     ) -> Result<(), ApplyError> {
         let mut value = ValueRow::decode(row)?;
         if !value.exists() {
-            if horizon.can_drop_tombstone(value.commit_ts) {
+            let kept_until = value.commit_ts.time.plus_ms(sweep.keep_deletes_ms);
+            if horizon.can_drop_tombstone(value.commit_ts) && kept_until <= now {
                 let row = row_key.to_vec();
                 self.changes.push(Change::Deleted {
                     row,
@@ -216,9 +222,9 @@ impl SweepPlan {
                 });
                 return Ok(());
             }
-            self.remaining.add_due(droppable_at(value.commit_ts.time));
+            self.remaining.add_due(droppable_at(value.commit_ts.time).max(kept_until));
         }
-        if value.deps.seen.drop_up_to(stable) {
+        if value.deps.seen.drop_up_to(&sweep.stable) {
             let row = row_key.to_vec();
             self.changes.push(Change::Trimmed { row, value: value.encode() });
         }

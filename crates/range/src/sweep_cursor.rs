@@ -118,6 +118,7 @@ impl SweepCursor {
         match &self.in_progress {
             None => SweepStep::Idle,
             Some(pass) => SweepStep::Scan(Sweep {
+                keep_deletes_ms: 0,
                 span: pass.rest.clone(),
                 ids_from: pass.ids_from,
                 work_max: WORK_MAX,

@@ -225,6 +225,7 @@ proptest! {
                         }
                         prop_assert_eq!(effects.insert(id, done), None, "{:?} took effect twice", id);
                     }
+                    Err(Refusal::FenceInUse) => panic!("these entries have no locks"),
                 }
             }
         }

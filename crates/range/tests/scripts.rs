@@ -303,6 +303,7 @@ impl Script {
             stable.advance(NodeId(node.parse()?), parse_time(origin_ts)?);
         }
         let sweep = Sweep {
+            keep_deletes_ms: 0,
             span: args.next_pos().map_or(Ok(KeySpan::all()), parse_span)?,
             ids_from: args.take_key("from").map(parse_time).transpose()?,
             work_max: args.take_key("work").map_or(Ok(1_000), str::parse)?,
@@ -660,6 +661,7 @@ fn show_reply(reply: &Reply) -> String {
         Ok(WriteResult::Added { version, sum }) => {
             format!("added {}: sum {sum}", show_version(*version))
         }
+        Ok(WriteResult::Failed { condition }) => format!("failed at condition {condition}"),
         Err(refusal) => format!("refused: {refusal:?}"),
     };
     if reply.duplicate { format!("{result}, a duplicate") } else { result }

@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
-use latitude_probe::Mark;
+use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{
-    Applied, Audit, Entry as RangeEntry, FoldCache, Garbage, GarbageRow, Range, Staged,
+    Applied, Audit, Entry as RangeEntry, FoldCache, Garbage, GarbageRow, Range, RangeMeta, Staged,
 };
 use latitude_storage::{Batch, Column, Engine, Tier, View, key};
 use latitude_types::{CommitTimestamp, RangeId, ReplicaId, Timestamp};
@@ -27,6 +27,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use tokio::sync::watch;
 
 use crate::apply::audit::Audits;
+use crate::apply::feed::Feed;
 use crate::apply::point_read::{Published, Summary};
 use crate::apply::{spans, split};
 use crate::log::RangeLog;
@@ -90,12 +91,14 @@ pub(crate) struct StateMachine {
     closed_used: Arc<ClosedUsed>,
     audits: Audits,
     published: Published,
+    feed: Feed,
 }
 
 impl Drop for StateMachine {
     fn drop(&mut self) {
         // The rows of a replica that has stopped may be deleted.
         self.published.withdraw();
+        self.store.snapshots.change_buffers().close(self.id);
     }
 }
 
@@ -108,6 +111,7 @@ pub(crate) struct Watched {
     /// The range's members.
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
     pub(crate) published: Published,
+    pub(crate) feed: Feed,
 }
 
 impl StateMachine {
@@ -127,13 +131,14 @@ impl StateMachine {
         let progress = watch::Sender::new(progress(applied.as_ref(), &range));
         let origins = watch::Sender::new(Arc::new(origins_of(applied.as_ref(), &range)));
         let configuration = watch::Sender::new(Arc::new(Configuration::of(&membership)));
+        let row = engine.get(Column::Node, &key::node::garbage(id)).map_err(io::Error::other)?;
         let watched = Watched {
             progress: progress.subscribe(),
             origins: origins.subscribe(),
             configuration: configuration.subscribe(),
             published: Published::default(),
+            feed: store.snapshots.change_buffers().open(Arc::new(range.meta().clone())),
         };
-        let row = engine.get(Column::Node, &key::node::garbage(id)).map_err(io::Error::other)?;
         let machine = Self {
             garbage: GarbageRow::restore(
                 row.as_deref(),
@@ -157,6 +162,7 @@ impl StateMachine {
             closed_used,
             audits,
             published: watched.published.clone(),
+            feed: watched.feed.clone(),
         };
         machine.publish(machine.applied_row());
         Ok((machine, watched))
@@ -166,10 +172,13 @@ impl StateMachine {
         wire::encode(&wire::AppliedRow::new(self.applied.as_ref(), &self.membership)).into()
     }
 
-    fn publish(&self, applied_row: Bytes) {
+    /// Publishes the base for readers, and returns its metadata.
+    fn publish(&self, applied_row: Bytes) -> Arc<RangeMeta> {
         let meta = Arc::new(self.range.meta().clone());
         let (folded_up_to, garbage) = (self.folded_up_to, self.garbage.clone());
-        self.published.publish(Summary { meta, folded_up_to, garbage }, applied_row);
+        self.published
+            .publish(Summary { meta: Arc::clone(&meta), folded_up_to, garbage }, applied_row);
+        meta
     }
 
     /// Notifies the watchers. Call it once the applied entries are readable in the base.
@@ -205,12 +214,13 @@ impl StateMachine {
         Some(Snapshot { meta, snapshot: SnapshotData::Base })
     }
 
-    /// Applies a batch. A row that misses the cache stalls only this task, and so does the scan of a sweep.
+    /// Applies a batch. A row that misses the cache stalls only this task, and so do the reads of a sweep or
+    /// an expiry.
     fn apply_without_stalling(
         &mut self,
         mut entries: Vec<EntryResponder<TypeConfig>>,
     ) -> io::Result<()> {
-        if !entries.iter().any(is_sweep) {
+        if !entries.iter().any(reads_many) {
             return self.apply_batch(entries, None);
         }
         let (engine, mut result) = (Arc::clone(&self.engine), Ok(()));
@@ -228,7 +238,9 @@ impl StateMachine {
         entries: Vec<EntryResponder<TypeConfig>>,
         view: Option<&dyn View>,
     ) -> io::Result<()> {
-        let mut staged = Staged::new(view.unwrap_or(&*self.engine)).with_cache(&self.recent);
+        let mut staged = Staged::new(view.unwrap_or(&*self.engine))
+            .with_cache(&self.recent)
+            .recording(self.feed.begin());
         let (mut audit, mut child) = (None, None);
         let mut replies = Vec::with_capacity(entries.len());
         let has_many_entries = entries.len() > 1;
@@ -273,18 +285,25 @@ impl StateMachine {
         if has_many_entries {
             Mark::BatchApplied.hit();
         }
-        let released = staged.take_released();
+        let (released, changes) = (staged.take_released(), staged.take_changes());
+        let first_hint = staged.first_hint();
         let mut batch: Batch = staged.into_batch();
         self.stage_garbage(&mut batch);
         let row = self.applied_row();
         batch.put(Column::Base, key::local::applied(self.id), row.clone());
-        let has_split = child.is_some();
+        let child_meta = child.as_ref().map(|child| child.meta().clone());
         if let Some(child) = child {
             self.stage_child(*child, &mut batch);
         }
         self.published.announce_change();
         self.engine.write(batch).map_err(io::Error::other)?;
-        self.publish(row);
+        self.feed.publish(self.publish(row), changes);
+        if let Some(child) = &child_meta {
+            self.store.snapshots.change_buffers().split(&self.feed, child);
+        }
+        if let Some(first) = first_hint {
+            self.store.snapshots.hints().written(first);
+        }
         if !released.is_empty() {
             self.engine.release(released);
         }
@@ -292,7 +311,7 @@ impl StateMachine {
             self.audits.begin(&self.engine, self.id, at.index, audit);
         }
         self.notify_watchers();
-        if has_split {
+        if child_meta.is_some() {
             self.store.snapshots.bases().on_split.notify_one();
         }
         for (responder, applied) in replies {
@@ -350,8 +369,8 @@ fn audit_of(proposal: &Proposal) -> io::Result<Option<Audit>> {
     RangeEntry::audit_of(&proposal.0).map_err(io::Error::other)
 }
 
-fn is_sweep(entry: &EntryResponder<TypeConfig>) -> bool {
-    matches!(&entry.0.payload, EntryPayload::Normal(proposal) if RangeEntry::is_sweep(&proposal.0))
+fn reads_many(entry: &EntryResponder<TypeConfig>) -> bool {
+    matches!(&entry.0.payload, EntryPayload::Normal(proposal) if RangeEntry::reads_many(&proposal.0))
 }
 
 /// Whether the entry must be the last of its batch, because the state right after it is needed.
@@ -465,7 +484,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         (self.range, self.applied, self.membership) = read(&*self.engine, self.id)?;
         self.folded_up_to = self.range.last_commit_ts().time;
         (self.garbage, self.garbage_row) = (Garbage::unknown(self.range.last_commit_ts()), None);
-        self.publish(self.applied_row());
+        let changes = InjectedBug::BufferKeptOverSnapshot.is_on().then(Vec::new);
+        self.feed.publish(self.publish(self.applied_row()), changes);
         self.log.raise_commit_ts_max(self.range.last_commit_ts());
         tracing::debug!(range = %self.id, upto = header.last.index, "snapshot installed");
         self.notify_watchers();

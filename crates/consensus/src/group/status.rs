@@ -84,6 +84,12 @@ impl Group {
         }
     }
 
+    /// How long this replica has been the leader.
+    pub fn led_for(&self) -> Option<std::time::Duration> {
+        self.leadership().token?;
+        self.leads_since().map(|(_, since)| since.elapsed())
+    }
+
     pub(crate) fn leads_since(&self) -> MutexGuard<'_, Option<(LeaderToken, TokioInstant)>> {
         self.leads_since.lock()
     }

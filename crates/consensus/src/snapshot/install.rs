@@ -138,7 +138,7 @@ async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Resu
     }
     RangeLog::stage_purge(*range, *generation, 0, &header.last, &mut batch);
     batch.delete(Column::Node, key::node::installing(*range));
-    engine.write(batch).map_err(io::Error::other)?;
+    snapshots.hints().write_installed(&**engine, &header.meta, batch)?;
     committer.durable().await?;
     store.reached(Step::Apply)?;
     SnapshotStats::count(&snapshots.stats.installed, 1);

@@ -48,7 +48,9 @@ pub(super) fn merge<I: Ids>(
         | Op::MapPut { .. }
         | Op::MapRemove { .. }
         | Op::Enable
-        | Op::Disable => return Err(write.unsupported_by(ValueType::Counter)),
+        | Op::Disable
+        | Op::Lock(_)
+        | Op::Transact => return Err(write.unsupported_by(ValueType::Counter)),
     };
     Ok(Outcome::Applied { superseded: false })
 }

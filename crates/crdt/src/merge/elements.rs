@@ -70,6 +70,8 @@ fn remove_replaced(live: &mut Vec<Element>, value_type: ValueType, write: &Write
         | Op::Disable => live.retain(|element| element.name != *write.op.name_of_element()),
         // Registers and counters have no elements.
         Op::CompareAndSet { .. } | Op::Add { .. } | Op::AddWithin { .. } | Op::Reset => {}
+        // The range applies these as other operations.
+        Op::Lock(_) | Op::Transact => {}
     }
 }
 

@@ -27,7 +27,9 @@ pub(super) fn merge<E>(state: &mut State, write: &Write<'_>) -> Result<Outcome, 
         | Op::MapPut { .. }
         | Op::MapRemove { .. }
         | Op::Enable
-        | Op::Disable => return Err(write.unsupported_by(ValueType::Register)),
+        | Op::Disable
+        | Op::Lock(_)
+        | Op::Transact => return Err(write.unsupported_by(ValueType::Register)),
     };
     let time = Some(write.time());
     if state.version == time {

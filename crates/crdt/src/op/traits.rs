@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{Expected, Op};
+use super::{Expected, LockOp, Op};
 use crate::ValueType;
 
 /// The properties of an operation.
@@ -22,7 +22,7 @@ pub struct Traits {
     pub removes_observed: &'static [ValueType],
     /// The content of its reply.
     pub returns: Returns,
-    /// Whether it only removes data. A node accepts such a write even when its disk is full.
+    /// Whether it adds no data. A node accepts such a write even when its disk is full.
     pub frees_space: bool,
     /// The total length of its values, elements and fields, in bytes.
     pub data_len: usize,
@@ -37,6 +37,10 @@ pub enum Returns {
     Comparison,
     /// Whether the amount was added, and the counter's sum.
     Sum,
+    /// Whether the lock was taken, renewed or released, and its fence.
+    Fence,
+    /// Whether the transaction was applied, or else the condition that did not hold.
+    Verdict,
 }
 
 impl Traits {
@@ -47,7 +51,7 @@ impl Traits {
     pub fn reads_value(&self) -> bool {
         match self.returns {
             Returns::Version => false,
-            Returns::Comparison | Returns::Sum => true,
+            Returns::Comparison | Returns::Sum | Returns::Fence | Returns::Verdict => true,
         }
     }
 }
@@ -166,6 +170,31 @@ impl Op {
                 frees_space: true,
                 data_len: 0,
             },
+            Self::Lock(lock) => {
+                let (name, value) = match lock {
+                    LockOp::Take { value } => ("lock", Some(value)),
+                    LockOp::Renew { .. } => ("renew lock", None),
+                    LockOp::Release { .. } => ("unlock", None),
+                };
+                Traits {
+                    name,
+                    value_types: &[Register],
+                    log_only: &[Register],
+                    removes_observed: &[],
+                    returns: Returns::Fence,
+                    frees_space: value.is_none(),
+                    data_len: value.map_or(0, Bytes::len),
+                }
+            }
+            Self::Transact => Traits {
+                name: "transaction",
+                value_types: &[Register, Siblings, Counter, Set, Map, Flag],
+                log_only: &[Register, Siblings, Counter, Set, Map, Flag],
+                removes_observed: &[Siblings, Counter, Set, Map, Flag],
+                returns: Returns::Verdict,
+                frees_space: false,
+                data_len: 0,
+            },
         }
     }
 }
@@ -189,7 +218,7 @@ mod tests {
     }
 
     /// One operation of each variant, in the order of the variants.
-    fn all() -> [Op; 12] {
+    fn all() -> [Op; 14] {
         [
             Op::Put { value: bytes(1) },
             Op::Delete,
@@ -203,6 +232,8 @@ mod tests {
             Op::MapRemove { field: bytes(9) },
             Op::Enable,
             Op::Disable,
+            Op::Lock(LockOp::Take { value: bytes(10) }),
+            Op::Transact,
         ]
     }
 
@@ -224,7 +255,7 @@ mod tests {
     fn writes_that_reveal_the_value_need_the_right_to_read() {
         assert_eq!(
             names_where(Traits::reads_value),
-            ["compare and set", "add", "add within bounds"]
+            ["compare and set", "add", "add within bounds", "lock", "transaction"]
         );
     }
 
@@ -237,11 +268,15 @@ mod tests {
         let delete_if = Op::CompareAndSet { expected: Expected::Value(bytes(1)), new_value: None };
         assert!(delete_if.traits().frees_space);
         assert!(delete_if.traits().reads_value());
+        let fence = latitude_types::Timestamp(1);
+        assert!(Op::Lock(LockOp::Renew { fence }).traits().frees_space);
+        assert!(Op::Lock(LockOp::Release { fence }).traits().frees_space);
     }
 
     #[test]
     fn removals_remove_observed_writes_in_every_type_but_registers() {
-        let removals = ["delete", "reset", "remove element", "remove field", "disable"];
+        let removals =
+            ["delete", "reset", "remove element", "remove field", "disable", "transaction"];
         for traits in all().iter().map(Op::traits) {
             let mut expected = traits.value_types.to_vec();
             expected.retain(|of| *of != ValueType::Register && removals.contains(&traits.name));
@@ -251,6 +286,9 @@ mod tests {
 
     #[test]
     fn the_data_length_counts_values_elements_and_fields() {
-        assert_eq!(all().map(|op| op.traits().data_len), [1, 0, 5, 0, 0, 0, 4, 6, 15, 9, 0, 0]);
+        assert_eq!(
+            all().map(|op| op.traits().data_len),
+            [1, 0, 5, 0, 0, 0, 4, 6, 15, 9, 0, 0, 10, 0]
+        );
     }
 }

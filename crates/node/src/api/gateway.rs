@@ -12,8 +12,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use latitude_directory::Right;
+use latitude_range::Transaction;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Reason};
+use latitude_types::{Error, Key, KeySpan, Reason};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
@@ -143,24 +144,32 @@ impl Gateway {
         request: &Request,
         keyspace: &str,
     ) -> Result<(), Error> {
-        let command = DataAccess {
-            operation: request.operation.name(),
-            keyspace,
-            span: &|| request.span(),
-            level: request.plan.level,
-            rights: rights(&request.operation),
+        let directory = self.auth.cluster.catalog.current();
+        let check = |span: &dyn Fn() -> KeySpan, rights| {
+            let (operation, level) = (request.operation.name(), request.plan.level);
+            let command = DataAccess { operation, keyspace, span, level, rights };
+            let allowed = access::check_command(principal, &command, &directory);
+            access_log::command(principal, &command, &allowed);
+            allowed
         };
-        let allowed =
-            access::check_command(principal, &command, &self.auth.cluster.catalog.current());
-        access_log::command(principal, &command, &allowed);
-        allowed
+        let check_key = |key: &Key, rights| check(&|| KeySpan::of_key(key), rights);
+        match (&request.operation, request.operation.transaction()) {
+            (Operation::GetMany { keys }, _) => {
+                keys.iter().try_for_each(|key| check_key(key, &[Right::Read]))
+            }
+            (_, Some(Transaction { conditions, writes })) => {
+                conditions.iter().try_for_each(|of| check_key(&of.key, &[Right::Read]))?;
+                writes.iter().try_for_each(|of| check_key(&of.key, &[Right::Write]))
+            }
+            (operation, None) => check(&|| request.span(), rights(operation)),
+        }
     }
 }
 
 /// The rights that an operation needs. A write whose reply reveals the key's value also needs the right to read.
 fn rights(operation: &Operation) -> &'static [Right] {
     match operation {
-        Operation::Get { .. } | Operation::Scan(_) => &[Right::Read],
+        Operation::Get { .. } | Operation::GetMany { .. } | Operation::Scan(_) => &[Right::Read],
         Operation::Write { op, .. } if op.traits().reads_value() => &[Right::Write, Right::Read],
         Operation::Write { .. } => &[Right::Write],
     }

@@ -92,6 +92,13 @@ impl Clock {
         self.retrying(HybridClock::now).await
     }
 
+    /// A lower bound on future timestamps. It includes the physical time, because the hybrid clock of an idle node
+    /// does not advance.
+    pub(crate) fn estimate(&self) -> Timestamp {
+        let clock = self.hybrid();
+        clock.peek().max(Timestamp::from_unix_ms(clock.physical_us() / 1000))
+    }
+
     /// Merges a timestamp from another source.
     pub(crate) async fn merge(&self, time: Timestamp) -> Result<(), Error> {
         self.retrying(|clock| clock.merge(time)).await

@@ -96,6 +96,7 @@ pub(crate) struct Metrics {
     request_seconds: Family<KindLabels, Histogram>,
     entry_operations: Histogram,
     sequential_waits: Counter,
+    expired_keys: Counter,
     local_write_folded: Histogram,
     audits: Family<AuditLabels, Counter>,
 }
@@ -121,6 +122,7 @@ impl Metrics {
             request_seconds: Family::new_with_constructor(latencies),
             entry_operations: Histogram::new(exponential_buckets(1.0, 2.0, 11)),
             sequential_waits: Counter::default(),
+            expired_keys: Counter::default(),
             // Up to 15 s, each bucket an eighth wider: a wide-area round trip more or less must show.
             local_write_folded: Histogram::new(exponential_buckets(0.005, 1.125, 69)),
             audits: Family::default(),
@@ -193,6 +195,11 @@ impl Metrics {
             self.entry_operations.clone(),
         );
         registry.register(
+            "expired_keys",
+            "Due keys that this node, as their leader, has proposed to remove",
+            self.expired_keys.clone(),
+        );
+        registry.register(
             "sequential_waits",
             "Sequential reads that waited for the replica to catch up",
             self.sequential_waits.clone(),
@@ -211,6 +218,10 @@ impl Metrics {
 
     pub(crate) fn observe_entry(&self, operations: usize) {
         self.entry_operations.observe(operations as f64);
+    }
+
+    pub(crate) fn observe_expired(&self, keys: usize) {
+        self.expired_keys.inc_by(keys as u64);
     }
 
     pub(crate) fn observe_sequential_wait(&self) {

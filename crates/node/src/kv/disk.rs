@@ -51,7 +51,7 @@ impl Serving<'_> {
     pub(crate) fn base(&self, tier: Tier) -> Base<'_> {
         let key: Option<&Key> = match &self.request.operation {
             Operation::Get { key } | Operation::Write { key, .. } => Some(key),
-            Operation::Scan(_) => None,
+            Operation::GetMany { .. } | Operation::Scan(_) => None,
         };
         let base = self.handle.group.base(key);
         if tier == Tier::Cache { base } else { base.with_disk() }

@@ -82,3 +82,5 @@ pub(crate) async fn refresh_until(replicas: &Replicas, until: Instant) -> bool {
 
 /// The keyspace that every cluster has.
 pub(crate) const DEFAULT: &str = "default";
+/// The default keyspace of locks. It is created at its first use.
+pub(crate) const LOCKS: &str = "locks";

@@ -48,6 +48,7 @@ pub(crate) fn count(kv: &Kv, handle: &Replica, request: &Request) {
     };
     let key = || match &request.operation {
         Operation::Get { key } | Operation::Write { key, .. } => Some(key.clone()),
+        Operation::GetMany { .. } => None,
         Operation::Scan(scan) if scan.reverse => None,
         Operation::Scan(scan) => Key::new(scan.span.start()).ok(),
     };

@@ -6,16 +6,20 @@ mod staleness;
 
 use bytes::Bytes;
 use latitude_consistency::Token;
-use latitude_range::{ApplyError, Origin, Reader, ScanRequest, Unfolded, ValueRow, capped};
+use latitude_range::{
+    ApplyError, EXPIRE_KEYS_MAX, Origin, Reader, ScanRequest, Unfolded, ValueRow, ValueType, capped,
+};
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, Error, OriginTimestamps, RangeId, Reason, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, Error, Key, Level, OriginTimestamps, Outcome, RangeId,
+    Reason, Timestamp,
 };
+use tokio::time::{Instant, timeout_at};
 
-use crate::kv::quorum;
+use crate::host::clock::Clock;
 use crate::kv::request::{Operation, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::kv::values;
+use crate::kv::{expiry, quorum, values};
 
 /// The guarantees of a read, for its receipt and its session.
 #[derive(Clone)]
@@ -75,12 +79,45 @@ impl Serving<'_> {
         if let Some(own) = self.request.session.as_ref().map(Token::own) {
             self.wait_until_folded(own).await?;
         }
-        self.read_base(move |serving, tier| {
-            let base = serving.base(tier);
-            let evidence = ReadEvidence { staleness_ms: Some(0), ..ReadEvidence::in_log(proof) };
-            serving.read_from(&base.reader().map_err(internal)?, evidence)
-        })
-        .await
+        loop {
+            let read = self.read_base(move |serving, tier| {
+                let base = serving.base(tier);
+                let evidence =
+                    ReadEvidence { staleness_ms: Some(0), ..ReadEvidence::in_log(proof) };
+                serving.read_from(&base.reader().map_err(internal)?, evidence)
+            });
+            let answer = read.await?;
+            let due = self.due_registers(&answer);
+            if due.is_empty() {
+                return Ok(answer);
+            }
+            // Only the log may remove a key. Otherwise a later read at a leader with a slower clock would return it.
+            let expired = Box::pin(expiry::expire(self.kv, self.handle, due));
+            match timeout_at(self.give_up_at(), expired).await {
+                Ok(Ok(())) if Instant::now() < self.give_up_at() => {}
+                Ok(Err(error)) => return Err(Error { outcome: Outcome::NotApplied, ..error }),
+                _ => return Err(self.timeout_error()),
+            }
+        }
+    }
+
+    /// The registers in the answer of a strict read whose TTL has passed.
+    fn due_registers(&self, answer: &Answer) -> Vec<Key> {
+        let is_due = |expiry: &Option<v1::Expiry>| {
+            expiry.is_some_and(|expiry| expiry.remaining_ms == 0)
+                && self.handle.record.value_type == ValueType::Register
+                && self.request.plan.level == Level::Strict
+        };
+        match (&answer.result, &self.request.operation) {
+            (v1::reply::Result::Get(got), Operation::Get { key }) if is_due(&got.expiry) => {
+                vec![key.clone()]
+            }
+            (v1::reply::Result::Scan(page), _) => {
+                let due = page.rows.iter().filter(|row| is_due(&row.expiry));
+                due.filter_map(|row| Key::new(&row.key).ok()).take(EXPIRE_KEYS_MAX).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Builds the answer from a snapshot, and updates the session according to its [`SessionEffect`].
@@ -102,6 +139,7 @@ impl Serving<'_> {
             epoch: meta.epoch,
             stamps: CommitTimestamp::ZERO,
             deps: Dependencies::default(),
+            hidden: Timestamp::ZERO,
         };
         // An absent key depends on the deletions whose tombstones were dropped (pitfalls 16a, B14). So does a
         // key that was written after one of them.
@@ -111,12 +149,15 @@ impl Serving<'_> {
                 let row = reader.get(key).map_err(internal)?;
                 row.iter().for_each(|row| observed.row(row));
                 let state = row.as_ref().map(ValueRow::state).unwrap_or_default();
-                let result = values::get_result(state.value(meta.value_type), state.version);
+                let mut result = values::get_result(state.value(meta.value_type), state.version);
+                let expires = row.as_ref().filter(|row| row.exists()).and_then(ValueRow::expires);
+                result.expiry = expires.map(|at| values::expiry(at, self.kv.host.clock.estimate()));
                 receipt.version.clone_from(&result.version);
                 (v1::reply::Result::Get(result), reader.unfolded())
             }
             Operation::Scan(scan) => {
-                let (page, unfolded) = read_scan(reader, scan, &mut observed).map_err(internal)?;
+                let (page, unfolded) = read_scan(reader, scan, &self.kv.host.clock, &mut observed)
+                    .map_err(internal)?;
                 // These rows may depend on writes in other ranges, which this replica cannot check. For this
                 // range, use the watermarks from the time of the read, not the current ones.
                 let was_visible = |origin: &Origin| {
@@ -127,13 +168,19 @@ impl Serving<'_> {
                     && (page.resume.is_some() || !meta.origins.iter().all(was_visible));
                 (v1::reply::Result::Scan(page), unfolded)
             }
-            Operation::Write { .. } => {
-                return Err(Error::new(Reason::Internal, "a write was planned as a read"));
+            Operation::GetMany { .. } | Operation::Write { .. } => {
+                return Err(Error::new(Reason::Internal, "the request is not a read of one range"));
             }
         };
         let session_ts =
             self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::session_ts);
         let new_session_ts = session_ts.max(meta.last_commit_ts);
+        if observed.hidden > Timestamp::ZERO {
+            // The session must not see the value again on a node whose clock is slower. This node's clock is past
+            // the expiry, or will be before the next request of the session takes effect.
+            let _ = self.kv.host.clock.hybrid().merge(observed.hidden);
+            session.iter_mut().for_each(|session| session.observe_clock(observed.hidden));
+        }
         if let Some(session) = &mut session {
             match evidence.session_effect {
                 SessionEffect::InLog => {
@@ -182,12 +229,15 @@ pub(crate) struct Observed {
     epoch: Epoch,
     stamps: CommitTimestamp,
     deps: Dependencies,
+    /// The latest expiry among the registers that were hidden.
+    hidden: Timestamp,
 }
 
 impl Observed {
     fn row(&mut self, row: &ValueRow) {
         self.stamps = self.stamps.max(row.commit_ts);
         self.deps.join(&row.deps);
+        self.hidden = self.hidden.max(row.hidden_at());
     }
 
     fn dropped(&mut self, commit_ts: CommitTimestamp, deps: &Dependencies) {
@@ -232,6 +282,7 @@ pub(crate) fn capped_to_wire(
 fn read_scan(
     reader: &Reader<'_>,
     scan: &Scan,
+    clock: &Clock,
     observed: &mut Observed,
 ) -> Result<(v1::ScanResult, Unfolded), ApplyError> {
     let page = reader.scan(&ScanRequest {
@@ -243,6 +294,7 @@ fn read_scan(
     })?;
     observed.deps.join(&page.deps);
     observed.stamps = observed.stamps.max(page.commit_ts);
+    observed.hidden = page.hidden;
     let range = &reader.meta().span;
     let resume = if page.more {
         page.reached.map(|key| {
@@ -261,6 +313,9 @@ fn read_scan(
             range.end().filter(|end| scan.span.end().is_none_or(|wanted| *end < wanted));
         next_start.map(Bytes::copy_from_slice)
     };
-    let rows = page.rows.into_iter().map(|row| values::row(row.key, row.value, row.version));
+    let rows = page.rows.into_iter().map(|row| v1::Row {
+        expiry: row.expires.map(|at| values::expiry(at, clock.estimate())),
+        ..values::row(row.key, row.value, row.version)
+    });
     Ok((v1::ScanResult { rows: rows.collect(), resume }, page.unfolded))
 }

@@ -4,15 +4,17 @@
 mod fuzz;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod write;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consistency as levels;
 use latitude_consistency::{Plan, Token};
 use latitude_directory::KeyspaceRecord;
-use latitude_range::{Op, ValueType};
+use latitude_range::{Extension, Op, Transaction, ValueType};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
@@ -22,6 +24,7 @@ use latitude_types::{
 use tokio::time::Instant;
 
 use self::write::parse_write;
+use crate::kv::lookup::{DEFAULT, LOCKS};
 
 /// The maximum and the default number of rows in a scan's reply.
 const SCAN_ROWS: (usize, usize) = (10_000, 1_000);
@@ -30,12 +33,20 @@ const SCAN_BYTES: (usize, usize) = (8 << 20, 1 << 20);
 /// The longest timeout that a client may set.
 const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 const REQUEST_ID_LEN_MAX: usize = 64;
+/// The most keys of one read, and the most conditions and writes of one transaction.
+const KEYS_MAX: usize = 128;
+/// The longest TTL.
+const TTL_MAX_DAYS: u64 = 3650;
 
 /// The read or write that a request performs.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
     Get {
         key: Key,
+    },
+    /// At least one key.
+    GetMany {
+        keys: Vec<Key>,
     },
     Scan(Scan),
     /// A write that the keyspace's type supports.
@@ -44,6 +55,9 @@ pub(crate) enum Operation {
         op: Op,
         /// The siblings that the client has read. Empty for other types.
         context: Vec<OperationId>,
+        ttl: Option<Duration>,
+        /// The content of an [`Op::Transact`], whose first key is `key`.
+        transaction: Option<Arc<Transaction>>,
     },
 }
 
@@ -100,15 +114,40 @@ impl Operation {
     /// Returns the key, operation and context of a write.
     pub(crate) fn as_write(&self) -> Option<(&Key, &Op, &[OperationId])> {
         match self {
-            Self::Get { .. } | Self::Scan(_) => None,
-            Self::Write { key, op, context } => Some((key, op, context)),
+            Self::Get { .. } | Self::GetMany { .. } | Self::Scan(_) => None,
+            Self::Write { key, op, context, .. } => Some((key, op, context)),
         }
+    }
+
+    /// The TTL of a write.
+    pub(crate) fn ttl(&self) -> Option<Duration> {
+        if let Self::Write { ttl, .. } = self { *ttl } else { None }
+    }
+
+    /// The conditions and writes of a transaction.
+    pub(crate) fn transaction(&self) -> Option<&Transaction> {
+        if let Self::Write { transaction, .. } = self { transaction.as_deref() } else { None }
+    }
+
+    /// The extensions with which a write is stored.
+    pub(crate) fn extensions(&self) -> Vec<Extension> {
+        let transaction = self.transaction().map(Extension::transaction);
+        self.ttl().map(Extension::ttl).into_iter().chain(transaction).collect()
+    }
+
+    /// Whether it is a write that older versions cannot apply.
+    pub(crate) fn has_new_format(&self) -> bool {
+        matches!(
+            self,
+            Self::Write { ttl: Some(_), .. } | Self::Write { op: Op::Lock(_) | Op::Transact, .. }
+        )
     }
 
     /// The operation's name, for metrics and logs.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Get { .. } => "get",
+            Self::GetMany { .. } => "get many",
             Self::Scan(_) => "scan",
             Self::Write { op, .. } => op.name(),
         }
@@ -116,7 +155,7 @@ impl Operation {
 
     fn level_class(&self, value_type: ValueType) -> levels::Operation {
         match self {
-            Self::Get { .. } | Self::Scan(_) => levels::Operation::Read,
+            Self::Get { .. } | Self::GetMany { .. } | Self::Scan(_) => levels::Operation::Read,
             Self::Write { op, .. } if op.traits().log_only.contains(&value_type) => {
                 levels::Operation::ConditionalWrite
             }
@@ -221,9 +260,11 @@ impl Request {
         !self.accept.is_empty()
     }
 
-    /// The keys that the request reads or writes.
+    /// The smallest span with all keys that the request reads or writes.
     pub(crate) fn span(&self) -> KeySpan {
         match &self.operation {
+            Operation::GetMany { keys } => span_of(keys.iter()),
+            Operation::Write { transaction: Some(transaction), .. } => span_of(transaction.keys()),
             Operation::Get { key } | Operation::Write { key, .. } => KeySpan::of_key(key),
             Operation::Scan(scan) => scan.span.clone(),
         }
@@ -233,12 +274,42 @@ impl Request {
     pub(crate) fn routing_key(&self) -> RoutingKey<'_> {
         match &self.operation {
             Operation::Get { key } | Operation::Write { key, .. } => RoutingKey::At(key.as_bytes()),
+            Operation::GetMany { keys } => RoutingKey::At(keys[0].as_bytes()),
             Operation::Scan(scan) if scan.reverse => match scan.span.end() {
                 Some(end) => RoutingKey::Below(end),
                 None => RoutingKey::Last,
             },
             Operation::Scan(scan) => RoutingKey::At(scan.span.start()),
         }
+    }
+}
+
+fn span_of<'a>(keys: impl Iterator<Item = &'a Key>) -> KeySpan {
+    let keys: std::collections::BTreeSet<_> = keys.collect();
+    let span = keys.first().zip(keys.last());
+    let span =
+        span.and_then(|(first, last)| KeySpan::new(first.as_bytes(), KeySpan::of_key(last).end()));
+    span.unwrap_or_else(KeySpan::all)
+}
+
+/// Validates a TTL in milliseconds.
+pub(crate) fn ttl_of(ms: u64) -> Result<Duration, Error> {
+    if (1..=TTL_MAX_DAYS * 86_400_000).contains(&ms) {
+        return Ok(Duration::from_millis(ms));
+    }
+    let message = format!(
+        "the TTL must be from 1 ms to {TTL_MAX_DAYS} days, but is {ms} ms: leave it out for a key that does not expire"
+    );
+    Err(Error::new(Reason::ArgumentInvalid, message))
+}
+
+/// The name of a command's keyspace.
+pub(crate) fn keyspace_of(command: &v1::Command) -> &str {
+    use v1::command::Operation as Wire;
+    match (command.keyspace.as_str(), &command.operation) {
+        ("", Some(Wire::Lock(_) | Wire::RenewLock(_) | Wire::Unlock(_))) => LOCKS,
+        ("", _) => DEFAULT,
+        (name, _) => name,
     }
 }
 
@@ -308,6 +379,22 @@ fn parse_operation(command: &v1::Command, keyspace: &KeyspaceRecord) -> Result<O
                 keys_only: scan.keys_only,
             }))
         }
-        Some(write) => parse_write(write, keyspace),
+        Some(Wire::GetMany(many)) => match many.keys.len() {
+            0 => {
+                Err(Error::new(Reason::ArgumentInvalid, "the read has no keys: give at least one"))
+            }
+            1..=KEYS_MAX => {
+                let keys = many.keys.iter().map(Key::from_wire).collect::<Result<_, _>>()?;
+                Ok(Operation::GetMany { keys })
+            }
+            _ => Err(Error::new(
+                Reason::BatchTooLarge,
+                format!("the read has more than {KEYS_MAX} keys: split it, or scan them"),
+            )),
+        },
+        Some(Wire::Transact(transact)) => {
+            transaction::parse(transact, command.ttl_ms.map(ttl_of).transpose()?, keyspace)
+        }
+        Some(write) => parse_write(write, command.ttl_ms, keyspace),
     }
 }

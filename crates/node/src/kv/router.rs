@@ -26,11 +26,11 @@ use self::search::{Next, Search};
 use super::Kv;
 use crate::cluster::Cluster;
 use crate::host::clock::with_deadline;
-use crate::kv::lookup::{self, DEFAULT};
 use crate::kv::own_writes::session_of_own_writes;
-use crate::kv::request::{Request, WriteId, timeout_of};
+use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, give_up_at};
 use crate::kv::write_ids::OwnId;
+use crate::kv::{features, lookup, moment};
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
@@ -45,7 +45,7 @@ impl Kv {
         command: &v1::Command,
         started: Instant,
     ) -> Result<(Arc<KeyspaceRecord>, Request), Error> {
-        let name = if command.keyspace.is_empty() { DEFAULT } else { &command.keyspace };
+        let name = keyspace_of(command);
         let known = (command.keyspace_id != 0).then_some(KeyspaceId(command.keyspace_id));
         let deadline = started + timeout_of(command, self.host.config.limits.default_timeout);
         let until = || give_up_at(&self.cluster, deadline, started);
@@ -66,10 +66,10 @@ impl Kv {
     ) -> Result<v1::Reply, Error> {
         if let Some(session) = &request.session {
             let until = give_up_at(&self.cluster, request.deadline, started);
-            check_nodes(&self.replicas, session, until).await?;
-            // Advance the clock before the request has any effect, so that its timestamps are above all that
-            // the session has seen (INV-2).
-            with_deadline(until, self.host.clock.admit_session(session.clock())).await?;
+            admit_session(self, session, until).await?;
+        }
+        if request.operation.has_new_format() {
+            features::enable(self, give_up_at(&self.cluster, request.deadline, started)).await?;
         }
         let span = tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
         let result = route_with_fallback(self, command, request, keyspace, started)
@@ -90,6 +90,13 @@ pub(crate) fn parse(
 ) -> Result<Request, Error> {
     let id = cluster.id().ok_or_else(|| cluster.not_joined())?;
     Request::parse(command, keyspace, id, now, cluster.host.config.limits.default_timeout)
+}
+
+/// Checks a session, and advances the clock before its request has any effect. The request's timestamps are then
+/// above all that the session has seen (INV-2).
+pub(super) async fn admit_session(kv: &Kv, session: &Token, until: Instant) -> Result<(), Error> {
+    check_nodes(&kv.replicas, session, until).await?;
+    with_deadline(until, kv.host.clock.admit_session(session.clock())).await
 }
 
 /// Rejects a token that names a node id which was never assigned. The node ids bound the size of a token. A
@@ -171,6 +178,9 @@ pub(super) async fn route(
     keyspace: &KeyspaceRecord,
     started: Instant,
 ) -> Result<v1::Reply, Error> {
+    if let Operation::GetMany { keys } = &request.operation {
+        return moment::read(kv, command, request, keys, keyspace, started).await;
+    }
     let with_session = session_of_own_writes(kv, keyspace, request).map(|session| {
         let mut request = Box::new(request.clone());
         (request.session, request.session_is_implicit) = (Some(session), true);

@@ -72,11 +72,7 @@ pub(crate) async fn serve(
     }
     meters::count(kv, handle, request);
     if let Some(session) = &mut answer.session {
-        let here = &kv.streams;
-        let replicas = here.applied_by_all();
-        session.forget_stable(&here.all_stable(), |range, _, commit_ts| {
-            replicas.have(range, commit_ts)
-        });
+        kv.forget_stable(session);
     }
     Ok(answer)
 }

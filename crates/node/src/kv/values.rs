@@ -4,10 +4,10 @@
 //! back unchanged. This module limits its size.
 
 use bytes::Bytes;
-use latitude_range::{Sibling, Value, ValueType};
+use latitude_range::{Cause, Change, Content, Sibling, Value, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, OperationId, Reason, WriteTime};
+use latitude_types::{Error, KeySpan, OperationId, Reason, Timestamp, WriteTime};
 
 const CONTEXT_VERSION: u8 = 1;
 /// The most siblings that one write can replace. Each may cost a row of its own.
@@ -57,6 +57,59 @@ pub(crate) fn row(key: Bytes, value: Option<Value>, version: WriteTime) -> v1::R
     let (value, typed) = value.map_or((None, None), to_wire);
     let version = Some(version.to_wire());
     v1::Row { key, value: value.unwrap_or_default(), version, typed, expiry: None }
+}
+
+/// An expiry as seen at `now`. Its remaining time is zero only if it is due.
+pub(crate) fn expiry(expires: Timestamp, now: Timestamp) -> v1::Expiry {
+    let remaining_ms = if expires <= now { 0 } else { (expires.ms() - now.ms()).max(1) };
+    v1::Expiry { at_unix_ms: expires.unix_ms(), remaining_ms }
+}
+
+/// The result for one key of a read at one moment, from its last change if it exists.
+pub(crate) fn result_of_change(
+    change: Option<&Change>,
+    value_type: ValueType,
+    now: Timestamp,
+) -> v1::GetResult {
+    let Some(change) = change else { return get_result(Content::Deleted.value(value_type), None) };
+    v1::GetResult {
+        expiry: change.expires.map(|expires| expiry(expires, now)),
+        changed: change.commit_ts.time.0,
+        ..get_result(change.content.value(value_type), Some(change.version))
+    }
+}
+
+/// The event of a watch for a change.
+pub(crate) fn event(change: &Change, value_type: ValueType, now: Timestamp) -> v1::Event {
+    let mut event = v1::Event {
+        key: Bytes::copy_from_slice(change.key.as_bytes()),
+        version: Some(change.version.to_wire()),
+        changed: change.commit_ts.time.0,
+        merged: change.cause == Cause::Merged,
+        ..v1::Event::default()
+    };
+    if change.exists() {
+        let (value, typed) = to_wire(change.content.value(value_type));
+        (event.value, event.typed) = (value.unwrap_or_default(), typed);
+        event.expiry = change.expires.map(|expires| expiry(expires, now));
+    }
+    event.set_kind(match change.cause {
+        _ if change.exists() => v1::EventKind::Put,
+        Cause::Expired => v1::EventKind::Expire,
+        Cause::Written | Cause::Folded(..) | Cause::Merged => v1::EventKind::Delete,
+    });
+    event
+}
+
+/// The event that makes a watcher forget keys.
+pub(crate) fn reset(span: &KeySpan) -> v1::Event {
+    v1::Event {
+        kind: v1::EventKind::Reset.into(),
+        key: Bytes::copy_from_slice(span.start()),
+        end: span.end().map(Bytes::copy_from_slice),
+        merged: true,
+        ..v1::Event::default()
+    }
 }
 
 fn exists(value: &Value) -> bool {

@@ -5,8 +5,10 @@ mod acks;
 mod local;
 mod log;
 
+use std::time::Duration;
+
 use latitude_probe::Mark;
-use latitude_range::{Op, Returns, WriteResult};
+use latitude_range::{LockOp, Op, Returns, WriteResult};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, OperationId, OperationKind, RangeId, Reason, Timestamp};
@@ -65,7 +67,7 @@ fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
             "free disk space on this node is below the minimum: it accepts only reads and \
              deletes until space is freed",
         )
-        .retry_after(std::time::Duration::from_secs(1)));
+        .retry_after(Duration::from_secs(1)));
     }
     if cluster.peers.is_unsynced() {
         Mark::FencedWriteRefused.hit();
@@ -85,12 +87,12 @@ fn version_of(done: &WriteResult) -> Option<v1::Version> {
             Some(version.to_wire())
         }
         WriteResult::Mismatch { found } => found.as_ref().map(ToWire::to_wire),
-        WriteResult::OutOfBounds { .. } => None,
+        WriteResult::OutOfBounds { .. } | WriteResult::Failed { .. } => None,
     }
 }
 
-/// Builds the result that the client receives.
-fn result_of(op: &Op, done: &WriteResult) -> v1::reply::Result {
+/// Builds the result that the client receives. `lock_time` is the time for which a lock is held.
+fn result_of(op: &Op, done: &WriteResult, lock_time: Duration) -> v1::reply::Result {
     use v1::reply::Result;
     let version = version_of(done);
     match op.traits().returns {
@@ -103,9 +105,24 @@ fn result_of(op: &Op, done: &WriteResult) -> v1::reply::Result {
                 WriteResult::OutOfBounds { found } => (false, Some(*found)),
                 WriteResult::Added { sum, .. } => (true, Some(*sum)),
                 // A local write does not know the sum.
-                WriteResult::Written { .. } | WriteResult::Mismatch { .. } => (true, None),
+                WriteResult::Written { .. }
+                | WriteResult::Mismatch { .. }
+                | WriteResult::Failed { .. } => (true, None),
             };
             Result::CounterAdd(v1::CounterAddResult { applied, version, sum })
+        }
+        Returns::Fence => {
+            let applied = matches!(done, WriteResult::Written { .. });
+            let is_free = applied && matches!(op, Op::Lock(LockOp::Release { .. }));
+            let fence = version.filter(|_| !is_free).map_or(0, |version| version.time);
+            let valid_ms = if applied { lock_time.as_millis() as u64 } else { 0 };
+            Result::Lock(v1::LockResult { applied, fence, valid_ms })
+        }
+        Returns::Verdict => {
+            let failed =
+                if let WriteResult::Failed { condition } = done { Some(*condition) } else { None };
+            let (applied, failed_condition) = (failed.is_none(), failed.unwrap_or_default());
+            Result::Transact(v1::TransactResult { applied, version, failed_condition })
         }
         Returns::Version => Result::Write(v1::WriteResult { version }),
     }

@@ -34,6 +34,7 @@ pub(crate) struct Draft {
     pub(crate) id: OperationId,
     pub(crate) level: Level,
     pub(crate) removed_ids: Vec<OperationId>,
+    pub(crate) extensions: Vec<latitude_range::Extension>,
     pub(crate) deps: Dependencies,
 }
 
@@ -247,8 +248,8 @@ impl Streams {
 
 impl Draft {
     fn at(self, origin: latitude_types::NodeId, origin_ts: Timestamp) -> Delta {
-        let Self { range, admitted, keyspace, key, op, id, level, removed_ids, deps } = self;
-        let extensions = Vec::new();
+        let Self { range, admitted, keyspace, key, op, id, level, removed_ids, extensions, deps } =
+            self;
         Delta {
             origin,
             origin_ts,

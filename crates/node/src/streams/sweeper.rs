@@ -22,7 +22,6 @@ use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::time::{sleep, timeout};
 
 use super::Streams;
-use crate::host::Host;
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
@@ -87,7 +86,7 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
             if sweeps.waiting {
                 continue;
             }
-            if let Some(step) = sweeps.step(&streams, &replicas.host, &handle, &stable) {
+            if let Some(step) = sweeps.step(&streams, &replicas, &handle, &stable) {
                 sweeps.waiting = true;
                 pending.push(async move { (range, token, step.await) });
             }
@@ -118,13 +117,19 @@ impl SweepState {
     fn step(
         &mut self,
         streams: &Streams,
-        host: &Host,
+        replicas: &Replicas,
         handle: &Replica,
         stable: &OriginTimestamps,
     ) -> Option<BoxFuture<'static, Outcome>> {
-        let now = now(host);
+        let (host, now) = (&replicas.host, replicas.host.clock.estimate());
         let Summary { meta, garbage, .. } = handle.group.summary()?;
         let handle = handle.clone();
+        let keeping = |sweep| {
+            let directory = replicas.cluster.catalog.current();
+            let keyspace = directory.keyspaces().find(|keyspace| keyspace.id == meta.keyspace);
+            let keep = keyspace.and_then(|keyspace| keyspace.options.keep_deletes);
+            Sweep { keep_deletes_ms: keep.unwrap_or_default().as_millis() as u64, ..sweep }
+        };
         match self.cursor.next(now, meta.last_commit_ts, &garbage, &meta.origins, stable) {
             SweepStep::Idle => None,
             SweepStep::Fold(must_fold) => {
@@ -136,11 +141,14 @@ impl SweepState {
                 }))
             }
             SweepStep::Scan(sweep) => {
-                Some(Box::pin(scan(Arc::clone(&host.engine), handle, now, sweep)))
+                Some(Box::pin(scan(Arc::clone(&host.engine), handle, now, keeping(sweep))))
             }
-            SweepStep::Close(sweep) => Some(Box::pin(async move {
-                if propose(&handle, sweep).await { Outcome::Done } else { Outcome::Failed }
-            })),
+            SweepStep::Close(sweep) => {
+                let sweep = keeping(sweep);
+                Some(Box::pin(async move {
+                    if propose(&handle, sweep).await { Outcome::Done } else { Outcome::Failed }
+                }))
+            }
         }
     }
 }
@@ -172,11 +180,4 @@ async fn propose(handle: &Replica, sweep: Sweep) -> bool {
         Err(_) => tracing::debug!(%range, "a sweep timed out"),
     }
     false
-}
-
-/// Returns a lower bound on future commit timestamps. Includes the physical time, because the hybrid clock of
-/// an idle node does not advance.
-fn now(host: &Host) -> Timestamp {
-    let clock = host.clock.hybrid();
-    clock.peek().max(Timestamp::from_unix_ms(clock.physical_us() / 1000))
 }

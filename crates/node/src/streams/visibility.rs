@@ -4,8 +4,8 @@ use latitude_probe::InjectedBug;
 use latitude_range::{Origin, VisibleDeltas};
 use latitude_streams::MissingDependency;
 use latitude_types::{
-    Dependencies, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId, RoutingKey,
-    Timestamp,
+    Dependencies, KeySpan, KeyspaceId, Level, NodeId, OperationId, OriginTimestamps, RangeId,
+    RoutingKey, Timestamp,
 };
 
 use super::ownership::Owner;
@@ -87,16 +87,13 @@ impl Streams {
     /// Returns the deltas in `span` that a causal read sees: those up to each origin's V. Call this before
     /// taking the snapshot of the base.
     pub(crate) fn causal_deltas(&self, range: RangeId, span: &KeySpan) -> VisibleDeltas {
-        self.state().shown(range, span, |state, origin| state.visible.of(origin))
+        self.deltas_in(range, Level::Causal, [span].into_iter())
     }
 
     /// Like [`Self::causal_deltas`] for an eventual read, which sees every delta that is durable on this
     /// node.
     pub(crate) fn eventual_deltas(&self, range: RangeId, span: &KeySpan) -> VisibleDeltas {
-        self.state().shown(range, span, |state, origin| match origin == self.inner.node {
-            true => state.frontier.durable(),
-            false => state.watermarks.of(range, origin).unwrap_or_default(),
-        })
+        self.deltas_in(range, Level::Eventual, [span].into_iter())
     }
 
     /// Returns an origin at which the session may have a write that is missing from the base (contract 1.2
@@ -166,7 +163,7 @@ impl Streams {
 
 impl State {
     /// Returns the deltas in `span`, for each origin up to the timestamp that `limit` returns.
-    fn shown(
+    pub(super) fn shown(
         &mut self,
         range: RangeId,
         span: &KeySpan,

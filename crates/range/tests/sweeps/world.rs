@@ -485,7 +485,13 @@ impl World {
         let stable = if stable { self.stable() } else { OriginTimestamps::default() };
         let key = KEYS.get(keys).copied().map(key);
         let span = key.as_ref().map_or_else(KeySpan::all, KeySpan::of_key);
-        let mut sweep = Sweep { span, ids_from: None, work_max: work.max(1).into(), stable };
+        let mut sweep = Sweep {
+            span,
+            keep_deletes_ms: 0,
+            ids_from: None,
+            work_max: work.max(1).into(),
+            stable,
+        };
         let mut kept = Remaining::default();
         loop {
             // Like a leader, plan the sweep first and then propose it.

@@ -1,6 +1,6 @@
 //! Rows of the node itself, in the column `Node`.
 
-use latitude_types::{KeyspaceId, NodeId, RangeId};
+use latitude_types::{Key, KeyspaceId, NodeId, RangeId, Timestamp};
 
 use super::{Span, done, take};
 
@@ -19,6 +19,8 @@ const PEER: u8 = 12;
 const CLUSTER: u8 = 13;
 const GAP: u8 = 14;
 const GARBAGE: u8 = 15;
+const EXPIRY: u8 = 16;
+const UNHINTED: u8 = 17;
 
 /// The node's identity: its id, cluster, store.
 pub fn ident() -> Vec<u8> {
@@ -135,6 +137,36 @@ pub fn installings() -> Span {
 /// The keys of a range's replica that may have garbage.
 pub fn garbage(range: RangeId) -> Vec<u8> {
     of_range(GARBAGE, range)
+}
+
+/// A hint that a key may expire at this time.
+pub fn expiry(expires: Timestamp, keyspace: KeyspaceId, key: &Key) -> Vec<u8> {
+    [&expiries_from(expires).start, &keyspace.0.to_be_bytes()[..], key.as_bytes()].concat()
+}
+
+/// The [`expiry`] rows at or after a time.
+pub fn expiries_from(expires: Timestamp) -> Span {
+    Span { start: [&[EXPIRY][..], &expires.0.to_be_bytes()].concat(), end: vec![EXPIRY + 1] }
+}
+
+/// Decodes the key of an [`expiry`] row. `None` for any other row.
+pub fn decode_expiry(mut row: &[u8]) -> Option<(Timestamp, KeyspaceId, Key)> {
+    if take(&mut row)? != [EXPIRY] {
+        return None;
+    }
+    let expires = Timestamp(u64::from_be_bytes(take(&mut row)?));
+    let keyspace = KeyspaceId(u32::from_be_bytes(take(&mut row)?));
+    Some((expires, keyspace, Key::new(row).ok()?))
+}
+
+/// The keys that arrived in a range's last snapshot, while they have no [`expiry`] rows.
+pub fn unhinted(range: RangeId) -> Vec<u8> {
+    of_range(UNHINTED, range)
+}
+
+/// All [`unhinted`] rows.
+pub fn all_unhinted() -> Span {
+    Span { start: vec![UNHINTED], end: vec![UNHINTED + 1] }
 }
 
 /// A gap: keys from `start` on that a replica in this store lost in a split, and that no replica here has

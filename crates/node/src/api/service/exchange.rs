@@ -28,6 +28,7 @@ use crate::cluster::peers::CLOCK_REFUSED;
 use crate::control::{Control, health, loads, members};
 use crate::host::frames::gather::Sharing;
 use crate::host::frames::take_frame_messages;
+use crate::kv::watch::poll;
 use crate::replica::closed_timestamps;
 use crate::streams;
 
@@ -164,9 +165,7 @@ impl Peer {
             MessageKind::Load => self.load(call),
             MessageKind::Tokens => self.tokens(call, body),
             MessageKind::Health => self.health(call, body),
-            MessageKind::Changes => {
-                Reply::Ready(call.failure("this node does not support watches"))
-            }
+            MessageKind::Changes => self.changes(call, body),
         }
     }
 
@@ -229,6 +228,16 @@ impl Peer {
         let replicas = Arc::clone(&self.control.replicas);
         Reply::Later(Box::pin(async move {
             call.outcome(audit::on_request(&replicas, call.range, body).await)
+        }))
+    }
+
+    fn changes(&self, call: Call, body: Bytes) -> Reply {
+        let kv = Arc::clone(&self.control.kv);
+        Reply::Later(Box::pin(async move {
+            match poll::on_message(&kv, &body).await {
+                Ok(body) => call.success(body),
+                Err(error) => call.failure(error),
+            }
         }))
     }
 

@@ -84,6 +84,16 @@ impl Peers {
         .boxed()
     }
 
+    /// Sends a message of the watches. It is queued before the future is polled.
+    pub(crate) fn changes(
+        &self,
+        node: NodeId,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        self.queue(pb::MessageKind::Changes, to, RangeId(0), Class::Stream, body)
+    }
+
     /// Makes an origin reply to this node's pulls immediately.
     pub(crate) async fn nudge(&self, origin: NodeId, number: u64) -> Result<(), TransportError> {
         let to = ReplicaId { node: origin, ..ReplicaId::default() };

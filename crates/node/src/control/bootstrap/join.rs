@@ -61,7 +61,10 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
 /// Requests admission from the node at `address`, and persists the membership.
 async fn join_through(bootstrap: &Bootstrap, address: &str) -> Result<(), String> {
     let mut client = discovery::unary_peer(&bootstrap.host, address)?;
-    let request = client.join(pb::JoinRequest { who: Some(identify(&bootstrap.cluster)) });
+    let request = client.join(pb::JoinRequest {
+        who: Some(identify(&bootstrap.cluster)),
+        feature_level: latitude_directory::LEVEL,
+    });
     let reply = timeout(ADMISSION_TIMEOUT, request)
         .await
         .map_err(|_| format!("no reply within {ADMISSION_TIMEOUT:?}"))?;

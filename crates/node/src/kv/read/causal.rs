@@ -72,7 +72,9 @@ impl Serving<'_> {
         let here = &self.kv.streams;
         let visible_to = match self.request.operation {
             Operation::Scan(_) => here.readable(self.handle.id()),
-            Operation::Get { .. } | Operation::Write { .. } => OriginTimestamps::default(),
+            Operation::Get { .. } | Operation::GetMany { .. } | Operation::Write { .. } => {
+                OriginTimestamps::default()
+            }
         };
         let shown = here.causal_deltas(self.handle.id(), &span);
         let session_effect = SessionEffect::Causal;
@@ -227,9 +229,11 @@ impl Serving<'_> {
         evidence: ReadEvidence,
     ) -> Result<Answer, Error> {
         let staleness_ms = age.map(|age| age.as_micros().div_ceil(1000) as u64);
+        let now = self.kv.expiry_time(self.request.session.as_ref());
         self.read_base(move |serving, tier| {
             let base = serving.base(tier);
             let reader = base.reader().map_err(internal)?.with_deltas(shown.clone());
+            let reader = reader.hiding_expired(now);
             serving.read_from(&reader, ReadEvidence { staleness_ms, ..evidence.clone() })
         })
         .await

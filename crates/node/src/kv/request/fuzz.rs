@@ -52,6 +52,7 @@ fn commands_of_clients() {
             accepted = true;
             assert!(request.deadline <= now + TIMEOUT_MAX);
             match &request.operation {
+                Operation::GetMany { keys } => assert!((1..=128).contains(&keys.len())),
                 Operation::Get { key } => assert!(key.as_bytes().len() <= KEY_LEN_MAX),
                 Operation::Scan(scan) => {
                     assert!((1..=SCAN_ROWS.0).contains(&scan.limit));

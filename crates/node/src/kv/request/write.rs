@@ -1,21 +1,72 @@
 //! Parses a write into an operation, and validates it against the keyspace.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use latitude_directory::KeyspaceRecord;
-use latitude_range::{Expected, Op, ValueType};
+use latitude_range::{Expected, LockOp, Op, ValueType};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
-use latitude_types::{Error, Key, OperationKind, Reason, WriteTime};
+use latitude_types::{Error, Key, OperationId, OperationKind, Reason, Timestamp, WriteTime};
 
-use super::Operation;
+use super::{Operation, ttl_of};
 use crate::kv::values;
 
 /// The longest set element or map field: as long as a key may be.
 const NAME_LEN_MAX: usize = 4096;
 
-/// Parses a command's write, and checks it against the keyspace's type and size limits.
-pub(super) fn parse_write(wire: &Wire, keyspace: &KeyspaceRecord) -> Result<Operation, Error> {
+/// The shortest TTL of a lock. A holder loses twice the maximum clock offset of it, and must renew in the rest.
+const LOCK_TTL_MIN: Duration = Duration::from_secs(3);
+
+/// Parses a command's write with its TTL.
+pub(super) fn parse_write(
+    wire: &Wire,
+    ttl_ms: Option<u64>,
+    keyspace: &KeyspaceRecord,
+) -> Result<Operation, Error> {
+    let (key, op, context) = parse_op(wire, keyspace)?;
+    if matches!(op, Op::Lock(_)) && !keyspace.log_only {
+        let message = format!(
+            "the keyspace {:?} cannot have locks, because a causal write could overwrite them: use the \
+             keyspace \"locks\", or one that was created with --log-only",
+            keyspace.name
+        );
+        return Err(Error::new(Reason::TypeMismatch, message));
+    }
+    let ttl = match wire {
+        Wire::Lock(v1::Lock { ttl_ms, .. }) | Wire::RenewLock(v1::RenewLock { ttl_ms, .. }) => {
+            if Duration::from_millis(*ttl_ms) < LOCK_TTL_MIN {
+                let message = format!(
+                    "the TTL of a lock must be at least {LOCK_TTL_MIN:?}, but is {ttl_ms} ms"
+                );
+                return Err(Error::new(Reason::ArgumentInvalid, message));
+            }
+            Some(ttl_of(*ttl_ms)?)
+        }
+        _ => ttl_of_write(&op, ttl_ms.map(ttl_of).transpose()?, keyspace),
+    };
+    Ok(Operation::Write { key, op, context, ttl, transaction: None })
+}
+
+/// The TTL of a write: the requested one or the keyspace's default, unless the write deletes its key.
+pub(super) fn ttl_of_write(
+    op: &Op,
+    requested: Option<Duration>,
+    keyspace: &KeyspaceRecord,
+) -> Option<Duration> {
+    let deletes = matches!(
+        op,
+        Op::Delete | Op::CompareAndSet { new_value: None, .. } | Op::Lock(LockOp::Release { .. })
+    );
+    requested.or(keyspace.options.default_ttl).filter(|_| !deletes)
+}
+
+/// Parses the key, operation and context of a write, and checks them against the keyspace's type and size limits.
+pub(super) fn parse_op(
+    wire: &Wire,
+    keyspace: &KeyspaceRecord,
+) -> Result<(Key, Op, Vec<OperationId>), Error> {
     let none = Bytes::new();
     let (key, op, context) = match wire {
         Wire::Put(put) => (&put.key, Op::Put { value: put.value.clone() }, &put.context),
@@ -36,15 +87,17 @@ pub(super) fn parse_write(wire: &Wire, keyspace: &KeyspaceRecord) -> Result<Oper
         }
         Wire::FlagEnable(enable) => (&enable.key, Op::Enable, &none),
         Wire::FlagDisable(disable) => (&disable.key, Op::Disable, &none),
-        Wire::GetMany(_)
-        | Wire::Transact(_)
-        | Wire::Lock(_)
-        | Wire::RenewLock(_)
-        | Wire::Unlock(_) => {
-            return Err(Error::new(Reason::NotEnabled, "this node does not support the operation"));
+        Wire::Lock(lock) => {
+            (&lock.key, Op::Lock(LockOp::Take { value: lock.value.clone() }), &none)
         }
-        Wire::Get(_) | Wire::Scan(_) => {
-            return Err(Error::new(Reason::Internal, "a read was parsed as a write"));
+        Wire::RenewLock(renew) => {
+            (&renew.key, Op::Lock(LockOp::Renew { fence: Timestamp(renew.fence) }), &none)
+        }
+        Wire::Unlock(unlock) => {
+            (&unlock.key, Op::Lock(LockOp::Release { fence: Timestamp(unlock.fence) }), &none)
+        }
+        Wire::Get(_) | Wire::GetMany(_) | Wire::Scan(_) | Wire::Transact(_) => {
+            return Err(Error::new(Reason::Internal, "the operation is not a write of one key"));
         }
     };
     let key = Key::from_wire(key)?;
@@ -56,7 +109,7 @@ pub(super) fn parse_write(wire: &Wire, keyspace: &KeyspaceRecord) -> Result<Oper
     }
     check_sizes(&op, keyspace)?;
     let context = values::context_from_wire(context)?;
-    Ok(Operation::Write { key, op, context })
+    Ok((key, op, context))
 }
 
 fn compare_and_set(cas: &v1::CompareAndSet) -> Result<Op, Error> {
@@ -107,7 +160,7 @@ fn check_sizes(op: &Op, keyspace: &KeyspaceRecord) -> Result<(), Error> {
         Err(Error::new(Reason::ArgumentInvalid, message))
     };
     match op {
-        Op::Put { value } => fits("value", value),
+        Op::Put { value } | Op::Lock(LockOp::Take { value }) => fits("value", value),
         Op::CompareAndSet { expected, new_value } => {
             // No stored value can be longer.
             if let Expected::Value(value) = expected {
@@ -126,6 +179,8 @@ fn check_sizes(op: &Op, keyspace: &KeyspaceRecord) -> Result<(), Error> {
         | Op::AddWithin { .. }
         | Op::Reset
         | Op::Enable
-        | Op::Disable => Ok(()),
+        | Op::Disable
+        | Op::Lock(_)
+        | Op::Transact => Ok(()),
     }
 }

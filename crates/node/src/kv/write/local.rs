@@ -1,6 +1,8 @@
 //! Causal and eventual writes. This node accepts them as an origin of the range, and syncs them to its disk
 //! before it replies. They are folded into the log later.
 
+use std::time::Duration;
+
 use latitude_consensus::Summary;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Op, Origin, OriginState, ValueType, WriteResult};
@@ -90,6 +92,7 @@ impl Serving<'_> {
             id,
             level: request.plan.level,
             removed_ids,
+            extensions: request.operation.extensions(),
             deps: if is_causal { self.session_deps() } else { Dependencies::default() },
         };
         if id.expires_at() < kv.host.clock.hybrid().peek() {
@@ -144,7 +147,7 @@ impl Serving<'_> {
             }
             session
         });
-        let result = result_of(op, &WriteResult::Written { version });
+        let result = result_of(op, &WriteResult::Written { version }, Duration::ZERO);
         Ok(Answer { result, receipt, session })
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_probe::InjectedBug;
-use latitude_range::{Operation as LogOperation, Reader};
+use latitude_range::{Op, Operation as LogOperation, Reader, Refusal};
 use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, Error, Key, OperationKind, OriginTimestamps, Reason};
 use tokio::time::timeout_at;
@@ -21,6 +21,8 @@ use crate::replica::proposer::Written;
 /// The most results stored for one client. They are rewritten with every entry that contains a write of that
 /// client.
 const UNANSWERED_MAX: u64 = 1 << 16;
+/// The shortest time in which a client can renew a lock.
+const LOCK_TIME_MIN: Duration = Duration::from_secs(1);
 
 impl Serving<'_> {
     pub(crate) async fn log_write(&self) -> Result<Answer, Error> {
@@ -58,7 +60,8 @@ impl Serving<'_> {
         } else {
             self.session_deps()
         };
-        let operation = LogOperation {
+        let lock_time = self.lock_time(op)?;
+        let operation = || LogOperation {
             id,
             answered_below,
             level: request.plan.level,
@@ -66,8 +69,8 @@ impl Serving<'_> {
             op: op.clone(),
             removed_ids: context.to_vec(),
             must_fold: must_fold.clone(),
-            deps,
-            extensions: Vec::new(),
+            deps: deps.clone(),
+            extensions: request.operation.extensions(),
         };
         // Once the write is with the proposer, its outcome is unknown until a quorum returns.
         if let Some(error) = self.missing_quorum() {
@@ -78,13 +81,17 @@ impl Serving<'_> {
             // The quorum may have fewer replicas.
             handle.group.pause_batching();
         }
-        let Written { reply, at, commit_ts } =
-            match timeout_at(self.give_up_at(), handle.proposer.propose(operation)).await {
-                Ok(written) => written.map_err(|error| with_unreachable_voters(handle, error))?,
+        let Written { reply, at, commit_ts } = loop {
+            match timeout_at(self.give_up_at(), handle.proposer.propose(operation())).await {
+                Ok(Ok(written)) if written.reply.result == Err(Refusal::FenceInUse) => {}
+                Ok(written) => {
+                    break written.map_err(|error| with_unreachable_voters(handle, error))?;
+                }
                 Err(_) => return Err(self.timeout_error()),
-            };
-        let done = reply.result.map_err(latitude_range::Refusal::into_error)?;
-        let result = result_of(op, &done);
+            }
+        };
+        let done = reply.result.map_err(Refusal::into_error)?;
+        let result = result_of(op, &done, lock_time);
         // The original dependencies of a duplicate are not stored. The current row includes them, unless it
         // was overwritten.
         let result_deps = match reply.duplicate && op.traits().reads_value() {
@@ -118,12 +125,31 @@ impl Serving<'_> {
         Ok(Answer { result, receipt, session })
     }
 
-    /// Returns the current dependencies of the key's row.
+    /// The time for which a client holds the lock that it takes or renews. Its TTL counts on the clock of this
+    /// leader, and ends on that of a later one.
+    fn lock_time(&self, op: &Op) -> Result<Duration, Error> {
+        let Some(ttl) = self.request.operation.ttl().filter(|_| matches!(op, Op::Lock(_))) else {
+            return Ok(Duration::ZERO);
+        };
+        let margin = 2 * self.kv.host.config.max_clock_offset;
+        ttl.checked_sub(margin).filter(|left| *left >= LOCK_TIME_MIN).ok_or_else(|| {
+            let least = margin + LOCK_TIME_MIN;
+            let message = format!(
+                "with this cluster's --max-clock-offset, the TTL of a lock must be at least {least:?}"
+            );
+            Error::new(Reason::ArgumentInvalid, message)
+        })
+    }
+
+    /// Returns the current dependencies of the rows that the write has read.
     fn row_deps(&self, key: &Key) -> Result<Dependencies, Error> {
         let snapshot = self.kv.host.engine.snapshot();
         let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
         let mut deps = reader.meta().gc_deps.clone();
-        reader.get(key).map_err(internal)?.iter().for_each(|row| deps.join(&row.deps));
+        let others = self.request.operation.transaction().into_iter().flat_map(|of| of.keys());
+        for key in others.chain([key]) {
+            reader.get(key).map_err(internal)?.iter().for_each(|row| deps.join(&row.deps));
+        }
         Ok(deps)
     }
 }

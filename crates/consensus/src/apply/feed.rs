@@ -1,0 +1,272 @@
+//! Shares the change buffers of a node's replicas between their state machines and the watches.
+//!
+//! ```text
+//!   watch ── follow ─▶ lease of ten ticks ─▶ apply records its changes ─▶ buffer ─▶ waiters of those keys wake
+//! ```
+//!
+//! A replica without a lease records nothing. Its buffer is empty, and begins at its last entry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use latitude_range::{Change, ChangeBuffer, RangeMeta};
+use latitude_types::{KeySpan, RangeId, Timestamp};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// A replica records changes for this many calls of [`ChangeBuffers::tick`] after its last use.
+const LEASE_TICKS: u8 = 10;
+/// The size limit of one buffer.
+const BYTES_MAX: usize = 64 << 20;
+/// Above this total, each buffer is limited to an equal share of it.
+const NODE_BYTES_MAX: usize = 256 << 20;
+/// A buffer drops the changes that are this much older than its last entry.
+const AGE_MAX_MS: u64 = 60_000;
+
+/// The change buffers of a node. Clones share them.
+#[derive(Clone, Default)]
+pub struct ChangeBuffers {
+    feeds: Arc<Mutex<BTreeMap<RangeId, Feed>>>,
+    totals: Arc<Totals>,
+}
+
+#[derive(Default)]
+struct Totals {
+    bytes: AtomicUsize,
+    leases: AtomicUsize,
+    /// Notified when a replica gets a lease, or its first watch.
+    followed: Notify,
+}
+
+/// The changes of one range on this node. Clones share them.
+#[derive(Clone)]
+pub struct Feed {
+    state: Arc<Mutex<State>>,
+    totals: Arc<Totals>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The metadata after the buffer's last entry. `None` while the replica is not open.
+    meta: Option<Arc<RangeMeta>>,
+    buffer: ChangeBuffer,
+    /// The ticks for which changes are recorded.
+    lease: u8,
+    /// The ticks for which the range counts as watched on this node.
+    watched: u8,
+    /// Entries are being applied without a recording.
+    has_gap: bool,
+    waiters: Vec<Arc<Waiter>>,
+}
+
+/// A replica's buffer, and the state that belongs to it.
+#[derive(Clone, Copy)]
+pub struct FeedView<'a> {
+    /// The metadata after the buffer's last entry.
+    pub meta: &'a Arc<RangeMeta>,
+    /// The buffer.
+    pub buffer: &'a ChangeBuffer,
+    /// Whether the buffer will miss the entries that are being applied.
+    pub has_gap: bool,
+}
+
+/// Waits for a change. See [`Feed::wait`].
+pub struct Waiter {
+    span: Option<KeySpan>,
+    unchanged_to: AtomicU64,
+    woken: Notify,
+}
+
+impl Waiter {
+    /// Resolves once the keys may have changed, or the replica has split or closed.
+    pub async fn woken(&self) {
+        self.woken.notified().await;
+    }
+
+    /// The keys have not changed between the start of the wait and this time.
+    pub fn unchanged_to(&self) -> Timestamp {
+        Timestamp(self.unchanged_to.load(Ordering::Acquire))
+    }
+}
+
+impl ChangeBuffers {
+    /// The memory of all buffers, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.totals.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether any replica records its changes.
+    pub fn are_in_use(&self) -> bool {
+        self.totals.leases.load(Ordering::Relaxed) > 0
+    }
+
+    /// Resolves when a replica starts to record its changes, or gets its first watch.
+    pub async fn followed(&self) {
+        self.totals.followed.notified().await;
+    }
+
+    /// Makes a range record its changes, even if its replica opens later.
+    pub fn keep(&self, range: RangeId) {
+        self.feed(range, |feed| feed.follow(false));
+    }
+
+    /// The ranges that watches have used on this node during their lease.
+    pub fn watched(&self) -> Vec<RangeId> {
+        let feeds = self.feeds.lock();
+        feeds.iter().filter(|(_, feed)| feed.state.lock().watched > 0).map(|(id, _)| *id).collect()
+    }
+
+    /// Ages the leases, and empties the buffers whose lease ends. Call it once a second while they are in use.
+    pub fn tick(&self) {
+        self.feeds.lock().retain(|_, feed| {
+            let mut state = feed.state.lock();
+            state.waiters.retain(|waiter| Arc::strong_count(waiter) > 1);
+            state.watched = state.watched.saturating_sub(1);
+            if state.lease == 1 {
+                self.totals.leases.fetch_sub(1, Ordering::Relaxed);
+                feed.edit(&mut state, |buffer| *buffer = ChangeBuffer::at(buffer.to()));
+            }
+            state.lease = state.lease.saturating_sub(1);
+            feed.edit(&mut state, |_| {});
+            state.lease > 0 || state.meta.is_some()
+        });
+    }
+
+    /// Uses the feed of a range, and creates it if necessary.
+    fn feed<T>(&self, range: RangeId, with: impl FnOnce(&Feed) -> T) -> T {
+        let new = || Feed { state: Arc::default(), totals: Arc::clone(&self.totals) };
+        with(self.feeds.lock().entry(range).or_insert_with(new))
+    }
+
+    /// The feed of a replica that opens with this metadata.
+    pub(crate) fn open(&self, meta: Arc<RangeMeta>) -> Feed {
+        self.feed(meta.id, |feed| {
+            let is_current = feed.state.lock().buffer.to() == meta.last_commit_ts.time;
+            feed.publish(meta, is_current.then(Vec::new));
+            feed.clone()
+        })
+    }
+
+    /// Ends the watches of a replica that has stopped.
+    pub(crate) fn close(&self, range: RangeId) {
+        let mut feeds = self.feeds.lock();
+        let Some(feed) = feeds.get(&range) else { return };
+        let mut state = feed.state.lock();
+        state.meta = None;
+        state.waiters.drain(..).for_each(|waiter| waiter.woken.notify_one());
+        let is_unused = state.lease == 0;
+        drop(state);
+        if is_unused {
+            feeds.remove(&range);
+        }
+    }
+
+    /// Gives the child of a split its part of the parent's buffer, whose last entry is the split.
+    pub(crate) fn split(&self, parent: &Feed, child: &RangeMeta) {
+        let mut state = parent.state.lock();
+        if state.lease == 0 {
+            return;
+        }
+        let mut divided = ChangeBuffer::default();
+        parent.edit(&mut state, |buffer| divided = buffer.split_off(&child.span));
+        drop(state);
+        self.feed(child.id, |feed| {
+            feed.follow(false);
+            let mut state = feed.state.lock();
+            if state.buffer.to() <= divided.to() {
+                feed.edit(&mut state, |buffer| *buffer = divided);
+            }
+        });
+    }
+}
+
+impl Feed {
+    /// Makes the replica record its changes for the next ten ticks.
+    pub fn follow(&self, is_watch: bool) {
+        let mut state = self.state.lock();
+        if state.lease == 0 {
+            self.totals.leases.fetch_add(1, Ordering::Relaxed);
+        }
+        if state.lease == 0 || is_watch && state.watched == 0 {
+            self.totals.followed.notify_one();
+        }
+        state.lease = LEASE_TICKS;
+        if is_watch {
+            state.watched = LEASE_TICKS;
+        }
+    }
+
+    /// Reads the buffer, briefly: apply waits meanwhile. `None` if the replica has stopped.
+    pub fn read<T>(&self, read: impl FnOnce(FeedView<'_>) -> T) -> Option<T> {
+        let state = self.state.lock();
+        let State { meta, buffer, has_gap, .. } = &*state;
+        Some(read(FeedView { meta: meta.as_ref()?, buffer, has_gap: *has_gap }))
+    }
+
+    /// Waits for a change of these keys after the entry at `at`. Without keys, waits for any entry.
+    pub fn wait(&self, span: Option<KeySpan>, at: Timestamp) -> Arc<Waiter> {
+        let waiter = Arc::new(Waiter { span, unchanged_to: at.0.into(), woken: Notify::new() });
+        let mut state = self.state.lock();
+        match state.meta.is_some() && state.buffer.to() == at {
+            true => state.waiters.push(Arc::clone(&waiter)),
+            false => waiter.woken.notify_one(),
+        }
+        waiter
+    }
+
+    /// Must be called before entries are applied. Returns whether to record their changes.
+    pub(crate) fn begin(&self) -> bool {
+        let mut state = self.state.lock();
+        state.has_gap = state.lease == 0;
+        !state.has_gap
+    }
+
+    /// Publishes the changes that led to this metadata, or `None` if they are unknown. Call it once they are
+    /// readable in the base, and before the applied position is published.
+    pub(crate) fn publish(&self, meta: Arc<RangeMeta>, changes: Option<Vec<Arc<Change>>>) {
+        let to = meta.last_commit_ts.time;
+        let mut state = self.state.lock();
+        let is_same_span = state.meta.as_ref().is_some_and(|before| before.epoch == meta.epoch);
+        (state.meta, state.has_gap) = (Some(meta), false);
+        let changes = changes.filter(|_| state.lease > 0);
+        self.edit(&mut state, |buffer| match &changes {
+            Some(changes) => buffer.append(changes, to),
+            None => *buffer = ChangeBuffer::at(to),
+        });
+        if state.waiters.is_empty() {
+            return;
+        }
+        let mut keys: Vec<_> =
+            changes.iter().flatten().map(|change| change.key.as_bytes()).collect();
+        keys.sort_unstable();
+        let is_unchanged = |span: &KeySpan| {
+            let first = keys.get(keys.partition_point(|key| *key < span.start()));
+            changes.is_some() && is_same_span && first.is_none_or(|key| !span.contains(key))
+        };
+        state.waiters.retain(|waiter| {
+            let waits = waiter.span.as_ref().is_some_and(is_unchanged);
+            match waits {
+                true => waiter.unchanged_to.store(to.0, Ordering::Release),
+                false => waiter.woken.notify_one(),
+            }
+            waits && Arc::strong_count(waiter) > 1
+        });
+    }
+
+    /// Changes the buffer, and trims it to its limits.
+    fn edit(&self, state: &mut State, edit: impl FnOnce(&mut ChangeBuffer)) {
+        let (buffer, Totals { bytes, leases, .. }) = (&mut state.buffer, &*self.totals);
+        let before = buffer.bytes();
+        edit(buffer);
+        if before == 0 && buffer.bytes() == 0 {
+            return;
+        }
+        let others = bytes.load(Ordering::Relaxed) - before;
+        let share = NODE_BYTES_MAX / leases.load(Ordering::Relaxed).max(1);
+        let bytes_max = BYTES_MAX.min(share.max(NODE_BYTES_MAX.saturating_sub(others)));
+        buffer.trim(bytes_max, Timestamp::from_ms(buffer.to().ms().saturating_sub(AGE_MAX_MS)));
+        bytes.fetch_add(buffer.bytes(), Ordering::Relaxed);
+        bytes.fetch_sub(before, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,235 @@
+//! Has due keys removed from the ranges that this node leads.
+//!
+//! ```text
+//!   new hints that are due ─▶ read their rows ─▶ still due? ─▶ leader, and no recent outage? ─▶ propose Expire
+//!                                  ▲                 └─▶ kept ─┐
+//!                                  └───── a second later ──────┘
+//! ```
+//!
+//! Applying the entry deletes the hints on every replica. Until then a follower keeps them, because it may become
+//! the leader. No range wakes, and no row is read, before a hint is due.
+
+mod hints;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_range::{Body, Expire, OriginState, ValueType};
+use latitude_storage::{Lane, key, offload};
+use latitude_types::{Error, Key, OriginTimestamps, RangeId, Reason, Timestamp};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::hints::Due;
+use super::{Kv, quorum};
+use crate::replica::handle::Replica;
+
+/// The shortest and the longest pause between two passes over new hints. Small entries delay other writes least.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
+/// Hints of keys that were still there are examined again after this time.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// After an election or an outage, nothing expires for this long. Clients can then renew their locks and
+/// registrations, which would otherwise all lapse at once.
+const GRACE: Duration = Duration::from_secs(5);
+/// A commit or a pause of this process that takes longer is an outage.
+const OUTAGE: Duration = Duration::from_secs(2);
+/// The most keys in proposals that are in flight.
+const IN_FLIGHT_MAX: usize = 4096;
+
+/// The state of a node's expiry.
+pub(crate) struct Expirer {
+    state: Mutex<State>,
+    in_flight: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The earliest and the latest hint whose key was due and still there.
+    kept: Option<(Timestamp, Timestamp)>,
+    /// The earliest of them in a range that this node leads, as of the last retry.
+    oldest_led: Option<Timestamp>,
+    /// The last outage of each range that had one recently.
+    outages: BTreeMap<RangeId, Instant>,
+    /// When this process last ran, and when it last resumed after a pause.
+    ran: Option<Instant>,
+    resumed: Option<Instant>,
+}
+
+impl Default for Expirer {
+    fn default() -> Self {
+        Self { state: Mutex::default(), in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)) }
+    }
+}
+
+impl Kv {
+    /// How long the oldest due key in the ranges that this node leads has waited for its removal.
+    pub(crate) fn expiry_delay(&self) -> Duration {
+        let oldest = self.expirer.state.lock().oldest_led;
+        let delay = |oldest: Timestamp| self.host.clock.estimate().ms().saturating_sub(oldest.ms());
+        Duration::from_millis(oldest.map_or(0, delay))
+    }
+}
+
+/// Expires keys until the node stops.
+pub(crate) async fn run(kv: Arc<Kv>) {
+    kv.cluster.catalog.wait_for(|directory| directory.has_expiry().then_some(())).await;
+    tokio::join!(detect_pauses(&kv), follow_new(&kv), retry_kept(&kv), hints::hint_snapshots(&kv));
+}
+
+async fn detect_pauses(kv: &Kv) {
+    loop {
+        {
+            let (mut state, now) = (kv.expirer.state.lock(), Instant::now());
+            if state.ran.replace(now).is_some_and(|ran| now - ran > OUTAGE) {
+                state.resumed = Some(now);
+            }
+            state.outages.retain(|_, outage| now - *outage < GRACE);
+        }
+        sleep(PAUSE.1).await;
+    }
+}
+
+/// Examines each hint when it becomes due.
+async fn follow_new(kv: &Kv) {
+    let mut next = Timestamp::MAX;
+    loop {
+        next = next.min(kv.replicas.snapshots.hints().take_first());
+        let now = kv.host.clock.estimate();
+        if next <= now {
+            next = pass(kv, next, now, Duration::ZERO).await.next;
+        }
+        let until_next = Duration::from_millis(next.ms().saturating_sub(now.ms()));
+        sleep(until_next.clamp(PAUSE.0, PAUSE.1)).await;
+    }
+}
+
+/// Examines hints again until their keys are gone. Its pace keeps a long outage from using much CPU time.
+async fn retry_kept(kv: &Kv) {
+    loop {
+        let kept = kv.expirer.state.lock().kept.take();
+        sleep(RETRY_AFTER).await;
+        let oldest_led = match kept {
+            Some((first, last)) => pass(kv, first, last, PAUSE.0).await.oldest_led,
+            None => None,
+        };
+        kv.expirer.state.lock().oldest_led = oldest_led;
+    }
+}
+
+/// The result of a pass over hints.
+struct Pass {
+    /// The first hint after it, or [`Timestamp::MAX`].
+    next: Timestamp,
+    /// The earliest due key in a range that this node leads.
+    oldest_led: Option<Timestamp>,
+}
+
+/// Examines the hints from `first` to `last`, with a pause after each chunk.
+async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, pause: Duration) -> Pass {
+    let (mut rest, mut oldest_led) = (key::node::expiries_from(first), None);
+    loop {
+        let (engine, from) = (Arc::clone(&kv.host.engine), rest.clone());
+        let examine = move || hints::examine(&*engine, from, last);
+        let chunk = offload(&*kv.host.engine, Lane::Background, examine).await;
+        let chunk = match chunk {
+            Ok(chunk) => chunk,
+            Err(error) => {
+                tracing::error!(%error, "cannot read the expiry hints");
+                sleep(GRACE).await;
+                return Pass { next: first, oldest_led };
+            }
+        };
+        kv.replicas.snapshots.hints().written(chunk.first_written);
+        if let Some((first, last)) = chunk.due.first().zip(chunk.due.last()) {
+            let kept = &mut kv.expirer.state.lock().kept;
+            let (low, high) = kept.unwrap_or((first.expires, last.expires));
+            *kept = Some((low.min(first.expires), high.max(last.expires)));
+        }
+        for (handle, due) in by_led_range(kv, chunk.due) {
+            let first = due.iter().map(|due| due.expires).min();
+            oldest_led = oldest_led.into_iter().chain(first).min();
+            propose(kv, handle, due).await;
+        }
+        match chunk.next {
+            Some((expires, row)) if expires <= last => rest.start = row,
+            next => return Pass { next: next.map_or(Timestamp::MAX, |(at, _)| at), oldest_led },
+        }
+        sleep(pause).await;
+    }
+}
+
+/// Groups keys by range, and leaves out the ranges that this node does not lead.
+fn by_led_range(kv: &Kv, keys: Vec<Due>) -> Vec<(Replica, Vec<Due>)> {
+    let directory = kv.cluster.catalog.current();
+    let mut by_range: BTreeMap<RangeId, Vec<Due>> = BTreeMap::new();
+    for due in keys {
+        if let Some(range) = directory.range_of(due.keyspace, &due.key) {
+            by_range.entry(range.id).or_default().push(due);
+        }
+    }
+    let led = |(range, due)| Some((kv.replicas.get(range).filter(Replica::leads)?, due));
+    by_range.into_iter().filter_map(led).collect()
+}
+
+/// Whether the leader of a range may expire keys now.
+fn may_expire(kv: &Kv, handle: &Replica) -> bool {
+    let has_quorum =
+        handle.has_live_leader(&kv.cluster) && quorum::missing(&kv.cluster, handle).is_none();
+    let has_settled = handle.group.led_for().is_some_and(|led_for| led_for >= GRACE);
+    let mut state = kv.expirer.state.lock();
+    if !has_quorum {
+        state.outages.insert(handle.id(), Instant::now());
+    }
+    has_settled
+        && !state.outages.contains_key(&handle.id())
+        && state.ran.is_some_and(|ran| ran.elapsed() <= OUTAGE)
+        && state.resumed.is_none_or(|resumed| resumed.elapsed() >= GRACE)
+        && !kv.cluster.peers.is_unsynced()
+}
+
+/// Proposes to expire keys, and returns before the entry is applied. Waits while too many are in flight.
+async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) {
+    let permits = Arc::clone(&kv.expirer.in_flight).acquire_many_owned(due.len() as u32).await;
+    if !may_expire(kv, &handle) {
+        return;
+    }
+    // A value of another type expires only after all writes from before its expiry are folded.
+    let mut must_fold = OriginTimestamps::default();
+    if handle.record.value_type != ValueType::Register {
+        let last = due.iter().map(|due| due.expires).max().unwrap_or_default();
+        let origins = Arc::clone(&handle.group.origins().borrow());
+        for origin in origins.iter().filter(|origin| origin.state != OriginState::Sealed) {
+            if origin.folded < last && !kv.cluster.is_live(origin.node) {
+                return;
+            }
+            must_fold.advance(origin.node, last);
+        }
+    }
+    let of_task = kv.clone();
+    kv.host.tasks.spawn("expire", async move {
+        let (kv, _permits) = (of_task, permits);
+        let expired = async {
+            if must_fold != OriginTimestamps::default() {
+                kv.streams.propose_fold(handle.id(), must_fold).await?;
+            }
+            expire(&kv, &handle, due.into_iter().map(|due| due.key).collect()).await
+        };
+        let late =
+            |_| Err(Error::new(Reason::DeadlineExceeded, "the entry was not applied in time"));
+        let limit = OUTAGE + 4 * kv.cluster.peers.round_trip_max();
+        if let Err(error) = timeout(limit, expired).await.unwrap_or_else(late) {
+            tracing::debug!(range = %handle.id(), %error, "cannot expire keys");
+            kv.expirer.state.lock().outages.insert(handle.id(), Instant::now());
+        }
+    });
+}
+
+/// On the leader: removes those of the keys that are due.
+pub(super) async fn expire(kv: &Kv, handle: &Replica, keys: Vec<Key>) -> Result<(), Error> {
+    let count = keys.len();
+    handle.proposer.propose_entry(Body::Expire(Expire { keys })).await?;
+    kv.host.metrics.observe_expired(count);
+    Ok(())
+}

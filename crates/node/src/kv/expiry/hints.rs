@@ -1,0 +1,147 @@
+//! Reads and maintains the expiry hints in the store. A hint names a key and a time at which it may be due.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_consensus::Hints;
+use latitude_range::{EXPIRE_KEYS_MAX, ValueRow};
+use latitude_storage::key::{self, Span};
+use latitude_storage::{Batch, Column, Engine, Lane, Tier, offload};
+use latitude_types::{Key, KeyspaceId, Timestamp};
+use tokio::time::sleep;
+
+use crate::kv::Kv;
+
+/// The most bytes of rows in one chunk. The entry that expires them reads them again.
+const CHUNK_BYTES_MAX: usize = 4 << 20;
+/// The size of a row in addition to its bytes, so that a chunk of small rows is limited too.
+const ROW_LEN: usize = 256;
+/// How often to check for installed snapshots.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after each chunk of a snapshot's keys.
+const PACE: Duration = Duration::from_millis(10);
+
+type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+/// A key whose row has the expiry of a due hint.
+pub(super) struct Due {
+    pub(super) expires: Timestamp,
+    pub(super) keyspace: KeyspaceId,
+    pub(super) key: Key,
+}
+
+/// The result of examining some hints.
+pub(super) struct Chunk {
+    /// In the order of their expiries.
+    pub(super) due: Vec<Due>,
+    /// The earliest hint that was written, or [`Timestamp::MAX`].
+    pub(super) first_written: Timestamp,
+    /// The time and the row key of the first hint that was not examined.
+    pub(super) next: Option<(Timestamp, Vec<u8>)>,
+}
+
+/// Examines the first hints of a span, up to the time `last`. Replaces the hint of a key that has another expiry
+/// now, and deletes that of a key without one.
+pub(super) fn examine(engine: &dyn Engine, hints: Span, last: Timestamp) -> Result<Chunk> {
+    let mut chunk = Chunk { due: Vec::new(), first_written: Timestamp::MAX, next: None };
+    let (mut batch, mut bytes) = (Batch::new(), 0);
+    for (count, found) in engine.scan(Column::Node, hints.scan()).enumerate() {
+        let (hint, _) = found?;
+        let (expires, keyspace, key) =
+            key::node::decode_expiry(&hint).ok_or("a hint has an unknown format")?;
+        if expires > last || count == EXPIRE_KEYS_MAX || bytes >= CHUNK_BYTES_MAX {
+            chunk.next = Some((expires, hint.to_vec()));
+            break;
+        }
+        let row = engine.get(Column::Base, &key::base::value_key(keyspace, &key));
+        bytes += row.iter().flatten().map(Bytes::len).sum::<usize>();
+        let expires_now = match row.map(|row| row.map(|row| ValueRow::decode(&row))) {
+            Ok(None) => None,
+            Ok(Some(Ok(row))) => row.expires(),
+            // A damaged replica must not stop the expiry of other ranges. Its rebuild writes new hints.
+            Ok(Some(Err(_))) | Err(_) => continue,
+        };
+        if expires_now == Some(expires) {
+            chunk.due.push(Due { expires, keyspace, key });
+            continue;
+        }
+        batch.delete(Column::Node, hint.to_vec());
+        if let Some(expires) = expires_now {
+            batch.put(Column::Node, key::node::expiry(expires, keyspace, &key), Bytes::new());
+            chunk.first_written = chunk.first_written.min(expires);
+        }
+    }
+    if !batch.is_empty() {
+        engine.write(batch)?;
+    }
+    Ok(chunk)
+}
+
+/// Writes the hints for the keys of installed snapshots, until the node stops.
+pub(super) async fn hint_snapshots(kv: &Kv) {
+    let mut done = None;
+    loop {
+        let installed = Some(kv.replicas.snapshots.hints().installed());
+        if done != installed {
+            match hint_all(kv).await {
+                Ok(()) => done = installed,
+                Err(error) => {
+                    tracing::error!(%error, "cannot scan a snapshot's keys for their expiries");
+                    sleep(40 * POLL_INTERVAL).await;
+                }
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn hint_all(kv: &Kv) -> Result<()> {
+    let (engine, snapshots) = (&kv.host.engine, &kv.replicas.snapshots);
+    let store = Arc::clone(engine);
+    let mut result = Ok(());
+    for keys in offload(&**engine, Lane::Background, move || Hints::unhinted(&*store)).await? {
+        let hinted = async {
+            let mut rest = Some(key::base::value_span(keys.keyspace, &keys.span));
+            while let Some(rows) = rest {
+                let store = Arc::clone(engine);
+                let hint = move || hint_rows(&*store, rows);
+                let first;
+                (first, rest) = offload(&**engine, Lane::Background, hint).await?;
+                snapshots.hints().written(first);
+                sleep(PACE).await;
+            }
+            let (store, snapshots) = (Arc::clone(engine), snapshots.clone());
+            let finish = move || snapshots.hints().hinted(&*store, keys);
+            Ok(offload(&**engine, Lane::Background, finish).await?)
+        };
+        result = result.and(hinted.await);
+    }
+    result
+}
+
+/// Writes the hints for the first rows of a span. Returns the earliest expiry, and the remaining rows.
+fn hint_rows(engine: &dyn Engine, rows: Span) -> Result<(Timestamp, Option<Span>)> {
+    let (mut batch, mut bytes, mut first, mut rest) = (Batch::new(), 0, Timestamp::MAX, None);
+    let view = engine.snapshot_in(Tier::Bulk);
+    for found in view.scan(Column::Base, rows.clone().scan()) {
+        let (row_key, row) = found?;
+        if bytes >= CHUNK_BYTES_MAX {
+            rest = Some(Span { start: row_key.to_vec(), ..rows });
+            break;
+        }
+        bytes += ROW_LEN + row.len();
+        let of = key::base::decode(&row_key).filter(|of| of.kind == key::base::RowKind::Value);
+        if let Some(of) = of
+            && let Some(expires) = ValueRow::decode(&row)?.expires()
+        {
+            batch.put(Column::Node, key::node::expiry(expires, of.keyspace, &of.key), Bytes::new());
+            first = first.min(expires);
+        }
+    }
+    if !batch.is_empty() {
+        engine.write(batch)?;
+    }
+    Ok((first, rest))
+}

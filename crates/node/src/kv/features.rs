@@ -1,0 +1,54 @@
+//! Keeps TTLs, locks, watches and transactions off until every node supports them.
+
+use latitude_directory::{EXPIRY_LEVEL, key};
+use latitude_types::{Error, Outcome, Reason};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Kv, meta};
+use crate::cluster::Cluster;
+
+/// Checks that every node supports the features. That is enough for reads and watches, which store nothing.
+pub(crate) fn check(cluster: &Cluster) -> Result<(), Error> {
+    let directory = cluster.catalog.current();
+    if directory.has_expiry() {
+        return Ok(());
+    }
+    let why = match cluster.peers.lowest_level(cluster.node()?) {
+        (EXPIRY_LEVEL.., _) => return Ok(()),
+        (_, node) if cluster.peers.state(node).level == 0 => {
+            format!(
+                "the version of {node} is unknown because it has been unreachable: start or reconnect it"
+            )
+        }
+        (_, node) => format!("{node} runs an older version: upgrade it first"),
+    };
+    let message = format!(
+        "TTLs, locks, watches, transactions and reads of several keys need every node's support, but {why}"
+    );
+    Err(Error::new(Reason::NotEnabled, message))
+}
+
+/// Like [`check`], for a feature with stored forms that older versions cannot read. Its first use writes a
+/// marker into the directory, which keeps those versions from running in the cluster.
+pub(crate) async fn enable(kv: &Kv, deadline: Instant) -> Result<(), Error> {
+    let catalog = &kv.cluster.catalog;
+    if catalog.current().has_expiry() {
+        return Ok(());
+    }
+    check(&kv.cluster)?;
+    let enabled = async {
+        meta::check_quorum(&kv.cluster)?;
+        meta::put(kv, &key::expiry(), "true".into()).await?;
+        catalog.wait_for(|directory| directory.has_expiry().then_some(())).await;
+        Ok(())
+    };
+    let late = |_| Err(Error::new(Reason::DeadlineExceeded, "the deadline passed"));
+    // Boxed, so that this rare path does not enlarge the future of every command.
+    timeout_at(deadline, Box::pin(enabled)).await.unwrap_or_else(late).map_err(|error| {
+        let message = format!(
+            "the cluster's first TTL, lock or transaction needs a quorum of the meta range: {}",
+            error.message
+        );
+        Error { message, outcome: Outcome::NotApplied, ..error }
+    })
+}

@@ -1,0 +1,355 @@
+//! Reads several keys, which may be in different ranges, on the node that received the request.
+//!
+//! ```text
+//!   read each range: its rows' last change a, and the time c up to which it is complete
+//!   T = the largest a ─▶ c ≥ T everywhere? ─ yes ─▶ all rows stand at T
+//!                              └─ no ─▶ close T in the other ranges, and apply their changes up to T
+//! ```
+//!
+//! The changes come from the change buffer, so a hot key cannot starve the read. Causal and eventual reads have no
+//! common timestamp, and consist of single gets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::{BoxFuture, try_join_all};
+use futures::stream::FuturesUnordered;
+use latitude_consistency::Token;
+use latitude_directory::KeyspaceRecord;
+use latitude_probe::InjectedBug;
+use latitude_range::{Budget, Cause, Change, Since, ValueType};
+use latitude_rpc::ToWire;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, Key, KeySpan, Kind, Level, Reason, RoutingKey, Timestamp};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::request::{Operation, Request};
+use super::serve::{Answer, give_up_at};
+use super::watch::poll::{self, Close, Poll, Polled, Purpose};
+use super::{Kv, features, quorum, router, values};
+
+/// The size limit of the values of one read.
+const BYTES_MAX: usize = 12 << 20;
+/// The most ranges or keys that are read at once. It bounds the memory of a read that turns out too large.
+const CONCURRENT_MAX: usize = 32;
+/// The pause after all replicas of a range have failed.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How often a causal read repeats its gets to find a closed result.
+const CAUSAL_REPEATS_MAX: usize = 3;
+
+/// Serves a request for several keys. Boxed, because it calls the router that calls it.
+pub(super) fn read<'a>(
+    kv: &'a Kv,
+    command: &'a v1::Command,
+    request: &'a Request,
+    keys: &'a [Key],
+    keyspace: &'a KeyspaceRecord,
+    started: Instant,
+) -> BoxFuture<'a, Result<v1::Reply, Error>> {
+    Box::pin(async move {
+        features::check(&kv.cluster)?;
+        let cluster = kv.cluster.id().ok_or_else(|| kv.cluster.not_joined())?;
+        let give_up = give_up_at(&kv.cluster, request.deadline, started);
+        let read = Read { kv, command, request, keyspace, give_up };
+        let mut session = request.session.clone().unwrap_or_else(|| Token::new(cluster));
+        let level = request.plan.level;
+        let mut receipt = v1::Receipt {
+            level_asked: request.level_asked.to_wire(),
+            level_given: level.to_wire(),
+            node: kv.cluster.node()?.0,
+            region: kv.host.config.region.clone(),
+            keyspace_id: keyspace.id.0,
+            range_id: router::find_range(
+                &kv.cluster.catalog.current(),
+                keyspace,
+                request.routing_key(),
+            )?
+            .id
+            .0,
+            ..v1::Receipt::default()
+        };
+        let results = match level.writes_through_log() {
+            true => read.at_one_moment(keys, &mut session, &mut receipt).await?,
+            false => read.by_gets(keys, &mut session, &mut receipt).await?,
+        };
+        if request.receipt == v1::ReceiptDetail::Full {
+            receipt.covers_session = level != Level::Eventual;
+            receipt.server_us = started.elapsed().as_micros() as u64;
+        }
+        let wants_receipt = request.receipt != v1::ReceiptDetail::None;
+        kv.forget_stable(&mut session);
+        let answer = Answer {
+            result: v1::reply::Result::GetMany(v1::GetManyResult { results }),
+            receipt: if wants_receipt { receipt } else { v1::Receipt::default() },
+            session: (wants_receipt || request.session.is_some()).then_some(session),
+        };
+        Ok(answer.into_reply())
+    })
+}
+
+struct Read<'a> {
+    kv: &'a Kv,
+    command: &'a v1::Command,
+    request: &'a Request,
+    keyspace: &'a KeyspaceRecord,
+    give_up: Instant,
+}
+
+type Pieces = Vec<(KeySpan, Since)>;
+
+impl Read<'_> {
+    async fn at_one_moment(
+        &self,
+        keys: &[Key],
+        session: &mut Token,
+        receipt: &mut v1::Receipt,
+    ) -> Result<Vec<v1::GetResult>, Error> {
+        let (kv, value_type) = (self.kv, self.keyspace.value_type);
+        let is_strict = self.request.plan.level == Level::Strict;
+        let spans: BTreeSet<_> = keys.iter().map(KeySpan::of_key).collect();
+        let mut required = session.clone();
+        // Like a get without a session, it sees the local writes of the node that received it.
+        for span in spans.iter().filter(|_| is_strict && self.request.session.is_none()) {
+            let at = RoutingKey::At(span.start());
+            if let Some(last) = kv.streams.last_own_unfolded(self.keyspace.id, at, || span.clone())
+            {
+                required.require_folded(kv.cluster.node()?, last);
+            }
+        }
+        loop {
+            if Instant::now() >= self.give_up {
+                let message = "the deadline passed before the keys could be read at one moment";
+                return Err(Error::new(Reason::DeadlineExceeded, message));
+            }
+            let Some((moment, rows)) = self.attempt(&spans, &required, session).await? else {
+                continue;
+            };
+            let now = kv.host.clock.estimate();
+            let is_due = |row: &&Arc<Change>| row.expires.is_some_and(|expires| expires <= now);
+            let due: Vec<_> = rows.values().filter(is_due).map(|row| row.key.clone()).collect();
+            if is_strict && value_type == ValueType::Register && !due.is_empty() {
+                // A strict get has a due register expired. A lock that is renewed meanwhile is due no more.
+                self.gets(&due, session).await?;
+                continue;
+            }
+            if self.request.receipt == v1::ReceiptDetail::Full {
+                receipt.as_of = moment.0;
+                receipt.staleness_ms = is_strict.then_some(0);
+                receipt.set_proof(v1::Proof::ClosedTime);
+            }
+            let result =
+                |key| values::result_of_change(rows.get(key).map(Arc::as_ref), value_type, now);
+            let results: Vec<_> = keys.iter().map(result).collect();
+            check_size(results.iter().map(prost::Message::encoded_len).sum())?;
+            return Ok(results);
+        }
+    }
+
+    /// Returns a moment and the keys that exist then. `None` if a key has changed in a way that the buffer lacks.
+    async fn attempt(
+        &self,
+        spans: &BTreeSet<KeySpan>,
+        required: &Token,
+        session: &mut Token,
+    ) -> Result<Option<(Timestamp, BTreeMap<Key, Arc<Change>>)>, Error> {
+        let level = self.request.plan.level;
+        let is_fresh = level == Level::Strict || self.request.staleness_max.is_some();
+        let pieces = spans.iter().map(|span| (span.clone(), Since::Start)).collect();
+        let close = if is_fresh { Close::Now } else { Close::No };
+        let parts = self.poll_all(pieces, close, Some(required)).await?;
+        if parts.iter().any(|part| part.has_more) {
+            check_size(usize::MAX)?;
+        }
+        let changes = parts.iter().flat_map(|part| &part.changes);
+        let mut rows: BTreeMap<_, _> =
+            changes.map(|row| (row.key.clone(), Arc::clone(row))).collect();
+        let last_changes = parts.iter().map(|part| part.last_change.time);
+        let moment = last_changes.fold(required.session_ts().time, Timestamp::max);
+        let mut behind = Pieces::new();
+        for part in &parts {
+            part.observe(session, level);
+            let lags =
+                |mark| part.closed.max(mark) < moment && !InjectedBug::MomentUnchecked.is_on();
+            let marks = part.marks.iter().filter(|(_, mark)| lags(*mark));
+            behind.extend(marks.map(|(span, mark)| (span.clone(), Since::After(*mark))));
+        }
+        behind.sort();
+        // This node's clock has passed the moment, and each leader's does so when it receives the request.
+        for part in self.poll_all(behind, Close::Now, None).await? {
+            let hides_versions = |change: &Arc<Change>| {
+                change.cause == Cause::Merged && change.commit_ts.time > moment
+            };
+            if part.has_more
+                || part.closed < moment
+                || !part.resets.is_empty()
+                || part.changes.iter().any(hides_versions)
+            {
+                return Ok(None);
+            }
+            part.observe(session, level);
+            let changes = part.changes.into_iter().filter(|change| change.commit_ts.time <= moment);
+            rows.extend(changes.map(|change| (change.key.clone(), change)));
+        }
+        rows.retain(|_, row| row.exists());
+        Ok(Some((moment, rows)))
+    }
+
+    /// Polls the ranges of sorted pieces, and returns one result for each range.
+    async fn poll_all(
+        &self,
+        mut pieces: Pieces,
+        close: Close,
+        session: Option<&Token>,
+    ) -> Result<Vec<Polled>, Error> {
+        let (mut queued, mut running) = (Vec::new(), FuturesUnordered::new());
+        let directory = self.kv.cluster.catalog.current();
+        while let Some((last, _)) = pieces.last() {
+            let range =
+                router::find_range(&directory, self.keyspace, RoutingKey::At(last.start()))?;
+            let first = pieces.partition_point(|(span, _)| span.start() < range.span.start());
+            queued.push(pieces.split_off(first));
+        }
+        // One range needs no second round, so it need not record its changes.
+        let purpose =
+            if queued.len() == 1 && session.is_some() { Purpose::Read } else { Purpose::Moment };
+        let (mut parts, mut bytes) = (Vec::new(), 0);
+        loop {
+            while running.len() < CONCURRENT_MAX
+                && let Some(pieces) = queued.pop()
+            {
+                running.push(self.poll(Poll {
+                    keyspace: (self.keyspace.name.clone(), self.keyspace.id),
+                    level: self.request.plan.level,
+                    pieces,
+                    purpose,
+                    budget: Budget::About(BYTES_MAX),
+                    close,
+                    token: session.map(Token::encode),
+                    seen: Default::default(),
+                }));
+            }
+            let Some(result) = running.next().await else { return Ok(parts) };
+            let (mut pieces, part) = result?;
+            if session.is_some() {
+                bytes += part.changes.iter().map(|change| change.size()).sum::<usize>();
+                check_size(bytes)?;
+            }
+            // The range may have split.
+            pieces.retain(|(span, _)| !part.span.contains(span.start()));
+            queued.extend((!pieces.is_empty()).then_some(pieces));
+            parts.push(part);
+        }
+    }
+
+    /// Tries the replicas of a poll's first key until one succeeds. Returns the poll's pieces with the result.
+    async fn poll(&self, poll: Poll) -> Result<(Pieces, Polled), Error> {
+        let cluster = &self.kv.cluster;
+        let (mut failed, mut last) = (Vec::new(), None);
+        let attempts = async {
+            loop {
+                let at = RoutingKey::At(poll.pieces.first().map_or(&[], |(span, _)| span.start()));
+                let range = router::find_range(&cluster.catalog.current(), self.keyspace, at)?;
+                let Some(node) = poll::nearest(cluster, &range, |node| failed.contains(&node))
+                else {
+                    let missing = quorum::missing_by_record(cluster, &range);
+                    if let Some(error) = missing.filter(|_| self.request.may_fall_back()) {
+                        return Err(error);
+                    }
+                    failed.clear();
+                    cluster.catalog.request_refresh();
+                    sleep(PAUSE).await;
+                    continue;
+                };
+                match poll::send(self.kv, node, poll.clone()).await {
+                    Ok(polled) => return Ok(polled),
+                    Err(error)
+                        if error.kind() == Kind::Invalid || error.reason == Reason::NoQuorum =>
+                    {
+                        return Err(error);
+                    }
+                    Err(error) => last = Some(error),
+                }
+                failed.push(node);
+            }
+        };
+        match timeout_at(self.give_up, attempts).await {
+            Ok(polled) => Ok((poll.pieces, polled?)),
+            Err(_) => {
+                let why = last.map_or("no replica of a key replied".into(), |error| error.message);
+                Err(Error::new(Reason::DeadlineExceeded, format!("the deadline passed: {why}")))
+            }
+        }
+    }
+
+    /// Reads keys with single gets. A causal result is closed if a repeat with its own session returns the same.
+    async fn by_gets(
+        &self,
+        keys: &[Key],
+        session: &mut Token,
+        receipt: &mut v1::Receipt,
+    ) -> Result<Vec<v1::GetResult>, Error> {
+        let mut results = self.gets(keys, session).await?;
+        if self.request.plan.level != Level::Causal || keys.len() == 1 {
+            return Ok(results);
+        }
+        let is_same = |(a, b): (&v1::GetResult, &v1::GetResult)| {
+            (&a.version, &a.typed) == (&b.version, &b.typed)
+        };
+        for _ in 0..CAUSAL_REPEATS_MAX {
+            let before = std::mem::replace(&mut results, self.gets(keys, session).await?);
+            if before.iter().zip(&results).all(is_same) {
+                return Ok(results);
+            }
+        }
+        receipt.not_closed = true;
+        Ok(results)
+    }
+
+    /// Gets each key at the request's level, and adds the replies to the session.
+    async fn gets(&self, keys: &[Key], session: &mut Token) -> Result<Vec<v1::GetResult>, Error> {
+        let (mut results, mut bytes, sent) = (Vec::new(), 0, session.clone());
+        for keys in keys.chunks(CONCURRENT_MAX) {
+            for reply in try_join_all(keys.iter().map(|key| self.get(key, &sent))).await? {
+                let Some(v1::reply::Result::Get(result)) = reply.result else {
+                    return Err(Error::new(Reason::Internal, "a get has returned another result"));
+                };
+                session.join(&Token::decode(&reply.token)?)?;
+                bytes += prost::Message::encoded_len(&result);
+                check_size(bytes)?;
+                results.push(result);
+            }
+        }
+        Ok(results)
+    }
+
+    async fn get(&self, key: &Key, session: &Token) -> Result<v1::Reply, Error> {
+        let get = v1::Get { key: Bytes::copy_from_slice(key.as_bytes()) };
+        let command = v1::Command {
+            keyspace: self.keyspace.name.clone(),
+            keyspace_id: self.keyspace.id.0,
+            level: self.request.plan.level.to_wire(),
+            token: session.encode().into(),
+            max_staleness_ms: self.command.max_staleness_ms,
+            region: self.command.region.clone(),
+            operation: Some(v1::command::Operation::Get(get)),
+            ..v1::Command::default()
+        };
+        let now = Instant::now();
+        let mut request = router::parse(&self.kv.cluster, command.clone(), self.keyspace, now)?;
+        debug_assert!(matches!(request.operation, Operation::Get { .. }));
+        request.deadline = self.request.deadline;
+        router::route(self.kv, &command, &request, self.keyspace, now).await
+    }
+}
+
+fn check_size(bytes: usize) -> Result<(), Error> {
+    if bytes <= BYTES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("the values have more than {BYTES_MAX} bytes together: read fewer keys at once");
+    Err(Error::new(Reason::BatchTooLarge, message))
+}

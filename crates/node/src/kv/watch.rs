@@ -1,0 +1,324 @@
+//! Watches. The node that receives a watch gathers its changes from a replica of each range.
+//!
+//! ```text
+//!                      ┌─ cursor ─▶ poll ─▶ replica here ────── change buffer, or a scan of the base
+//!   frames ◀─ Watch ◀──┤
+//!             position └─ cursor ─▶ poll ─▶ replica elsewhere
+//! ```
+//!
+//! A [`poll`] names keys and their marks, and returns the changes after them, or waits for one. Replicas keep no
+//! state for a watch, so a [`cursor`] can send its next poll to any of them. Polls run only while the client reads:
+//! a slow client costs a position, and no queue.
+
+mod cursor;
+pub(crate) mod keeper;
+mod local;
+pub(crate) mod poll;
+mod step;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use latitude_consistency::Token;
+use latitude_directory::KeyspaceRecord;
+use latitude_range::{Position, Since};
+use latitude_rpc::FromWire;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, KEY_LEN_MAX, KeySpan, Kind, Level, Reason, Timestamp};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+
+use self::cursor::{Cursor, FRAME_BYTES};
+use self::poll::Polled;
+use super::{Kv, features, lookup, router, values};
+
+/// An idle watch sends a frame at this interval.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// The most polls of one watch that may return a whole frame. All others return a few small changes.
+const FETCHES_MAX: usize = 2;
+/// A position with at most this many marks is always sent whole.
+const WHOLE_MARKS_MAX: usize = 8;
+/// The most stalled spans in a frame.
+const STALLED_MAX: usize = 16;
+
+/// An open watch.
+pub(crate) struct Watch {
+    kv: Kv,
+    keyspace: Arc<KeyspaceRecord>,
+    level: Level,
+    has_barrier: bool,
+    position: Position,
+    session: Token,
+    /// The cursors whose next poll has not started.
+    idle: Vec<Cursor>,
+    polls: FuturesUnordered<BoxFuture<'static, (Cursor, Result<Polled, Error>)>>,
+    fetches: Arc<Semaphore>,
+    /// The number of cursors that have not caught up.
+    catching_up: usize,
+    stalled: BTreeSet<KeySpan>,
+    next: Unsent,
+    sent: Sent,
+}
+
+/// The content of the next frame.
+#[derive(Default)]
+struct Unsent {
+    events: Vec<v1::Event>,
+    /// The spans whose marks have changed.
+    marked: BTreeSet<KeySpan>,
+    has_new_token: bool,
+    bytes: usize,
+    scanned: usize,
+}
+
+/// The state that the client has after the last frame.
+struct Sent {
+    at: Instant,
+    is_caught_up: bool,
+    /// The length of the last whole position, or 0 before the first.
+    whole_len: usize,
+    /// The length of its continuations.
+    appended_len: usize,
+}
+
+impl Watch {
+    /// Validates a request. The watch reads nothing before [`Self::next`].
+    pub(crate) async fn parse(kv: &Kv, request: v1::WatchRequest) -> Result<Self, Error> {
+        features::check(&kv.cluster)?;
+        let name = if request.keyspace.is_empty() { lookup::DEFAULT } else { &request.keyspace };
+        let keyspace = lookup::keyspace(&kv.replicas, name).await?;
+        let cluster = kv.cluster.id().ok_or_else(|| kv.cluster.not_joined())?;
+        if request.end.iter().chain([&request.start]).any(|bound| bound.len() > KEY_LEN_MAX + 1) {
+            let message =
+                format!("a bound of the watch is longer than a key of {KEY_LEN_MAX} bytes");
+            return Err(Error::new(Reason::KeyTooLong, message));
+        }
+        let span = KeySpan::from_wire((&request.start, request.end.as_ref()))?;
+        let level = Option::<Level>::from_wire(request.level)?.unwrap_or(keyspace.default_level);
+        let since = if request.initial { Since::Start } else { Since::Now };
+        let mut position = Position::new(cluster, keyspace.id, span.clone(), since);
+        if !request.position.is_empty() {
+            position = resumed(&position, &request.position)?;
+        }
+        let session = match &request.token[..] {
+            [] => Token::new(cluster),
+            token => Token::decode_for(token, cluster)?,
+        };
+        router::admit_session(kv, &session, Instant::now() + kv.host.config.limits.default_timeout)
+            .await?;
+        Ok(Self {
+            kv: kv.clone(),
+            keyspace,
+            level,
+            has_barrier: request.barrier,
+            position,
+            session,
+            idle: vec![Cursor::new(span)],
+            polls: FuturesUnordered::new(),
+            fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+            catching_up: 1,
+            stalled: BTreeSet::new(),
+            next: Unsent::default(),
+            sent: Sent { at: Instant::now(), is_caught_up: false, whole_len: 0, appended_len: 0 },
+        })
+    }
+
+    pub(crate) fn keyspace(&self) -> &KeyspaceRecord {
+        &self.keyspace
+    }
+
+    pub(crate) fn span(&self) -> &KeySpan {
+        self.position.span()
+    }
+
+    pub(crate) fn level(&self) -> Level {
+        self.level
+    }
+
+    /// The number of ranges that hold the watched keys.
+    pub(crate) fn range_count(&self) -> usize {
+        self.kv.cluster.catalog.current().ranges_in(self.keyspace.id, self.span()).count()
+    }
+
+    /// Returns the next frame within a second, and the number of bytes that were scanned for it. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<(v1::WatchFrame, usize), Error> {
+        let directory = self.kv.cluster.catalog.current();
+        directory.keyspace(&self.keyspace.name, Some(self.keyspace.id))?;
+        drop(directory);
+        let heartbeat = self.sent.at + HEARTBEAT;
+        while !self.has_news() {
+            self.start_polls();
+            match timeout_at(heartbeat, self.polls.next()).await {
+                Ok(Some((cursor, polled))) => self.on_polled(cursor, polled)?,
+                Ok(None) | Err(_) => break,
+            }
+            if Instant::now() >= heartbeat {
+                break;
+            }
+        }
+        // Other ranges may have changes too. Their cursors stay idle until the client reads again.
+        while self.next.bytes < FRAME_BYTES
+            && let Some(Some((cursor, polled))) = self.polls.next().now_or_never()
+        {
+            self.on_polled(cursor, polled)?;
+        }
+        Ok(self.take_frame())
+    }
+
+    fn has_news(&self) -> bool {
+        !self.next.events.is_empty()
+            || self.next.scanned >= FRAME_BYTES
+            || self.catching_up == 0 && !self.sent.is_caught_up
+    }
+
+    /// Starts the next poll of each idle cursor, with one cursor for each range in the directory.
+    fn start_polls(&mut self) {
+        let directory = self.kv.cluster.catalog.current();
+        while let Some(mut cursor) = self.idle.pop() {
+            let range = directory.range_at(self.keyspace.id, cursor.span().start());
+            if let Some(range) = range {
+                self.divide(&mut cursor, &range.span);
+            }
+            let poll = cursor.next_poll(self, range.map(Arc::as_ref));
+            self.polls.push(poll);
+        }
+    }
+
+    /// Gives the keys of a cursor that are beyond a range to a new cursor.
+    fn divide(&mut self, cursor: &mut Cursor, range: &KeySpan) {
+        let before = cursor.span().clone();
+        let Some(rest) = cursor.split_off(range) else { return };
+        self.catching_up += usize::from(!rest.is_caught_up());
+        if self.stalled.remove(&before) {
+            self.stalled.extend([cursor.span().clone(), rest.span().clone()]);
+        }
+        self.idle.push(rest);
+    }
+
+    fn on_polled(
+        &mut self,
+        mut cursor: Cursor,
+        polled: Result<Polled, Error>,
+    ) -> Result<(), Error> {
+        match polled {
+            Ok(polled) => {
+                self.divide(&mut cursor, &polled.span);
+                let was_caught_up = cursor.is_caught_up();
+                self.add(&polled);
+                cursor.succeeded(polled, &self.position);
+                self.catching_up -= usize::from(cursor.is_caught_up() && !was_caught_up);
+            }
+            Err(error) if error.kind() == Kind::Invalid => return Err(error),
+            Err(error) => {
+                tracing::debug!(span = %cursor.span(), %error, "a watch cannot use a replica");
+                cursor.failed();
+            }
+        }
+        match cursor.is_stalled() {
+            true => self.stalled.insert(cursor.span().clone()),
+            false => self.stalled.remove(cursor.span()),
+        };
+        self.idle.push(cursor);
+        Ok(())
+    }
+
+    /// Adds the result of a poll to the next frame.
+    fn add(&mut self, polled: &Polled) {
+        let (next, now) = (&mut self.next, self.kv.host.clock.estimate());
+        next.events.extend(polled.resets.iter().map(values::reset));
+        for change in &polled.changes {
+            next.bytes += change.size();
+            next.events.push(values::event(change, self.keyspace.value_type, now));
+        }
+        next.scanned += polled.scanned;
+        for (span, mark) in &polled.marks {
+            self.position.set(span, Since::After(*mark));
+            next.marked.insert(span.clone());
+        }
+        if !polled.changes.is_empty() || polled.scanned > 0 {
+            next.has_new_token = true;
+            polled.observe(&mut self.session, self.level);
+        }
+    }
+
+    fn take_frame(&mut self) -> (v1::WatchFrame, usize) {
+        let Unsent { events, marked, has_new_token, scanned, .. } = std::mem::take(&mut self.next);
+        let (position, position_continues) = self.encode_position(&marked);
+        let mut token = Bytes::new();
+        if has_new_token {
+            self.kv.forget_stable(&mut self.session);
+            token = self.session.encode().into();
+        }
+        (self.sent.at, self.sent.is_caught_up) = (Instant::now(), self.catching_up == 0);
+        let frame = v1::WatchFrame {
+            events,
+            position: position.into(),
+            position_continues,
+            token,
+            caught_up: self.sent.is_caught_up,
+            stalled: stalled_to_wire(&self.stalled),
+        };
+        (frame, scanned)
+    }
+
+    /// Encodes the new marks as a continuation, or the whole position. The client's copy stays within twice the
+    /// length of a whole one.
+    fn encode_position(&mut self, marked: &BTreeSet<KeySpan>) -> (Vec<u8>, bool) {
+        let sent = &mut self.sent;
+        if sent.whole_len > 0 && marked.is_empty() {
+            return (Vec::new(), true);
+        }
+        if self.position.mark_count() > WHOLE_MARKS_MAX {
+            let marks: BTreeMap<_, _> =
+                marked.iter().flat_map(|span| self.position.within(span)).collect();
+            let continuation = Position::encode_continuation(&Vec::from_iter(marks));
+            sent.appended_len += continuation.len();
+            if sent.appended_len <= sent.whole_len {
+                return (continuation, true);
+            }
+        }
+        let whole = self.position.encode();
+        (sent.whole_len, sent.appended_len) = (whole.len(), 0);
+        (whole, false)
+    }
+}
+
+/// Decodes a client's position, which must be for the same keys as `new`.
+fn resumed(new: &Position, bytes: &[u8]) -> Result<Position, Error> {
+    let position = Position::decode(bytes)?;
+    let owner = if position.cluster != new.cluster {
+        "another cluster"
+    } else if position.keyspace != new.keyspace {
+        "another keyspace, or to one that was dropped"
+    } else if position.span() != new.span() {
+        "a watch of other keys"
+    } else {
+        return Ok(position);
+    };
+    let message =
+        format!("the position belongs to {owner}: start a new watch with the initial content");
+    Err(Error::new(Reason::PositionForeign, message))
+}
+
+/// Joins adjacent spans. If there are too many, the last one covers all remaining ones.
+fn stalled_to_wire(stalled: &BTreeSet<KeySpan>) -> Vec<v1::Span> {
+    let mut spans: Vec<v1::Span> = Vec::new();
+    for span in stalled {
+        let (is_full, end) = (spans.len() == STALLED_MAX, span.end().map(Bytes::copy_from_slice));
+        match spans.last_mut() {
+            Some(last) if is_full || last.end.as_deref() == Some(span.start()) => last.end = end,
+            _ => spans.push(v1::Span { start: Bytes::copy_from_slice(span.start()), end }),
+        }
+    }
+    spans
+}
+
+/// The earliest mark of some keys, if all have one.
+fn least_mark(position: &Position, span: &KeySpan) -> Option<Timestamp> {
+    position.within(span).iter().map(|(_, since)| since.mark()).min().flatten()
+}

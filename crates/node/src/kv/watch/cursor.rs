@@ -1,0 +1,162 @@
+//! Follows the watched keys of one range: chooses a replica, and builds each poll from the last result.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use latitude_directory::RangeRecord;
+use latitude_range::{Budget, Position, Since};
+use latitude_types::{Error, KeySpan, Level, NodeId, OriginTimestamps, Reason, Timestamp};
+use tokio::time::{Instant, sleep};
+
+use super::poll::{self, Close, Poll, Polled, Purpose};
+use super::{Watch, least_mark};
+
+/// The approximate size of a frame, and of a poll that fetches one.
+pub(super) const FRAME_BYTES: usize = 256 << 10;
+/// The size limit of any other poll. A watch has one in flight for each range.
+const GLANCE_BYTES: usize = 8 << 10;
+/// A replica that has failed is avoided for this long.
+const AVOID_FOR: Duration = Duration::from_secs(5);
+/// The shortest and the longest pause after all replicas have failed.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// Keys are reported as stalled after this time without a usable replica. An election takes less.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub(super) struct Cursor {
+    span: KeySpan,
+    /// The node of the current or last poll.
+    node: Option<NodeId>,
+    /// Whether the last poll on that node has succeeded.
+    is_open: bool,
+    /// Whether that node has more changes than the last poll returned.
+    has_more: bool,
+    /// The deltas that were reported, and the node on which they are visible.
+    seen: (Option<NodeId>, OriginTimestamps),
+    /// The replica's last entry at the first poll.
+    target: Option<Timestamp>,
+    is_caught_up: bool,
+    /// The nodes that have failed recently.
+    avoided: Vec<(NodeId, Instant)>,
+    failing_since: Option<Instant>,
+    is_local_level: bool,
+}
+
+impl Cursor {
+    pub(super) fn new(span: KeySpan) -> Self {
+        Self {
+            span,
+            node: None,
+            is_open: false,
+            has_more: false,
+            seen: Default::default(),
+            target: None,
+            is_caught_up: false,
+            avoided: Vec::new(),
+            failing_since: None,
+            is_local_level: false,
+        }
+    }
+
+    pub(super) fn span(&self) -> &KeySpan {
+        &self.span
+    }
+
+    /// Whether all changes up to the start of the watch have been returned.
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.is_caught_up
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.failing_since.is_some_and(|since| since.elapsed() >= STALLED_AFTER)
+    }
+
+    /// Removes the keys beyond a range that has the first key, and returns a cursor for them.
+    pub(super) fn split_off(&mut self, range: &KeySpan) -> Option<Self> {
+        let rest = self.span.intersection(&KeySpan::new(range.end()?, None)?)?;
+        self.span = self.span.intersection(range)?;
+        Some(Self { span: rest, is_open: false, target: None, ..self.clone() })
+    }
+
+    /// Sends the next poll to the nearest replica that has not failed, or pauses if there is none.
+    pub(super) fn next_poll(
+        mut self,
+        watch: &Watch,
+        range: Option<&RangeRecord>,
+    ) -> BoxFuture<'static, (Self, Result<Polled, Error>)> {
+        self.avoided.retain(|(_, failed)| failed.elapsed() < AVOID_FOR);
+        let is_avoided = |node| self.avoided.iter().any(|(avoided, _)| *avoided == node);
+        let node = range.and_then(|range| poll::nearest(&watch.kv.cluster, range, is_avoided));
+        self.is_open &= node == self.node;
+        self.is_local_level = !watch.level.writes_through_log();
+        self.node = node;
+        let Some(node) = node else {
+            self.avoided.clear();
+            let failing_for = self.failing_since.map(|since| since.elapsed()).unwrap_or_default();
+            let error = Error::new(Reason::Unreachable, "no replica can serve the keys");
+            return sleep((failing_for / 4).clamp(PAUSE.0, PAUSE.1))
+                .map(|()| (self, Err(error)))
+                .boxed();
+        };
+        let poll = self.poll(watch);
+        let (kv, fetches) = (watch.kv.clone(), Arc::clone(&watch.fetches));
+        Box::pin(async move {
+            let _permit = match poll.budget {
+                Budget::About(_) => fetches.acquire().await.ok(),
+                Budget::AtMost(_) => None,
+            };
+            (self, poll::send(&kv, node, poll).await)
+        })
+    }
+
+    fn poll(&self, watch: &Watch) -> Poll {
+        let pieces = watch.position.within(&self.span);
+        let has = |wanted| pieces.iter().any(|(_, since)| *since == wanted);
+        let close = match watch.level {
+            _ if self.is_open || self.is_caught_up => Close::No,
+            _ if watch.has_barrier => Close::Now,
+            Level::Strict if has(Since::Start) => Close::Now,
+            Level::Strict | Level::Sequential if has(Since::Now) => Close::IfAwake,
+            _ => Close::No,
+        };
+        let needs_session = match watch.level {
+            Level::Strict | Level::Sequential => has(Since::Start),
+            Level::Causal => true,
+            Level::Eventual => false,
+        };
+        let fetches = self.is_open && self.has_more;
+        Poll {
+            keyspace: (watch.keyspace.name.clone(), watch.keyspace.id),
+            level: watch.level,
+            purpose: if self.is_open && !fetches { Purpose::Wait } else { Purpose::Watch },
+            budget: if fetches { Budget::About(FRAME_BYTES) } else { Budget::AtMost(GLANCE_BYTES) },
+            close,
+            token: (needs_session && !self.is_open).then(|| watch.session.encode()),
+            seen: if self.seen.0 == self.node { self.seen.1.clone() } else { Default::default() },
+            pieces,
+        }
+    }
+
+    /// Records a result, whose marks are in `position` already.
+    pub(super) fn succeeded(&mut self, polled: Polled, position: &Position) {
+        (self.seen, self.has_more) = ((self.node, polled.seen), polled.has_more);
+        if !self.is_caught_up {
+            // Under constant load, there may always be more.
+            let target = *self.target.get_or_insert(polled.applied);
+            let has_deltas = self.is_local_level && !polled.has_all_deltas;
+            self.is_caught_up = !has_deltas && least_mark(position, &self.span) >= Some(target);
+        }
+        match polled.is_stalled {
+            true => self.failed(),
+            false => (self.is_open, self.failing_since) = (true, None),
+        }
+    }
+
+    pub(super) fn failed(&mut self) {
+        self.is_open = false;
+        self.failing_since.get_or_insert_with(Instant::now);
+        self.avoided.extend(self.node.map(|node| (node, Instant::now())));
+    }
+}

@@ -1,0 +1,192 @@
+//! Adds unfolded local writes to causal and eventual watches.
+//!
+//! The buffer and the overlay only name the keys that have changed. Each is then read like in a get, because a
+//! row of the base alone may be older than a state that the watch has reported.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use latitude_range::{
+    Budget, Cause, Change, ENTRY_CHANGES_MAX, OriginState, Reader, Since, VisibleDeltas,
+};
+use latitude_types::{Error, Key, KeySpan, Level, NodeId, Reason, Timestamp};
+
+use super::poll::{Poll, Polled};
+use super::step::{Plan, moved, read_base};
+use crate::kv::Kv;
+use crate::kv::serve::internal;
+use crate::replica::handle::Replica;
+use crate::streams::NewDeltas;
+
+/// The deltas of a poll's keys that have become visible. `None` if the poll shows no deltas.
+pub(super) fn new_deltas(
+    kv: &Kv,
+    handle: &Replica,
+    poll: &Poll,
+) -> Result<Option<NewDeltas>, Error> {
+    if poll.level.writes_through_log() || !handle.has_streams() {
+        return Ok(None);
+    }
+    let own = handle.group.replica().node;
+    let origins = Arc::clone(&handle.group.origins().borrow());
+    // A replica that is not an origin stops receiving deltas.
+    if !origins.iter().any(|origin| origin.node == own && origin.state == OriginState::Active) {
+        return Err(Error::new(Reason::NotOrigin, "the replica is not an origin of its range"));
+    }
+    let is_wanted = |key: &[u8]| {
+        let below = &poll.pieces[..poll.pieces.partition_point(|(span, _)| span.start() <= key)];
+        below.last().is_some_and(|(span, since)| span.contains(key) && since.mark().is_some())
+    };
+    Ok(Some(kv.streams.new_deltas(handle.id(), poll.level, &poll.seen, is_wanted)))
+}
+
+/// The additions to the base that a read at some level sees.
+#[derive(Clone, Default)]
+pub(super) struct Shown {
+    deltas: VisibleDeltas,
+    now: Timestamp,
+}
+
+impl Shown {
+    /// Call this before taking the snapshot.
+    pub(super) fn of<'a>(
+        kv: &Kv,
+        handle: &Replica,
+        level: Level,
+        spans: impl Iterator<Item = &'a KeySpan>,
+    ) -> Self {
+        if level.writes_through_log() {
+            return Self::default();
+        }
+        let now = kv.expiry_time(None);
+        Self { deltas: kv.streams.deltas_in(handle.id(), level, spans), now }
+    }
+
+    pub(super) fn apply<'r>(&self, reader: Reader<'r>) -> Reader<'r> {
+        reader.with_deltas(self.deltas.clone()).hiding_expired(self.now)
+    }
+}
+
+/// The keys to read, in the order of their first change. Each has the cause to report.
+#[derive(Default)]
+struct Changed {
+    keys: Vec<(Key, Cause)>,
+    index: BTreeMap<Key, usize>,
+}
+
+impl Changed {
+    /// Adds a change, and returns the number of keys that must be read to report it.
+    fn add(&mut self, key: &Key, cause: Cause) -> usize {
+        match self.index.get(key) {
+            Some(at) => self.keys[*at].1 = Cause::Merged,
+            None => {
+                self.index.insert(key.clone(), self.keys.len());
+                self.keys.push((key.clone(), cause));
+            }
+        }
+        self.keys.len()
+    }
+}
+
+/// Reports the current state of the keys that the plan's changes and the new deltas name.
+pub(super) async fn merge(
+    kv: &Kv,
+    handle: &Replica,
+    poll: &Poll,
+    new: NewDeltas,
+    plan: &mut Plan,
+    polled: &mut Polled,
+) -> Result<(), Error> {
+    let mut changed = Changed::default();
+    for change in &plan.read.changes {
+        match change.cause {
+            Cause::Folded(origin, origin_ts) if origin_ts <= poll.seen.of(origin) => {}
+            cause => _ = changed.add(&change.key, cause),
+        }
+    }
+    let from_log = changed.keys.len();
+    // A fold is skipped once `seen` has passed its delta. So `seen` advances only after the whole buffer.
+    let has_whole_buffer = plan.read.up_to == polled.applied;
+    let mut deltas: Vec<(NodeId, Timestamp, usize)> = Vec::new();
+    for delta in new.deltas.iter().filter(|_| has_whole_buffer) {
+        // The scan of any other key includes its deltas.
+        let is_buffered = plan.buffered.iter().any(|(span, _)| span.contains(delta.key.as_bytes()));
+        let needed = if is_buffered { changed.add(&delta.key, Cause::Written) } else { 0 };
+        deltas.push((delta.origin, delta.origin_ts, needed));
+    }
+    let count = changed.keys.len();
+    let changes = read(kv, handle, poll, plan, changed.keys, from_log).await?;
+    if changes.len() < from_log {
+        // The values are too large. A poll with a larger budget returns them, or else a scan does.
+        polled.has_more = true;
+        let buffered = std::mem::take(&mut plan.buffered).into_iter();
+        plan.unbuffered.extend(buffered.map(|(span, mark)| (span, Since::After(mark))));
+        return Ok(());
+    }
+    if has_whole_buffer && changes.len() == count {
+        polled.seen.join(&new.examined);
+        polled.has_all_deltas = new.is_complete;
+    } else {
+        for (origin, origin_ts, _) in
+            deltas.iter().take_while(|(.., needed)| *needed <= changes.len())
+        {
+            polled.seen.advance(*origin, *origin_ts);
+        }
+    }
+    polled.has_more |= !polled.has_all_deltas;
+    for (change, hidden) in changes.into_iter().flatten() {
+        polled.hidden = polled.hidden.max(hidden);
+        polled.changes.push(Arc::new(change));
+    }
+    Ok(())
+}
+
+/// Reads the first keys, as far as the budget allows: the first `required` ones are either all read, or too large.
+/// Each result has the time at which the key was hidden, or zero.
+async fn read(
+    kv: &Kv,
+    handle: &Replica,
+    poll: &Poll,
+    plan: &Plan,
+    keys: Vec<(Key, Cause)>,
+    required: usize,
+) -> Result<Vec<Option<(Change, Timestamp)>>, Error> {
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let spans: Vec<_> = keys.iter().map(|(key, _)| KeySpan::of_key(key)).collect();
+    let shown = Shown::of(kv, handle, poll.level, spans.iter());
+    let (epoch, budget) = (plan.meta.epoch, poll.budget);
+    read_base(kv, handle, true, move |reader| {
+        if reader.meta().epoch != epoch {
+            return Err(moved());
+        }
+        let (reader, mut changes, mut bytes) = (shown.apply(reader), Vec::new(), 0);
+        for (key, cause) in &keys {
+            let change = reader.get(key).map_err(internal)?.map(|row| {
+                let hidden = row.hidden_at();
+                let cause = match cause {
+                    Cause::Expired if row.exists() => Cause::Merged,
+                    Cause::Written | Cause::Folded(..) if hidden > Timestamp::ZERO => {
+                        Cause::Expired
+                    }
+                    cause => *cause,
+                };
+                (Change::of(key.clone(), row, cause), hidden)
+            });
+            bytes += change.as_ref().map_or(0, |(change, _)| change.size());
+            let most = match budget {
+                Budget::AtMost(most) => most,
+                Budget::About(_) if changes.is_empty() => usize::MAX,
+                Budget::About(_) if changes.len() < required => ENTRY_CHANGES_MAX,
+                Budget::About(most) => most,
+            };
+            if bytes > most {
+                break;
+            }
+            changes.push(change);
+        }
+        Ok(changes)
+    })
+    .await
+}

@@ -1,0 +1,348 @@
+//! A poll asks a replica for the changes of some keys after their marks. Watches and reads at one moment use it.
+//!
+//! ```text
+//!   find the replica ─▶ close a timestamp, wait for the session ─▶ step ─▶ nothing new? wait, and step again
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_consistency::Token;
+use latitude_directory::RangeRecord;
+use latitude_range::{Budget, Change, Since};
+use latitude_rpc::pb::v1;
+use latitude_rpc::{MESSAGE_LEN_MAX, ToWire};
+use latitude_types::{
+    CommitTimestamp, Dependencies, Epoch, Error, KeySpan, KeyspaceId, Level, NodeId,
+    OriginTimestamps, RangeId, Reason, Timestamp,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::step::{Step, step};
+use crate::cluster::Cluster;
+use crate::kv::{Kv, quorum, router, serve};
+use crate::replica::closed_timestamps::gone;
+use crate::replica::handle::Replica;
+
+/// A waiting poll checks its replica, and its sender checks the node, at this interval.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A waiting poll returns after this many checks, so that its watch can choose a better replica.
+const CHECKS_MAX: u32 = 5;
+/// How long a poll waits for a closed timestamp or for its session, in addition to round trips.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a poll waits for the child of a split to open.
+const OPEN_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The body of a message between nodes.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Message {
+    Poll(Poll),
+    /// Record the changes of these ranges, because a watch may continue at the receiver.
+    Keep(Vec<RangeId>),
+}
+
+/// A request for changes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Poll {
+    pub(crate) keyspace: (String, KeyspaceId),
+    pub(crate) level: Level,
+    /// Sorted and disjoint. The replica with the first key ignores the keys beyond its range.
+    pub(crate) pieces: Vec<(KeySpan, Since)>,
+    pub(crate) purpose: Purpose,
+    /// With [`Budget::AtMost`], the replica does not scan its base.
+    pub(crate) budget: Budget,
+    pub(crate) close: Close,
+    /// A session that the replica must cover first, as for a read at the level.
+    pub(crate) token: Option<Vec<u8>>,
+    /// At causal and eventual: the deltas up to these origin timestamps were reported.
+    pub(crate) seen: OriginTimestamps,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// A read that needs no later changes.
+    Read,
+    /// A read that may come back for the changes after it.
+    Moment,
+    /// A watch.
+    Watch,
+    /// A watch that waits if there is no change.
+    Wait,
+}
+
+/// Whether the replica first applies all log writes that were acknowledged before the poll.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Close {
+    No,
+    /// Only if it can. A quiet range has them, and stays quiet.
+    IfAwake,
+    Now,
+}
+
+/// The result of a poll.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Polled {
+    pub(crate) range: (RangeId, Epoch),
+    /// The keys of the range.
+    pub(crate) span: KeySpan,
+    /// The new marks. All changes of their keys up to them are in `resets` and `changes`.
+    pub(crate) marks: Vec<(KeySpan, Timestamp)>,
+    pub(crate) resets: Vec<KeySpan>,
+    pub(crate) changes: Vec<Arc<Change>>,
+    /// No key that was scanned or reported has changed between this entry and its mark.
+    pub(crate) last_change: CommitTimestamp,
+    /// The dependencies of deleted keys that were scanned.
+    pub(crate) deps: Dependencies,
+    /// The latest expiry among the registers that were hidden.
+    pub(crate) hidden: Timestamp,
+    /// The time of the replica's last entry.
+    pub(crate) applied: Timestamp,
+    /// The range has no further entry up to this time.
+    pub(crate) closed: Timestamp,
+    /// The next value of [`Poll::seen`].
+    pub(crate) seen: OriginTimestamps,
+    /// Whether that covers all visible deltas.
+    pub(crate) has_all_deltas: bool,
+    /// Whether the budget has left changes out.
+    pub(crate) has_more: bool,
+    /// Whether the replica lacks a live leader, so that it may miss changes.
+    pub(crate) is_stalled: bool,
+    /// The bytes that scans have read.
+    pub(crate) scanned: usize,
+}
+
+impl Polled {
+    /// Adds the result to a session, like that of a read at this level.
+    pub(crate) fn observe(&self, session: &mut Token, level: Level) {
+        let mut deps = self.deps.clone();
+        self.changes.iter().for_each(|change| deps.join(&change.deps));
+        deps.add_log(self.range.0, self.range.1, self.last_change);
+        session.observe_clock(self.hidden);
+        match level {
+            Level::Eventual => {
+                session.observe_clock(deps.seen.highest().max(deps.log_highest().time));
+            }
+            _ => session.observe_deps(&deps),
+        }
+    }
+}
+
+/// The nearest live node with a replica of the range. A replica that is leaving comes last.
+pub(crate) fn nearest(
+    cluster: &Cluster,
+    range: &RangeRecord,
+    is_avoided: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    let own = cluster.node().ok()?;
+    let distance = |node| match node == own {
+        true => Duration::ZERO,
+        false => cluster.peers.state(node).round_trip.unwrap_or(Duration::MAX),
+    };
+    let stays = |node| range.voters.iter().chain(&range.learners).any(|stays| stays.node == node);
+    if stays(own) && !is_avoided(own) {
+        return Some(own);
+    }
+    let nodes = range.replicas().map(|replica| replica.node);
+    // Small differences in distance must not move a watch back and forth.
+    let nodes = nodes.filter(|node| !is_avoided(*node) && cluster.is_live(*node));
+    nodes.min_by_key(|node| (!stays(*node), distance(*node).as_millis() / 10))
+}
+
+/// Runs a poll on a node, which may be this one.
+pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Error> {
+    if kv.cluster.node() == Ok(node) {
+        return serve(kv, poll).await;
+    }
+    let unreachable = |why: String| Error::new(Reason::Unreachable, why);
+    let is_lost = async {
+        while kv.cluster.is_live(node) {
+            sleep(CHECK_EVERY).await;
+        }
+    };
+    let reply = tokio::select! {
+        biased;
+        reply = kv.cluster.peers.changes(node, encode(&Message::Poll(poll))) => reply,
+        () = is_lost => return Err(unreachable(format!("{node} is unreachable"))),
+    };
+    let reply = reply.map_err(|error| unreachable(error.0))?;
+    postcard::from_bytes(&reply).map_err(|error| unreachable(format!("{node}: {error}")))?
+}
+
+pub(super) fn encode(message: &impl Serialize) -> Bytes {
+    latitude_range::encode_between(&[], message, 0).into()
+}
+
+/// Serves a message from another node.
+pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::Error> {
+    let poll = match postcard::from_bytes(body)? {
+        Message::Poll(poll) => poll,
+        Message::Keep(ranges) => {
+            ranges.into_iter().for_each(|range| kv.replicas.snapshots.change_buffers().keep(range));
+            return Ok(Bytes::new());
+        }
+    };
+    let reply = encode(&serve(kv, poll).await);
+    // A longer message would end the connection.
+    if reply.len() > MESSAGE_LEN_MAX - (1 << 20) {
+        let message =
+            "the values do not fit in a message: use fewer keys, or a node with a replica of them";
+        return Ok(encode(&Err::<Polled, _>(Error::new(Reason::ValueTooLarge, message))));
+    }
+    Ok(reply)
+}
+
+/// Serves a poll from this node's replica of its first key.
+async fn serve(kv: &Kv, mut poll: Poll) -> Result<Polled, Error> {
+    let handle = replica(kv, &poll).await?;
+    let feed = handle.group.feed();
+    if poll.purpose != Purpose::Read {
+        feed.follow(poll.purpose != Purpose::Moment);
+    }
+    if poll.close != Close::No || poll.token.is_some() {
+        Box::pin(prepare(kv, &handle, &poll)).await?;
+    }
+    let is_local = !poll.level.writes_through_log() && handle.has_streams();
+    let mut deltas = is_local.then(|| kv.delta_signals.subscribe(handle.id()));
+    let (started, mut checks) = (Instant::now(), 0);
+    // The marks that a wait has advanced, although no key changed.
+    let mut is_advanced = false;
+    loop {
+        deltas.iter_mut().for_each(|deltas| deltas.mark_unchanged());
+        let (waiter, is_behind) = match step(kv, &handle, &poll).await? {
+            Step::Behind(applied) if checks == 0 => (feed.wait(None, applied), true),
+            Step::Behind(_) => {
+                let message = "the replica is behind the position of the watch";
+                return Err(Error::new(Reason::ReplicaBehind, message));
+            }
+            Step::Done(mut polled) => {
+                let is_idle = polled.changes.is_empty() && !polled.has_more;
+                let first = poll.pieces.first().map(|(span, _)| span.start());
+                let span = first.zip(poll.pieces.last()).and_then(|(first, (last, _))| {
+                    KeySpan::new(first, last.end())
+                        .filter(|span| span.without(&polled.span).next().is_none())
+                });
+                if is_idle && (checks > 0 || poll.purpose == Purpose::Watch) {
+                    polled.is_stalled = poll.level.writes_through_log() && is_stalled(kv, &handle);
+                }
+                let waits = poll.purpose == Purpose::Wait && checks < CHECKS_MAX;
+                match span.filter(|_| waits && is_idle && !polled.is_stalled) {
+                    Some(span) => {
+                        is_advanced |= !polled.marks.is_empty();
+                        poll.seen = polled.seen;
+                        (feed.wait(Some(span), polled.applied), false)
+                    }
+                    None => {
+                        if is_advanced {
+                            keep_marks(&mut polled, &poll);
+                        }
+                        return Ok(*polled);
+                    }
+                }
+            }
+        };
+        let next_check = started + CHECK_EVERY * (checks + 1);
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep_until(next_check) => {
+                checks += 1;
+                check_membership(kv, &poll)?;
+            }
+            () = waiter.woken() => {}
+            Some(_) = futures::future::OptionFuture::from(deltas.as_mut().map(|deltas| deltas.changed())) => {}
+        }
+        if !is_behind {
+            let unchanged_to = Since::After(waiter.unchanged_to());
+            for (_, since) in &mut poll.pieces {
+                is_advanced |= *since != unchanged_to;
+                *since = unchanged_to;
+            }
+        }
+    }
+}
+
+/// Adds the marks of a poll that has waited to its result, before the later ones.
+fn keep_marks(polled: &mut Polled, poll: &Poll) {
+    let marks = poll.pieces.iter().filter_map(|(span, since)| Some((span.clone(), since.mark()?)));
+    polled.marks.splice(
+        ..0,
+        marks.filter_map(|(span, mark)| Some((span.intersection(&polled.span)?, mark))),
+    );
+}
+
+fn is_stalled(kv: &Kv, handle: &Replica) -> bool {
+    !handle.has_live_leader(&kv.cluster) || quorum::missing(&kv.cluster, handle).is_some()
+}
+
+fn first_key(poll: &Poll) -> &[u8] {
+    poll.pieces.first().map_or(&[], |(span, _)| span.start())
+}
+
+/// Checks that this node is a member of the range with the poll's first key. A replica that has been removed
+/// receives no more entries, and one that is joining may have none yet.
+fn check_membership(kv: &Kv, poll: &Poll) -> Result<RangeId, Error> {
+    let (directory, own) = (kv.cluster.catalog.current(), kv.cluster.node()?);
+    let range = directory.range_at(poll.keyspace.1, first_key(poll));
+    let range = range.filter(|range| range.replica_on(own).is_some());
+    let missing = || Error::new(Reason::RangeNotHere, "this node has no replica of the keys");
+    range.map(|range| range.id).ok_or_else(missing)
+}
+
+/// The replica with the poll's first key. It may have applied a split before the directory has it, or after.
+async fn replica(kv: &Kv, poll: &Poll) -> Result<Replica, Error> {
+    let has_key = |handle: &Replica| {
+        handle.record.keyspace == poll.keyspace.1 && handle.group.span().contains(first_key(poll))
+    };
+    if let Some(handle) = kv.replicas.get(check_membership(kv, poll)?).filter(has_key) {
+        return Ok(handle);
+    }
+    let opened = kv.replicas.registry.wait_for(|| kv.replicas.all().into_iter().find(has_key));
+    let missing =
+        |_| Error::new(Reason::RangeNotHere, "the replica of the keys is not open on this node");
+    timeout(OPEN_TIMEOUT, opened).await.map_err(missing)
+}
+
+/// Brings the replica up to date as the poll demands.
+async fn prepare(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<(), Error> {
+    let limit = PREPARE_TIMEOUT + 4 * kv.cluster.peers.round_trip_max();
+    match poll.close {
+        Close::Now => close(kv, handle, limit).await?,
+        Close::IfAwake if !handle.group.is_quiet() => drop(close(kv, handle, limit).await),
+        Close::IfAwake | Close::No => {}
+    }
+    let Some(token) = &poll.token else { return Ok(()) };
+    // The shortest read at the level waits for everything that the session needs. After a closed timestamp, a
+    // sequential read does so for a strict one.
+    let level = if poll.level == Level::Strict { Level::Sequential } else { poll.level };
+    let start = Bytes::copy_from_slice(first_key(poll));
+    let scan = v1::Scan { start, limit: 1, keys_only: true, max_bytes: 1, ..v1::Scan::default() };
+    let command = v1::Command {
+        level: level.to_wire(),
+        token: Bytes::copy_from_slice(token),
+        timeout_ms: limit.as_millis() as u32,
+        no_forward: true,
+        operation: Some(v1::command::Operation::Scan(scan)),
+        ..v1::Command::default()
+    };
+    let (directory, started) = (kv.cluster.catalog.current(), Instant::now());
+    let keyspace = directory.keyspace(&poll.keyspace.0, Some(poll.keyspace.1))?;
+    let request = router::parse(&kv.cluster, command, keyspace, started)?;
+    serve::serve(kv, handle, &request, started).await.map(drop)
+}
+
+/// Waits until the replica has all entries that were committed before this call.
+async fn close(kv: &Kv, handle: &Replica, limit: Duration) -> Result<(), Error> {
+    let closed = async {
+        let closed = handle.closed_timestamps.demand().await?;
+        handle.group.applied(closed.at.index).await.map_err(|_| gone())
+    };
+    tokio::select! {
+        biased;
+        closed = closed => closed.map_err(|error| quorum::missing(&kv.cluster, handle).unwrap_or(error)),
+        missing = quorum::lost(&kv.cluster, handle, Instant::now() + limit) => {
+            let message = format!("the leader of range {} did not reply in time", handle.id());
+            Err(missing.unwrap_or_else(|| Error::new(Reason::ReplicaBehind, message)))
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Collects the changes that a replica has now, from its change buffer where possible, and else from its base.
+
+use std::sync::Arc;
+
+use latitude_consensus::FeedView;
+use latitude_probe::InjectedBug;
+use latitude_range::{Budget, Buffered, ChangePage, RangeMeta, Reader, Since};
+use latitude_storage::{Lane, Tier, offload};
+use latitude_types::{Error, KeySpan, Reason, Timestamp};
+
+use super::local;
+use super::poll::{Poll, Polled, Purpose};
+use crate::kv::Kv;
+use crate::kv::serve::internal;
+use crate::replica::closed_timestamps::gone;
+use crate::replica::handle::Replica;
+
+pub(super) enum Step {
+    Done(Box<Polled>),
+    /// The replica must apply an entry after the one at this time first.
+    Behind(Timestamp),
+}
+
+/// A poll's keys in one range, divided by the source of their changes.
+pub(super) struct Plan {
+    pub(super) meta: Arc<RangeMeta>,
+    span: KeySpan,
+    /// The keys whose changes are all in the buffer, with their marks.
+    pub(super) buffered: Vec<(KeySpan, Timestamp)>,
+    /// The changes of those keys.
+    pub(super) read: Buffered,
+    /// The keys that need a scan.
+    pub(super) unbuffered: Vec<(KeySpan, Since)>,
+}
+
+impl Plan {
+    /// Returns the time of the replica's last entry instead if the replica is behind a mark.
+    fn new(feed: FeedView<'_>, handle: &Replica, poll: &Poll) -> Result<Self, Timestamp> {
+        let FeedView { meta, buffer, has_gap } = feed;
+        let span =
+            if InjectedBug::MarkPastSplit.is_on() { &handle.record.span } else { &meta.span };
+        let (mut buffered, mut unbuffered) = (Vec::new(), Vec::new());
+        for (keys, since) in &poll.pieces {
+            let Some(keys) = keys.intersection(span) else { continue };
+            match *since {
+                // A watch that began here would need a scan at once.
+                Since::Now if has_gap => return Err(buffer.to()),
+                Since::Now => buffered.push((keys, buffer.to())),
+                Since::After(mark) if mark > buffer.to() && !InjectedBug::MarkIgnored.is_on() => {
+                    return Err(buffer.to());
+                }
+                Since::After(mark) if mark >= buffer.from() => {
+                    buffered.push((keys, mark.min(buffer.to())));
+                }
+                since => unbuffered.push((keys, since)),
+            }
+        }
+        let read = buffer.read(&buffered, poll.budget);
+        Ok(Self { meta: Arc::clone(meta), span: span.clone(), buffered, read, unbuffered })
+    }
+}
+
+/// Returns the changes of a poll's keys without waiting for new ones.
+pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step, Error> {
+    // Read the closed timestamp first, so that the changes include everything up to it.
+    let closed = match poll.purpose {
+        Purpose::Read | Purpose::Moment => {
+            handle.closed_timestamps.reached(handle.group.applied_position().0)
+        }
+        Purpose::Watch | Purpose::Wait => None,
+    };
+    closed.iter().for_each(|closed| handle.group.rely_on_closed(closed.time));
+    // Read the overlay before the buffer: a delta that has left the overlay is in the buffer by then.
+    let deltas = local::new_deltas(kv, handle, poll)?;
+    let mut plan = match handle.group.feed().read(|feed| Plan::new(feed, handle, poll)) {
+        Some(Ok(plan)) => plan,
+        Some(Err(applied)) => return Ok(Step::Behind(applied)),
+        None => return Err(gone()),
+    };
+    if poll.pieces.first().is_none_or(|(first, _)| !plan.span.contains(first.start())) {
+        return Err(moved());
+    }
+    let applied = plan.meta.last_commit_ts.time;
+    let mut polled = Polled {
+        range: (plan.meta.id, plan.meta.epoch),
+        span: plan.span.clone(),
+        marks: Vec::new(),
+        resets: Vec::new(),
+        changes: Vec::new(),
+        last_change: Default::default(),
+        deps: Default::default(),
+        hidden: Timestamp::ZERO,
+        applied,
+        closed: closed.map_or(applied, |closed| closed.time.max(applied)),
+        seen: poll.seen.clone(),
+        has_all_deltas: deltas.is_none(),
+        has_more: false,
+        is_stalled: false,
+        scanned: 0,
+    };
+    match deltas {
+        Some(deltas) => local::merge(kv, handle, poll, deltas, &mut plan, &mut polled).await?,
+        None => polled.changes = std::mem::take(&mut plan.read.changes),
+    }
+    let begins = poll.pieces.iter().any(|(_, since)| *since == Since::Now);
+    for (keys, mark) in plan.buffered {
+        if begins || mark < plan.read.up_to || InjectedBug::MarkIgnored.is_on() {
+            polled.marks.push((keys, mark.max(plan.read.up_to)));
+        }
+    }
+    polled.has_more |= plan.read.up_to < applied;
+    match poll.budget {
+        _ if plan.unbuffered.is_empty() => {}
+        // One large entry and one large row together would not fit in a message.
+        Budget::About(most)
+            if polled.changes.iter().map(|it| it.size()).sum::<usize>() < most + (1 << 20) =>
+        {
+            scan(kv, handle, poll, plan.unbuffered, most, &mut polled).await?;
+        }
+        Budget::About(_) | Budget::AtMost(_) => polled.has_more = true,
+    }
+    let changed = polled.changes.iter().map(|change| change.commit_ts);
+    polled.last_change = changed.fold(polled.last_change, Ord::max);
+    Ok(Step::Done(Box::new(polled)))
+}
+
+/// Scans one page of the base. Its keys get the mark of the snapshot, and follow the buffer from there.
+async fn scan(
+    kv: &Kv,
+    handle: &Replica,
+    poll: &Poll,
+    mut pieces: Vec<(KeySpan, Since)>,
+    bytes_max: usize,
+    polled: &mut Polled,
+) -> Result<(), Error> {
+    // The oldest marks come first. Otherwise a client that is too slow for the buffer would repeat its first page.
+    pieces.sort_by_key(|(_, since)| *since);
+    let shown = local::Shown::of(kv, handle, poll.level, pieces.iter().map(|(span, _)| span));
+    let (span, all) = (polled.span.clone(), pieces.clone());
+    let read = move |reader: Reader<'_>| {
+        if reader.meta().span != span && !InjectedBug::MarkPastSplit.is_on() {
+            return Err(moved());
+        }
+        let (reader, mut page) = (shown.apply(reader), ChangePage::default());
+        for (keys, since) in &pieces {
+            if !page.is_full(bytes_max) {
+                reader.changed_since(keys, *since, &mut page, bytes_max).map_err(internal)?;
+            }
+        }
+        Ok((page, reader.meta().last_commit_ts.time))
+    };
+    // Long scans use the engine's threads even if they would hit the cache.
+    let is_short = matches!(poll.purpose, Purpose::Read | Purpose::Moment);
+    let (page, mark) = read_base(kv, handle, is_short, read).await?;
+    polled.has_more |= !page.scanned.iter().eq(all.iter().map(|(span, _)| span));
+    // The buffer reaches the snapshot's entry a moment later.
+    polled.has_more |= !is_short && mark > polled.applied;
+    polled.marks.extend(page.scanned.into_iter().map(|keys| (keys, mark)));
+    polled.changes.extend(page.changes);
+    polled.deps.join(&page.deps);
+    polled.hidden = polled.hidden.max(page.hidden);
+    (polled.resets, polled.last_change, polled.scanned) =
+        (page.resets, page.last_change, page.work.max(1));
+    Ok(())
+}
+
+/// Reads one snapshot of a replica's base. A short read first tries the cache on this thread.
+pub(super) async fn read_base<T: Send + 'static>(
+    kv: &Kv,
+    handle: &Replica,
+    is_short: bool,
+    read: impl Fn(Reader<'_>) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let (engine, range) = (Arc::clone(&kv.host.engine), handle.id());
+    let read_in =
+        move |tier| read(Reader::new(range, &*engine.snapshot_in(tier)).map_err(internal)?);
+    let result = match is_short.then(|| read_in(Tier::Cache)) {
+        // A miss is an internal error.
+        Some(Err(error)) if error.reason == Reason::Internal => {
+            offload(&*kv.host.engine, Lane::Foreground, move || read_in(Tier::Disk)).await
+        }
+        Some(result) => result,
+        None => offload(&*kv.host.engine, Lane::Background, move || read_in(Tier::Bulk)).await,
+    };
+    if let Err(error) = &result
+        && error.reason == Reason::ReplicaQuarantined
+    {
+        kv.replicas.report_damage(handle, &error.message);
+    }
+    result
+}
+
+pub(super) fn moved() -> Error {
+    Error::new(Reason::RangeMoved, "the range has split")
+}

@@ -1,0 +1,87 @@
+//! Optional data of an operation, a delta or a row. Extensions are must-understand: a replica stops at a kind
+//! that it does not know.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_types::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{self, DecodeError};
+use crate::transaction::Transaction;
+
+/// In an operation or a delta: the TTL in milliseconds, as 8 big-endian bytes.
+pub(crate) const TTL: u16 = 16;
+/// In a row: the timestamp at which the key expires, as 8 big-endian bytes.
+pub(crate) const EXPIRY: u16 = 17;
+/// In an operation: a [`Transaction`].
+pub(crate) const TRANSACTION: u16 = 18;
+
+/// Data that an operation, a delta or a row may have in addition to its fields.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Extension {
+    /// The kind.
+    pub kind: u16,
+    /// Its content.
+    pub body: Bytes,
+}
+
+impl Extension {
+    /// The TTL of a write.
+    pub fn ttl(ttl: Duration) -> Self {
+        Self::of_number(TTL, ttl.as_millis() as u64)
+    }
+
+    /// The expiry of a row.
+    pub fn expiry(expires: Timestamp) -> Self {
+        Self::of_number(EXPIRY, expires.0)
+    }
+
+    /// The conditions and writes of an [`Op::Transact`](crate::Op::Transact).
+    pub fn transaction(transaction: &Transaction) -> Self {
+        Self { kind: TRANSACTION, body: codec::encode_between(&[], transaction, 0).into() }
+    }
+
+    fn of_number(kind: u16, number: u64) -> Self {
+        Self { kind, body: Bytes::copy_from_slice(&number.to_be_bytes()) }
+    }
+
+    fn number(&self) -> Option<u64> {
+        self.body[..].try_into().ok().map(u64::from_be_bytes)
+    }
+}
+
+/// Checks that the extensions of `what` have only the `known` kinds, and numbers where they need them.
+pub(crate) fn check(
+    what: &'static str,
+    extensions: &[Extension],
+    known: &[u16],
+) -> Result<(), DecodeError> {
+    for extension in extensions {
+        let kind = extension.kind;
+        if !known.contains(&kind) {
+            return Err(DecodeError::Extension { what, kind });
+        }
+        if kind != TRANSACTION && extension.number().is_none() {
+            let message = format!("its extension {kind} does not have 8 bytes");
+            return Err(DecodeError::Damaged { what, message });
+        }
+    }
+    Ok(())
+}
+
+/// The number in the extension of this kind.
+pub(crate) fn number(extensions: &[Extension], kind: u16) -> Option<u64> {
+    extensions.iter().find(|extension| extension.kind == kind)?.number()
+}
+
+/// The transaction among the extensions.
+pub(crate) fn transaction(extensions: &[Extension]) -> Result<Option<Transaction>, DecodeError> {
+    let found = extensions.iter().find(|extension| extension.kind == TRANSACTION);
+    found.map(|extension| codec::decode_to_end("transaction", &extension.body)).transpose()
+}
+
+/// The approximate size of extensions, in bytes.
+pub(crate) fn size(extensions: &[Extension]) -> usize {
+    extensions.iter().map(|extension| size_of::<Extension>() + extension.body.len()).sum()
+}

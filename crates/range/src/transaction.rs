@@ -1,0 +1,132 @@
+//! Transactions on keys of one range: conditions and writes that take effect at one log position.
+
+use bytes::Bytes;
+use latitude_crdt::{Op, Returns, ValueType, Write};
+use latitude_types::{
+    Dependencies, Key, KeySpan, OperationId, OperationKind, Timestamp, WriteTime,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::entry::Operation;
+use crate::merge::{Logged, MergeContext};
+use crate::range::{ApplyError, Refusal, WriteResult};
+use crate::row::ValueRow;
+use crate::staged::Staged;
+
+/// Conditions and writes. Either all writes are applied, or none.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Transaction {
+    /// Checked before any write.
+    pub conditions: Vec<Condition>,
+    /// At most one for each key.
+    pub writes: Vec<TransactionWrite>,
+}
+
+/// A condition on one key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Condition {
+    /// The key.
+    pub key: Key,
+    /// Its expected state.
+    pub expected: Precondition,
+}
+
+/// The expected state of a key.
+///
+/// The order of the variants is part of the stored format: add new ones at the end.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Precondition {
+    /// Whether the key exists.
+    Exists(bool),
+    /// A register holds exactly these bytes.
+    Value(Bytes),
+    /// A register holds the value with this version.
+    Version(WriteTime),
+    /// The key exists, and its last change has this commit timestamp. Unlike a version, that also detects a late
+    /// write to a counter or a set.
+    Changed(Timestamp),
+}
+
+/// One write of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TransactionWrite {
+    /// The key.
+    pub key: Key,
+    /// An operation that [has no condition](TransactionWrite::allows).
+    pub op: Op,
+    /// The siblings that it replaces.
+    pub removed_ids: Vec<OperationId>,
+    /// Its TTL.
+    pub ttl_ms: Option<u64>,
+}
+
+impl TransactionWrite {
+    /// Whether a transaction can contain the operation. It must not fail after other writes were applied.
+    pub fn allows(op: &Op) -> bool {
+        matches!(op, Op::Add { .. }) || op.traits().returns == Returns::Version
+    }
+}
+
+impl Precondition {
+    fn holds(&self, row: Option<&ValueRow>) -> bool {
+        let Some(row) = row.filter(|row| row.exists()) else { return *self == Self::Exists(false) };
+        match self {
+            Self::Exists(exists) => *exists,
+            Self::Value(value) => row.value() == Some(value),
+            Self::Version(version) => row.version == *version,
+            Self::Changed(time) => row.commit_ts.time == *time,
+        }
+    }
+}
+
+impl Transaction {
+    /// The keys of the conditions, then those of the writes.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        let conditions = self.conditions.iter().map(|condition| &condition.key);
+        conditions.chain(self.writes.iter().map(|write| &write.key))
+    }
+
+    /// Applies the transaction of `operation` in a range with these keys.
+    pub(crate) fn apply(
+        &self,
+        operation: &Operation,
+        span: &KeySpan,
+        context: MergeContext,
+        staged: &mut Staged<'_>,
+    ) -> Result<Logged, ApplyError> {
+        let value_type = context.value_type;
+        if !self.keys().all(|key| span.contains(key.as_bytes())) {
+            return Ok(Err(Refusal::Moved));
+        }
+        let is_valid = |write: &TransactionWrite| {
+            TransactionWrite::allows(&write.op)
+                && write.op.check(value_type, OperationKind::Log).is_ok()
+        };
+        if !self.writes.iter().all(is_valid) {
+            return Ok(Err(Refusal::InvalidOp));
+        }
+        let mut deps = Dependencies::default();
+        for (index, Condition { key, expected }) in (0..).zip(&self.conditions) {
+            let row = context.current(key, staged)?;
+            row.iter().for_each(|row| deps.join(&row.deps));
+            if !expected.holds(row.as_ref()) {
+                return Ok(Ok((WriteResult::Failed { condition: index }, deps)));
+            }
+        }
+        // A full key is the only reason for which a write can still fail.
+        for write in self.writes.iter().filter(|_| value_type != ValueType::Register) {
+            let state = context.stored(&write.key, staged)?.map(|row| row.state());
+            if !state.unwrap_or_default().has_room_for(value_type, &write.op, &write.removed_ids) {
+                return Ok(Err(Refusal::Full));
+            }
+        }
+        // A reader of a written key depends on the values that the conditions have read.
+        let mut written_deps = operation.deps.clone();
+        written_deps.join(&deps);
+        for TransactionWrite { key, op, removed_ids, ttl_ms } in &self.writes {
+            let write = Write::log(&operation.id, context.at, op, removed_ids);
+            drop(context.write(key, &write, *ttl_ms, &written_deps, staged)?);
+        }
+        Ok(Ok((WriteResult::Written { version: context.at.time() }, deps)))
+    }
+}
