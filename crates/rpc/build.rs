@@ -14,10 +14,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     // These messages are counted while they are decoded.
-    let commands = [".latitude.v1.CommandFrame", ".latitude.v1.BatchRequest"];
-    let config = tonic_prost_build::configure().bytes(".");
-    let config =
-        commands.iter().fold(config, |config, name| config.extern_path(*name, "crate::Commands"));
-    config.compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .extern_path(".latitude.v1.CommandFrame", "crate::Commands")
+        .extern_path(".latitude.v1.BatchRequest", "crate::Commands")
+        .extern_path(".latitude.v1.GetMany", "crate::keys::GetMany")
+        .extern_path(".latitude.v1.Transact", "crate::keys::Transact")
+        .compile_fds(descriptors)?;
     Ok(())
 }

@@ -28,8 +28,21 @@ fn commands() -> Commands {
     };
     let id =
         v1::OperationId { birth: 5, client: vec![7; 16].into(), sequence: 2, answered_below: 1 };
-    let operations =
-        [Operation::Get(v1::Get { key }), Operation::Scan(scan), Operation::CompareAndSet(swap)];
+    let delete = v1::Delete { key: key.clone(), ..v1::Delete::default() };
+    let transact = v1::Transact {
+        conditions: vec![v1::Condition { key: key.clone(), expected: None }],
+        writes: vec![v1::TransactWrite {
+            ttl_ms: Some(7),
+            operation: Some(v1::transact_write::Operation::Delete(delete)),
+        }],
+    };
+    let operations = [
+        Operation::GetMany(v1::GetMany { keys: vec![key.clone(); 2] }),
+        Operation::Get(v1::Get { key }),
+        Operation::Scan(scan),
+        Operation::CompareAndSet(swap),
+        Operation::Transact(transact),
+    ];
     let command = |operation| v1::Command {
         keyspace: "things".into(),
         level: Level::Causal.to_wire(),

@@ -14,6 +14,7 @@ mod convert;
 mod credentials;
 #[cfg(test)]
 mod fuzz;
+mod keys;
 pub mod net;
 mod operation;
 mod rate;
@@ -22,6 +23,7 @@ mod status;
 pub use commands::{COMMANDS_MAX, Commands};
 pub use convert::{FromWire, ToWire};
 pub use credentials::Credentials;
+pub use keys::KEYS_MAX;
 pub use operation::{OperationClass, WireTraits};
 pub use status::{error_from_status, error_to_pb, status_from_error};
 
@@ -40,6 +42,7 @@ pub mod pb {
         tonic::include_proto!("latitude.v1");
 
         pub use crate::commands::{Commands as BatchRequest, Commands as CommandFrame};
+        pub use crate::keys::{GetMany, Transact};
     }
 
     /// `latitude.peer.v1`: the protocol between nodes.

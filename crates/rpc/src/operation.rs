@@ -2,11 +2,15 @@
 //!
 //! These traits are known before a command is parsed. `latitude_crdt::Op::traits` describes a parsed write.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use prost::Message;
 
+use crate::KEYS_MAX;
 use crate::pb::v1::command::Operation;
 use crate::pb::v1::compare_and_set::Expected;
+use crate::pb::v1::transact_write;
 
 /// The properties of a wire operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,6 +68,36 @@ impl Operation {
         };
         WireTraits { name, class, data_len }
     }
+
+    /// The number of keys that the operation names, from 1 to [`KEYS_MAX`]. A scan counts as one.
+    pub fn key_count(&self) -> usize {
+        let count = match self {
+            Self::GetMany(op) => op.keys.len(),
+            Self::Transact(op) => {
+                let written = op.writes.iter().filter_map(|write| write.operation.as_ref());
+                let checked = op.conditions.iter().map(|condition| &condition.key);
+                written.map(written_key).chain(checked).collect::<BTreeSet<_>>().len()
+            }
+            _ => 1,
+        };
+        count.clamp(1, KEYS_MAX)
+    }
+}
+
+fn written_key(write: &transact_write::Operation) -> &Bytes {
+    use transact_write::Operation as Write;
+    match write {
+        Write::Put(op) => &op.key,
+        Write::Delete(op) => &op.key,
+        Write::CounterAdd(op) => &op.key,
+        Write::CounterReset(op) => &op.key,
+        Write::SetAdd(op) => &op.key,
+        Write::SetRemove(op) => &op.key,
+        Write::MapPut(op) => &op.key,
+        Write::MapRemove(op) => &op.key,
+        Write::FlagEnable(op) => &op.key,
+        Write::FlagDisable(op) => &op.key,
+    }
 }
 
 #[cfg(test)]
@@ -97,7 +131,8 @@ mod tests {
                 reads.push((traits.name, traits.class));
             }
         }
-        assert_eq!(reads, [("get", OperationClass::Get), ("scan", OperationClass::Scan)]);
+        let (get, scan) = (OperationClass::Get, OperationClass::Scan);
+        assert_eq!(reads, [("get", get), ("scan", scan), ("get_many", scan)]);
     }
 
     #[test]

@@ -1,0 +1,152 @@
+//! The operations on several keys, with a limit on their number.
+//!
+//! Like [commands](crate::Commands), keys and conditions take two bytes on the wire and far more in memory. So
+//! they are counted while they are decoded.
+
+use prost::DecodeError;
+use prost::bytes::{Buf, BufMut, Bytes};
+use prost::encoding::{DecodeContext, WireType, bytes, message, skip_field};
+
+use crate::pb::v1::{Condition, TransactWrite};
+
+/// The maximum number of keys in a [`GetMany`], and of conditions and writes together in a [`Transact`].
+pub const KEYS_MAX: usize = 128;
+
+/// The message `GetMany`.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct GetMany {
+    /// The keys. Decoding stops after [`KEYS_MAX`] + 1 of them, and the receiver then rejects the command.
+    pub keys: Vec<Bytes>,
+}
+
+impl GetMany {
+    const KEYS: u32 = 1;
+}
+
+impl prost::Message for GetMany {
+    fn encode_raw(&self, buf: &mut impl BufMut) {
+        bytes::encode_repeated(Self::KEYS, &self.keys, buf);
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire_type: WireType,
+        buf: &mut impl Buf,
+        ctx: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        if tag == Self::KEYS && self.keys.len() <= KEYS_MAX {
+            bytes::merge_repeated(wire_type, &mut self.keys, buf, ctx)
+        } else {
+            skip_field(wire_type, tag, buf, ctx)
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        bytes::encoded_len_repeated(Self::KEYS, &self.keys)
+    }
+
+    fn clear(&mut self) {
+        self.keys.clear();
+    }
+}
+
+/// The message `Transact`. Decoding stops after [`KEYS_MAX`] + 1 conditions and writes, and the receiver then
+/// rejects the command.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Transact {
+    /// The conditions, which must all hold.
+    pub conditions: Vec<Condition>,
+    /// The writes, at most one for each key.
+    pub writes: Vec<TransactWrite>,
+}
+
+impl Transact {
+    const CONDITIONS: u32 = 1;
+    const WRITES: u32 = 2;
+}
+
+impl prost::Message for Transact {
+    fn encode_raw(&self, buf: &mut impl BufMut) {
+        message::encode_repeated(Self::CONDITIONS, &self.conditions, buf);
+        message::encode_repeated(Self::WRITES, &self.writes, buf);
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire_type: WireType,
+        buf: &mut impl Buf,
+        ctx: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        let has_room = self.conditions.len() + self.writes.len() <= KEYS_MAX;
+        match tag {
+            Self::CONDITIONS if has_room => {
+                message::merge_repeated(wire_type, &mut self.conditions, buf, ctx)
+            }
+            Self::WRITES if has_room => {
+                message::merge_repeated(wire_type, &mut self.writes, buf, ctx)
+            }
+            _ => skip_field(wire_type, tag, buf, ctx),
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        message::encoded_len_repeated(Self::CONDITIONS, &self.conditions)
+            + message::encoded_len_repeated(Self::WRITES, &self.writes)
+    }
+
+    fn clear(&mut self) {
+        self.conditions.clear();
+        self.writes.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    /// The same messages with derived code.
+    #[derive(Clone, PartialEq, Message)]
+    struct DerivedGetMany {
+        #[prost(bytes = "bytes", repeated, tag = "1")]
+        keys: Vec<Bytes>,
+    }
+
+    #[derive(Clone, PartialEq, Message)]
+    struct DerivedTransact {
+        #[prost(message, repeated, tag = "1")]
+        conditions: Vec<Condition>,
+        #[prost(message, repeated, tag = "2")]
+        writes: Vec<TransactWrite>,
+    }
+
+    fn assert_same<M: Message + Default + PartialEq + std::fmt::Debug>(ours: M, derived: &[u8]) {
+        assert_eq!(ours.encode_to_vec(), derived);
+        assert_eq!(ours.encoded_len(), derived.len());
+        assert_eq!(M::decode(derived), Ok(ours));
+    }
+
+    #[test]
+    fn they_are_the_messages_of_the_proto() {
+        let keys: Vec<Bytes> = (0..KEYS_MAX).map(|key| key.to_string().into()).collect();
+        let derived = DerivedGetMany { keys: keys.clone() }.encode_to_vec();
+        assert_same(GetMany { keys }, &derived);
+
+        let conditions = vec![Condition { key: "k".into(), expected: None }; 100];
+        let writes = vec![TransactWrite { ttl_ms: Some(7), operation: None }; 28];
+        let derived = DerivedTransact { conditions: conditions.clone(), writes: writes.clone() };
+        assert_same(Transact { conditions, writes }, &derived.encode_to_vec());
+    }
+
+    #[test]
+    fn decoding_stops_one_key_above_the_limit() {
+        // Empty values of the fields 1 and 2, in turn.
+        let bytes = [0x0a, 0x00, 0x12, 0x00].repeat(1 << 16);
+        assert_eq!(GetMany::decode(&bytes[..]).unwrap().keys.len(), KEYS_MAX + 1);
+        let Transact { conditions, writes } = Transact::decode(&bytes[..]).unwrap();
+        assert_eq!(conditions.len() + writes.len(), KEYS_MAX + 1);
+    }
+}
