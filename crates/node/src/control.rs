@@ -20,6 +20,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod controller;
 pub(crate) mod events;
 pub(crate) mod failover;
+pub(crate) mod groups;
 pub(crate) mod health;
 pub(crate) mod loads;
 pub(crate) mod members;

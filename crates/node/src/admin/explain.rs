@@ -6,10 +6,10 @@ use latitude_rpc::pb::v1::{self, Heat};
 use latitude_types::{Error, NodeId, RangeId, Reason};
 
 use crate::admin::load::range_load;
-use crate::control::Control;
 use crate::control::loads::Loads;
 use crate::control::loads::limits::{is_large, why_no_split, why_no_split_to_move};
 use crate::control::planner::view::cluster;
+use crate::control::{Control, groups};
 
 pub(crate) async fn explain(
     control: &Control,
@@ -32,8 +32,10 @@ pub(crate) async fn explain(
     }
     let (host, leader) = (&*control.host, NodeId(range.leader));
     let obstacle = why_no_split(host, &directory, record);
+    let has_groups = groups::of(&directory, record).is_some();
     if id != RangeId::META && is_large(host, &directory, record, range.bytes) {
         improvements.push(split("large", obstacle.map(String::from)));
+        improvements.extend(has_groups.then(|| LARGE_GROUP.into()));
     }
     improvements.extend(match range.heat() {
         Heat::Unspecified => None,
@@ -43,6 +45,7 @@ pub(crate) async fn explain(
                 split_gain(&cluster, &cluster.ranges[&id], leader, loads.applying(leader, id));
             Some(split("hot", obstacle.or(gain.err().map(|why| why.to_string()))))
         }
+        Heat::OneKey if has_groups => Some(ONE_GROUP.into()),
         Heat::OneKey => Some(ONE_KEY.into()),
         Heat::Moving => Some(MOVING.into()),
     });
@@ -98,4 +101,7 @@ fn split(state: &str, obstacle: Option<String>) -> String {
 
 const ONE_KEY: &str =
     "One key has most of its load (`latitude admin hot`): use several keys, or a weaker level.";
+const ONE_GROUP: &str =
+    "One group has most of its load (`latitude admin hot`), and cannot split: use smaller groups.";
+const LARGE_GROUP: &str = "If it stays large, the group at its start has most of its bytes, and cannot split: use smaller groups.";
 const MOVING: &str = "Its load moves through the keys, so no split helps: begin keys with a hash.";

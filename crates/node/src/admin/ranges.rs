@@ -10,6 +10,7 @@ use latitude_types::{Error, Key, NodeId, RangeId, Reason, RoutingKey};
 
 use crate::admin::forward::{self, broadcast, forwarded};
 use crate::cluster::Cluster;
+use crate::control::groups;
 use crate::control::split::split;
 use crate::kv::lookup::{self, DEFAULT};
 use crate::kv::router::find_range;
@@ -93,7 +94,7 @@ async fn list_locally(
     Ok(v1::ListRangesReply { ranges: statuses.collect() })
 }
 
-/// Splits a range at a key, here or on the range's leader.
+/// Splits a range at the start of a key's group, here or on the range's leader.
 pub(crate) async fn split_range(
     kv: &Kv,
     request: &v1::SplitRangeRequest,
@@ -103,6 +104,7 @@ pub(crate) async fn split_range(
     let directory = meta::newest_with_quorum(&kv.replicas).await?;
     let name = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
     let keyspace = directory.keyspace(name, None)?;
+    let at = groups::first_key(&keyspace.options, &at);
     let left = find_range(&directory, keyspace, RoutingKey::Below(at.as_bytes()))?;
     let right = find_range(&directory, keyspace, RoutingKey::At(at.as_bytes()))?;
     let reply = |right: RangeId, created| v1::SplitRangeReply {

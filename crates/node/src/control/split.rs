@@ -21,7 +21,7 @@ use latitude_types::{Error, Key, RangeId, Reason, ReplicaId};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::{Cluster, liveness};
-use crate::control::controller;
+use crate::control::{controller, groups};
 use crate::kv::Kv;
 use crate::kv::meta::{self, WRITE_WITHIN};
 use crate::replica::closed_timestamps::gone;
@@ -80,6 +80,10 @@ fn check(cluster: &Cluster, handle: &Replica, at: Key) -> Result<Split, Error> {
         || origins.span.start() == at.as_bytes()
     {
         return invalid(format!("{range} cannot split at this key"));
+    }
+    // A transaction needs all keys of its group in one range.
+    if groups::of(&directory, record).is_some_and(|groups| groups::first_key(groups, &at) != at) {
+        return invalid(format!("{range} cannot split within a group of keys"));
     }
     // The child inherits the parent's members, so no membership change may be in progress.
     if !controller::is_at_rest(record, handle) {

@@ -155,6 +155,21 @@ impl Meter {
         self.periods.last().map(|period| period.hot_keys(thresholds)).unwrap_or_default()
     }
 
+    /// Whether the last window has sampled keys. Only a busy replica samples them.
+    pub fn has_samples(&self) -> bool {
+        self.periods.iter().any(|period| !period.keys.is_empty())
+    }
+
+    /// A meter with the same last window, in which each key is replaced by its group. Its verdict divides no
+    /// group, and its hot keys are groups. `group_of` must keep the order of keys.
+    pub fn by_group(&self, group_of: impl Fn(&Key) -> Key) -> Self {
+        let grouped = |period: &Period| Period {
+            keys: period.keys.iter().map(&group_of).collect(),
+            ..*period
+        };
+        Self { periods: self.periods.iter().map(grouped).collect(), ..Self::default() }
+    }
+
     /// Decides from the last window whether a split would divide the load.
     pub fn verdict(&self, thresholds: &Thresholds) -> Verdict {
         verdict::of(&self.periods, thresholds)

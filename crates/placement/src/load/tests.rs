@@ -141,3 +141,18 @@ fn the_time_spent_applying_covers_a_whole_window() {
     });
     assert_eq!(shares, [0.125, 0.25, 0.375, 0.5, 0.5]);
 }
+
+#[test]
+fn load_splits_between_groups_and_a_hot_group_is_reported_like_a_hot_key() {
+    let thresholds = Thresholds::default();
+    let hundreds = |key: &Key| Key::new(&key.as_bytes()[..7]).unwrap();
+    let mut run = Run::default();
+    run.send(4, 3000, |n| n % 1000);
+    let verdict = run.meter.by_group(hundreds).verdict(&thresholds);
+    assert!(matches!(&verdict, Verdict::SplitAt(at) if *at == hundreds(at)), "{verdict:?}");
+
+    assert!(matches!(run.send(4, 3000, |n| 500 + n % 100), Verdict::SplitAt(_)));
+    let groups = run.meter.by_group(hundreds);
+    assert_eq!(groups.verdict(&thresholds), Verdict::OneKey);
+    assert_eq!(groups.hot_keys(&thresholds), [(hundreds(&key(500)), 3000.0)]);
+}

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::Loads;
 use super::limits::{is_large, why_no_split, why_no_split_to_move};
-use super::report::bytes;
-use crate::control::Control;
+use super::report::{bytes, verdict};
 use crate::control::planner::view;
 use crate::control::split::split;
+use crate::control::{Control, groups};
 use crate::kv::Kv;
 use crate::replica::handle::Replica;
 
@@ -110,19 +110,24 @@ fn too_large_to_move(cluster: &Cluster, ranges: &[RangeId]) -> Option<RangeId> {
 /// The key that halves the requests of a hot range, if CPU limits the range.
 fn load_key(kv: &Kv, handle: &Replica) -> Option<Key> {
     let cpu = kv.host.cpu.lock().mean()?;
-    kv.meters.read(handle, |meter| match meter.verdict(&kv.host.config.thresholds) {
+    kv.meters.read(handle, |meter| match verdict(kv, handle.id(), meter) {
         Verdict::SplitAt(at) if is_cpu_bound(&cpu, meter.applying()) => Some(at),
         _ => None,
     })?
 }
 
-/// The key that halves the bytes of a range.
+/// The key that halves the bytes of a range, or the start of its group. `None` if the range starts there too.
 fn middle(kv: &Kv, handle: &Replica) -> Option<Key> {
     let middle = middle_key(&*kv.host.engine, handle.record.keyspace, &handle.group.span());
     let middle = middle.inspect_err(|error| {
         tracing::warn!(range = %handle.id(), %error, "cannot find the split key of a large range");
     });
-    middle.ok()?
+    let middle = middle.ok()??;
+    match groups::of(&kv.cluster.catalog.current(), &handle.record) {
+        Some(groups) => Some(groups::first_key(groups, &middle))
+            .filter(|at| at.as_bytes() > handle.group.span().start()),
+        None => Some(middle),
+    }
 }
 
 async fn split_at(kv: &Kv, range: RangeId, at: Key, cause: Cause) {

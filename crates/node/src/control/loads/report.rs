@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use latitude_placement::load::{Kind, Rate, Traffic, Verdict};
+use latitude_placement::load::{Kind, Meter, Rate, Traffic, Verdict};
 use latitude_rpc::pb::peer::{CpuLoad, KeyLoad, LoadAnswer, RangeLoad, RegionRates};
 use latitude_rpc::pb::v1::Heat;
 use latitude_storage::{Column, key};
+use latitude_types::RangeId;
 
+use crate::control::groups;
 use crate::kv::Kv;
 use crate::replica::handle::Replica;
 
@@ -27,19 +29,26 @@ pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
         (handle.id(), load)
     });
     let mut ranges: BTreeMap<_, _> = replicas.collect();
+    let mut keys = kv.meters.hot_keys(thresholds, KEYS_MAX);
     kv.meters.each(|id, meter| {
+        // A group is listed like a key, because it cannot split either.
+        let groups = by_group(kv, id, meter).map(|groups| groups.hot_keys(thresholds));
+        for (group, rate) in groups.into_iter().flatten() {
+            keys.retain(|(range, key, _)| (*range, key) != (id, &group));
+            keys.push((id, group, rate));
+        }
         let load = ranges.entry(id).or_default();
         (load.range_id, load.traffic) = (id.0, to_wire(&meter.traffic()));
         load.applying = meter.applying();
-        load.heat = match meter.verdict(thresholds) {
+        load.heat = match verdict(kv, id, meter) {
             Verdict::NotHot => Heat::Unspecified,
             Verdict::SplitAt(_) => Heat::Divisible,
             Verdict::OneKey => Heat::OneKey,
             Verdict::Moving => Heat::Moving,
         } as i32;
     });
-    let keys = kv.meters.hot_keys(thresholds, KEYS_MAX).into_iter();
-    let keys = keys.map(|(range, key, rate)| KeyLoad {
+    keys.sort_by(|(.., a), (.., b)| b.total_cmp(a));
+    let keys = keys.into_iter().take(KEYS_MAX).map(|(range, key, rate)| KeyLoad {
         range_id: range.0,
         key: Bytes::copy_from_slice(key.as_bytes()),
         rate,
@@ -55,6 +64,21 @@ pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
         unfolded_writes: unfolded.count as u64,
         unfolded_age_ms: unfolded.oldest_ms,
     }
+}
+
+/// Whether and where a split would divide the load of a range. A group counts as one key.
+pub(super) fn verdict(kv: &Kv, range: RangeId, meter: &Meter) -> Verdict {
+    by_group(kv, range, meter).as_ref().unwrap_or(meter).verdict(&kv.host.config.thresholds)
+}
+
+/// The load of a range by group, if it has groups and sampled keys.
+fn by_group(kv: &Kv, range: RangeId, meter: &Meter) -> Option<Meter> {
+    if !meter.has_samples() {
+        return None;
+    }
+    let directory = kv.cluster.catalog.current();
+    let groups = groups::of(&directory, directory.range(range)?)?;
+    Some(meter.by_group(|key| groups::first_key(groups, key)))
 }
 
 /// The approximate size of a replica on disk. An idle one is estimated once per period, however often `top`
