@@ -6,8 +6,9 @@ use latitude_rpc::ToWire;
 use latitude_types::{ClusterId, CommitTimestamp, KEY_LEN_MAX, NodeId, Timestamp};
 use prost::Message;
 use v1::command::Operation as Wire;
+use v1::condition::Expected;
 
-use super::tests::{keyspace, writes};
+use super::tests::{condition, keyspace, on_lock, transact, transact_put, with_options, writes};
 use super::*;
 
 const CLUSTER: ClusterIdentity = ClusterIdentity { id: ClusterId([1; 16]), incarnation: 1 };
@@ -23,7 +24,13 @@ fn commands() -> Vec<Vec<u8>> {
         v1::OperationId { birth: 1, client: vec![7; 16].into(), sequence: 2, answered_below: 1 };
     let scan =
         v1::Scan { start: "a".into(), end: Some("m".into()), limit: 7, ..v1::Scan::default() };
-    let reads = [Wire::Get(v1::Get { key: "k".into() }), Wire::Scan(scan)];
+    let many = v1::GetMany { keys: vec!["k".into(), "l".into()] };
+    let reads = [Wire::Get(v1::Get { key: "k".into() }), Wire::Scan(scan), Wire::GetMany(many)];
+    let conditions = [Expected::Exists(true), Expected::Value("v".into()), Expected::Changed(9)];
+    let transaction = transact(
+        conditions.map(|expected| condition("7/a", expected)).into(),
+        vec![transact_put("7/a", None), transact_put("7/b", Some(5))],
+    );
     let command = |operation| v1::Command {
         level: Level::Strict.to_wire(),
         accept: vec![Level::Sequential.to_wire()],
@@ -32,16 +39,18 @@ fn commands() -> Vec<Vec<u8>> {
         request_id: "r".into(),
         timeout_ms: 1_000,
         max_staleness_ms: Some(100),
+        ttl_ms: Some(60_000),
         operation: Some(operation),
         ..v1::Command::default()
     };
     let writes = writes().into_iter().map(|(wire, ..)| wire);
+    let writes = writes.chain(on_lock(3_000)).chain([transaction]);
     reads.into_iter().chain(writes).map(|operation| command(operation).encode_to_vec()).collect()
 }
 
 #[test]
 fn commands_of_clients() {
-    let keyspaces = ValueType::ALL.map(keyspace);
+    let keyspaces = [ValueType::ALL.map(keyspace), ValueType::ALL.map(with_options)].concat();
     let (now, timeout) = (Instant::now(), Duration::from_secs(1));
     fuzz(commands(), |bytes| {
         let Ok(command) = v1::Command::decode(bytes) else { return false };
@@ -61,6 +70,15 @@ fn commands_of_clients() {
                 Operation::Write { op, .. } => {
                     assert_eq!(op.check(keyspace.value_type, request.id_kind()), Ok(()));
                 }
+            }
+            if let Some(ttl) = request.operation.ttl() {
+                assert_eq!(ttl_of(ttl.as_millis() as u64), Ok(ttl));
+            }
+            if let Some(transaction) = request.operation.transaction() {
+                let groups =
+                    transaction.keys().map(|key| keyspace.options.group_of(key.as_bytes()));
+                let groups: Vec<_> = groups.collect();
+                assert!(groups.len() <= KEYS_MAX && groups.iter().all(|group| *group == groups[0]));
             }
             let _ = (request.span(), request.routing_key());
             let mut next = Some(request);

@@ -1,5 +1,6 @@
 use bytes::Bytes;
-use latitude_range::{Expected, Value};
+use latitude_directory::KeyspaceOptions;
+use latitude_range::{Expected, Precondition, Value};
 use latitude_rpc::ToWire;
 use latitude_types::{ClusterId, Timestamp, Writer};
 use v1::command::Operation as Wire;
@@ -17,6 +18,16 @@ pub(super) fn keyspace(value_type: ValueType) -> KeyspaceRecord {
         value_len_max: 5000,
         ..KeyspaceRecord::clone(&meta_keyspace())
     }
+}
+
+/// A log-only keyspace with groups and a default TTL of a minute.
+pub(super) fn with_options(value_type: ValueType) -> KeyspaceRecord {
+    let options = KeyspaceOptions {
+        default_ttl: Some(Duration::from_secs(60)),
+        group_separator: b"/".into(),
+        keep_deletes: None,
+    };
+    KeyspaceRecord { log_only: true, options, ..keyspace(value_type) }
 }
 
 fn parse(value_type: ValueType, level: Option<Level>, operation: Wire) -> Result<Request, Reason> {
@@ -226,4 +237,128 @@ fn only_siblings_accept_a_context_and_only_a_valid_one() {
     assert_eq!(mismatch.err(), Some(Reason::TypeMismatch));
     let made_up = parse(ValueType::Siblings, strict, put("w", "made up"));
     assert_eq!(made_up.err(), Some(Reason::ArgumentInvalid));
+}
+
+fn parse_in(
+    keyspace: &KeyspaceRecord,
+    ttl_ms: Option<u64>,
+    operation: Wire,
+) -> Result<Operation, Reason> {
+    let command = v1::Command { ttl_ms, operation: Some(operation), ..v1::Command::default() };
+    parse_operation(&command, keyspace).map_err(|error| error.reason)
+}
+
+/// Taking, renewing and releasing a lock.
+pub(super) fn on_lock(ttl_ms: u64) -> [Wire; 3] {
+    [
+        Wire::Lock(v1::Lock { key: bytes("k"), value: bytes("v"), ttl_ms }),
+        Wire::RenewLock(v1::RenewLock { key: bytes("k"), fence: 7, ttl_ms }),
+        Wire::Unlock(v1::Unlock { key: bytes("k"), fence: 7 }),
+    ]
+}
+
+pub(super) fn condition(key: &str, expected: v1::condition::Expected) -> v1::Condition {
+    v1::Condition { key: bytes(key), expected: Some(expected) }
+}
+
+pub(super) fn transact_put(key: &str, ttl_ms: Option<u64>) -> v1::TransactWrite {
+    let put = v1::Put { key: bytes(key), value: bytes("v"), ..v1::Put::default() };
+    v1::TransactWrite { ttl_ms, operation: Some(v1::transact_write::Operation::Put(put)) }
+}
+
+pub(super) fn transact(conditions: Vec<v1::Condition>, writes: Vec<v1::TransactWrite>) -> Wire {
+    Wire::Transact(v1::Transact { conditions, writes })
+}
+
+#[test]
+fn a_write_has_its_own_ttl_or_the_default_and_a_delete_has_none() {
+    const LONGEST: u64 = 3650 * 86_400_000;
+    let (plain, expiring) = (keyspace(ValueType::Register), with_options(ValueType::Register));
+    for (keyspace, requested, wire, expected) in [
+        (&plain, None, put("v", ""), Ok(None)),
+        (&plain, Some(1), cas(), Ok(Some(1))),
+        (&plain, Some(LONGEST), put("v", ""), Ok(Some(LONGEST))),
+        (&plain, Some(LONGEST + 1), put("v", ""), Err(Reason::ArgumentInvalid)),
+        (&expiring, Some(0), put("v", ""), Err(Reason::ArgumentInvalid)),
+        (&expiring, None, put("v", ""), Ok(Some(60_000))),
+        (&expiring, Some(5), put("v", ""), Ok(Some(5))),
+        (&expiring, Some(5), delete(), Ok(None)),
+    ] {
+        let ttl = parse_in(keyspace, requested, wire.clone()).map(|parsed| parsed.ttl());
+        assert_eq!(ttl, expected.map(|ms| ms.map(Duration::from_millis)), "{wire:?} {requested:?}");
+    }
+}
+
+#[test]
+fn a_lock_needs_three_seconds_and_a_log_only_keyspace_of_registers() {
+    let locks = with_options(ValueType::Register);
+    let ttls = |ttl_ms| on_lock(ttl_ms).map(|wire| Ok(parse_in(&locks, None, wire)?.ttl()));
+    let (shortest, invalid) = (Ok(Some(Duration::from_secs(3))), Err(Reason::ArgumentInvalid));
+    assert_eq!(ttls(3_000), [shortest, shortest, Ok(None)]);
+    assert_eq!(ttls(2_999), [invalid, invalid, Ok(None)]);
+    assert_eq!(ttls(u64::MAX), [invalid, invalid, Ok(None)]);
+    for wire in on_lock(3_000) {
+        for other in [keyspace(ValueType::Register), with_options(ValueType::Counter)] {
+            assert_eq!(parse_in(&other, None, wire.clone()).err(), Some(Reason::TypeMismatch));
+        }
+        let command = v1::Command { operation: Some(wire), ..v1::Command::default() };
+        assert_eq!(keyspace_of(&command), "locks");
+    }
+}
+
+#[test]
+fn a_read_of_several_keys_has_1_to_128() {
+    let reason = |count| {
+        let wire = Wire::GetMany(v1::GetMany { keys: vec![bytes("k"); count] });
+        parse_in(&keyspace(ValueType::Set), None, wire).err()
+    };
+    let expected = [Some(Reason::ArgumentInvalid), None, None, Some(Reason::BatchTooLarge)];
+    assert_eq!([0, 1, 128, 129].map(reason), expected);
+}
+
+#[test]
+fn each_write_of_a_transaction_has_its_own_ttl_or_that_of_the_command() {
+    let absent = condition("7/c", v1::condition::Expected::Changed(0));
+    let wire =
+        transact(vec![absent], vec![transact_put("7/a", Some(5)), transact_put("7/b", None)]);
+    for (of_command, inherited) in [(Some(9), 9), (None, 60_000)] {
+        let parsed =
+            parse_in(&with_options(ValueType::Register), of_command, wire.clone()).unwrap();
+        let Transaction { conditions, writes } = parsed.transaction().unwrap();
+        assert_eq!(conditions[0].expected, Precondition::Exists(false));
+        assert_eq!([writes[0].ttl_ms, writes[1].ttl_ms], [Some(5), Some(inherited)]);
+    }
+}
+
+#[test]
+fn a_transaction_is_checked_for_its_size_its_group_and_its_parts() {
+    use Reason::{ArgumentInvalid, BatchTooLarge, Malformed, NotOneGroup, TypeMismatch};
+    use ValueType::{Counter, Register};
+    use v1::condition::Expected::{Exists, Value};
+    let exists = |key| vec![condition(key, Exists(true))];
+    let puts = |count| (0..count).map(|key| transact_put(&format!("7/{key}"), None)).collect();
+    let equals = |len| vec![condition("7/a", Value(vec![0; len].into()))];
+    let bounded = v1::CounterAdd { key: bytes("k"), amount: 1, least: Some(0), most: None };
+    let operation = Some(v1::transact_write::Operation::CounterAdd(bounded));
+    let bounded = v1::TransactWrite { ttl_ms: None, operation };
+    for (value_type, conditions, writes, reason) in [
+        (Register, exists("7/a"), puts(127), None),
+        (Register, exists("7/a"), puts(128), Some(BatchTooLarge)),
+        (Register, equals(1 << 20), vec![], Some(BatchTooLarge)),
+        (Register, equals(1), vec![], None),
+        (Counter, equals(1), vec![], Some(TypeMismatch)),
+        (Register, vec![], vec![], Some(ArgumentInvalid)),
+        (Register, exists("8/a"), puts(1), Some(NotOneGroup)),
+        (Register, exists("7"), puts(1), Some(NotOneGroup)),
+        (Register, vec![], vec![transact_put("k", None); 2], Some(ArgumentInvalid)),
+        (Register, vec![], vec![transact_put("k", Some(0))], Some(ArgumentInvalid)),
+        (Counter, vec![], puts(1), Some(TypeMismatch)),
+        (Counter, vec![], vec![bounded], Some(ArgumentInvalid)),
+        (Register, vec![v1::Condition::default()], vec![], Some(Malformed)),
+        (Register, vec![], vec![v1::TransactWrite::default()], Some(Malformed)),
+    ] {
+        let what = format!("{value_type}, {} conditions, {writes:?}", conditions.len());
+        let parsed = parse_in(&with_options(value_type), None, transact(conditions, writes));
+        assert_eq!(parsed.err(), reason, "{what}");
+    }
 }
