@@ -117,6 +117,13 @@ groups:
         annotations:
           summary: "Local writes on {{ $labels.instance }} have not entered their log for {{ $value | humanizeDuration }}"
           description: "Strict readers do not see them yet. `latitude admin deltas` says what holds them back."
+      - alert: LatitudeExpiryIsLate
+        expr: latitude_expiry_delay_seconds > 60
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Due keys on {{ $labels.instance }} have waited for {{ $value | humanizeDuration }}"
+          description: "Sequential reads and watches still show them. Check the node's load, and that all nodes are reachable."
       - alert: LatitudeFailures
         expr: |
           sum by (instance) (rate(latitude_operations_total{result=~"INTERNAL|NO_QUORUM|NO_LEADER|DEADLINE_EXCEEDED|TOO_MANY_REQUESTS|UNFOLDED_QUOTA"}[5m]))

@@ -1,6 +1,7 @@
 //! Bad input over real gRPC. Each request is rejected with its own reason and an explanation, and none causes
 //! a panic, hangs or loses a write. Also tests the largest values over long distances.
 
+mod features;
 mod sequential;
 
 use std::collections::BTreeSet;

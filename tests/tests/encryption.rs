@@ -92,7 +92,7 @@ async fn a_cluster_switches_to_tls_node_by_node_and_no_caller_sees_an_error() ->
         grpc.ready().await?;
         let request = tonic::Request::new(wire::HelloRequest::default());
         let codec = tonic_prost::ProstCodec::<wire::HelloRequest, wire::HelloReply>::default();
-        let called = grpc.unary(request, "/latitude.v1.Latitude/Watch".parse()?, codec).await;
+        let called = grpc.unary(request, "/latitude.v1.Latitude/Teleport".parse()?, codec).await;
         let code = called.map(drop).map_err(|status| status.code());
         ensure!(code == Err(tonic::Code::Unimplemented), "{name:?}: {code:?}");
     }

@@ -1,4 +1,4 @@
-//! Runs the Python program of `docs/guide/grpc.md` with Python's gRPC library, with and without `--adversary`.
+//! Runs the Python programs of `docs/guide/grpc.md` with Python's gRPC library, with and without `--adversary`.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use latitude_tests::fixture::RunDir;
 use latitude_tests::single::Single;
 
 const PAGE: &str = include_str!("../../docs/guide/grpc.md");
+const PROGRAMS: [&str; 2] = ["client.py", "features.py"];
 const PROTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto");
 
 /// `--adversary` makes the outcome of one write in fifty unknown, which the page's four writes rarely show. Each
@@ -36,9 +37,13 @@ async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> 
             return Ok(());
         }
     };
-    let (_, program) = PAGE.split_once("```python\n").context("the page has a program")?;
-    let (program, after) = program.split_once("```").context("it ends")?;
-    std::fs::write(dir.path().join("client.py"), program)?;
+    let mut programs = Vec::new();
+    for (name, section) in PROGRAMS.iter().zip(PAGE.split("```python\n").skip(1)) {
+        let (program, after) = section.split_once("```").context("the program ends")?;
+        std::fs::write(dir.path().join(name), program)?;
+        programs.push((name, after));
+    }
+    ensure!(programs.len() == PROGRAMS.len(), "the page lacks a program");
     let protoc = ["-m", "grpc_tools.protoc", "-I", PROTO, "--python_out=.", "--grpc_python_out=."];
     let files = ["types", "latitude"].map(|file| format!("{PROTO}/latitude/v1/{file}.proto"));
     run(Command::new(&python).current_dir(dir.path()).args(protoc).args(files))?;
@@ -49,11 +54,13 @@ async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> 
         let run_python = |args: &[&str]| {
             run(Command::new(&python).current_dir(dir.path()).args(args).arg(&address))
         };
-        let printed = run_python(&["client.py"])?;
-        let printed: Vec<_> = printed.lines().map(|line| format!("`{line}`")).collect();
-        let (last, first) = printed.split_last().context("it prints something")?;
-        let sentence = format!("It prints {} and {last}.", first.join(", "));
-        ensure!(after.contains(&sentence), "{store}: the page does not say: {sentence}");
+        for (name, after) in &programs {
+            let printed = run_python(&[name])?;
+            let printed: Vec<_> = printed.lines().map(|line| format!("`{line}`")).collect();
+            let (last, first) = printed.split_last().context("it prints something")?;
+            let sentence = format!("It prints {} and {last}.", first.join(", "));
+            ensure!(after.contains(&sentence), "{store}: the page does not say: {sentence}");
+        }
         run_python(&["-c", MANY_WRITES])?;
         node.stop().await?;
     }

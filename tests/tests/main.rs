@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod bench;
+mod calls;
 mod certificates;
 mod connections;
 mod copies;
@@ -9,12 +10,14 @@ mod elastic;
 mod encryption;
 mod exactly_once;
 mod files;
+mod groups;
 mod grpc;
 mod guide;
 mod histories;
 mod import;
 mod levels;
 mod load;
+mod lock_service;
 mod memory;
 mod own_writes;
 mod probes;
@@ -28,3 +31,4 @@ mod stores;
 mod tunnels;
 mod types;
 mod users;
+mod watchers;

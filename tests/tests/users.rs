@@ -1,5 +1,6 @@
 //! Passwords, tokens and limits, on real processes with TLS.
 
+mod features;
 mod hot_keys;
 mod limits;
 mod logins;

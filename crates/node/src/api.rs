@@ -11,7 +11,7 @@
 //! because probes, `Status` and `Init` must work before the node has joined. Its tasks run the server and close
 //! connections that do not read their replies.
 //!
-//! Every command on data goes through [`Gateway`](gateway::Gateway), in any protocol. This layer decodes, checks and
+//! Every command on data and every watch goes through [`Gateway`](gateway::Gateway), in any protocol. This layer decodes, checks and
 //! dispatches. It does not know how a request is served.
 
 pub(crate) mod backpressure;
@@ -22,3 +22,4 @@ pub(crate) mod metrics;
 pub(crate) mod probes;
 pub(crate) mod readiness;
 pub(crate) mod service;
+pub(crate) mod watches;

@@ -1,5 +1,7 @@
 //! Creates, alters, drops and lists keyspaces.
 
+pub(crate) mod locks;
+mod options;
 mod placement;
 pub(crate) mod prefer;
 
@@ -8,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use latitude_directory::{
-    Change, Counter, KeyspaceRecord, KeyspaceState, RangeRecord, RegionReplicas,
+    Change, Counter, KeyspaceOptions, KeyspaceRecord, KeyspaceState, RangeRecord, RegionReplicas,
     key as directory_key,
 };
 use latitude_placement::{PerRegion, Policy, SPLIT_RANGES_MAX, place, split_points};
@@ -45,7 +47,8 @@ pub(crate) async fn create_keyspace(
     let default_level =
         Option::<Level>::from_wire(request.default_level)?.unwrap_or(Level::DEFAULT);
     let value_len_max = value_len_max(request.value_len_max)?;
-    let points = split_at(&request)?;
+    let options = options::of_new(&request)?;
+    let points = between_groups(&split_at(&request)?, &options);
     let policy = match request.place.as_slice() {
         [] => Policy::Spread,
         place => Policy::PerRegion(per_region_of_wire(place)?),
@@ -57,6 +60,7 @@ pub(crate) async fn create_keyspace(
         return Err(exists(&request.name));
     }
     let placed = place_on_live(&kv.cluster, &policy, &learners, points.len() + 1).await?;
+    options::enable(kv, &options, deadline).await?;
     // Ids and ranges are unused until the keyspace is published, so an earlier failure has no effect.
     let not_applied = |error: Error| Error { outcome: Outcome::NotApplied, ..error };
     let keyspace = allocate(kv, Counter::Keyspace, 1, deadline).await.map_err(not_applied)?;
@@ -95,8 +99,10 @@ pub(crate) async fn create_keyspace(
         default_level,
         log_only: request.log_only,
         value_len_max,
-        options: Default::default(),
+        options,
     };
+    let written = options::write(kv, keyspace, &KeyspaceOptions::default(), &record.options).await;
+    written.map_err(not_applied)?;
     let status = prefer::set(kv, &record, request.prefer, request.follow_readers).await;
     let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(not_applied)? };
     publish(kv, &record, deadline).await?;
@@ -114,6 +120,7 @@ pub(crate) async fn alter_keyspace(
 ) -> Result<v1::AlterKeyspaceReply, Error> {
     let directory = meta::newest(&kv.replicas, Instant::now()).await?;
     let known = directory.keyspace(&request.name, None)?;
+    let options = options::altered(&known.options, &request)?;
     let mut changed = KeyspaceRecord::clone(known);
     if let Some(place) = request.place {
         changed.place = place.regions.into_iter().map(from_wire).collect();
@@ -140,13 +147,19 @@ pub(crate) async fn alter_keyspace(
         // Reject a placement that the current nodes cannot satisfy, as `create_keyspace` does.
         place(&nodes_with_load(&kv.cluster), &policy, &per_region(&changed.learners)?, 1)?;
     }
+    options::enable(kv, &options, Instant::now() + COMMAND_TIMEOUT).await?;
     if changed != **known {
         meta::replace(kv, Some(&**known), &changed).await?;
     }
+    let partly_changed = |error| partly_done("the keyspace may be partly changed", error);
+    if options != known.options {
+        options::write(kv, known.id, &known.options, &options).await.map_err(partly_changed)?;
+        // The operator's next write through this node must get the new default TTL.
+        kv.replicas.refresh_catalog().await;
+        changed.options = options;
+    }
     let status = prefer::set(kv, &changed, request.prefer, request.follow_readers).await;
-    let status =
-        status.map_err(|error| partly_done("the keyspace may be partly changed", error))?;
-    Ok(v1::AlterKeyspaceReply { keyspace: Some(status) })
+    Ok(v1::AlterKeyspaceReply { keyspace: Some(status.map_err(partly_changed)?) })
 }
 
 pub(crate) async fn drop_keyspace(
@@ -183,6 +196,8 @@ pub(crate) async fn drop_keyspace(
         |error| partly_done("the keyspace was dropped, but some of its records remain", error),
     )?;
     prefer::forget(kv, keyspace.id).await;
+    // Rows that stay do no harm, because the keyspace's id is never used again.
+    let _ = options::write(kv, keyspace.id, &keyspace.options, &KeyspaceOptions::default()).await;
     Ok(v1::DropKeyspaceReply { keyspace_id: keyspace.id.0 })
 }
 
@@ -199,6 +214,7 @@ pub(crate) fn list_keyspaces(cluster: &Cluster) -> Result<v1::ListKeyspacesReply
 pub(super) fn keyspace_status(cluster: &Cluster, record: &KeyspaceRecord) -> v1::KeyspaceStatus {
     let directory = cluster.catalog.current();
     let ranges = directory.ranges_in(record.id, &KeySpan::all()).count();
+    let ms = |time: Option<Duration>| time.map_or(0, |time| time.as_millis() as u64);
     v1::KeyspaceStatus {
         keyspace_id: record.id.0,
         name: record.name.clone(),
@@ -211,7 +227,9 @@ pub(super) fn keyspace_status(cluster: &Cluster, record: &KeyspaceRecord) -> v1:
         value_len_max: record.value_len_max,
         prefer: directory.prefer(record.id).unwrap_or_default().into(),
         follow_readers: directory.follows_readers(record),
-        ..Default::default()
+        default_ttl_ms: ms(record.options.default_ttl),
+        group_separator: Bytes::copy_from_slice(&record.options.group_separator),
+        keep_deletes_ms: ms(record.options.keep_deletes),
     }
 }
 
@@ -317,6 +335,13 @@ fn split_at(request: &v1::CreateKeyspaceRequest) -> Result<Vec<Vec<u8>>, Error> 
         return Err(invalid("the split points must be in strictly ascending order".into()));
     }
     Ok(points)
+}
+
+/// Moves each split point to the start of its group. Points in the same group become one.
+fn between_groups(points: &[Vec<u8>], options: &KeyspaceOptions) -> Vec<Vec<u8>> {
+    let mut points: Vec<_> = points.iter().map(|point| options.group_of(point).to_vec()).collect();
+    points.dedup();
+    points
 }
 
 fn exists(name: &str) -> Error {

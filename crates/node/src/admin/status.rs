@@ -1,17 +1,27 @@
 //! The status of this node.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use latitude_directory::EXPIRY_LEVEL;
 use latitude_rpc::pb::v1;
+use latitude_types::NodeId;
 
 use crate::auth::Auth;
 use crate::auth::access::expiry;
+use crate::cluster::Cluster;
 use crate::cluster::status::node_statuses;
+use crate::kv::Kv;
 use crate::replica::Replicas;
+
+/// Expiry that is later than this causes a warning.
+const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// The status of this node, which may not have joined yet. `health` is that of the cluster, if it is known.
 pub(crate) fn status(
     auth: &Auth,
     replicas: &Replicas,
+    kv: Option<&Kv>,
     health: Option<v1::ClusterHealth>,
 ) -> v1::StatusReply {
     let membership = replicas.cluster.membership();
@@ -44,7 +54,7 @@ pub(crate) fn status(
         snapshots_installed: replicas.snapshots.stats().installed(),
         not_serving: replicas.cluster.not_serving().unwrap_or_default(),
         health,
-        warnings: warnings(auth),
+        warnings: warnings(auth).into_iter().chain(kv.and_then(late_expiry)).collect(),
     }
 }
 
@@ -53,7 +63,34 @@ pub(crate) fn warnings(auth: &Auth) -> Vec<String> {
     let mut warnings = auth.host.net.warnings(&auth.host.listens_on);
     warnings.extend(expiry::warning(auth));
     warnings.extend(auth.cluster.distance_warning());
+    warnings.extend(older_nodes(&auth.cluster));
     warnings
+}
+
+/// Names the nodes that are known to lack the features of [`EXPIRY_LEVEL`].
+fn older_nodes(cluster: &Cluster) -> Option<String> {
+    let directory = cluster.catalog.current();
+    let is_older = |node: &NodeId| (1..EXPIRY_LEVEL).contains(&cluster.peers.state(*node).level);
+    let older = directory.nodes().map(|node| node.id).filter(is_older);
+    let older = older.map(|node| node.to_string()).collect::<Vec<_>>().join(", ");
+    let effect = match directory.has_expiry() {
+        true => {
+            "the cluster already uses TTLs, locks or transactions, which that version cannot read"
+        }
+        false => "until then, TTLs, locks, watches and calls on several keys fail with NOT_ENABLED",
+    };
+    (!older.is_empty()).then(|| format!("upgrade the older version on {older}: {effect}"))
+}
+
+fn late_expiry(kv: &Kv) -> Option<String> {
+    let delay = kv.expiry_delay();
+    (delay > EXPIRY_DELAY_MAX).then(|| {
+        format!(
+            "expiry is {} s behind in the ranges that this node leads, so sequential reads and watches still show \
+             due keys: check the node's load, and that all nodes are reachable",
+            delay.as_secs()
+        )
+    })
 }
 
 /// The reasons why local replicas are quarantined, starting with that of the whole store.

@@ -42,6 +42,11 @@ impl ReplyBudget {
         Self { max, held: AtomicUsize::new(0) }
     }
 
+    /// The soft limit, in bytes.
+    pub(crate) fn max(&self) -> usize {
+        self.max
+    }
+
     /// The bytes that are reserved or waiting to be sent.
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
@@ -63,6 +68,7 @@ impl ReplyBudget {
 pub(crate) struct Unsent {
     budget: Arc<ReplyBudget>,
     held: AtomicUsize,
+    /// For scans, and for reads of several keys.
     scans: SizeEstimate,
     gets: SizeEstimate,
     /// Whether anything was sent since the last call of `is_stuck`.
@@ -92,6 +98,11 @@ impl Unsent {
             made_progress: AtomicBool::new(true),
             freed: Notify::new(),
         }
+    }
+
+    /// The bytes that are reserved or waiting to be sent.
+    pub(crate) fn held(&self) -> usize {
+        self.held.load(Ordering::Relaxed)
     }
 
     /// Whether replies are waiting and nothing was sent since the last call.
@@ -146,7 +157,9 @@ impl Held {
     pub(crate) fn resize_for(self, reply: &v1::Reply) -> Result<Self, Self> {
         let bytes = reply.encoded_len();
         match reply.result {
-            Some(reply::Result::Scan(_)) => self.unsent.scans.observe(bytes),
+            Some(reply::Result::Scan(_) | reply::Result::GetMany(_)) => {
+                self.unsent.scans.observe(bytes);
+            }
             Some(reply::Result::Get(_)) => self.unsent.gets.observe(bytes),
             // Write replies and errors are never rejected for their size.
             _ => return Ok(self.unsent.hold(bytes)),
@@ -288,6 +301,15 @@ mod tests {
         let write = v1::Command::default();
         let written = unsent.reserve(&write).expect("a write never waits");
         assert!(written.resize_for(&v1::Reply::default()).is_ok());
+    }
+
+    #[test]
+    fn a_read_of_several_keys_is_refused_like_any_other_when_the_budget_is_exhausted() {
+        let unsent = Arc::new(Unsent::new(Arc::new(ReplyBudget::new(MIB))));
+        let _unread = unsent.hold(3 * MIB);
+        let results = vec![v1::GetResult::default(); 128];
+        let result = Some(reply::Result::GetMany(v1::GetManyResult { results }));
+        assert!(unsent.hold(0).resize_for(&v1::Reply { result, ..v1::Reply::default() }).is_err());
     }
 
     #[test]

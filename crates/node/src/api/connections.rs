@@ -30,6 +30,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::transport::server::Connected;
 
 use crate::api::backpressure::{ReplyBudget, Unsent};
+use crate::api::watches::Watches;
 use crate::auth::access::Remote;
 
 /// One in this many slots is reserved for peers.
@@ -59,6 +60,7 @@ pub(crate) struct Connections {
     open_max: usize,
     client_slots: Arc<Semaphore>,
     budget: Arc<ReplyBudget>,
+    pub(crate) watches: Arc<Watches>,
     open: Mutex<Open>,
 }
 
@@ -86,6 +88,22 @@ struct State {
 }
 
 impl Connection {
+    pub(super) fn new(number: u64, remote: Remote, budget: &Arc<ReplyBudget>) -> Self {
+        Self(Arc::new(State {
+            number,
+            remote,
+            slot: OnceLock::new(),
+            unsent: Arc::new(Unsent::new(Arc::clone(budget))),
+            closed: AtomicBool::new(false),
+            reader: AtomicWaker::new(),
+        }))
+    }
+
+    /// Unique among the connections to this node.
+    pub(super) fn number(&self) -> u64 {
+        self.0.number
+    }
+
     /// The connection's unsent replies.
     pub(crate) fn unsent(&self) -> &Arc<Unsent> {
         &self.0.unsent
@@ -96,7 +114,11 @@ impl Connection {
         &self.0.remote
     }
 
-    fn close(&self) {
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.closed.load(Ordering::Acquire)
+    }
+
+    pub(super) fn close(&self) {
         self.0.closed.store(true, Ordering::Release);
         self.0.reader.wake();
     }
@@ -105,10 +127,12 @@ impl Connection {
 impl Connections {
     /// Allows `open_max` connections, with a budget of `unsent_max` bytes for their unsent replies.
     pub(crate) fn new(open_max: usize, unsent_max: usize) -> Self {
+        let budget = Arc::new(ReplyBudget::new(unsent_max));
         Self {
             open_max,
             client_slots: Arc::new(Semaphore::new(open_max - open_max / PEERS_SHARE)),
-            budget: Arc::new(ReplyBudget::new(unsent_max)),
+            watches: Arc::new(Watches::new(&budget)),
+            budget,
             open: Mutex::default(),
         }
     }
@@ -152,14 +176,8 @@ impl Connections {
         let mut open = self.open.lock();
         let number = open.next;
         open.next += 1;
-        let connection = Connection(Arc::new(State {
-            number,
-            remote: Remote::new(io.opener().clone(), Arc::clone(io.from())),
-            slot: OnceLock::new(),
-            unsent: Arc::new(Unsent::new(Arc::clone(&self.budget))),
-            closed: AtomicBool::new(false),
-            reader: AtomicWaker::new(),
-        }));
+        let remote = Remote::new(io.opener().clone(), Arc::clone(io.from()));
+        let connection = Connection::new(number, remote, &self.budget);
         open.by_number.insert(number, connection.clone());
         open.without_slot.insert(number);
         let idle_timer = Box::pin(sleep(IDLE_TIMEOUT));
@@ -207,6 +225,7 @@ impl Connections {
 
     /// Closes the connections that do not read their replies, if too many bytes wait to be sent.
     pub(crate) fn close_stuck(&self) {
+        self.watches.close_stuck();
         if self.budget.is_exceeded() {
             let open = self.open.lock();
             let stuck = open.by_number.values().filter(|connection| connection.0.unsent.is_stuck());
@@ -241,7 +260,7 @@ impl GuardedIo {
     /// Resolves with an error when the connection must close.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         self.connection.0.reader.register(cx.waker());
-        if self.connection.0.closed.load(Ordering::Acquire) {
+        if self.connection.is_closed() {
             return Poll::Ready(io::ErrorKind::ConnectionAborted.into());
         }
         loop {

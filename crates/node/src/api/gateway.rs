@@ -7,26 +7,38 @@
 //! A listener gets a [`Principal`] for its connection from the auth layer, translates each request into a
 //! [`v1::Command`], and translates the [`v1::Reply`] back. Both are plain structs: nothing here depends on gRPC.
 
+mod rights;
+mod watch;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use latitude_directory::Right;
-use latitude_range::Transaction;
+use latitude_directory::KeyspaceRecord;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Key, KeySpan, Reason};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use latitude_rpc::pb::v1::command::Operation as Wire;
+use latitude_types::{Error, Reason};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
-use crate::auth::access::{self, DataAccess, Principal};
+use self::rights::authorize;
+pub(crate) use self::watch::GuardedWatch;
+use crate::admin::keyspaces::locks;
+use crate::auth::access::Principal;
 use crate::auth::quota::Quota;
 use crate::auth::{Auth, access_log};
 use crate::cluster::startup::AfterJoin;
 use crate::host::Host;
 use crate::host::frames::error_reply;
 use crate::host::metrics::CommandLabels;
-use crate::kv::Kv;
-use crate::kv::request::{Operation, Request};
+use crate::kv::lookup::LOCKS;
+use crate::kv::request::{Request, keyspace_of};
+use crate::kv::serve::give_up_at;
+use crate::kv::{Kv, router};
+
+/// The renewals and releases of locks that are admitted beyond the limit of requests in flight.
+const LOCK_RESERVE: usize = 1024;
 
 /// Checks commands and passes them to the kv layer.
 pub(crate) struct Gateway {
@@ -35,6 +47,11 @@ pub(crate) struct Gateway {
     kv: Arc<AfterJoin<Kv>>,
     /// One permit for each request in flight.
     admission: Semaphore,
+    lock_reserve: Semaphore,
+    /// Locked while this node creates the keyspace `locks`.
+    creating_locks: Arc<Mutex<()>>,
+    /// Cancelled when the node begins to drain.
+    draining: CancellationToken,
 }
 
 impl Gateway {
@@ -44,6 +61,9 @@ impl Gateway {
             auth: Arc::clone(auth),
             kv: Arc::clone(kv),
             admission: Semaphore::new(auth.host.config.limits.requests_in_flight_max),
+            lock_reserve: Semaphore::new(LOCK_RESERVE),
+            creating_locks: Arc::default(),
+            draining: CancellationToken::new(),
         }
     }
 
@@ -73,18 +93,30 @@ impl Gateway {
 
     /// The number of admitted requests that have no reply yet.
     pub(crate) fn in_flight(&self) -> usize {
-        self.host
-            .config
-            .limits
-            .requests_in_flight_max
-            .saturating_sub(self.admission.available_permits())
+        let free = self.admission.available_permits() + self.lock_reserve.available_permits();
+        (self.host.config.limits.requests_in_flight_max + LOCK_RESERVE).saturating_sub(free)
     }
 
-    /// Rejects new commands, and waits up to `limit` for those in flight.
+    /// Ends the watches, rejects new commands, and waits up to `limit` for those in flight.
     pub(crate) async fn drain(&self, limit: Duration) {
         self.host.draining.store(true, Ordering::SeqCst);
+        self.draining.cancel();
         let all = self.host.config.limits.requests_in_flight_max as u32;
-        let _ = timeout(limit, self.admission.acquire_many(all)).await;
+        let finished = async {
+            drop(self.admission.acquire_many(all).await);
+            drop(self.lock_reserve.acquire_many(LOCK_RESERVE as u32).await);
+        };
+        let _ = timeout(limit, finished).await;
+    }
+
+    /// Resolves when the node begins to drain, with the error that ends a watch.
+    pub(crate) fn drained(&self) -> impl Future<Output = Error> + Send + use<> {
+        // A token of its own, so that the watches do not all poll the same lock.
+        let draining = self.draining.child_token();
+        async move {
+            draining.cancelled().await;
+            stopping()
+        }
     }
 
     /// Charges the command and its reply to the principal's quota.
@@ -97,9 +129,14 @@ impl Gateway {
     ) -> Result<v1::Reply, Error> {
         principal.confirm(&self.auth)?;
         let quota = Quota::of(&self.auth.cluster, principal);
-        if let Some(quota) = &quota {
-            let bytes = command.operation.as_ref().map_or(0, v1::command::Operation::encoded_len);
-            quota.admit(&self.auth, bytes).await?;
+        match &quota {
+            Some(quota) if keeps_or_frees_lock(command) => quota.admit_call(&self.auth).await?,
+            Some(quota) => {
+                let size = |operation: &Wire| (operation.key_count(), operation.encoded_len());
+                let (keys, bytes) = command.operation.as_ref().map_or((1, 0), size);
+                quota.admit(&self.auth, keys, bytes).await?;
+            }
+            None => {}
         }
         let reply = self.serve(principal, command, started, labels).await?;
         if let Some(quota) = &quota {
@@ -116,18 +153,44 @@ impl Gateway {
         labels: &mut CommandLabels,
     ) -> Result<v1::Reply, Error> {
         let kv = self.kv.get()?;
-        let _permit = self.admit()?;
-        let (keyspace, mut request) = kv.parse(command, started).await?;
+        let _permit = self.admit(command)?;
+        let (keyspace, mut request) = match kv.parse(command, started).await {
+            Err(error)
+                if error.reason == Reason::KeyspaceUnknown && takes_default_lock(command) =>
+            {
+                // Boxed, so that this rare path does not enlarge the future of every command.
+                Box::pin(self.parse_first_lock(principal, command, started)).await?
+            }
+            parsed => parsed?,
+        };
         labels.set_level(request.level_asked);
-        self.authorize(principal, &request, &keyspace.name)?;
+        authorize(&self.auth, principal, &request, &keyspace.name)?;
         kv.execute(command, &mut request, &keyspace, started).await
     }
 
-    fn admit(&self) -> Result<SemaphorePermit<'_>, Error> {
-        let permit = self.admission.try_acquire();
+    /// Creates the keyspace `locks` for a lock that is valid and allowed, and parses the command again.
+    async fn parse_first_lock(
+        &self,
+        principal: &Principal,
+        command: &v1::Command,
+        started: Instant,
+    ) -> Result<(Arc<KeyspaceRecord>, Request), Error> {
+        let (kv, keyspace) = (self.kv.get()?, locks::record());
+        let request = router::parse(&kv.cluster, command.clone(), &keyspace, started)?;
+        authorize(&self.auth, principal, &request, &keyspace.name)?;
+        let deadline = give_up_at(&kv.cluster, request.deadline, started);
+        locks::create(kv, &self.creating_locks, deadline).await?;
+        kv.parse(command, started).await
+    }
+
+    fn admit(&self, command: &v1::Command) -> Result<SemaphorePermit<'_>, Error> {
+        let mut permit = self.admission.try_acquire();
+        if permit.is_err() && keeps_or_frees_lock(command) {
+            permit = self.lock_reserve.try_acquire();
+        }
         // Checked second: a draining node takes all permits, and must not report that as overload.
         if self.host.is_draining() {
-            return Err(Error::new(Reason::ShuttingDown, "the node is stopping: try another node"));
+            return Err(stopping());
         }
         permit.map_err(|_| {
             let message = format!(
@@ -137,40 +200,20 @@ impl Gateway {
             Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(50))
         })
     }
-
-    fn authorize(
-        &self,
-        principal: &Principal,
-        request: &Request,
-        keyspace: &str,
-    ) -> Result<(), Error> {
-        let directory = self.auth.cluster.catalog.current();
-        let check = |span: &dyn Fn() -> KeySpan, rights| {
-            let (operation, level) = (request.operation.name(), request.plan.level);
-            let command = DataAccess { operation, keyspace, span, level, rights };
-            let allowed = access::check_command(principal, &command, &directory);
-            access_log::command(principal, &command, &allowed);
-            allowed
-        };
-        let check_key = |key: &Key, rights| check(&|| KeySpan::of_key(key), rights);
-        match (&request.operation, request.operation.transaction()) {
-            (Operation::GetMany { keys }, _) => {
-                keys.iter().try_for_each(|key| check_key(key, &[Right::Read]))
-            }
-            (_, Some(Transaction { conditions, writes })) => {
-                conditions.iter().try_for_each(|of| check_key(&of.key, &[Right::Read]))?;
-                writes.iter().try_for_each(|of| check_key(&of.key, &[Right::Write]))
-            }
-            (operation, None) => check(&|| request.span(), rights(operation)),
-        }
-    }
 }
 
-/// The rights that an operation needs. A write whose reply reveals the key's value also needs the right to read.
-fn rights(operation: &Operation) -> &'static [Right] {
-    match operation {
-        Operation::Get { .. } | Operation::GetMany { .. } | Operation::Scan(_) => &[Right::Read],
-        Operation::Write { op, .. } if op.traits().reads_value() => &[Right::Write, Right::Read],
-        Operation::Write { .. } => &[Right::Write],
-    }
+/// Whether a command renews or releases a lock. Other load must not delay these, or locks would expire.
+fn keeps_or_frees_lock(command: &v1::Command) -> bool {
+    matches!(command.operation, Some(Wire::RenewLock(_) | Wire::Unlock(_)))
+}
+
+/// Whether a command takes a lock in the keyspace that is created at its first use.
+fn takes_default_lock(command: &v1::Command) -> bool {
+    matches!(command.operation, Some(Wire::Lock(_)))
+        && keyspace_of(command) == LOCKS
+        && command.keyspace_id == 0
+}
+
+fn stopping() -> Error {
+    Error::new(Reason::ShuttingDown, "the node is stopping: try another node")
 }

@@ -7,6 +7,7 @@ mod middleware;
 mod operators;
 mod peers;
 mod stream;
+mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use crate::api::backpressure::{Held, Unsent};
 use crate::api::connections::{Connection, Connections, STUCK_INTERVAL};
 use crate::api::gateway::Gateway;
 use crate::api::metrics::Exporter;
+use crate::api::watches::CONNECTION_WATCHES_MAX;
 use crate::api::{http, readiness};
 use crate::auth::Auth;
 use crate::auth::access::Principal;
@@ -39,6 +41,9 @@ use crate::control::{Control, health};
 use crate::host::Host;
 use crate::host::tasks::spawn_detached;
 use crate::replica::Replicas;
+
+/// The concurrent calls of one connection, in addition to its watches.
+const CALLS_MAX: usize = 1024;
 
 /// The layers that the handlers call.
 pub(crate) struct Services {
@@ -62,9 +67,14 @@ impl Services {
     ) -> Result<JoinHandle<()>, tonic_reflection::server::Error> {
         let (host, connections) = (Arc::clone(&self.host), Arc::clone(&self.connections));
         host.tasks.every("stuck connections", STUCK_INTERVAL, move || connections.close_stuck());
+        let (stopped, watches) = (host.tasks.stopped(), Arc::clone(&self.connections.watches));
+        let stopped = async move {
+            stopped.await;
+            watches.close_before_stop();
+        };
         let server = Server::builder()
             .accept_http1(true)
-            .max_concurrent_streams(1024)
+            .max_concurrent_streams((CALLS_MAX + CONNECTION_WATCHES_MAX) as u32)
             // A log entry arrives in one frame, and so leaves with one system call.
             .max_frame_size(256 << 10)
             .initial_stream_window_size(16 << 20)
@@ -73,7 +83,7 @@ impl Services {
             .http2_keepalive_interval(Some(net::KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(net::KEEPALIVE_TIMEOUT))
             .add_routes(self.routes()?)
-            .serve_with_incoming_shutdown(self.connections.accept(incoming), host.tasks.stopped());
+            .serve_with_incoming_shutdown(self.connections.accept(incoming), stopped);
         Ok(spawn_detached("server", async move {
             if let Err(error) = server.await {
                 host.tasks.fail(format!("the server stopped: {error}"));
@@ -131,12 +141,14 @@ fn holding<T>(message: T, held: Held) -> Response<T> {
     response
 }
 
+/// The connection of a request.
+fn connection<T>(request: &Request<T>) -> Result<&Connection, Status> {
+    request.extensions().get().ok_or_else(|| Status::internal("no connection"))
+}
+
 /// The unsent replies of a request's connection.
 fn unsent<T>(request: &Request<T>) -> Result<Arc<Unsent>, Status> {
-    let connection = request.extensions().get::<Connection>();
-    connection
-        .map(|connection| Arc::clone(connection.unsent()))
-        .ok_or_else(|| Status::internal("no connection"))
+    Ok(Arc::clone(connection(request)?.unsent()))
 }
 
 /// The sender of a request.

@@ -51,6 +51,7 @@ const CALLS: &[(&str, Access)] = &[
     ("/latitude.v1.Latitude/Execute", Access::Data),
     ("/latitude.v1.Latitude/Batch", Access::Data),
     ("/latitude.v1.Latitude/Stream", Access::Data),
+    ("/latitude.v1.Latitude/Watch", Access::Data),
     ("/latitude.v1.Latitude/Locate", Access::Data),
     ("/latitude.v1.Limiter/Take", Access::Data),
     ("/latitude.v1.Admin/ListKeyspaces", Access::Known),
@@ -334,7 +335,7 @@ mod tests {
     fn only_calls_that_do_not_exist_are_unknown() {
         assert!(calls().iter().all(|call| is_known_call(call)));
         assert!(is_known_call("/metrics"));
-        assert!(!is_known_call("/latitude.v1.Latitude/Watch") && !is_known_call("/no/such"));
+        assert!(!is_known_call("/latitude.v1.Latitude/Teleport") && !is_known_call("/no/such"));
     }
 
     #[test]

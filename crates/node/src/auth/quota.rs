@@ -17,7 +17,7 @@ use crate::auth::limiter::{self, Limit, LimitKind};
 use crate::cluster::Cluster;
 
 /// Calls other than commands have a separate bucket with at least this rate, so that a client with a small
-/// limit does not spend it on range lookups.
+/// limit does not spend it on range lookups, and does not lose its locks when it has spent it on reads.
 const CALLS_MIN: Rate = Rate::per_second(100, 100);
 
 /// The limits of one user.
@@ -41,16 +41,21 @@ impl Quota {
         })
     }
 
-    /// Counts one operation of `bytes` bytes.
-    pub(crate) async fn admit(&self, auth: &Arc<Auth>, bytes: usize) -> Result<(), Error> {
-        let operation = self.take(auth, self.operations.as_ref(), 1, "operations");
+    /// Counts a request: one operation for each of its `keys`, and its `bytes`.
+    pub(crate) async fn admit(
+        &self,
+        auth: &Arc<Auth>,
+        keys: usize,
+        bytes: usize,
+    ) -> Result<(), Error> {
+        let operation = self.take(auth, self.operations.as_ref(), keys as u64, "operations");
         let bytes = self.take(auth, self.bytes.as_ref(), bytes as u64, "bytes");
         // In sequence, so that requests rejected by the first limit do not drain the second.
         operation.await?;
         bytes.await
     }
 
-    /// Counts a call that is not a command.
+    /// Counts a call that is not a command, or the renewal or release of a lock.
     pub(crate) async fn admit_call(&self, auth: &Arc<Auth>) -> Result<(), Error> {
         let is_higher = |rate: &Rate| rate.tokens_in(Duration::from_secs(1)) > CALLS_MIN.count();
         let rate = self.operations.as_ref().map(|limit| limit.rate).filter(is_higher);
@@ -60,10 +65,23 @@ impl Quota {
 
     /// Counts the bytes of a result.
     pub(crate) fn charge(&self, auth: &Arc<Auth>, reply: &v1::Reply) {
-        if let (Some(limit), Some(result)) = (&self.bytes, &reply.result) {
-            // Cannot fail: the table has no cap on user limits.
-            let _ = limiter::charge(auth, limit, result.encoded_len() as u64);
+        if let Some(result) = &reply.result {
+            self.charge_bytes(auth, result.encoded_len());
         }
+    }
+
+    /// Counts bytes that were already read.
+    pub(crate) fn charge_bytes(&self, auth: &Arc<Auth>, bytes: usize) {
+        if let Some(limit) = &self.bytes {
+            // Cannot fail: the table has no cap on user limits.
+            let _ = limiter::charge(auth, limit, bytes as u64);
+        }
+    }
+
+    /// Whether the limit of bytes is out of debt. Takes one byte if it is.
+    pub(crate) async fn has_bytes(&self, auth: &Arc<Auth>) -> Result<bool, Error> {
+        let Some(limit) = &self.bytes else { return Ok(true) };
+        Ok(limiter::take(auth, limit, 1).await?.is_allowed())
     }
 
     /// Reports the remaining operations to the client, or the remaining bytes if operations are unlimited.

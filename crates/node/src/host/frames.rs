@@ -43,7 +43,7 @@ pub(crate) fn fit_reply(reply: v1::Reply) -> v1::Reply {
         return reply;
     }
     let message = format!(
-        "the reply has {len} bytes, and the limit is {REPLY_LEN_MAX}: scan fewer keys at once or keys only, or \
+        "the reply has {len} bytes, and the limit is {REPLY_LEN_MAX}: read fewer keys at once or keys only, or \
          remove part of the key's value"
     );
     refused(&reply, &Error::new(Reason::ValueTooLarge, message))
@@ -77,7 +77,8 @@ pub(crate) fn fit_batch(replies: Vec<v1::Reply>) -> Vec<v1::Reply> {
 }
 
 fn is_read(reply: &v1::Reply) -> bool {
-    matches!(reply.result, Some(reply::Result::Get(_) | reply::Result::Scan(_)))
+    use reply::Result::{Get, GetMany, Scan};
+    matches!(reply.result, Some(Get(_) | GetMany(_) | Scan(_)))
 }
 
 /// Replaces a reply with an error. The client's session does not advance.
@@ -181,6 +182,15 @@ mod tests {
         let refused = fit_reply(got(3, REPLY_LEN_MAX - around + 1));
         assert_eq!((refused.tag, refused.clock), (3, 7));
         assert_eq!(reason(&refused), Some(Reason::ValueTooLarge));
+    }
+
+    #[test]
+    fn two_large_reads_of_several_keys_do_not_share_a_batch() {
+        let value = Some(Bytes::from(vec![0; MIB]));
+        let results = vec![v1::GetResult { value, ..v1::GetResult::default() }; 16];
+        let result = Some(reply::Result::GetMany(v1::GetManyResult { results }));
+        let fitted = fit_batch(vec![v1::Reply { result, ..v1::Reply::default() }; 2]);
+        assert_eq!([reason(&fitted[0]), reason(&fitted[1])], [None, Some(Reason::BatchTooLarge)]);
     }
 
     #[test]

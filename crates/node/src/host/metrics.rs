@@ -51,6 +51,11 @@ struct AuditLabels {
     verdict: &'static str,
 }
 
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct EventLabels {
+    merged: &'static str,
+}
+
 /// The operation and level under which a command is counted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommandLabels {
@@ -61,8 +66,12 @@ pub(crate) struct CommandLabels {
 
 impl CommandLabels {
     pub(crate) fn of(command: &v1::Command) -> Self {
-        let operation = command.operation.as_ref().map_or("none", |op| op.traits().name);
-        Self { operation, level: Option::<Level>::from_wire(command.level).unwrap_or_default() }
+        Self::new(command.operation.as_ref().map_or("none", |op| op.traits().name), command.level)
+    }
+
+    /// The labels of an operation with the level that its request names.
+    pub(crate) fn new(operation: &'static str, wire_level: i32) -> Self {
+        Self { operation, level: Option::<Level>::from_wire(wire_level).unwrap_or_default() }
     }
 
     /// Sets the level once the keyspace's default is known.
@@ -99,6 +108,7 @@ pub(crate) struct Metrics {
     expired_keys: Counter,
     local_write_folded: Histogram,
     audits: Family<AuditLabels, Counter>,
+    watch_events: Family<EventLabels, Counter>,
 }
 
 /// From a tenth of a millisecond to 13 s.
@@ -126,6 +136,7 @@ impl Metrics {
             // Up to 15 s, each bucket an eighth wider: a wide-area round trip more or less must show.
             local_write_folded: Histogram::new(exponential_buckets(0.005, 1.125, 69)),
             audits: Family::default(),
+            watch_events: Family::default(),
         }
     }
 
@@ -214,6 +225,13 @@ impl Metrics {
             "Range audits run from this node, by verdict",
             self.audits.clone(),
         );
+        // Both series exist from the start, so that a rate shows the first events.
+        self.count_events(0, 0);
+        registry.register(
+            "watch_events",
+            "Events sent to watches; a merged one may stand for several changes",
+            self.watch_events.clone(),
+        );
     }
 
     pub(crate) fn observe_entry(&self, operations: usize) {
@@ -235,6 +253,17 @@ impl Metrics {
 
     pub(crate) fn observe_audit(&self, verdict: &'static str) {
         self.audits.get_or_create(&AuditLabels { verdict }).inc();
+    }
+
+    pub(crate) fn observe_events(&self, events: &[v1::Event]) {
+        let merged = events.iter().filter(|event| event.merged).count();
+        self.count_events(merged, events.len() - merged);
+    }
+
+    fn count_events(&self, merged: usize, others: usize) {
+        for (merged, count) in [("true", merged), ("false", others)] {
+            self.watch_events.get_or_create(&EventLabels { merged }).inc_by(count as u64);
+        }
     }
 
     pub(crate) fn observe_fold_restored(&self, saved: usize) {
@@ -273,13 +302,19 @@ impl Metrics {
             Some(Answer::Error(error)) => ("any", error.reason.clone()),
             None => ("any", "INTERNAL".to_string()),
         };
-        let (operation, level, seconds) = (command.operation, command.level(), took.as_secs_f64());
-        let labels = ResultLabels { operation, level, result: result.clone() };
+        self.observe_operation(command, &result, took);
+        self.requests.get_or_create(&RequestLabels { operation: kind, result }).inc();
+        let labels = KindLabels { operation: kind };
+        self.request_seconds.get_or_create(&labels).observe(took.as_secs_f64());
+    }
+
+    /// Counts a command, or the start of a watch. `result` is `ok` or the name of a reason.
+    pub(crate) fn observe_operation(&self, command: CommandLabels, result: &str, took: Duration) {
+        let (operation, level) = (command.operation, command.level());
+        let labels = ResultLabels { operation, level, result: result.to_owned() };
         self.operations.get_or_create(&labels).inc();
         self.operation_seconds
             .get_or_create(&OperationLabels { operation, level })
-            .observe(seconds);
-        self.requests.get_or_create(&RequestLabels { operation: kind, result }).inc();
-        self.request_seconds.get_or_create(&KindLabels { operation: kind }).observe(seconds);
+            .observe(took.as_secs_f64());
     }
 }

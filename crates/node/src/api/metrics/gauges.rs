@@ -45,6 +45,9 @@ const GAUGES: &[Reading] = &[
     ("leaders", "Replicas on this node that lead their range", |at| {
         at.count_replicas(|handle| handle.group.leadership().token.is_some())
     }),
+    ("quiet_replicas", "Replicas on this node whose range is idle and sends no heartbeats", |at| {
+        at.count_replicas(|handle| handle.group.is_quiet())
+    }),
     (
         "leaderless_replicas",
         "Replicas on this node without a live leader that has a quorum",
@@ -86,6 +89,10 @@ const GAUGES: &[Reading] = &[
     ("requests_in_flight", "Requests in flight", |at| at.services.gateway.in_flight() as u64),
     ("unsent_bytes", "Bytes of replies that clients have not read yet", |at| {
         at.services.connections.unsent_bytes() as u64
+    }),
+    ("watches", "Open watches of clients", |at| at.services.connections.watches.count() as u64),
+    ("change_buffer_bytes", "Memory of the recent changes that replicas keep for watches", |at| {
+        at.services.replicas.snapshots.change_buffers().bytes() as u64
     }),
     ("nodes", "Nodes of the cluster", |at| at.directory.nodes().count() as u64),
     ("live_nodes", "Nodes that this node can reach, including itself", |at| {
@@ -161,6 +168,7 @@ pub(crate) struct Readings {
     counters: Vec<Counter>,
     aliases: Vec<Gauge>,
     unfolded_age: Seconds,
+    expiry_delay: Seconds,
     clock_offset: Family<PeerLabels, Seconds>,
     round_trip: Family<PeerLabels, Seconds>,
 }
@@ -203,7 +211,13 @@ impl Readings {
             "The smallest recent round trip to a peer",
             round_trip.clone(),
         );
-        Self { gauges, counters, aliases, unfolded_age, clock_offset, round_trip }
+        let expiry_delay = Seconds::default();
+        registry.register(
+            "expiry_delay_seconds",
+            "How long the oldest due key of the ranges led here has waited for its removal",
+            expiry_delay.clone(),
+        );
+        Self { gauges, counters, aliases, unfolded_age, expiry_delay, clock_offset, round_trip }
     }
 
     /// Reads all values again.
@@ -232,6 +246,7 @@ impl Readings {
             }
         }
         self.unfolded_age.set(at.unfolded.oldest_ms as f64 / 1e3);
+        self.expiry_delay.set(kv.map_or(0.0, |kv| kv.expiry_delay().as_secs_f64()));
         self.clock_offset.clear();
         self.round_trip.clear();
         let Ok(own) = services.cluster.node() else { return };

@@ -1,4 +1,4 @@
-//! The gRPC service for data: single commands, batches and streams.
+//! The gRPC service for data: single commands, batches, streams and watches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use prost::Message as _;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Services, holding, principal, status, stream, unsent};
+use super::{Services, holding, principal, status, stream, unsent, watch};
 use crate::admin::locate;
 use crate::api::backpressure::{Held, Unsent};
 use crate::api::gateway::Gateway;
@@ -83,13 +83,13 @@ impl Latitude for Services {
         Ok(Response::new(replies.boxed()))
     }
 
-    type WatchStream = BoxStream<'static, Result<v1::WatchFrame, Status>>;
+    type WatchStream = watch::NoFrames;
 
     async fn watch(
         &self,
-        _: Request<v1::WatchRequest>,
+        request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        Err(status(Error::new(Reason::NotEnabled, "this node does not support watches")))
+        watch::open(self, request).await
     }
 
     async fn hello(

@@ -38,7 +38,7 @@ async fn take(
     request: &v1::TakeRequest,
 ) -> Result<Allowance, Error> {
     if let Some(quota) = Quota::of(&replicas.cluster, principal) {
-        quota.admit(auth, request.key.len()).await?;
+        quota.admit(auth, 1, request.key.len()).await?;
     }
     if request.key.len() > KEY_LEN_MAX {
         let message = format!("the key of a rate limit must have at most {KEY_LEN_MAX} bytes");

@@ -16,6 +16,7 @@ use latitude_types::{Error, Reason};
 use tonic::Status;
 use tonic::server::NamedService;
 
+use super::watch::WatchBody;
 use super::{Services, status};
 use crate::api::backpressure::{Held, HeldBody};
 use crate::api::connections::{Caller, Connection};
@@ -89,6 +90,10 @@ pub(super) async fn check_and_run(
     );
     if let Some(quota) = quota {
         quota.add_headers(&services.auth, response.headers_mut());
+    }
+    // A watch counts its frames itself.
+    if let Some(body) = response.extensions_mut().remove().and_then(WatchBody::take) {
+        return response.map(|_| body);
     }
     let held = response.extensions_mut().remove::<Arc<Held>>();
     let unsent = Arc::clone(connection.unsent());

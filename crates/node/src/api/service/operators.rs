@@ -41,7 +41,8 @@ impl Admin for Services {
         _request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
         let health = self.cluster_health(Duration::ZERO).await;
-        Ok(Response::new(admin::status::status(&self.auth, &self.replicas, health)))
+        let kv = self.control.get().ok().map(|control| &*control.kv);
+        Ok(Response::new(admin::status::status(&self.auth, &self.replicas, kv, health)))
     }
 
     async fn list_nodes(

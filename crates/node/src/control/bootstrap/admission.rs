@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use latitude_directory::{
-    Change, Counter, Directory, NodeRecord, NodeState, RangeRecord, key as directory_key,
+    Change, Counter, Directory, EXPIRY_LEVEL, NodeRecord, NodeState, RangeRecord,
+    key as directory_key,
 };
 use latitude_rpc::pb::peer as pb;
 use latitude_types::{Error, NodeId, RangeId, Reason, StoreId};
@@ -22,6 +23,11 @@ pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::Join
     let store = StoreId(parse_id(&identity.store_id, "a store id")?);
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
     let directory = kv.cluster.catalog.current();
+    if directory.has_expiry() && request.feature_level < EXPIRY_LEVEL {
+        let message = "the cluster uses TTLs, locks, transactions or groups, which the version of the \
+                       joining node cannot read: upgrade that node first";
+        return Err(Error::new(Reason::NotEnabled, message));
+    }
     let known = |directory: &Directory| directory.node_of_store(store).map(|node| node.id);
     if let Some(gone) = known(&directory).filter(|node| directory.is_gone(*node)) {
         return Err(Error::new(Reason::AlreadyInitialized, incarnations::has_left(gone)));

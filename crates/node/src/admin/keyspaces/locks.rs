@@ -1,0 +1,89 @@
+//! Creates the keyspace `locks` at its first use, because applications lack the right `admin`.
+
+use std::sync::Arc;
+
+use latitude_directory::{KeyspaceOptions, KeyspaceRecord, KeyspaceState};
+use latitude_range::ValueType;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, KeyspaceId, Level, Outcome, Reason};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use super::{COMMAND_TIMEOUT, VALUE_LEN, create_keyspace};
+use crate::host::tasks::spawn_detached;
+use crate::kv::lookup::LOCKS;
+use crate::kv::probe::wait_until_served;
+use crate::kv::{Kv, features, meta};
+
+/// The settings that the keyspace will have. A lock is checked against them before anything is created.
+pub(crate) fn record() -> KeyspaceRecord {
+    KeyspaceRecord {
+        id: KeyspaceId(u32::MAX),
+        name: LOCKS.into(),
+        state: KeyspaceState::Active,
+        ranges: Vec::new(),
+        place: Vec::new(),
+        learners: Vec::new(),
+        value_type: ValueType::Register,
+        default_level: Level::Strict,
+        log_only: true,
+        value_len_max: VALUE_LEN.0,
+        options: KeyspaceOptions::default(),
+    }
+}
+
+/// Creates the keyspace unless it exists. `turn` lets one of this node's requests do that at a time.
+pub(crate) async fn create(
+    kv: &Arc<Kv>,
+    turn: &Arc<Mutex<()>>,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let created = async {
+        let (turn, kv) = (Arc::clone(turn).lock_owned().await, Arc::clone(kv));
+        // In a task, so that clients with short timeouts do not start the creation again and again.
+        let task = spawn_detached("keyspace for locks", async move {
+            let _turn = turn;
+            create_unless_known(&kv).await
+        });
+        task.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
+    };
+    let created = timeout_at(deadline, created).await.unwrap_or_else(|_| {
+        Err(Error::new(Reason::DeadlineExceeded, "the deadline has passed: retry"))
+    });
+    // The outcome is that of the lock, which was not attempted.
+    created.map_err(|error| Error {
+        outcome: Outcome::NotApplied,
+        message: format!(
+            "the keyspace {LOCKS:?} is not ready for its first lock: {}",
+            error.message
+        ),
+        ..error
+    })
+}
+
+async fn create_unless_known(kv: &Kv) -> Result<(), Error> {
+    if kv.cluster.catalog.current().keyspace(LOCKS, None).is_ok() {
+        return Ok(());
+    }
+    let deadline = Instant::now() + COMMAND_TIMEOUT;
+    meta::check_quorum(&kv.cluster)?;
+    features::enable(kv, deadline).await?;
+    let request = v1::CreateKeyspaceRequest {
+        name: LOCKS.into(),
+        r#type: v1::ValueType::Register as i32,
+        default_level: v1::Level::Strict as i32,
+        log_only: true,
+        ..v1::CreateKeyspaceRequest::default()
+    };
+    match create_keyspace(kv, request).await {
+        Ok(_) => {
+            tracing::info!("created the keyspace {LOCKS:?} for the first lock");
+            Ok(())
+        }
+        // Another node was faster.
+        Err(error) if error.reason == Reason::KeyspaceExists => {
+            wait_until_served(kv, LOCKS, deadline).await
+        }
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,101 @@
+//! A keyspace's default TTL, group separator and time to keep deletes. They are separate rows.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_directory::{KeyspaceOptions, key};
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, Key, KeyspaceId, Outcome};
+use tokio::time::Instant;
+
+use crate::admin::invalid;
+use crate::kv::request::ttl_of;
+use crate::kv::{Kv, features, meta};
+
+const SEPARATOR_LEN_MAX: usize = 16;
+const KEEP_DELETES: RangeInclusive<Duration> =
+    Duration::from_secs(10 * 60)..=Duration::from_secs(30 * 24 * 3600);
+
+/// Validates the options of a new keyspace.
+pub(super) fn of_new(request: &v1::CreateKeyspaceRequest) -> Result<KeyspaceOptions, Error> {
+    let separator = &request.group_separator;
+    if separator.len() > SEPARATOR_LEN_MAX {
+        return Err(invalid(format!(
+            "the group separator has {} bytes: use 1 to {SEPARATOR_LEN_MAX}",
+            separator.len()
+        )));
+    }
+    Ok(KeyspaceOptions {
+        default_ttl: default_ttl(request.default_ttl_ms)?,
+        group_separator: separator.to_vec(),
+        keep_deletes: keep_deletes(request.keep_deletes_ms)?,
+    })
+}
+
+/// Validates the changes of a request, and applies them to the known options.
+pub(super) fn altered(
+    known: &KeyspaceOptions,
+    request: &v1::AlterKeyspaceRequest,
+) -> Result<KeyspaceOptions, Error> {
+    Ok(KeyspaceOptions {
+        default_ttl: request.default_ttl_ms.map_or(Ok(known.default_ttl), default_ttl)?,
+        group_separator: known.group_separator.clone(),
+        keep_deletes: request.keep_deletes_ms.map_or(Ok(known.keep_deletes), keep_deletes)?,
+    })
+}
+
+fn default_ttl(ms: u64) -> Result<Option<Duration>, Error> {
+    (ms != 0).then(|| ttl_of(ms)).transpose()
+}
+
+fn keep_deletes(ms: u64) -> Result<Option<Duration>, Error> {
+    match Duration::from_millis(ms) {
+        Duration::ZERO => Ok(None),
+        time if KEEP_DELETES.contains(&time) => Ok(Some(time)),
+        time => {
+            Err(invalid(format!("cannot keep deletes for {time:?}: use 10 minutes to 30 days")))
+        }
+    }
+}
+
+/// Fails with `NOT_ENABLED` if there are options that some node does not support. Call it before any change.
+pub(super) async fn enable(
+    kv: &Kv,
+    options: &KeyspaceOptions,
+    deadline: Instant,
+) -> Result<(), Error> {
+    if *options == KeyspaceOptions::default() {
+        return Ok(());
+    }
+    let enabled = features::enable(kv, deadline).await;
+    enabled.map_err(|error| Error { outcome: Outcome::NotApplied, ..error })
+}
+
+/// Writes the rows in which `options` differ from the `known` ones.
+pub(super) async fn write(
+    kv: &Kv,
+    keyspace: KeyspaceId,
+    known: &KeyspaceOptions,
+    options: &KeyspaceOptions,
+) -> Result<(), Error> {
+    for ((_, old), (key, new)) in rows(keyspace, known).into_iter().zip(rows(keyspace, options)) {
+        match new {
+            _ if new == old => {}
+            Some(value) => meta::put(kv, &key, value).await?,
+            None => meta::delete(kv, &key).await?,
+        }
+    }
+    Ok(())
+}
+
+/// The key of each option, and its value if it is set.
+fn rows(keyspace: KeyspaceId, options: &KeyspaceOptions) -> [(Key, Option<Bytes>); 3] {
+    let decimal = |time: Option<Duration>| time.map(|time| time.as_millis().to_string().into());
+    let separator = Bytes::copy_from_slice(&options.group_separator);
+    [
+        (key::default_ttl(keyspace), decimal(options.default_ttl)),
+        (key::group_separator(keyspace), (!separator.is_empty()).then_some(separator)),
+        (key::keep_deletes(keyspace), decimal(options.keep_deletes)),
+    ]
+}

@@ -1,0 +1,40 @@
+//! The rights that a request needs for each of its keys.
+
+use latitude_directory::Right::{self, Read, Write};
+use latitude_types::{Error, Key, KeySpan};
+
+use crate::auth::access::{self, DataAccess, Principal};
+use crate::auth::{Auth, access_log};
+use crate::kv::request::{Operation, Request};
+
+/// Checks and logs the access to each key, up to the first denial.
+pub(super) fn authorize(
+    auth: &Auth,
+    principal: &Principal,
+    request: &Request,
+    keyspace: &str,
+) -> Result<(), Error> {
+    let directory = auth.cluster.catalog.current();
+    let (operation, level) = (request.operation.name(), request.plan.level);
+    let check = |span: &dyn Fn() -> KeySpan, rights: &'static [Right]| {
+        let command = DataAccess { operation, keyspace, span, level, rights };
+        let allowed = access::check_command(principal, &command, &directory);
+        access_log::command(principal, &command, &allowed);
+        allowed
+    };
+    let check_key = |key: &Key, rights: &'static [Right]| check(&|| KeySpan::of_key(key), rights);
+    match &request.operation {
+        Operation::Get { key } => check_key(key, &[Read]),
+        Operation::GetMany { keys } => keys.iter().try_for_each(|key| check_key(key, &[Read])),
+        Operation::Scan(scan) => check(&|| scan.span.clone(), &[Read]),
+        Operation::Write { transaction: Some(transaction), .. } => {
+            transaction.conditions.iter().try_for_each(|of| check_key(&of.key, &[Read]))?;
+            transaction.writes.iter().try_for_each(|of| check_key(&of.key, &[Write]))
+        }
+        // The reply reveals the key's value.
+        Operation::Write { key, op, .. } if op.traits().reads_value() => {
+            check_key(key, &[Write, Read])
+        }
+        Operation::Write { key, .. } => check_key(key, &[Write]),
+    }
+}

@@ -1,0 +1,151 @@
+//! The response of a `Watch` call. It reads the next frame only after the connection has sent the previous one.
+//! So a slow client costs one frame and its position.
+//!
+//! This module encodes the gRPC messages itself. The library's encoder keeps a buffer as large as the largest
+//! message until the call ends, and thousands of idle watches would each keep one.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::http::HeaderMap;
+use bytes::{BufMut, Bytes};
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use http_body::Frame;
+use latitude_rpc::pb::v1;
+use latitude_types::Error;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Request, Response, Status};
+
+use super::{Services, connection, principal, status};
+use crate::api::gateway::GuardedWatch;
+use crate::api::watches::{SMALL_FRAME_LEN, Slot};
+
+/// The longest time between two frames, and between two checks of the client's rights.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a waiting watch checks for memory and bandwidth.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The bytes before each gRPC message: a flag for compression, and the length.
+const MESSAGE_HEADER_LEN: usize = 5;
+
+/// The messages that the gRPC library encodes: none.
+pub(super) type NoFrames = stream::Empty<Result<v1::WatchFrame, Status>>;
+
+/// The extension of a response that carries its body. The middleware puts it in place of the library's.
+#[derive(Clone)]
+pub(super) struct WatchBody(Arc<Mutex<Option<Body>>>);
+
+impl WatchBody {
+    pub(super) fn take(self) -> Option<Body> {
+        self.0.lock().take()
+    }
+}
+
+/// Opens a watch. It runs for as long as the connection polls the response.
+pub(super) async fn open(
+    services: &Services,
+    request: Request<v1::WatchRequest>,
+) -> Result<Response<NoFrames>, Status> {
+    let (connection, principal) = (connection(&request)?.clone(), principal(&request)?);
+    let request = request.into_inner();
+    let is_busy = request.initial || !request.position.is_empty();
+    let watch = services.gateway.watch(principal.clone(), request).await.map_err(status)?;
+    let watches = &services.connections.watches;
+    let slot = watches.assign_slot(&connection, principal.user(), watch.range_count());
+    let slot = slot.map_err(status)?;
+    let drained = services.gateway.drained();
+    let sender = Sender { watch, slot, is_busy, heartbeat: None };
+    let frames = stream::unfold(Some((sender, Box::pin(drained))), |state| async move {
+        let (mut sender, mut drained) = state?;
+        let next = tokio::select! {
+            biased;
+            error = &mut drained => Err(error),
+            next = sender.next() => next,
+        };
+        Some(match next {
+            Ok(bytes) => (Frame::data(bytes), Some((sender, drained))),
+            Err(error) => (Frame::trailers(trailers(error)), None),
+        })
+    });
+    let body = Body::new(Frames(frames.fuse().boxed()));
+    let mut response = Response::new(stream::empty());
+    response.extensions_mut().insert(WatchBody(Arc::new(Mutex::new(Some(body)))));
+    Ok(response)
+}
+
+/// Paces the frames of one watch.
+struct Sender {
+    watch: GuardedWatch,
+    slot: Arc<Slot>,
+    /// Whether the next frame is likely to be large.
+    is_busy: bool,
+    /// A frame that repeats the state of the last one. `None` until the client has a position.
+    heartbeat: Option<v1::WatchFrame>,
+}
+
+impl Sender {
+    async fn next(&mut self) -> Result<Bytes, Error> {
+        while timeout(HEARTBEAT_INTERVAL, self.slot.sent()).await.is_err() {
+            self.watch.confirm()?;
+        }
+        let heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+        while self.is_busy && !self.slot.has_room() || !self.watch.has_bandwidth().await? {
+            sleep(POLL_INTERVAL).await;
+            self.watch.confirm()?;
+            if let Some(frame) = self.heartbeat.as_ref().filter(|_| Instant::now() >= heartbeat_at)
+            {
+                return self.slot.hold(encode(frame));
+            }
+        }
+        let frame = self.watch.next().await?;
+        let bytes = self.slot.hold(encode(&frame))?;
+        self.watch.count_sent(&frame);
+        self.is_busy = bytes.len() > SMALL_FRAME_LEN;
+        self.heartbeat = Some(v1::WatchFrame {
+            position_continues: true,
+            caught_up: frame.caught_up,
+            stalled: frame.stalled,
+            ..v1::WatchFrame::default()
+        });
+        Ok(bytes)
+    }
+}
+
+/// A frame as an uncompressed gRPC message.
+fn encode(frame: &v1::WatchFrame) -> Vec<u8> {
+    let len = frame.encoded_len();
+    let mut bytes = Vec::with_capacity(MESSAGE_HEADER_LEN + len);
+    bytes.put_u8(0);
+    bytes.put_u32(len as u32);
+    frame.encode_raw(&mut bytes);
+    bytes
+}
+
+/// The trailers that end a call with an error.
+fn trailers(error: Error) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    // Cannot fail: the message is percent-encoded, and the details are in base64.
+    let _ = status(error).add_header(&mut trailers);
+    trailers
+}
+
+/// A response body from a stream of HTTP frames.
+struct Frames(BoxStream<'static, Frame<Bytes>>);
+
+impl HttpBody for Frames {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.0.poll_next_unpin(cx).map(|frame| frame.map(Ok))
+    }
+}

@@ -1,0 +1,129 @@
+//! The rights and rate limits of locks, watches and calls on several keys.
+
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use latitude_client::Reason::{PermissionDenied, RateLimited, Unauthenticated};
+use latitude_client::wire as v1;
+use latitude_rpc::net;
+use latitude_tests::fixture::TIMEOUT;
+use latitude_tests::{eventually, raw};
+
+use crate::calls::{
+    LOCK_TTL_MS, Node, Watch, ensure_refused, execute, get_many, lock, on_lock, renew, span,
+    transact, unlock,
+};
+use crate::users::Secured;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_watches_and_several_keys_obey_rights_and_limits() -> Result<()> {
+    let it = Secured::start("features", &[]).await?;
+    it.root("admin role create reader --allow read --prefix g/r", "")?;
+    it.root("admin role create writer --allow write --prefix g/w", "")?;
+    it.root("admin user create ada --role app --role reader --role writer", "")?;
+    let connect = |name| -> Result<Node> {
+        Ok(Node::new(net::channel(Arc::new(it.tls(name)?), &it.address(0), TIMEOUT)?))
+    };
+    let (ada, root) = (connect(Some("ada"))?, connect(Some("root"))?);
+    let anonymous = Watch::open(&connect(None)?, span("k", "l")).await;
+    ensure_refused("a watch without a login", anonymous, Unauthenticated)?;
+    each_key_needs_its_right(&it, &ada).await?;
+    let fence = only_an_allowed_lock_creates_the_keyspace(&it, &ada).await?;
+    a_watch_ends_with_its_right(&it, &ada, &root).await?;
+    a_watch_waits_for_bandwidth(&it, &ada, &root).await?;
+    keys_use_up_the_rate_and_renewals_pass(&it, &ada, fence).await?;
+    it.fixture.passed();
+    Ok(())
+}
+
+async fn each_key_needs_its_right(it: &Secured, ada: &Node) -> Result<()> {
+    let grouped = v1::CreateKeyspaceRequest {
+        name: "grouped".into(),
+        group_separator: "/".into(),
+        ..Default::default()
+    };
+    it.at(0, Some("root"))?.build().admin().create_keyspace(grouped).await?;
+    eventually("the node knows the keyspace", async || {
+        Ok(execute(ada, "grouped", get_many(&["k", "g/r"])).await?)
+    })
+    .await?;
+    for (what, operation) in [
+        ("a read of a key that is not the first", get_many(&["k", "g/w"])),
+        ("a condition without `read`", transact(&["g/r", "g/w"], &["g/w"])),
+        ("a write without `write`", transact(&["g/r"], &["g/w", "g/r"])),
+    ] {
+        ensure_refused(what, execute(ada, "grouped", operation).await, PermissionDenied)?;
+    }
+    execute(ada, "grouped", transact(&["g/r"], &["g/w"])).await?;
+    Ok(())
+}
+
+/// Returns the fence of the lock `k`.
+async fn only_an_allowed_lock_creates_the_keyspace(it: &Secured, ada: &Node) -> Result<u64> {
+    for key in ["g/r", "g/w"] {
+        let taken = execute(ada, "", lock(key, LOCK_TTL_MS)).await;
+        ensure_refused("a lock with one of its two rights", taken, PermissionDenied)?;
+    }
+    ensure!(!it.root("admin keyspace list", "")?.contains("locks"));
+    let taken = on_lock(ada, lock("k", LOCK_TTL_MS)).await?;
+    ensure!(taken.applied && it.root("admin keyspace list", "")?.contains("locks"));
+    let released = execute(ada, "", unlock("g/w", taken.fence)).await;
+    ensure_refused("a release without `read`", released, PermissionDenied)?;
+    Ok(taken.fence)
+}
+
+async fn a_watch_ends_with_its_right(it: &Secured, ada: &Node, root: &Node) -> Result<()> {
+    ensure_refused("a wider span", Watch::open(ada, span("k", "m")).await, PermissionDenied)?;
+    ensure_refused("`write` alone", Watch::open(ada, span("g/w", "g/x")).await, PermissionDenied)?;
+    let written = Watch::established(ada, span("g/r1", "g/r2")).await?;
+    let idle = Watch::established(ada, span("g/r2", "g/r3")).await?;
+    let mut kept = Watch::established(ada, span("k", "l")).await?;
+    it.root("admin user revoke ada reader", "")?;
+    for key in ["g/r1", "k"] {
+        execute(root, "default", raw::put(key, "v")).await?;
+    }
+    for watch in [written, idle] {
+        let error = watch.end().await?;
+        ensure!(error.reason == PermissionDenied, "{error:?}");
+    }
+    kept.until(|frame| !frame.events.is_empty()).await.map(drop)
+}
+
+async fn a_watch_waits_for_bandwidth(it: &Secured, ada: &Node, root: &Node) -> Result<()> {
+    let has_event = |frame: &v1::WatchFrame| !frame.events.is_empty();
+    let mut watch = Watch::established(ada, span("k", "l")).await?;
+    it.root("admin user set ada --bandwidth 1000/600m", "")?;
+    // The debt reaches the limit's home in the background, so a second large value may still pass.
+    eventually("the watch sends only heartbeats", async || {
+        execute(root, "default", raw::put("k", vec![7; 40_000])).await?;
+        for _ in 0..2 {
+            ensure!(!has_event(&watch.next().await?), "an event was sent");
+        }
+        Ok(())
+    })
+    .await?;
+    it.root("admin user set ada --bandwidth none", "")?;
+    watch.until(has_event).await.map(drop)
+}
+
+async fn keys_use_up_the_rate_and_renewals_pass(
+    it: &Secured,
+    ada: &Node,
+    fence: u64,
+) -> Result<()> {
+    let mut minutes = 600;
+    eventually("six keys are served", async || {
+        minutes += 1;
+        it.root(&format!("admin user set ada --rate 6/{minutes}m"), "")?;
+        execute(ada, "grouped", get_many(&["k1", "k2", "k3"])).await?;
+        execute(ada, "grouped", transact(&["k/1"], &["k/1", "k/2"])).await?;
+        Watch::open(ada, span("k", "l")).await?;
+        ensure_refused("a seventh", execute(ada, "", raw::get("k")).await, RateLimited)
+    })
+    .await?;
+    ensure_refused("a watch", Watch::open(ada, span("k", "l")).await, RateLimited)?;
+    ensure_refused("a lock", execute(ada, "", lock("k2", LOCK_TTL_MS)).await, RateLimited)?;
+    ensure!(on_lock(ada, renew("k", fence)).await?.applied, "the renewal failed");
+    ensure!(on_lock(ada, unlock("k", fence)).await?.applied, "the release failed");
+    Ok(())
+}
