@@ -359,7 +359,7 @@ async fn reads_contact_only_a_prompt_quorum_until_it_fails() {
     cluster.net.set_delay(Duration::ZERO);
     tokio::time::sleep(Duration::from_secs(1)).await;
     let read = async || {
-        cluster.group(1).read_index(Duration::from_millis(9)).await.expect("a quorum answers")
+        cluster.group(1).read_index(Duration::from_millis(5)).await.expect("a quorum answers")
     };
     let calls = || [2, 3].map(|node| cluster.net.calls(1, node));
     let before = calls();
@@ -396,8 +396,8 @@ async fn put_many(cluster: &Cluster, token: LeaderToken, count: usize) -> (u64, 
 async fn a_follower_outside_the_quorum_gets_every_entry_in_fewer_messages() {
     let (cluster, token) = with_a_spare_follower().await;
     let (last, [prompt, spare]) = put_many(&cluster, token, 100).await;
-    assert!(prompt >= 100 && spare <= 24, "{prompt}, {spare}");
-    tokio::time::sleep(Duration::from_millis(45)).await;
+    assert!(prompt >= 100 && spare <= 12, "{prompt}, {spare}");
+    tokio::time::sleep(Duration::from_millis(15)).await;
     assert_eq!(cluster.group(3).applied_position().0.index, last);
 
     put_many(&cluster, token, 20).await;
@@ -417,7 +417,7 @@ async fn a_follower_in_the_quorum_applies_in_batches_unless_a_request_waits() {
             positions.push(applied());
         }
         positions.dedup();
-        tokio::time::sleep(Duration::from_millis(35)).await;
+        tokio::time::sleep(Duration::from_millis(15)).await;
         assert_eq!(applied(), last);
         positions.len()
     };

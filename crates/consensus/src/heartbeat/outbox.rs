@@ -19,9 +19,11 @@ use crate::replication::network::Class;
 use crate::types::{LeaderToken, LogId, Vote};
 use crate::wire;
 
-/// The shortest time between two messages to a node that carry only commit indexes. Followers apply the entries of that
-/// time as one batch.
+/// The time between two messages to a node that carry only commit indexes, under load. Followers apply the entries of
+/// that time as one batch.
 const COMMITS_EVERY: Duration = Duration::from_millis(30);
+/// Commit indexes leave earlier once no new one has been added for this long, because the batch is then complete.
+const COMMITS_PAUSE: Duration = Duration::from_millis(10);
 /// While a message is in flight, reads wait for its reply, but at most for this fraction of a round trip ...
 const ROUNDS_PER_ROUND_TRIP: u32 = 4;
 /// ... or for this time, if that is longer.
@@ -57,6 +59,8 @@ struct Peer {
     rounds: usize,
     last_round: Option<Instant>,
     last_commits: Option<Instant>,
+    /// When the last commit index was added.
+    last_added: Option<Instant>,
     /// A recent minimum of the round trips of periodic heartbeats.
     round_trip: Duration,
 }
@@ -79,7 +83,8 @@ impl Peer {
                 Some(after(self.last_round.filter(|_| self.rounds > 0), spacing))
             }
             Purpose::Commits if !self.commits.is_empty() => {
-                Some(after(self.last_commits, COMMITS_EVERY))
+                let complete = after(self.last_added, COMMITS_PAUSE);
+Some(after(self.last_commits, COMMITS_EVERY).min(complete))
             }
             _ => None,
         }
@@ -97,7 +102,10 @@ impl Outbox {
 
     /// Sends a commit index within [`COMMITS_EVERY`].
     pub(crate) fn send_commit(&self, due: Due) {
-        self.add(&mut self.peers.lock().entry(due.follower.node).or_default().commits, due);
+        let mut peers = self.peers.lock();
+let peer = peers.entry(due.follower.node).or_default();
+peer.last_added = Some(Instant::now());
+self.add(&mut peer.commits, due);
     }
 
     fn add(&self, all: &mut BTreeMap<RangeId, Due>, due: Due) {

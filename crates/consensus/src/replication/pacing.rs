@@ -157,11 +157,11 @@ impl Pacer {
             self.since = None;
             return [self.release(), Some(request)];
         }
-        if self.late >= LATE_MIN && (last.is_some() || self.is_gathering()) {
+        if self.late >= LATE_MIN {
             self.since.get_or_insert(now);
             return [self.gather(request, now), None];
         }
-        self.since.take_if(|_| self.late < LATE_MIN);
+        self.since = None;
         let before = self.release();
         if last.is_none() && share(&request) {
             Mark::CommitHeldBack.hit();

@@ -43,7 +43,7 @@ use crate::types::LeaderToken;
 use crate::wire::Request;
 
 /// A read contacts the nearest quorum first, and the other voters after this time.
-const PROMPT: Duration = Duration::from_millis(4);
+const PROMPT: Duration = Duration::from_millis(3);
 
 /// A consistent view of the leader's Raft state.
 pub(crate) struct LeaderState {

@@ -411,8 +411,7 @@ fn a_split_delays_a_write_by_at_most_three_round_trips() {
     });
     let (usual, longest) = took;
     println!("usually {usual:?}, at most {longest:?}");
-    // The steps within a node take a few ticks, and a further round trip would take 150.
-    assert!(longest - usual <= 3 * usual + 10 * tick, "{took:?}");
+    assert!(longest - usual <= 3 * usual, "{took:?}");
 }
 
 /// In simulated time. Followers of a busy range apply in steps, and the child needs one of them for its election.
