@@ -83,8 +83,7 @@ impl Kv {
 
     /// The time at which a causal or eventual read hides due registers. A node whose clock is out of sync uses only
     /// the session's clock.
-    fn expiry_time(&self, session: Option<&Token>) -> Timestamp {
-        let of_session = session.map_or(Timestamp::ZERO, Token::clock);
+    fn expiry_time(&self, of_session: Timestamp) -> Timestamp {
         if !self.cluster.catalog.current().has_expiry() || self.cluster.peers.is_unsynced() {
             return of_session;
         }

@@ -222,6 +222,8 @@ impl MergeContext {
             extensions: Vec::new(),
             deps: merged_deps,
         };
+        // The first copy of a write has set the expiry, which a later write may have removed.
+        let ttl_ms = ttl_ms.filter(|_| outcome != Outcome::Duplicate);
         let row = row.expiring(before.merge(self.value_type, write.time(), ttl_ms).expires);
         if self.is_due_register(&row) && !InjectedBug::ExpiredFoldShown.is_on() {
             return Ok(Merged::Into(self.expire(key, row, staged)));

@@ -220,12 +220,6 @@ impl Overlay {
         Some(self.by_origin.get(&origin)?.deltas.front()?.origin_ts)
     }
 
-    /// The origin timestamp of an origin's last delta up to `limit`.
-    pub fn last_up_to(&self, origin: NodeId, limit: Timestamp) -> Option<Timestamp> {
-        let held = self.by_origin.get(&origin)?;
-        Some(held.deltas[held.count_up_to(limit).checked_sub(1)?].origin_ts)
-    }
-
     /// The visible deltas of these keys: those of each origin up to the origin timestamp that `limit`
     /// returns.
     pub fn visible(&self, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> VisibleDeltas {

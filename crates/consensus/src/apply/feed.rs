@@ -57,6 +57,8 @@ struct State {
     watched: u8,
     /// Entries are being applied without a recording.
     has_gap: bool,
+    /// The number of calls of [`Feed::signal`].
+    signals: u64,
     waiters: Vec<Arc<Waiter>>,
 }
 
@@ -84,9 +86,28 @@ impl Waiter {
         self.woken.notified().await;
     }
 
-    /// The keys have not changed between the start of the wait and this time.
-    pub fn unchanged_to(&self) -> Timestamp {
-        Timestamp(self.unchanged_to.load(Ordering::Acquire))
+    /// The keys have not changed between the start of the wait and this time. `None` if it has no keys.
+    pub fn unchanged_to(&self) -> Option<Timestamp> {
+        self.span.as_ref().map(|_| Timestamp(self.unchanged_to.load(Ordering::Acquire)))
+    }
+}
+
+impl State {
+    /// Wakes the waiters of these keys, or all. The others have no change up to the buffer's last entry.
+    fn wake(&mut self, mut keys: Option<Vec<&[u8]>>) {
+        keys.iter_mut().for_each(|keys| keys.sort_unstable());
+        let is_unchanged = |(span, keys): (&KeySpan, &Vec<&[u8]>)| {
+            let first = keys.get(keys.partition_point(|key| *key < span.start()));
+            first.is_none_or(|key| !span.contains(key))
+        };
+        self.waiters.retain(|waiter| {
+            let waits = waiter.span.as_ref().zip(keys.as_ref()).is_some_and(is_unchanged);
+            match waits {
+                true => waiter.unchanged_to.store(self.buffer.to().0, Ordering::Release),
+                false => waiter.woken.notify_one(),
+            }
+            waits && Arc::strong_count(waiter) > 1
+        });
     }
 }
 
@@ -154,7 +175,7 @@ impl ChangeBuffers {
         let Some(feed) = feeds.get(&range) else { return };
         let mut state = feed.state.lock();
         state.meta = None;
-        state.waiters.drain(..).for_each(|waiter| waiter.woken.notify_one());
+        state.wake(None);
         let is_unused = state.lease == 0;
         drop(state);
         if is_unused {
@@ -204,15 +225,28 @@ impl Feed {
         Some(read(FeedView { meta: meta.as_ref()?, buffer, has_gap: *has_gap }))
     }
 
-    /// Waits for a change of these keys after the entry at `at`. Without keys, waits for any entry.
-    pub fn wait(&self, span: Option<KeySpan>, at: Timestamp) -> Arc<Waiter> {
+    /// Waits for a change of these keys after the entry at `at`. Without keys, waits for any entry. `signals`
+    /// is the result of [`Self::signals`] from before the caller looked for changes.
+    pub fn wait(&self, span: Option<KeySpan>, at: Timestamp, signals: u64) -> Arc<Waiter> {
         let waiter = Arc::new(Waiter { span, unchanged_to: at.0.into(), woken: Notify::new() });
         let mut state = self.state.lock();
-        match state.meta.is_some() && state.buffer.to() == at {
+        match state.meta.is_some() && state.buffer.to() == at && state.signals == signals {
             true => state.waiters.push(Arc::clone(&waiter)),
             false => waiter.woken.notify_one(),
         }
         waiter
+    }
+
+    /// The number of signals so far.
+    pub fn signals(&self) -> u64 {
+        self.state.lock().signals
+    }
+
+    /// Wakes the waiters of keys that have changed outside of the log.
+    pub fn signal(&self, keys: Vec<&[u8]>) {
+        let mut state = self.state.lock();
+        state.signals += 1;
+        state.wake(Some(keys));
     }
 
     /// Must be called before entries are applied. Returns whether to record their changes.
@@ -234,24 +268,10 @@ impl Feed {
             Some(changes) => buffer.append(changes, to),
             None => *buffer = ChangeBuffer::at(to),
         });
-        if state.waiters.is_empty() {
-            return;
+        if !state.waiters.is_empty() {
+            let changes = changes.as_ref().filter(|_| is_same_span);
+            state.wake(changes.map(|all| all.iter().map(|change| change.key.as_bytes()).collect()));
         }
-        let mut keys: Vec<_> =
-            changes.iter().flatten().map(|change| change.key.as_bytes()).collect();
-        keys.sort_unstable();
-        let is_unchanged = |span: &KeySpan| {
-            let first = keys.get(keys.partition_point(|key| *key < span.start()));
-            changes.is_some() && is_same_span && first.is_none_or(|key| !span.contains(key))
-        };
-        state.waiters.retain(|waiter| {
-            let waits = waiter.span.as_ref().is_some_and(is_unchanged);
-            match waits {
-                true => waiter.unchanged_to.store(to.0, Ordering::Release),
-                false => waiter.woken.notify_one(),
-            }
-            waits && Arc::strong_count(waiter) > 1
-        });
     }
 
     /// Changes the buffer, and trims it to its limits.

@@ -64,7 +64,7 @@ impl Hints {
     ) -> io::Result<()> {
         // The commit timestamp distinguishes the record from that of an earlier snapshot.
         let row = wire::encode(&(meta.keyspace, &meta.span, meta.last_commit_ts.time));
-        batch.put(Column::Node, key::node::unhinted(meta.id), row);
+        batch.put(Column::Node, key::node::unhinted(meta.id, meta.epoch), row);
         let mut installed = self.installed.lock();
         *installed += 1;
         engine.write(batch).map_err(io::Error::other)

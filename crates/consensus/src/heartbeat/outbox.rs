@@ -84,7 +84,7 @@ impl Peer {
             }
             Purpose::Commits if !self.commits.is_empty() => {
                 let complete = after(self.last_added, COMMITS_PAUSE);
-Some(after(self.last_commits, COMMITS_EVERY).min(complete))
+                Some(after(self.last_commits, COMMITS_EVERY).min(complete))
             }
             _ => None,
         }
@@ -103,9 +103,9 @@ impl Outbox {
     /// Sends a commit index within [`COMMITS_EVERY`].
     pub(crate) fn send_commit(&self, due: Due) {
         let mut peers = self.peers.lock();
-let peer = peers.entry(due.follower.node).or_default();
-peer.last_added = Some(Instant::now());
-self.add(&mut peer.commits, due);
+        let peer = peers.entry(due.follower.node).or_default();
+        peer.last_added = Some(Instant::now());
+        self.add(&mut peer.commits, due);
     }
 
     fn add(&self, all: &mut BTreeMap<RangeId, Due>, due: Due) {

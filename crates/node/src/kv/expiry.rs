@@ -138,7 +138,7 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, pause: Duration) -> Pa
             Err(error) => {
                 tracing::error!(%error, "cannot read the expiry hints");
                 sleep(GRACE).await;
-                return Pass { next: first, oldest_led };
+                continue;
             }
         };
         kv.replicas.snapshots.hints().written(chunk.first_written);

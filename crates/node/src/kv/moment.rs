@@ -26,7 +26,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, KeySpan, Kind, Level, Reason, RoutingKey, Timestamp};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::request::{Operation, Request};
+use super::request::Request;
 use super::serve::{Answer, give_up_at};
 use super::watch::poll::{self, Close, Poll, Polled, Purpose};
 use super::{Kv, features, quorum, router, values};
@@ -110,9 +110,9 @@ impl Read<'_> {
         let (kv, value_type) = (self.kv, self.keyspace.value_type);
         let is_strict = self.request.plan.level == Level::Strict;
         let spans: BTreeSet<_> = keys.iter().map(KeySpan::of_key).collect();
-        let mut required = session.clone();
+        let (mut required, began) = (session.clone(), kv.host.clock.estimate());
         // Like a get without a session, it sees the local writes of the node that received it.
-        for span in spans.iter().filter(|_| is_strict && self.request.session.is_none()) {
+        for span in spans.iter().filter(|_| self.request.session.is_none()) {
             let at = RoutingKey::At(span.start());
             if let Some(last) = kv.streams.last_own_unfolded(self.keyspace.id, at, || span.clone())
             {
@@ -128,11 +128,13 @@ impl Read<'_> {
                 continue;
             };
             let now = kv.host.clock.estimate();
-            let is_due = |row: &&Arc<Change>| row.expires.is_some_and(|expires| expires <= now);
+            let is_due = |row: &&Arc<Change>| row.expires.is_some_and(|expires| expires <= began);
             let due: Vec<_> = rows.values().filter(is_due).map(|row| row.key.clone()).collect();
-            if is_strict && value_type == ValueType::Register && !due.is_empty() {
-                // A strict get has a due register expired. A lock that is renewed meanwhile is due no more.
-                self.gets(&due, session).await?;
+            // A strict get has a register expired if it is due by the leader's clock.
+            if is_strict
+                && value_type == ValueType::Register
+                && self.gets(&due, session).await?.iter().any(|got| got.value.is_none())
+            {
                 continue;
             }
             if self.request.receipt == v1::ReceiptDetail::Full {
@@ -228,6 +230,9 @@ impl Read<'_> {
                     budget: Budget::About(BYTES_MAX),
                     close,
                     token: session.map(Token::encode),
+                    is_session_implicit: self.request.session.is_none()
+                        && self.request.plan.level == Level::Sequential,
+                    clock: Timestamp::ZERO,
                     seen: Default::default(),
                 }));
             }
@@ -284,28 +289,24 @@ impl Read<'_> {
         }
     }
 
-    /// Reads keys with single gets. A causal result is closed if a repeat with its own session returns the same.
+    /// Reads keys with single gets. A causal result is closed if it has no dependency that its gets did not wait for.
     async fn by_gets(
         &self,
         keys: &[Key],
         session: &mut Token,
         receipt: &mut v1::Receipt,
     ) -> Result<Vec<v1::GetResult>, Error> {
-        let mut results = self.gets(keys, session).await?;
-        if self.request.plan.level != Level::Causal || keys.len() == 1 {
-            return Ok(results);
-        }
-        let is_same = |(a, b): (&v1::GetResult, &v1::GetResult)| {
-            (&a.version, &a.typed) == (&b.version, &b.typed)
-        };
-        for _ in 0..CAUSAL_REPEATS_MAX {
-            let before = std::mem::replace(&mut results, self.gets(keys, session).await?);
-            if before.iter().zip(&results).all(is_same) {
+        let mut repeats = 0;
+        loop {
+            let waited_for = session.deps().clone();
+            let results = self.gets(keys, session).await?;
+            let is_causal = self.request.plan.level == Level::Causal;
+            receipt.not_closed = is_causal && keys.len() > 1 && *session.deps() != waited_for;
+            if !receipt.not_closed || repeats == CAUSAL_REPEATS_MAX {
                 return Ok(results);
             }
+            repeats += 1;
         }
-        receipt.not_closed = true;
-        Ok(results)
     }
 
     /// Gets each key at the request's level, and adds the replies to the session.
@@ -339,7 +340,6 @@ impl Read<'_> {
         };
         let now = Instant::now();
         let mut request = router::parse(&self.kv.cluster, command.clone(), self.keyspace, now)?;
-        debug_assert!(matches!(request.operation, Operation::Get { .. }));
         request.deadline = self.request.deadline;
         router::route(self.kv, &command, &request, self.keyspace, now).await
     }

@@ -79,6 +79,8 @@ impl Serving<'_> {
         if let Some(own) = self.request.session.as_ref().map(Token::own) {
             self.wait_until_folded(own).await?;
         }
+        // Keys that become due during the read may stay, or a scan of steadily expiring keys would never end.
+        let mut due_by = None;
         loop {
             let read = self.read_base(move |serving, tier| {
                 let base = serving.base(tier);
@@ -87,7 +89,7 @@ impl Serving<'_> {
                 serving.read_from(&base.reader().map_err(internal)?, evidence)
             });
             let answer = read.await?;
-            let due = self.due_registers(&answer);
+            let due = self.due_registers(&answer, &mut due_by);
             if due.is_empty() {
                 return Ok(answer);
             }
@@ -101,11 +103,13 @@ impl Serving<'_> {
         }
     }
 
-    /// The registers in the answer of a strict read whose TTL has passed.
-    fn due_registers(&self, answer: &Answer) -> Vec<Key> {
-        let is_due = |expiry: &Option<v1::Expiry>| {
-            expiry.is_some_and(|expiry| expiry.remaining_ms == 0)
-                && self.handle.record.value_type == ValueType::Register
+    /// The registers in the answer of a strict read that are due by a Unix time, which the first of them sets.
+    fn due_registers(&self, answer: &Answer, by_ms: &mut Option<u64>) -> Vec<Key> {
+        let now_ms = || self.kv.host.clock.estimate().unix_ms();
+        let mut is_due = |expiry: &Option<v1::Expiry>| {
+            expiry.is_some_and(|expiry| {
+                expiry.remaining_ms == 0 && expiry.at_unix_ms <= *by_ms.get_or_insert_with(now_ms)
+            }) && self.handle.record.value_type == ValueType::Register
                 && self.request.plan.level == Level::Strict
         };
         match (&answer.result, &self.request.operation) {

@@ -67,29 +67,8 @@ impl Streams {
         deltas
     }
 
-    /// A number that changes when a delta of the range becomes visible at either level.
-    pub(crate) fn delta_fingerprint(&self, range: RangeId) -> u64 {
-        let state = self.state();
-        let Some(overlay) = state.overlays.get(&range) else { return 0 };
-        let mut fingerprint = 0u64;
-        for (origin, ..) in overlay.origins() {
-            for level in [Level::Causal, Level::Eventual] {
-                let last =
-                    overlay.last_up_to(origin, self.visible_to(&state, range, level, origin));
-                fingerprint = fingerprint.wrapping_add(last.unwrap_or_default().0);
-            }
-        }
-        fingerprint
-    }
-
     /// The origin timestamp up to which a causal or an eventual read sees an origin's deltas.
-    pub(super) fn visible_to(
-        &self,
-        state: &State,
-        range: RangeId,
-        level: Level,
-        origin: NodeId,
-    ) -> Timestamp {
+    fn visible_to(&self, state: &State, range: RangeId, level: Level, origin: NodeId) -> Timestamp {
         match level {
             Level::Causal => state.visible.of(origin),
             _ if origin == self.inner.node => state.frontier.durable(),

@@ -1,6 +1,6 @@
 //! Rows of the node itself, in the column `Node`.
 
-use latitude_types::{Key, KeyspaceId, NodeId, RangeId, Timestamp};
+use latitude_types::{Epoch, Key, KeyspaceId, NodeId, RangeId, Timestamp};
 
 use super::{Span, done, take};
 
@@ -159,9 +159,9 @@ pub fn decode_expiry(mut row: &[u8]) -> Option<(Timestamp, KeyspaceId, Key)> {
     Some((expires, keyspace, Key::new(row).ok()?))
 }
 
-/// The keys that arrived in a range's last snapshot, while they have no [`expiry`] rows.
-pub fn unhinted(range: RangeId) -> Vec<u8> {
-    of_range(UNHINTED, range)
+/// The keys that arrived in the last snapshot of a range in this epoch, while they have no [`expiry`] rows.
+pub fn unhinted(range: RangeId, epoch: Epoch) -> Vec<u8> {
+    [of_range(UNHINTED, range), epoch.0.to_be_bytes().to_vec()].concat()
 }
 
 /// All [`unhinted`] rows.

@@ -60,8 +60,8 @@ pub(super) fn examine(engine: &dyn Engine, hints: Span, last: Timestamp) -> Resu
         let expires_now = match row.map(|row| row.map(|row| ValueRow::decode(&row))) {
             Ok(None) => None,
             Ok(Some(Ok(row))) => row.expires(),
-            // A damaged replica must not stop the expiry of other ranges. Its rebuild writes new hints.
-            Ok(Some(Err(_))) | Err(_) => continue,
+            // A damaged row must not stop the expiry of other keys. Applying the entry reports the damage.
+            Ok(Some(Err(_))) | Err(_) => Some(expires),
         };
         if expires_now == Some(expires) {
             chunk.due.push(Due { expires, keyspace, key });

@@ -229,7 +229,9 @@ impl Serving<'_> {
         evidence: ReadEvidence,
     ) -> Result<Answer, Error> {
         let staleness_ms = age.map(|age| age.as_micros().div_ceil(1000) as u64);
-        let now = self.kv.expiry_time(self.request.session.as_ref());
+        let now = self
+            .kv
+            .expiry_time(self.request.session.as_ref().map(Token::clock).unwrap_or_default());
         self.read_base(move |serving, tier| {
             let base = serving.base(tier);
             let reader = base.reader().map_err(internal)?.with_deltas(shown.clone());

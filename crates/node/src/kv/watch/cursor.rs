@@ -134,6 +134,8 @@ impl Cursor {
             budget: if fetches { Budget::About(FRAME_BYTES) } else { Budget::AtMost(GLANCE_BYTES) },
             close,
             token: (needs_session && !self.is_open).then(|| watch.session.encode()),
+            is_session_implicit: false,
+            clock: watch.session.clock(),
             seen: if self.seen.0 == self.node { self.seen.1.clone() } else { Default::default() },
             pieces,
         }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_types::{NodeId, RangeId};
+use latitude_types::{Level, NodeId, OriginTimestamps, RangeId};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::poll::{Message, encode};
@@ -16,6 +16,9 @@ use crate::kv::Kv;
 const TICK: Duration = Duration::from_secs(1);
 /// The pause after each round, so that a burst of events causes few rounds.
 const PACE: Duration = Duration::from_millis(5);
+/// Longer than any poll waits.
+const FOLLOW_FOR: Duration = Duration::from_secs(10);
+const LOCAL_LEVELS: [Level; 2] = [Level::Causal, Level::Eventual];
 
 /// Ages the change buffers, and makes all replicas of a watched range record their changes. A watch that continues
 /// at another replica, after a failure or a move, then needs no scan and misses no version.
@@ -54,54 +57,66 @@ pub(crate) async fn keep_buffers(kv: Arc<Kv>) {
     }
 }
 
-/// A sender, and the last [fingerprint](crate::streams::Streams::delta_fingerprint) of its range.
-type Signal = (watch::Sender<()>, Option<u64>);
-
-/// Wakes the causal and eventual watches of a range when it has new visible deltas.
+/// The ranges with causal or eventual watches.
 #[derive(Default)]
 pub(crate) struct DeltaSignals {
-    ranges: Mutex<BTreeMap<RangeId, Signal>>,
-    subscribed: Notify,
+    ranges: Mutex<BTreeMap<RangeId, Followed>>,
+    followed: Notify,
+}
+
+struct Followed {
+    /// The start of the last poll.
+    polled: Instant,
+    /// The deltas that were signalled, at each of [`LOCAL_LEVELS`].
+    seen: [OriginTimestamps; 2],
 }
 
 impl DeltaSignals {
-    pub(super) fn subscribe(&self, range: RangeId) -> watch::Receiver<()> {
-        let mut ranges = self.ranges.lock();
-        let (sender, _) = ranges.entry(range).or_insert_with(|| {
-            self.subscribed.notify_one();
-            (watch::Sender::new(()), None)
-        });
-        sender.subscribe()
+    /// Signals the new deltas of a range for the duration of a poll.
+    pub(super) fn follow(&self, range: RangeId) {
+        let polled = Instant::now();
+        self.ranges.lock().entry(range).and_modify(|known| known.polled = polled).or_insert_with(
+            || {
+                self.followed.notify_one();
+                Followed { polled, seen: Default::default() }
+            },
+        );
     }
 }
 
-/// Signals new deltas until the node stops. The streams report progress far more often than a watched range changes.
+/// Wakes the watches of the keys whose deltas become visible, until the node stops. One task reads the new deltas, so
+/// that watches of other keys cost nothing.
 pub(crate) async fn signal_deltas(kv: Arc<Kv>) {
     let signals = &kv.delta_signals;
-    let mut pruned = Instant::now();
     loop {
         let mut changes = kv.streams.changes();
-        // A watch has no receiver between two polls.
-        let prunes = pruned.elapsed() >= TICK;
-        let is_idle = {
-            let mut ranges = signals.ranges.lock();
-            ranges.retain(|range, (sender, known)| {
-                let now = Some(kv.streams.delta_fingerprint(*range));
-                if std::mem::replace(known, now) != now {
-                    sender.send_replace(());
-                }
-                !prunes || sender.receiver_count() > 0
-            });
-            ranges.is_empty()
-        };
-        if prunes {
-            pruned = Instant::now();
-        }
+        let (mut is_complete, mut is_idle) = (true, true);
+        signals.ranges.lock().retain(|range, Followed { polled, seen }| {
+            let mut deltas = Vec::new();
+            for (level, seen) in LOCAL_LEVELS.into_iter().zip(seen) {
+                let new = kv.streams.new_deltas(*range, level, seen, |_| true);
+                seen.join(&new.examined);
+                is_complete &= new.is_complete;
+                deltas.extend(new.deltas);
+            }
+            if !deltas.is_empty()
+                && let Some(handle) = kv.replicas.get(*range)
+            {
+                handle
+                    .group
+                    .feed()
+                    .signal(deltas.iter().map(|delta| delta.key.as_bytes()).collect());
+            }
+            is_idle = false;
+            polled.elapsed() < FOLLOW_FOR
+        });
         sleep(PACE).await;
-        tokio::select! {
-            biased;
-            () = signals.subscribed.notified() => {}
-            _ = changes.changed(), if !is_idle => {}
+        if is_complete {
+            tokio::select! {
+                biased;
+                () = signals.followed.notified() => {}
+                _ = changes.changed(), if !is_idle => {}
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use latitude_range::{
     Budget, Cause, Change, ENTRY_CHANGES_MAX, OriginState, Reader, Since, VisibleDeltas,
 };
-use latitude_types::{Error, Key, KeySpan, Level, NodeId, Reason, Timestamp};
+use latitude_types::{Error, Key, KeySpan, NodeId, Reason, Timestamp};
 
 use super::poll::{Poll, Polled};
 use super::step::{Plan, moved, read_base};
@@ -52,14 +52,14 @@ impl Shown {
     pub(super) fn of<'a>(
         kv: &Kv,
         handle: &Replica,
-        level: Level,
+        poll: &Poll,
         spans: impl Iterator<Item = &'a KeySpan>,
     ) -> Self {
-        if level.writes_through_log() {
+        if poll.level.writes_through_log() {
             return Self::default();
         }
-        let now = kv.expiry_time(None);
-        Self { deltas: kv.streams.deltas_in(handle.id(), level, spans), now }
+        let now = kv.expiry_time(poll.clock);
+        Self { deltas: kv.streams.deltas_in(handle.id(), poll.level, spans), now }
     }
 
     pub(super) fn apply<'r>(&self, reader: Reader<'r>) -> Reader<'r> {
@@ -155,7 +155,7 @@ async fn read(
         return Ok(Vec::new());
     }
     let spans: Vec<_> = keys.iter().map(|(key, _)| KeySpan::of_key(key)).collect();
-    let shown = Shown::of(kv, handle, poll.level, spans.iter());
+    let shown = Shown::of(kv, handle, poll, spans.iter());
     let (epoch, budget) = (plan.meta.epoch, poll.budget);
     read_base(kv, handle, true, move |reader| {
         if reader.meta().epoch != epoch {

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use latitude_consensus::TransportError;
 use latitude_consistency::Token;
 use latitude_directory::RangeRecord;
 use latitude_range::{Budget, Change, Since};
@@ -18,7 +21,7 @@ use latitude_types::{
     OriginTimestamps, RangeId, Reason, Timestamp,
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::step::{Step, step};
 use crate::cluster::Cluster;
@@ -41,6 +44,8 @@ pub(super) enum Message {
     Poll(Poll),
     /// Record the changes of these ranges, because a watch may continue at the receiver.
     Keep(Vec<RangeId>),
+    /// Return the time of the last entry that the receiver has applied in this range.
+    Applied(RangeId),
 }
 
 /// A request for changes.
@@ -56,6 +61,10 @@ pub(crate) struct Poll {
     pub(crate) close: Close,
     /// A session that the replica must cover first, as for a read at the level.
     pub(crate) token: Option<Vec<u8>>,
+    /// See [`Request::session_is_implicit`](crate::kv::request::Request::session_is_implicit).
+    pub(crate) is_session_implicit: bool,
+    /// At causal and eventual: registers that are due at this time are hidden, even if the replica's clock is behind.
+    pub(crate) clock: Timestamp,
     /// At causal and eventual: the deltas up to these origin timestamps were reported.
     pub(crate) seen: OriginTimestamps,
 }
@@ -182,6 +191,10 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
             ranges.into_iter().for_each(|range| kv.replicas.snapshots.change_buffers().keep(range));
             return Ok(Bytes::new());
         }
+        Message::Applied(range) => {
+            let applied = kv.replicas.get(range).map(|handle| handle.group.applied_position().1);
+            return Ok(encode(&applied.unwrap_or_default().time));
+        }
     };
     let reply = encode(&serve(kv, poll).await);
     // A longer message would end the connection.
@@ -203,60 +216,60 @@ async fn serve(kv: &Kv, mut poll: Poll) -> Result<Polled, Error> {
     if poll.close != Close::No || poll.token.is_some() {
         Box::pin(prepare(kv, &handle, &poll)).await?;
     }
-    let is_local = !poll.level.writes_through_log() && handle.has_streams();
-    let mut deltas = is_local.then(|| kv.delta_signals.subscribe(handle.id()));
-    let (started, mut checks) = (Instant::now(), 0);
-    // The marks that a wait has advanced, although no key changed.
+    if !poll.level.writes_through_log() && handle.has_streams() {
+        kv.delta_signals.follow(handle.id());
+    }
+    let (started, mut checks, mut lag) = (Instant::now(), 0, None);
+    // Whether a wait has advanced the marks, although no key has changed.
     let mut is_advanced = false;
     loop {
-        deltas.iter_mut().for_each(|deltas| deltas.mark_unchanged());
-        let (waiter, is_behind) = match step(kv, &handle, &poll).await? {
-            Step::Behind(applied) if checks == 0 => (feed.wait(None, applied), true),
+        let signals = feed.signals();
+        let waiter = match step(kv, &handle, &poll).await? {
+            Step::Behind(applied) if checks == 0 => feed.wait(None, applied, signals),
             Step::Behind(_) => {
                 let message = "the replica is behind the position of the watch";
                 return Err(Error::new(Reason::ReplicaBehind, message));
             }
             Step::Done(mut polled) => {
                 let is_idle = polled.changes.is_empty() && !polled.has_more;
-                let first = poll.pieces.first().map(|(span, _)| span.start());
-                let span = first.zip(poll.pieces.last()).and_then(|(first, (last, _))| {
-                    KeySpan::new(first, last.end())
-                        .filter(|span| span.without(&polled.span).next().is_none())
-                });
-                if is_idle && (checks > 0 || poll.purpose == Purpose::Watch) {
-                    polled.is_stalled = poll.level.writes_through_log() && is_stalled(kv, &handle);
+                if is_idle
+                    && poll.level.writes_through_log()
+                    && (checks > 0 || poll.purpose == Purpose::Watch)
+                {
+                    polled.is_stalled = !handle.has_live_leader(&kv.cluster)
+                        || quorum::missing(&kv.cluster, &handle).is_some()
+                        || checks == CHECKS_MAX
+                            && lag
+                                .take()
+                                .is_some_and(|of_leader| has_more(of_leader, polled.applied));
                 }
-                let waits = poll.purpose == Purpose::Wait && checks < CHECKS_MAX;
-                match span.filter(|_| waits && is_idle && !polled.is_stalled) {
-                    Some(span) => {
-                        is_advanced |= !polled.marks.is_empty();
-                        poll.seen = polled.seen;
-                        (feed.wait(Some(span), polled.applied), false)
+                let waits = poll.purpose == Purpose::Wait
+                    && checks < CHECKS_MAX
+                    && is_idle
+                    && !polled.is_stalled;
+                // After a split, the watch must divide its keys first.
+                let span =
+                    span_of(&poll).filter(|span| span.without(&polled.span).next().is_none());
+                let Some(span) = span.filter(|_| waits) else {
+                    if is_advanced {
+                        keep_marks(&mut polled, &poll);
                     }
-                    None => {
-                        if is_advanced {
-                            keep_marks(&mut polled, &poll);
-                        }
-                        return Ok(*polled);
-                    }
-                }
+                    return Ok(*polled);
+                };
+                poll.seen = polled.seen;
+                feed.wait(Some(span), polled.applied, signals)
             }
         };
-        let next_check = started + CHECK_EVERY * (checks + 1);
-        tokio::select! {
-            biased;
-            () = tokio::time::sleep_until(next_check) => {
-                checks += 1;
-                check_membership(kv, &poll)?;
+        if timeout_at(started + CHECK_EVERY * (checks + 1), waiter.woken()).await.is_err() {
+            checks += 1;
+            check_membership(kv, &poll)?;
+            if checks == CHECKS_MAX / 2 && poll.level.writes_through_log() {
+                lag = applied_on_leader(kv, &handle);
             }
-            () = waiter.woken() => {}
-            Some(_) = futures::future::OptionFuture::from(deltas.as_mut().map(|deltas| deltas.changed())) => {}
         }
-        if !is_behind {
-            let unchanged_to = Since::After(waiter.unchanged_to());
+        if let Some(unchanged_to) = waiter.unchanged_to().map(Since::After) {
             for (_, since) in &mut poll.pieces {
-                is_advanced |= *since != unchanged_to;
-                *since = unchanged_to;
+                is_advanced |= std::mem::replace(since, unchanged_to) != unchanged_to;
             }
         }
     }
@@ -264,15 +277,31 @@ async fn serve(kv: &Kv, mut poll: Poll) -> Result<Polled, Error> {
 
 /// Adds the marks of a poll that has waited to its result, before the later ones.
 fn keep_marks(polled: &mut Polled, poll: &Poll) {
-    let marks = poll.pieces.iter().filter_map(|(span, since)| Some((span.clone(), since.mark()?)));
-    polled.marks.splice(
-        ..0,
-        marks.filter_map(|(span, mark)| Some((span.intersection(&polled.span)?, mark))),
-    );
+    let mark =
+        |(span, since): &(KeySpan, Since)| Some((span.intersection(&polled.span)?, since.mark()?));
+    let marks: Vec<_> = poll.pieces.iter().filter_map(mark).collect();
+    polled.marks.splice(..0, marks);
 }
 
-fn is_stalled(kv: &Kv, handle: &Replica) -> bool {
-    !handle.has_live_leader(&kv.cluster) || quorum::missing(&kv.cluster, handle).is_some()
+type AppliedOnLeader = BoxFuture<'static, Result<Bytes, TransportError>>;
+
+/// Requests the leader's last entry, which wakes no range. A follower may lag although its leader is live, as when
+/// it waits for a snapshot.
+fn applied_on_leader(kv: &Kv, handle: &Replica) -> Option<AppliedOnLeader> {
+    let leader =
+        handle.group.leadership().leader.filter(|_| !handle.leads() && !handle.group.is_quiet())?;
+    Some(kv.cluster.peers.changes(leader.node, encode(&Message::Applied(handle.id()))))
+}
+
+/// Whether the leader has replied with an entry after this one.
+fn has_more(of_leader: AppliedOnLeader, applied: Timestamp) -> bool {
+    let reply = of_leader.now_or_never().and_then(Result::ok);
+    reply.and_then(|reply| postcard::from_bytes::<Timestamp>(&reply).ok()) > Some(applied)
+}
+
+/// The span from the first to the last key of a poll.
+fn span_of(poll: &Poll) -> Option<KeySpan> {
+    KeySpan::new(first_key(poll), poll.pieces.last()?.0.end())
 }
 
 fn first_key(poll: &Poll) -> &[u8] {
@@ -327,7 +356,8 @@ async fn prepare(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<(), Error> {
     };
     let (directory, started) = (kv.cluster.catalog.current(), Instant::now());
     let keyspace = directory.keyspace(&poll.keyspace.0, Some(poll.keyspace.1))?;
-    let request = router::parse(&kv.cluster, command, keyspace, started)?;
+    let mut request = router::parse(&kv.cluster, command, keyspace, started)?;
+    request.session_is_implicit = poll.is_session_implicit;
     serve::serve(kv, handle, &request, started).await.map(drop)
 }
 
