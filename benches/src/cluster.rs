@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::peer::{Peer, Running};
 use crate::process::Usage;
+use crate::run::Progress;
 
 /// Creating a keyspace of a thousand ranges can take minutes on a busy machine.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -85,6 +86,29 @@ impl Subject {
     /// Returns a client whose timeout suffices to create a keyspace with many ranges.
     pub(crate) fn creator(&self) -> Client {
         self.client().seeds(&self.addresses).timeout(CREATE_TIMEOUT).build()
+    }
+
+    /// Warns if the keyspace of a cluster that was already running does not have `wanted` ranges. This is no
+    /// error, because the load of an earlier run may have split them.
+    pub(crate) async fn warn_of_other_ranges(
+        &self,
+        keyspace: &str,
+        wanted: u32,
+        progress: Progress<'_>,
+    ) {
+        if self.started.is_some() {
+            return;
+        }
+        match self.creator().admin().ranges(keyspace).await.map(|ranges| ranges.len()) {
+            Ok(found) if found == wanted as usize => {}
+            Ok(found) => progress(&format!(
+                "warning: the number of ranges in the existing keyspace {keyspace} is {found}, not {wanted}: \
+                 --ranges applies only to a new --keyspace"
+            )),
+            Err(error) => progress(&format!(
+                "warning: cannot check the number of ranges in the keyspace {keyspace}: {error}"
+            )),
+        }
     }
 
     /// Starts a cluster of the program `binary` on this machine. Its stores are in a new directory below

@@ -124,6 +124,8 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
     let mut sides = Vec::new();
     for subject in subjects {
         let services = connect(&subject, load).await?;
+        let ranges = load.ranges.first().copied().unwrap_or(1);
+        subject.warn_of_other_ranges(&load.keyspace, ranges, progress).await;
         progress(&format!("writing {} keys", load.keys));
         preload(&common, &services, load.seed).await?;
         sides.push(Side { subject, services });

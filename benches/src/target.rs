@@ -34,11 +34,14 @@ pub struct TemporaryClusters {
 }
 
 impl Target {
-    /// Checks that each number of ranges can have a cluster of its own.
+    /// Checks that each number of ranges is at least 1, and can have a cluster of its own.
     ///
     /// # Errors
-    /// If it cannot. The message names the flags.
+    /// If not. The message names the flags.
     pub fn check_ranges(&self, ranges: &[u32]) -> Result<(), String> {
+        if ranges.contains(&0) {
+            return Err("--ranges must be at least 1".into());
+        }
         if matches!(self, Self::Running(..)) && ranges.len() > 1 {
             return Err(
                 "each count of --ranges needs a cluster of its own: remove --to, or pass one count"

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
-use latitude_testbed::{Binary, Process};
+use latitude_testbed::{Binary, ClusterBuilder, EU, Process};
 use latitude_tests::eventually;
 use latitude_tests::fixture::{TIMEOUT, binary};
 use serde_json::Value;
@@ -64,6 +64,31 @@ fn a_program_that_cannot_be_measured_is_refused_by_its_name() -> Result<()> {
         let ran = Command::new(binary()?).args(line.split(' ')).output()?;
         let printed = String::from_utf8_lossy(&ran.stderr);
         ensure!(!ran.status.success() && printed.contains(wanted), "{line}: {printed}");
+    }
+    Ok(())
+}
+
+#[test]
+fn zero_ranges_are_a_usage_error() -> Result<()> {
+    let ran = Command::new(binary()?).args(["bench", "--ranges", "1,0"]).output()?;
+    let printed = String::from_utf8_lossy(&ran.stderr);
+    ensure!(ran.status.code() == Some(2) && printed.contains("--ranges must be"), "{ran:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_existing_keyspace_with_another_number_of_ranges_gets_a_warning() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let cluster = ClusterBuilder::new(binary()?, dir.path()).nodes_in(&[EU]).without_wan();
+    let cluster = cluster.start().await?;
+    let to = cluster.node(0).address().to_string();
+    let line = "bench --workload get --clients 1 --keys 1 --rounds 1 --seconds 1 --warm-up 1ms --to";
+    for (ranges, warns) in [("2", false), ("3", true)] {
+        let flags = line.split(' ').chain([to.as_str(), "--ranges", ranges]);
+        let ran = Command::new(binary()?).args(flags).output()?;
+        let printed = String::from_utf8_lossy(&ran.stderr);
+        ensure!(ran.status.success() && printed.contains("warning") == warns, "{ran:?}");
+        ensure!(!warns || printed.contains("keyspace bench is 2, not 3"), "{printed}");
     }
     Ok(())
 }

@@ -284,6 +284,7 @@ mod tests {
             "--wide-area --to a:1",
             "--ranges 1,64 --to a:1",
             "--ranges 1,8,1",
+            "--ranges 0",
             "--binary latitude,redis-server",
             "--record map --binary etcd",
         ] {

@@ -124,6 +124,7 @@ pub async fn run(
     let sides = try_join_all(subjects.into_iter().map(|subject| side(options, subject))).await?;
     let mut version = None;
     for side in &sides {
+        side.subject.warn_of_other_ranges(&options.keyspace, options.ranges[0], progress).await;
         if options.phases != Phases::Run {
             load_all(options, side, progress).await?;
         }

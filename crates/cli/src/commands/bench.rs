@@ -104,7 +104,7 @@ pub struct BenchArgs {
     #[arg(long, short, value_name = "NAME", default_value = "bench")]
     keyspace: String,
     /// Numbers of ranges to compare, comma-separated. Each gets a temporary cluster, and their rounds alternate. With
-    /// --to, pass one number; a keyspace that already exists keeps its ranges
+    /// --to, pass one number; a keyspace that already exists keeps its ranges, with a warning if their number differs
     #[arg(long, value_name = "COUNT", value_delimiter = ',', default_value = "1")]
     ranges: Vec<u32>,
     /// Consistency levels to measure
