@@ -15,7 +15,7 @@
 //! omission*. On a shared machine, CPU time per operation is the more stable figure.
 //!
 //! `peer` puts the same load on etcd or Redis, in rounds that alternate with Latitude's. `ycsb` has the
-//! published workloads A to F, and open loops.
+//! published workloads A to F, and open loops. `scenario` measures expiry, watches and locks.
 //!
 //! The workloads follow Cooper, Silberstein, Tam, Ramakrishnan, Sears: *Benchmarking Cloud Serving Systems
 //! with YCSB* (SoCC 2010). This crate reads clocks and files, and spawns processes.
@@ -23,6 +23,7 @@
 mod cluster;
 mod idle;
 mod keys;
+mod latency;
 mod load;
 mod machine;
 mod measure;
@@ -31,6 +32,7 @@ mod process;
 mod report;
 mod request_options;
 mod run;
+mod scenario;
 mod scrape;
 mod service;
 mod target;
@@ -39,9 +41,10 @@ mod workload;
 pub mod ycsb;
 
 pub use keys::Distribution;
-pub use report::{Report, Style};
+pub use report::{Figures, Report, Style};
 pub use request_options::RequestOptions;
 pub use run::{Idle, Load, Options, run};
+pub use scenario::Scenario;
 pub use target::{Target, TemporaryClusters};
 pub use wide_area::WideArea;
 pub use workload::Workload;

@@ -18,7 +18,7 @@ use anyhow::{Context, Result, bail};
 use latitude_testbed::{Binary, Process};
 use tokio::time::{Instant, sleep};
 
-pub(crate) use etcd::Etcd;
+pub(crate) use etcd::{Etcd, EtcdWatch};
 pub(crate) use redis::Redis;
 
 /// The timeout for a peer to start serving.
@@ -74,14 +74,10 @@ impl Peer {
         for (at, command) in commands.iter().enumerate() {
             processes.push(Process::spawn(command, &dir.join(format!("{}.log", at + 1)))?);
         }
-        let mut running = Running { peer: self, processes, address: String::new() };
+        let mut running = Running { peer: self, processes, addresses, address: String::new() };
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            let serving = match self {
-                Self::Etcd => etcd::leader(&addresses).await,
-                Self::Redis => redis::serving(&addresses).await,
-            };
-            if let Some(address) = serving {
+            if let Some(address) = running.leader().await {
                 running.address = address;
                 return Ok(running);
             }
@@ -96,6 +92,8 @@ impl Peer {
 pub(crate) struct Running {
     peer: Peer,
     processes: Vec<Process>,
+    /// The client address of each node.
+    addresses: Vec<String>,
     /// The address for clients: the leader's, if there are several nodes.
     address: String,
 }
@@ -103,6 +101,18 @@ pub(crate) struct Running {
 impl Running {
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.processes.iter().map(Process::pid).collect()
+    }
+
+    pub(crate) fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// Returns the address of the node that serves writes now, if there is one.
+    pub(crate) async fn leader(&self) -> Option<String> {
+        match self.peer {
+            Peer::Etcd => etcd::leader(&self.addresses).await,
+            Peer::Redis => redis::serving(&self.addresses).await,
+        }
     }
 
     /// Opens a connection. Several etcd clients can share one.

@@ -7,9 +7,12 @@ use std::time::Duration;
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::{Value as Json, json};
 
+mod figures;
 mod relative;
 mod wide_area;
 
+pub(crate) use self::figures::Column;
+pub use self::figures::Figures;
 use self::relative::{Baseline, Relative};
 use crate::keys::Distribution;
 use crate::request_options::RequestOptions;

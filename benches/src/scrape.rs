@@ -77,6 +77,34 @@ async fn fetch(address: &str) -> Result<String> {
     Ok(response)
 }
 
+/// Fetches `/metrics` with a timeout.
+async fn metrics(address: &str) -> Result<String> {
+    let response =
+        timeout(TIMEOUT, fetch(address)).await.map_err(|_| anyhow!("the request timed out"));
+    response.and_then(|response| response).with_context(|| format!("http://{address}/metrics"))
+}
+
+/// Sums each of these integer metrics over all nodes.
+///
+/// # Errors
+/// If a request fails, or a response lacks a metric.
+pub(crate) async fn totals<const N: usize>(
+    addresses: &[String],
+    names: [&str; N],
+) -> Result<[u64; N]> {
+    let mut totals = [0; N];
+    for address in addresses {
+        let text = metrics(address).await?;
+        for (total, name) in totals.iter_mut().zip(names) {
+            let value = sum(&text, name);
+            *total += value
+                .with_context(|| format!("the node at {address} does not report {name}"))?
+                as u64;
+        }
+    }
+    Ok(totals)
+}
+
 /// Sums a metric over its labels; `None` if it has no sample.
 fn sum(text: &str, name: &str) -> Option<f64> {
     let sample = |line: &str| {
@@ -140,11 +168,7 @@ impl Buckets {
 /// # Errors
 /// If the request fails, or the response lacks this metric.
 pub(crate) async fn folded(address: &str) -> Result<Buckets> {
-    let response =
-        timeout(TIMEOUT, fetch(address)).await.map_err(|_| anyhow!("the request timed out"));
-    let response = response.and_then(|response| response);
-    let response = response.with_context(|| format!("http://{address}/metrics"))?;
-    let buckets = Buckets::parse(&response, "latitude_local_write_folded_seconds");
+    let buckets = Buckets::parse(&metrics(address).await?, "latitude_local_write_folded_seconds");
     ensure!(!buckets.0.is_empty(), "the node at {address} does not report the fold delay metric");
     Ok(buckets)
 }

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
-use hdrhistogram::Histogram;
 use latitude_client::wire::CreateKeyspaceRequest;
 use latitude_client::{Client, Keyspace, Level, ReceiptDetail, Session};
 use rand::rngs::SmallRng;
@@ -25,6 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::cluster::{Subject, Wiring};
 use crate::idle::await_stable_leaders;
 use crate::keys::Keys;
+use crate::latency::{histogram, ms};
 use crate::run::Progress;
 use crate::scrape::{self, Buckets};
 use crate::target::TemporaryClusters;
@@ -301,12 +301,4 @@ async fn tokens(home: &RegionClient, all: &[RegionClient], seed: u64) -> Result<
     });
     let largest = lengths.last_key_value().map_or(0, |(length, _)| *length);
     Ok([median.map_or(0, |(length, _)| *length), largest])
-}
-
-fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 600_000_000, 3).expect("the bounds and the precision are valid")
-}
-
-fn ms(took: &Histogram<u64>, quantile: f64) -> f64 {
-    took.value_at_quantile(quantile) as f64 / 1_000.0
 }

@@ -1,5 +1,7 @@
 //! The command line of etcd, and the few messages of its public API that the benchmark needs.
 
+mod coordination;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
+pub(crate) use self::coordination::EtcdWatch;
 use super::{Commands, data, free_ports};
 
 /// The request timeout: longer than any request takes under benchmark load.
@@ -84,7 +87,7 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    pub(super) fn connect(address: &str) -> Result<Self> {
+    pub(crate) fn connect(address: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .with_context(|| format!("invalid address {address}"))?;
         Ok(Self { channel: endpoint.timeout(TIMEOUT).tcp_nodelay(true).connect_lazy() })
@@ -126,10 +129,14 @@ impl Etcd {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
+        let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<Q, A>::default());
+        Ok(self.ready().await?.unary(Request::new(request), path, codec).await?.into_inner())
+    }
+
+    async fn ready(&self) -> Result<Grpc<Channel>, Status> {
         let mut grpc = Grpc::new(self.channel.clone());
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<Q, A>::default());
-        Ok(grpc.unary(Request::new(request), path, codec).await?.into_inner())
+        Ok(grpc)
     }
 }
 

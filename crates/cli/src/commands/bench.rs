@@ -9,8 +9,8 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, value_parser};
 use latitude_bench::ycsb::{self, YcsbArgs};
 use latitude_bench::{
-    Distribution, Idle, Load, Options, RequestOptions, Style, Target, TemporaryClusters, WideArea,
-    Workload,
+    Distribution, Idle, Load, Options, RequestOptions, Scenario, Style, Target, TemporaryClusters,
+    WideArea, Workload,
 };
 use latitude_types::Level;
 use tokio::signal::unix::{SignalKind, signal};
@@ -60,7 +60,8 @@ Examples:
   latitude bench --to 10.0.0.1:7400 --workload b --keyspace load
   latitude bench --idle-ranges 64,500
   latitude bench --wide-area
-  latitude bench ycsb --workload a --level causal --time 60";
+  latitude bench ycsb --workload a --level causal --time 60
+  latitude bench watch --binary latitude,/usr/bin/etcd";
 
 /// The arguments of `latitude bench`.
 #[derive(Args, Debug)]
@@ -156,6 +157,8 @@ enum BenchCommand {
     /// Run YCSB's core workloads A to F, in a closed or an open loop
     #[command(after_help = ycsb::EXAMPLES)]
     Ycsb(Box<YcsbArgs>),
+    #[command(flatten)]
+    Scenario(Scenario),
 }
 
 fn workload() -> impl TypedValueParser<Value = Workload> {
@@ -209,19 +212,20 @@ async fn measure(mut args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, F
         Format::Text => Style::Table,
         Format::Json => Style::JsonLines,
     };
-    let tls = args.tls.clone();
-    if let Some(BenchCommand::Ycsb(args)) = args.command.take() {
-        let options = args.options(own_program()?, tls.client()?).map_err(Failure::Usage)?;
-        let mut progress = |message: &str| drop(output.note(message));
-        let report = ycsb::run(&options, invocation(), &mut progress).await?;
-        output.line(&report.render(style))?;
-        return Ok(Exit::Success);
-    }
-    let options = options(args)?;
     // The measurement is valid even if its progress cannot be printed.
     let mut progress = |message: &str| drop(output.note(message));
-    let report = latitude_bench::run(&options, &mut progress).await?;
-    output.line(&report.render(style))?;
+    let report = match args.command.take() {
+        Some(BenchCommand::Ycsb(ycsb)) => {
+            let options =
+                ycsb.options(own_program()?, args.tls.client()?).map_err(Failure::Usage)?;
+            ycsb::run(&options, invocation(), &mut progress).await?.render(style)
+        }
+        Some(BenchCommand::Scenario(scenario)) => {
+            scenario.run(own_program()?, &mut progress).await?.render(style)
+        }
+        None => latitude_bench::run(&options(args)?, &mut progress).await?.render(style),
+    };
+    output.line(&report)?;
     Ok(Exit::Success)
 }
 

@@ -1,0 +1,58 @@
+//! Scenarios that measure expiry, watches and locks, each in a temporary cluster of three nodes.
+//!
+//! ```text
+//!   expiry, idle_watch ────────────────────────▶ Latitude
+//!   watch, locks ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
+//! ```
+//!
+//! Each returns one JSON object per measurement, and names the figures that its table shows.
+
+mod connection;
+mod expiry;
+mod idle_watch;
+mod locks;
+mod steady;
+mod turns;
+mod watch;
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Subcommand;
+
+use crate::report::Figures;
+
+/// The number of nodes in each cluster.
+const NODES: usize = 3;
+
+/// A scenario and its options.
+#[derive(Subcommand, Debug)]
+pub enum Scenario {
+    /// Measure how fast many keys expire, and how much that slows other puts
+    #[command(after_help = expiry::HELP)]
+    Expiry(expiry::ExpiryArgs),
+    /// Measure the time from a put to its event, for one watcher and for many
+    #[command(after_help = watch::HELP)]
+    Watch(watch::WatchArgs),
+    /// Measure idle ranges without and with a watch
+    #[command(after_help = idle_watch::HELP)]
+    IdleWatch(idle_watch::IdleWatchArgs),
+    /// Measure how often a contended lock passes from one client to another
+    #[command(after_help = locks::HELP)]
+    Locks(locks::LocksArgs),
+}
+
+impl Scenario {
+    /// Runs the scenario. `this` is the default binary, and `progress` receives progress messages.
+    ///
+    /// # Errors
+    /// If a cluster does not start, or if a request fails.
+    pub async fn run(&self, this: PathBuf, progress: &mut dyn FnMut(&str)) -> Result<Figures> {
+        match self {
+            Self::Expiry(args) => Box::pin(expiry::measure(args, &this, progress)).await,
+            Self::Watch(args) => Box::pin(watch::measure(args, this, progress)).await,
+            Self::IdleWatch(args) => Box::pin(idle_watch::measure(args, &this, progress)).await,
+            Self::Locks(args) => Box::pin(locks::measure(args, this, progress)).await,
+        }
+    }
+}

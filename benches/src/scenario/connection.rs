@@ -1,0 +1,147 @@
+//! Puts, watches and locks at one node of Latitude or of etcd.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use latitude_client::{Client, Event, Guard, Keyspace, Watch};
+
+use crate::cluster::Subject;
+use crate::peer::{Etcd, EtcdWatch};
+
+/// The keyspace of the scenarios.
+pub(super) const KEYSPACE: &str = "bench";
+/// The request timeout: longer than any request takes under benchmark load.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The address of a node, and its region if it is a node of Latitude.
+#[derive(PartialEq, Eq)]
+pub(super) struct Node {
+    address: String,
+    region: Option<String>,
+}
+
+impl Node {
+    /// Returns all nodes, the current leader first. The keyspace must have one range.
+    pub(super) async fn all(subject: &Subject) -> Result<Vec<Self>> {
+        let (mut nodes, leader): (Vec<_>, _) = if let Some(peer) = subject.peer() {
+            let node = |address: &String| Self { address: address.clone(), region: None };
+            (peer.addresses().iter().map(node).collect(), peer.leader().await)
+        } else {
+            let admin = subject.creator().admin();
+            let leader = admin.ranges(KEYSPACE).await?.first().map(|range| range.leader);
+            let leader = admin.nodes().await?.into_iter().find(|node| Some(node.node) == leader);
+            let nodes = subject.addresses.iter().cloned().zip(subject.regions.iter().cloned());
+            let nodes = nodes.map(|(address, region)| Self { address, region: Some(region) });
+            (nodes.collect(), leader.map(|node| node.address))
+        };
+        let leader = nodes.iter().position(|node| Some(&node.address) == leader.as_ref());
+        nodes.swap(0, leader.context("the cluster has no leader")?);
+        Ok(nodes)
+    }
+
+    /// Opens a new connection. A client of Latitude prefers this node, because it is alone in its region.
+    pub(super) fn connect(&self) -> Result<Connection> {
+        let Some(region) = &self.region else {
+            return Ok(Connection::Etcd(Etcd::connect(&self.address)?));
+        };
+        let client = Client::builder().seeds([&self.address]).region(region).timeout(TIMEOUT);
+        Ok(Connection::Latitude(client.build().keyspace(KEYSPACE).without_session()))
+    }
+}
+
+/// A connection to a node. Clones share it.
+#[derive(Clone)]
+pub(super) enum Connection {
+    Latitude(Keyspace),
+    Etcd(Etcd),
+}
+
+impl Connection {
+    pub(super) async fn put(&self, key: String, value: Bytes) -> Result<()> {
+        match self {
+            Self::Latitude(keyspace) => Ok(keyspace.put(key, value).await.map(drop)?),
+            Self::Etcd(etcd) => Ok(etcd.put(key.as_bytes(), value).await?),
+        }
+    }
+
+    /// Watches the keys below `folder/`. Returns once the watch is established.
+    pub(super) async fn watch(&self, folder: &str) -> Result<Watcher> {
+        // `0` follows `/` in ASCII.
+        let (start, end) = (format!("{folder}/"), format!("{folder}0"));
+        Ok(match self {
+            Self::Latitude(keyspace) => Watcher::Latitude(Box::new(keyspace.watch(start).await?)),
+            Self::Etcd(etcd) => {
+                Watcher::Etcd(Box::new(etcd.watch(start.into(), end.into()).await?))
+            }
+        })
+    }
+
+    /// Prepares a client whose locks have this TTL. For etcd, all of them share one lease.
+    pub(super) async fn locker(self, ttl: Duration) -> Result<Locker> {
+        Ok(match self {
+            Self::Latitude(keyspace) => Locker::Latitude(keyspace, ttl),
+            Self::Etcd(etcd) => {
+                let lease = etcd.grant_lease(ttl).await?;
+                Locker::Etcd(etcd, lease)
+            }
+        })
+    }
+}
+
+/// An open watch.
+pub(super) enum Watcher {
+    Latitude(Box<Watch>),
+    Etcd(Box<EtcdWatch>),
+}
+
+impl Watcher {
+    /// Waits for the next puts. Returns the value of each, and whether it may stand for several changes.
+    pub(super) async fn next(&mut self) -> Result<Vec<(Bytes, bool)>> {
+        let put = |event| match event {
+            Event::Put { entry, merged, .. } => Some((entry.bytes()?.clone(), merged)),
+            _ => None,
+        };
+        Ok(match self {
+            Self::Latitude(watch) => {
+                watch.next().await?.events.into_iter().filter_map(put).collect()
+            }
+            Self::Etcd(watch) => {
+                watch.next().await?.into_iter().map(|value| (value, false)).collect()
+            }
+        })
+    }
+}
+
+/// A client that takes locks.
+pub(super) enum Locker {
+    Latitude(Keyspace, Duration),
+    Etcd(Etcd, i64),
+}
+
+/// A lock that is held.
+pub(super) enum Held<'a> {
+    Latitude(Box<Guard>),
+    Etcd(&'a Etcd, Bytes),
+}
+
+impl Locker {
+    /// Waits for the lock and takes it.
+    pub(super) async fn lock(&self, name: &str) -> Result<Held<'_>> {
+        Ok(match self {
+            Self::Latitude(keyspace, ttl) => {
+                Held::Latitude(Box::new(keyspace.lock(name, *ttl).await?))
+            }
+            Self::Etcd(etcd, lease) => Held::Etcd(etcd, etcd.lock(name, *lease).await?),
+        })
+    }
+}
+
+impl Held<'_> {
+    pub(super) async fn release(self) -> Result<()> {
+        match self {
+            Self::Latitude(guard) => Ok(guard.release().await?),
+            Self::Etcd(etcd, key) => Ok(etcd.unlock(key).await?),
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Measures the time from the sending of a put until watchers receive its event.
+
+use std::cell::RefCell;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use clap::{Args, value_parser};
+use futures::{StreamExt, TryStreamExt, stream};
+use hdrhistogram::Histogram;
+use serde_json::{Value as Json, json};
+use tokio::time::{Instant, sleep};
+
+use super::connection::{Node, Watcher};
+use super::turns::{Turn, TurnArgs};
+use super::{NODES, steady};
+use crate::cluster::Subject;
+use crate::latency::histogram;
+use crate::report::{Column, Figures};
+use crate::run::Progress;
+
+pub(super) const HELP: &str = "\
+A client puts values of 100 bytes to ten keys at a steady rate. Each round has three cases: one watcher at the \
+leader's node, one at a follower's, and --watchers spread over all three nodes and 30 connections. All \
+clients share one thread, so with many watchers the latency includes their own queue.
+
+  EXPECTED      puts times watchers
+  RECEIVED      events that arrived, at the latest 30 s after the last put
+  MERGED        events that may stand for several changes
+  P50, P99      time from the sending of a put to its event
+  SERVER        CPU time of all nodes per event, including the puts
+
+Examples:
+  latitude bench watch
+  latitude bench watch --binary latitude,/usr/bin/etcd --watchers 100 --rate 1000";
+
+const COLUMNS: &[Column] = &[
+    ("BINARY", "/binary", 0),
+    ("CASE", "/workload", 0),
+    ("ROUND", "/round", 0),
+    ("WATCHERS", "/watchers", 0),
+    ("EXPECTED", "/expected", 0),
+    ("RECEIVED", "/operations", 0),
+    ("MERGED", "/merged", 0),
+    ("P50", "/latency_ms/p50", 2),
+    ("P99 ms", "/latency_ms/p99", 2),
+    ("SERVER us", "/server_cpu_us_per_operation", 0),
+];
+
+/// Few keys, so that a watcher that falls behind misses changes, and the counts show it.
+const KEYS: u32 = 10;
+const VALUE_LEN: usize = 100;
+const CONNECTIONS_PER_NODE: usize = 10;
+/// How long watchers may lag behind the last put.
+const GRACE: Duration = Duration::from_secs(30);
+
+#[derive(Args, Debug)]
+pub struct WatchArgs {
+    /// Number of watchers in the case with many
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000, value_parser = value_parser!(u32).range(1..=10_000))]
+    watchers: u32,
+    /// Puts per second
+    #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = value_parser!(u32).range(1..=10_000))]
+    rate: u32,
+    #[command(flatten)]
+    turns: TurnArgs,
+}
+
+/// The nodes that watchers connect to, as indexes into [`Node::all`], and the number of watchers.
+struct Case {
+    name: &'static str,
+    nodes: Range<usize>,
+    watchers: u32,
+}
+
+pub(super) async fn measure(
+    args: &WatchArgs,
+    this: PathBuf,
+    progress: Progress<'_>,
+) -> Result<Figures> {
+    let subjects = args.turns.start(this, false, progress).await?;
+    let cases = [
+        Case { name: "leader", nodes: 0..1, watchers: 1 },
+        Case { name: "follower", nodes: 1..2, watchers: 1 },
+        Case { name: "many", nodes: 0..NODES, watchers: args.watchers },
+    ];
+    let mut rows = Vec::new();
+    for round in 1..=args.turns.rounds {
+        for case in &cases {
+            progress(&format!("round {round} of {}: {}", args.turns.rounds, case.name));
+            for subject in &subjects {
+                rows.push(turn(subject, args, case, round, progress).await?);
+            }
+        }
+    }
+    Ok(Figures { columns: COLUMNS, rows })
+}
+
+/// The latencies of all events, and the number of merged ones.
+struct Tally {
+    took: Histogram<u64>,
+    merged: u64,
+}
+
+async fn turn(
+    subject: &Subject,
+    args: &WatchArgs,
+    case: &Case,
+    round: u32,
+    progress: Progress<'_>,
+) -> Result<Json> {
+    let (nodes, folder) = (Node::all(subject).await?, format!("{}{round}", case.name));
+    let writer = nodes[0].connect()?;
+    // Connect before the measurement.
+    writer.put("warm-up".into(), Bytes::new()).await?;
+    let places =
+        nodes[case.nodes.clone()].iter().cycle().take(case.nodes.len() * CONNECTIONS_PER_NODE);
+    let connections = places.map(Node::connect).collect::<Result<Vec<_>>>()?;
+    let watchers = stream::iter(connections.iter().cycle().take(case.watchers as usize));
+    let watchers =
+        watchers.map(|connection| connection.watch(&folder)).buffer_unordered(connections.len());
+    let watchers: Vec<_> = watchers.try_collect().await?;
+
+    let (turn, begun) = (Turn::begin(subject).await?, Instant::now());
+    let tally = RefCell::new(Tally { took: histogram(), merged: 0 });
+    let puts = args.rate * args.turns.seconds;
+    let write = async {
+        let put = |number| {
+            let mut value = (begun.elapsed().as_micros() as u64).to_be_bytes().to_vec();
+            value.resize(VALUE_LEN, 0);
+            writer.put(format!("{folder}/{}", number % KEYS), value.into())
+        };
+        steady::send(args.rate, |number| number < puts, put).await?;
+        // The empty value ends the watchers. Its key sorts last, so it is also the last of merged events.
+        writer.put(format!("{folder}/end"), Bytes::new()).await?;
+        sleep(GRACE).await;
+        anyhow::Ok(())
+    };
+    let read = stream::iter(watchers)
+        .map(Ok)
+        .try_for_each_concurrent(None, |watcher| read(watcher, begun, &tally));
+    tokio::select! {
+        done = write => done?,
+        done = read => done?,
+    }
+
+    let Tally { took, merged } = tally.into_inner();
+    let row = json!({
+        "kind": "watch",
+        "workload": case.name,
+        "round": round,
+        "watchers": case.watchers,
+        "expected": u64::from(puts) * u64::from(case.watchers),
+        "merged": merged,
+    });
+    turn.end(row, &took, progress).await
+}
+
+/// Counts events until one has an empty value. The others begin with the microseconds from `begun` to their put.
+async fn read(mut watcher: Watcher, begun: Instant, tally: &RefCell<Tally>) -> Result<()> {
+    loop {
+        let puts = watcher.next().await.context("a watch failed")?;
+        let (now, mut tally) = (begun.elapsed().as_micros() as u64, tally.borrow_mut());
+        for (value, merged) in puts {
+            let Some(sent) = value.first_chunk() else { return Ok(()) };
+            tally.took.saturating_record(now.saturating_sub(u64::from_be_bytes(*sent)));
+            tally.merged += u64::from(merged);
+        }
+    }
+}
