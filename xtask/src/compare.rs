@@ -23,6 +23,9 @@ const FLOORS: &str = "benches/floors.toml";
 
 /// The name of the comparison that runs `latitude bench ycsb`.
 const YCSB: &str = "ycsb";
+/// The names of the comparisons that run the subcommand of the same name, with its default load.
+const WATCH: &str = "watch";
+const LOCKS: &str = "locks";
 
 /// One run of `latitude bench`, on Latitude and on a peer. It has a row for each workload and number of ranges.
 #[derive(Debug)]
@@ -44,7 +47,7 @@ const STRICT_PUT: Comparison = Comparison {
     ranges: &[1, 64],
 };
 
-const COMPARISONS: [Comparison; 6] = [
+const COMPARISONS: [Comparison; 8] = [
     STRICT_PUT,
     Comparison { name: "causal-put", level: "causal", ..STRICT_PUT },
     Comparison { name: "single-put", clients: "1", ranges: &[1], ..STRICT_PUT },
@@ -58,6 +61,13 @@ const COMPARISONS: [Comparison; 6] = [
         ..STRICT_PUT
     },
     Comparison { name: YCSB, workloads: &["a", "b", "c", "d", "e", "f"], ..STRICT_PUT },
+    Comparison {
+        name: WATCH,
+        workloads: &["leader", "follower", "many"],
+        ranges: &[1],
+        ..STRICT_PUT
+    },
+    Comparison { name: LOCKS, workloads: &["hand-over"], ranges: &[1], ..STRICT_PUT },
 ];
 
 impl Comparison {
@@ -66,9 +76,10 @@ impl Comparison {
         let mut rows = Vec::new();
         for workload in self.workloads {
             for ranges in self.ranges {
-                let letter = if self.name == YCSB { format!("-{workload}") } else { String::new() };
+                let case =
+                    if self.workloads.len() > 1 { format!("-{workload}") } else { String::new() };
                 let count = if *ranges > 1 { format!("-{ranges}") } else { String::new() };
-                rows.push((format!("{}{letter}{count}", self.name), *workload, *ranges));
+                rows.push((format!("{}{case}{count}", self.name), *workload, *ranges));
             }
         }
         rows
@@ -78,6 +89,8 @@ impl Comparison {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Arguments {
     check: bool,
+    /// The names of the comparisons to run; all if empty.
+    only: Vec<&'static str>,
     etcd: Option<PathBuf>,
     redis: Option<PathBuf>,
     /// The program to compare; built from this source tree if `None`.
@@ -104,17 +117,26 @@ impl Arguments {
                 "--etcd" => parsed.etcd = Some(program(name, value()?, Some("etcd"))?),
                 "--redis" => parsed.redis = Some(program(name, value()?, Some("redis-server"))?),
                 "--latitude" => parsed.latitude = Some(program(name, value()?, None)?),
+                "--only" => {
+                    parsed.only = value()?.split(',').map(comparison_name).collect::<Result<_>>()?
+                }
                 "--rounds" => parsed.rounds = count(value()?)?,
                 "--seconds" => parsed.seconds = count(value()?)?,
                 "--connections" => parsed.connections = count(value()?)?,
                 _ => bail!(
-                    "takes --check, --etcd PATH, --redis PATH, --latitude PATH, --rounds N, --seconds N and \
-                     --connections N, got `{name}`"
+                    "takes --check, --only NAMES, --etcd PATH, --redis PATH, --latitude PATH, --rounds N, \
+                     --seconds N and --connections N, got `{name}`"
                 ),
             }
         }
         Ok(parsed)
     }
+}
+
+fn comparison_name(text: &str) -> Result<&'static str> {
+    let names = COMPARISONS.map(|comparison| comparison.name);
+    let found = names.into_iter().find(|name| *name == text);
+    found.with_context(|| format!("--only {text}: expected one of {}", names.join(", ")))
 }
 
 /// Checks the path of a program. `latitude bench` recognizes a peer by its file name, which must be `expected`.
@@ -166,6 +188,9 @@ struct Outcome {
     cpu: Ratio,
     /// The ratio of the median latencies.
     p50: Ratio,
+    p50_ms: [f64; 2],
+    p99: Ratio,
+    p99_ms: [f64; 2],
 }
 
 impl Outcome {
@@ -176,10 +201,10 @@ impl Outcome {
         for line in lines.lines() {
             let line: Value =
                 serde_json::from_str(line).context("cannot parse the output of latitude bench")?;
-            // YCSB reports a round as a total, with latencies in another unit. Only their ratio is used.
-            let p50 = match line["kind"].as_str() {
-                Some("round") => "latency_us/p50",
-                Some("total") => "latency_ms/p50",
+            // YCSB reports a round as a total.
+            let (latency, per_ms) = match line["kind"].as_str() {
+                Some("round") => ("latency_us", 1000.0),
+                Some("total" | WATCH | LOCKS) => ("latency_ms", 1.0),
                 _ => continue,
             };
             let is_peer = line["binary"] == peer;
@@ -202,12 +227,13 @@ impl Outcome {
             let figures = [
                 figure("operations_per_second")?,
                 figure("server_cpu_us_per_operation")?,
-                figure(p50)?,
+                figure(&format!("{latency}/p50"))? / per_ms,
+                figure(&format!("{latency}/p99"))? / per_ms,
             ];
             let side = if is_peer { &mut theirs } else { &mut ours };
             side.push(figures);
         }
-        let pairs: Vec<[[f64; 3]; 2]> = ours.into_iter().zip(theirs).map(Into::into).collect();
+        let pairs: Vec<[[f64; 4]; 2]> = ours.into_iter().zip(theirs).map(Into::into).collect();
         let median = |side: usize, figure: usize| {
             Ratio::of(pairs.iter().map(|pair| pair[side][figure]).collect())
                 .map(|ratio| ratio.median)
@@ -224,6 +250,9 @@ impl Outcome {
                 throughput: Ratio::of(throughput)?,
                 cpu: time(1)?,
                 p50: time(2)?,
+                p50_ms: both(2)?,
+                p99: time(3)?,
+                p99_ms: both(3)?,
             })
         };
         outcome().context("latitude bench completed no round on both systems")
@@ -267,10 +296,14 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
     let args = Arguments::parse(args)?;
     let floors_text = fs::read_to_string(root().join(FLOORS)).context(FLOORS)?;
     let floors = floors(&floors_text).context(FLOORS)?;
-    let peers = BTreeMap::from([
+    let chosen =
+        |comparison: &&Comparison| args.only.is_empty() || args.only.contains(&comparison.name);
+    let comparisons: Vec<_> = COMPARISONS.iter().filter(chosen).collect();
+    let mut peers = BTreeMap::from([
         ("etcd", args.etcd.clone().or_else(|| on_path("etcd"))),
         ("redis", args.redis.clone().or_else(|| on_path("redis-server"))),
     ]);
+    peers.retain(|peer, _| comparisons.iter().any(|comparison| comparison.peer == *peer));
     let missing: Vec<_> =
         peers.iter().filter(|(_, path)| path.is_none()).map(|(name, _)| *name).collect();
     let enough = if args.check { missing.is_empty() } else { missing.len() < peers.len() };
@@ -285,7 +318,8 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
         None => fastest()?,
     };
     let (mut table, mut low) = (vec![header()], Vec::new());
-    for comparison in &COMPARISONS {
+    let mut latencies = vec![latency_line(["", "P50 ms", "P99 ms", "P99 RATIO"])];
+    for comparison in comparisons {
         let Some(Some(peer)) = peers.get(comparison.peer) else { continue };
         println!("{}: Latitude and {}", comparison.name, comparison.peer);
         let lines = output(&mut command(comparison, &latitude, peer, &args))?;
@@ -303,9 +337,12 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
                 }
             }
             table.push(row(&name, ranges, comparison.peer, &outcome, floor));
+            let [p50, p99] = [outcome.p50_ms, outcome.p99_ms]
+                .map(|[ours, theirs]| format!("{ours:.2} : {theirs:.2}"));
+            latencies.push(latency_line([&name, &p50, &p99, &outcome.p99.text()]));
         }
     }
-    println!("\n{}", table.join("\n"));
+    println!("\n{}\n\n{}", table.join("\n"), latencies.join("\n"));
     for name in missing {
         println!("{name} is not installed, so its comparisons were skipped");
     }
@@ -328,6 +365,12 @@ fn command(comparison: &Comparison, latitude: &Path, peer: &Path, args: &Argumen
     let ranges: Vec<_> = comparison.ranges.iter().map(u64::to_string).collect();
     let mut bench = Command::new(latitude);
     bench.arg("bench");
+    let binaries = format!("{},{}", latitude.display(), peer.display());
+    if matches!(comparison.name, WATCH | LOCKS) {
+        bench.args([comparison.name, "--binary", &binaries, "--output", "json"]);
+        bench.args(["--rounds", &rounds.to_string(), "--seconds", &seconds.to_string()]);
+        return bench;
+    }
     if comparison.name == YCSB {
         let workloads = vec![workloads; rounds as usize].join(",");
         bench.args(["ycsb", "--workload", &workloads, "--time", &seconds.to_string()]);
@@ -335,7 +378,7 @@ fn command(comparison: &Comparison, latitude: &Path, peer: &Path, args: &Argumen
         bench.args(["--workload", &workloads, "--value-size", "1000"]);
         bench.args(["--rounds", &rounds.to_string(), "--seconds", &seconds.to_string()]);
     }
-    bench.arg("--binary").arg(format!("{},{}", latitude.display(), peer.display()));
+    bench.args(["--binary", &binaries]);
     bench.args(["--level", comparison.level, "--clients", comparison.clients]);
     bench.args(["--ranges", &ranges.join(","), "--output", "json"]);
     bench.args(["--warm-up", &format!("{}ms", seconds.min(4) * 250)]);
@@ -378,6 +421,10 @@ fn row(name: &str, ranges: u64, peer: &str, outcome: &Outcome, floor: Floor) -> 
     )
 }
 
+fn latency_line([name, p50, p99, ratio]: [&str; 4]) -> String {
+    format!("{name:<14}{p50:>20}{p99:>20}{ratio:>20}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -388,19 +435,31 @@ mod tests {
 
     #[test]
     fn the_error_names_the_invalid_argument() {
-        for line in ["--rounds", "--rounds 0", "--seconds x", "--etcd /nowhere/etcd", "--fast"] {
+        for line in [
+            "--rounds",
+            "--rounds 0",
+            "--seconds x",
+            "--etcd /nowhere/etcd",
+            "--only put",
+            "--fast",
+        ] {
             let error = format!("{:#}", Arguments::parse(&words(line)).unwrap_err());
             assert!(error.contains(line.split(' ').next().unwrap()), "{line}: {error}");
         }
         assert!(Arguments::parse(&words("--check --rounds 3")).unwrap().check);
+        assert_eq!(Arguments::parse(&words("--only watch,locks")).unwrap().only, [WATCH, LOCKS]);
     }
 
     #[test]
     fn ratios_compare_figures_of_the_same_round_workload_and_ranges() {
-        for (kind, latency) in [("round", "latency_us"), ("total", "latency_ms")] {
+        for (kind, latency, per_ms) in [
+            ("round", "latency_us", 1000.0),
+            ("total", "latency_ms", 1.0),
+            (WATCH, "latency_ms", 1.0),
+        ] {
             let round = |binary: &str, ranges: &str, workload: &str, rate: f64, cpu: f64| {
                 format!(
-                    r#"{{"kind":"{kind}","binary":"{binary}","ranges":{ranges},"workload":"{workload}","errors":{{}},"{latency}":{{"p50":{rate}}},"operations_per_second":{rate},"server_cpu_us_per_operation":{cpu}}}"#
+                    r#"{{"kind":"{kind}","binary":"{binary}","ranges":{ranges},"workload":"{workload}","errors":{{}},"{latency}":{{"p50":{rate},"p99":{cpu}}},"operations_per_second":{rate},"server_cpu_us_per_operation":{cpu}}}"#
                 )
             };
             let lines = [
@@ -417,6 +476,10 @@ mod tests {
             assert_eq!(outcome.throughput, Ratio { median: 4.0, min: 2.0, max: 4.0 });
             assert_eq!(outcome.cpu, Ratio { median: 3.0, min: 1.0, max: 3.0 });
             assert_eq!(outcome.p50, Ratio { median: 0.5, min: 0.25, max: 0.5 });
+            assert_eq!(
+                (outcome.p99, outcome.p99_ms),
+                (outcome.cpu, [10.0 / per_ms, 30.0 / per_ms])
+            );
             let many = Outcome::parse(&lines, "a", 64, "etcd").unwrap();
             assert_eq!(many.throughput, Ratio { median: 0.5, min: 0.5, max: 0.5 });
             Outcome::parse(&lines, "b", 1, "etcd").unwrap_err();
@@ -425,10 +488,12 @@ mod tests {
     }
 
     #[test]
-    fn each_row_except_those_of_ycsb_has_a_goal() {
+    fn each_row_of_puts_or_gets_has_a_goal() {
         let text = fs::read_to_string(root().join(FLOORS)).unwrap();
         let floors = floors(&text).unwrap();
-        let compared = COMPARISONS.iter().filter(|comparison| comparison.name != YCSB);
+        let compared = COMPARISONS
+            .iter()
+            .filter(|comparison| !matches!(comparison.name, YCSB | WATCH | LOCKS));
         let rows: Vec<_> = compared.flat_map(Comparison::rows).collect();
         assert_eq!(floors.len(), rows.len());
         assert!(rows.iter().all(|(name, ..)| floors[name].goal > 0.0));

@@ -58,7 +58,8 @@ cargo xtask <verb>
   pgo           Build the fastest program, target/pgo/latitude, with the profile `production` and
                 profile-guided optimization. Needs `rustup component add llvm-tools`.
   compare       Run the same workloads on Latitude and on etcd and Redis, if installed, and print
-                the ratios: puts, gets and YCSB A to F, with 1 and with 64 ranges. `--check` fails
+                the ratios: puts, gets and YCSB A to F, with 1 and with 64 ranges, then watches
+                and locks. `--only NAMES` selects some, as in `--only watch,locks`. `--check` fails
                 if a ratio is below its floor in benches/floors.toml. `--latitude PATH` measures
                 that program instead of building one. `--rounds N` (5) and `--seconds N` (4) set
                 the length; `--etcd PATH` and `--redis PATH` name the peers.
