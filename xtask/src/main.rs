@@ -78,8 +78,8 @@ cargo xtask <verb>
   fuzz [NAME]   Run all fuzz targets, or those whose names start with NAME, for one minute each.
                 `--time 5m` sets the time per target.
 
-  upgrade       Start a cluster of the last release and upgrade it node by node under load. The
-                first run builds that release from the git history, which takes some minutes.
+  upgrade       Start a cluster of each earlier release and upgrade it node by node under load. The
+                first run builds the releases from the git history, which takes some minutes.
 
   help          Print this text.
 ";
