@@ -1,7 +1,8 @@
-//! `latitude bench` cleans up after itself, compares numbers of ranges, and rejects programs that it cannot measure.
+//! `latitude bench` cleans up after itself, compares numbers of ranges, rejects programs that it cannot measure, and
+//! runs its scenarios.
 
-use std::fs;
 use std::process::Command;
+use std::{fs, thread};
 
 use anyhow::{Result, bail, ensure};
 use latitude_testbed::{Binary, ClusterBuilder, EU, Process};
@@ -9,6 +10,13 @@ use latitude_tests::eventually;
 use latitude_tests::fixture::{TIMEOUT, binary};
 use serde_json::Value;
 use tokio::time::timeout;
+
+/// Runs `latitude` with these arguments, and parses its output.
+fn json_lines(line: &str) -> Result<Vec<Value>> {
+    let ran = Command::new(binary()?).args(line.split_whitespace()).output()?;
+    ensure!(ran.status.success(), "{ran:?}");
+    Ok(serde_json::Deserializer::from_slice(&ran.stdout).into_iter().collect::<Result<_, _>>()?)
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_terminal_leaves_no_store_behind() -> Result<()> {
@@ -38,10 +46,7 @@ async fn a_closed_terminal_leaves_no_store_behind() -> Result<()> {
 fn each_number_of_ranges_has_its_own_cluster_and_counts() -> Result<()> {
     let line = "bench --ranges 1,4 --workload get --clients 4 --keys 10 --rounds 1 --seconds 1 --warm-up 100ms \
                 --output json";
-    let ran = Command::new(binary()?).args(line.split_whitespace()).output()?;
-    ensure!(ran.status.success(), "{ran:?}");
-    let lines = serde_json::Deserializer::from_slice(&ran.stdout).into_iter();
-    let lines: Vec<Value> = lines.collect::<Result<_, _>>()?;
+    let lines = json_lines(line)?;
     let [_, _, one, four] = &lines[..] else { bail!("{lines:?}") };
     ensure!(one["ranges"] == 1 && one["server_cpu_to_first_ranges"].is_null(), "{one}");
     ensure!(four["ranges"] == 4, "{four}");
@@ -60,6 +65,7 @@ fn a_program_that_cannot_be_measured_is_refused_by_its_name() -> Result<()> {
     for (line, wanted) in [
         ("bench ycsb --wide-area --binary nowhere/etcd", "etcd does not support this measurement"),
         ("bench --binary /", "/ is a directory"),
+        ("bench locks --binary redis-server", "redis does not support this measurement"),
     ] {
         let ran = Command::new(binary()?).args(line.split(' ')).output()?;
         let printed = String::from_utf8_lossy(&ran.stderr);
@@ -82,7 +88,8 @@ async fn an_existing_keyspace_with_another_number_of_ranges_gets_a_warning() -> 
     let cluster = ClusterBuilder::new(binary()?, dir.path()).nodes_in(&[EU]).without_wan();
     let cluster = cluster.start().await?;
     let to = cluster.node(0).address().to_string();
-    let line = "bench --workload get --clients 1 --keys 1 --rounds 1 --seconds 1 --warm-up 1ms --to";
+    let line =
+        "bench --workload get --clients 1 --keys 1 --rounds 1 --seconds 1 --warm-up 1ms --to";
     for (ranges, warns) in [("2", false), ("3", true)] {
         let flags = line.split(' ').chain([to.as_str(), "--ranges", ranges]);
         let ran = Command::new(binary()?).args(flags).output()?;
@@ -90,5 +97,38 @@ async fn an_existing_keyspace_with_another_number_of_ranges_gets_a_warning() -> 
         ensure!(ran.status.success() && printed.contains("warning") == warns, "{ran:?}");
         ensure!(!warns || printed.contains("keyspace bench is 2, not 3"), "{printed}");
     }
+    Ok(())
+}
+
+/// One test runs all scenarios at once, because they spend most of their time waiting for stable leaders.
+#[test]
+fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()> {
+    let [expiry, watch, idle, locks] = thread::scope(|scope| {
+        let running = [
+            "expiry --keys 50 --seconds 2 --rate 10",
+            "watch --watchers 6 --rate 10 --seconds 1 --rounds 1",
+            "idle-watch --ranges 3 --seconds 1",
+            "locks --clients 2 --seconds 1 --rounds 1",
+        ]
+        .map(|line| scope.spawn(move || json_lines(&format!("bench {line} --output json"))));
+        running.map(|thread| thread.join().unwrap())
+    });
+    let counts = |rows: &[Value], name: &str| -> Vec<u64> {
+        rows.iter().filter_map(|row| row.pointer(name)?.as_u64()).collect()
+    };
+    let (expiry, watch, idle, locks) = (expiry?, watch?, idle?, locks?);
+    ensure!(counts(&expiry, "/stored") == [50], "{expiry:?}");
+    // Each of the ten puts has its own key, so no event can be merged away.
+    ensure!(counts(&watch, "/expected") == [10, 10, 60], "{watch:?}");
+    ensure!(counts(&watch, "/operations") == [10, 10, 60], "{watch:?}");
+    ensure!(counts(&idle, "/watches") == [0, 1], "{idle:?}");
+    ensure!(
+        counts(&idle, "/replicas").iter().filter(|count| **count >= 9).count() == 2,
+        "{idle:?}"
+    );
+    // Two clients take turns.
+    let [all, least, most] =
+        ["/operations", "/by_client/min", "/by_client/max"].map(|name| counts(&locks, name)[0]);
+    ensure!(all > 0 && least + most == all && most - least <= 1, "{locks:?}");
     Ok(())
 }
