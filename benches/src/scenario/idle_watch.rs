@@ -20,7 +20,8 @@ use crate::scrape::totals;
 
 pub(super) const HELP: &str = "\
 The command measures a keyspace of idle ranges twice: without a watch, and from the moment that a watch of all its \
-keys is established. A final put checks that the watch still works. All figures are sums over the three nodes.
+keys is established. A final put checks that the watch still works. All figures are sums over the three nodes. \
+The 16 most recently used ranges that each node leads never become quiet.
 
   QUIET         replicas that send no heartbeats, at the start and at the end of the measurement
   REQUESTS/S    requests between nodes; FRAMES/S: the frames that carry them and their replies
