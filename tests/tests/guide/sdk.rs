@@ -1,13 +1,14 @@
 //! Runs the Rust examples of `docs/guide/rust-sdk.md`. Each `rust` block of the page quotes this file.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
 use latitude_client::{
-    Client, Credentials, Expected, FileError, Keyspace, Level, Operation, Proof, Reason,
-    ReceiptDetail, Result, Scan, Session, Tls,
+    Client, Credentials, Event, Expected, FileError, Keyspace, Level, Operation, Proof, Reason,
+    ReceiptDetail, Result, Scan, Session, Tls, Transaction,
 };
 use latitude_tests::fixture::turn;
 
@@ -55,6 +56,11 @@ async fn the_examples_run() -> anyhow::Result<()> {
     types(&client).await?;
     batches(&zones).await?;
     scans(&zones).await?;
+    expiry(&client).await?;
+    transactions(&client).await?;
+    locks(&client).await?;
+    elections(&client).await?;
+    watches(&client).await?;
     errors(&client).await?;
 
     for command in WITH_TLS {
@@ -152,6 +158,98 @@ async fn scans(zones: &Keyspace) -> Result<()> {
         next = page.next;
     }
     assert_eq!(keys, ["zone/berlin", "zone/lima"]);
+    Ok(())
+}
+
+async fn expiry(client: &Client) -> Result<()> {
+    let sessions = client.keyspace("default").with_ttl(Duration::from_secs(1800));
+    sessions.put("session/7", "ada").await?;
+    let session = sessions.get_entry("session/7").await?.value.expect("the key exists");
+    assert!(session.expiry.is_some_and(|expiry| expiry.remaining > Duration::from_secs(60)));
+    Ok(())
+}
+
+async fn transactions(client: &Client) -> Result<()> {
+    let shows = client.keyspace("shows");
+    let booking = Transaction::new().if_absent("7/seat-1").put("7/seat-1", "anna");
+    assert!(shows.transact(booking.put("7/last", "seat-1")).await?.value.is_applied());
+
+    // Move the booking. Read again if another client has changed a seat in between.
+    loop {
+        let seats = shows.get_many(["7/seat-1", "7/seat-2"]).await?.value;
+        let [Some(old), None] = &seats[..] else { break };
+        let change = Transaction::new()
+            .if_unchanged("7/seat-1", Some(old))
+            .if_absent("7/seat-2")
+            .delete("7/seat-1")
+            .put("7/seat-2", old.bytes().cloned().unwrap_or_default());
+        if shows.transact(change).await?.value.is_applied() {
+            break;
+        }
+    }
+    assert!(shows.get("7/seat-2").await?.value.is_some_and(|seat| seat.bytes == "anna"));
+    Ok(())
+}
+
+async fn locks(client: &Client) -> Result<()> {
+    let jobs = client.keyspace("default");
+    let run_job = async |fence: u64| jobs.put("job-7/fence", fence.to_string()).await.map(drop);
+    let locks = client.locks();
+    let guard = locks.lock("job-7", Duration::from_secs(10)).await?;
+    assert!(locks.try_lock("job-7", Duration::from_secs(10)).await?.is_none());
+    tokio::select! {
+        error = guard.lost() => return Err(error),
+        result = run_job(guard.fence()) => result?,
+    }
+    guard.release().await?;
+    Ok(())
+}
+
+async fn elections(client: &Client) -> Result<()> {
+    let locks = client.locks();
+    let guard = locks.campaign("scheduler", "10.0.0.7:8080", Duration::from_secs(10)).await?;
+
+    let mut observer = locks.observe("scheduler").await?;
+    let leader = observer.next().await?.expect("the lock is held");
+    assert!(leader.value == "10.0.0.7:8080" && leader.fence == guard.fence());
+
+    guard.release().await?;
+    assert_eq!(observer.next().await?, None);
+    Ok(())
+}
+
+async fn watches(client: &Client) -> Result<()> {
+    let config = client.keyspace("default");
+    config.put("config/mode", "fast").await?;
+
+    let mut cache = BTreeMap::new();
+    let mut watch = config.watch("config/").initial().await?;
+    loop {
+        let changes = watch.next().await?;
+        for event in changes.events {
+            match event {
+                Event::Put { entry, .. } => _ = cache.insert(entry.key, entry.value),
+                Event::Delete { key, .. } => _ = cache.remove(&key),
+                Event::Reset { start, end } => {
+                    cache.retain(|key, _| {
+                        *key < start || end.as_ref().is_some_and(|end| key >= end)
+                    });
+                }
+                _ => {}
+            }
+        }
+        if changes.caught_up {
+            break;
+        }
+    }
+    assert_eq!(cache.len(), 1);
+
+    let saved = watch.position().to_string();
+    config.delete("config/mode").await?;
+
+    let mut watch = config.watch("config/").from(saved.parse()?).await?;
+    let events = watch.barrier().await?;
+    assert!(matches!(&events[..], [Event::Delete { key, .. }] if key == "config/mode"));
     Ok(())
 }
 
