@@ -1,6 +1,8 @@
 //! Planned operations must not cause client errors: rolling restarts, an upgrade, the replacement of disks, leadership
 //! transfers. The steps are those of docs/operating/cluster.md.
 
+mod features;
+
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
@@ -41,7 +43,7 @@ async fn under_load(fixture: Fixture) -> Result<(Fixture, Steady)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
     let (fixture, mut load) = loaded("rolling").await?;
-    restart_in_turn(&fixture, &mut load, true).await?;
+    restart_in_turn(&fixture, &mut load).await?;
     load.finish().await?;
     fixture.passed();
     Ok(())
@@ -61,9 +63,14 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     let (fixture, mut load) = under_load(fixture.await?).await?;
     fs::remove_file(&program)?;
     symlink(binary()?, &program)?;
-    restart_in_turn(&fixture, &mut load, false).await?;
+    restart(&fixture, &mut load, 0, false).await?;
+    restart(&fixture, &mut load, 1, false).await?;
+    features::are_not_enabled(&fixture).await.context("while one old node remains")?;
+    restart(&fixture, &mut load, 2, false).await?;
+    features::work(&fixture).await.context("after the upgrade")?;
     // Restart again, now that every node is new, with stores that the new version has written.
-    restart_in_turn(&fixture, &mut load, true).await?;
+    restart_in_turn(&fixture, &mut load).await?;
+    features::are_stored(&fixture).await?;
     load.finish().await?;
     fixture.target().replicas_equal(KEYSPACE, TIMEOUT).await?;
     fixture.passed();
@@ -81,26 +88,37 @@ fn admin(at: &Node, line: &str, code: i32) -> Result<String> {
     Ok(text)
 }
 
-/// `is_upgraded`: whether the first node supports `can-stop` before its restart.
-async fn restart_in_turn(fixture: &Fixture, load: &mut Steady, is_upgraded: bool) -> Result<()> {
-    let nodes = fixture.cluster().nodes();
-    for (index, node) in nodes.iter().enumerate() {
-        if is_upgraded || index > 0 {
-            admin(node, &format!("node can-stop {} --wait 2m", fixture.number(index).await?), 0)?;
-        }
-        let next = (index + 1) % nodes.len();
-        let can_stop_next = format!("node can-stop {}", fixture.number(next).await?);
-        let status = node.terminate(TIMEOUT).await?;
-        ensure!(status.success(), "{} ended with {status}", node.name());
-        if is_upgraded {
-            admin(&nodes[next], &can_stop_next, 1)?;
-            admin(&nodes[next], "status", 1)?;
-        }
-        load.advance(100).await.with_context(|| format!("while {} is down", node.name()))?;
-        node.start().await?;
-        admin(node, "status --wait 2m", 0)?;
-        load.advance(100).await.with_context(|| format!("after {} came back", node.name()))?;
+async fn restart_in_turn(fixture: &Fixture, load: &mut Steady) -> Result<()> {
+    for index in 0..fixture.cluster().nodes().len() {
+        restart(fixture, load, index, true).await?;
     }
+    Ok(())
+}
+
+/// `is_upgraded`: whether the first node supports `can-stop` before its restart.
+async fn restart(
+    fixture: &Fixture,
+    load: &mut Steady,
+    index: usize,
+    is_upgraded: bool,
+) -> Result<()> {
+    let nodes = fixture.cluster().nodes();
+    let node = &nodes[index];
+    if is_upgraded || index > 0 {
+        admin(node, &format!("node can-stop {} --wait 2m", fixture.number(index).await?), 0)?;
+    }
+    let next = (index + 1) % nodes.len();
+    let can_stop_next = format!("node can-stop {}", fixture.number(next).await?);
+    let status = node.terminate(TIMEOUT).await?;
+    ensure!(status.success(), "{} ended with {status}", node.name());
+    if is_upgraded {
+        admin(&nodes[next], &can_stop_next, 1)?;
+        admin(&nodes[next], "status", 1)?;
+    }
+    load.advance(100).await.with_context(|| format!("while {} is down", node.name()))?;
+    node.start().await?;
+    admin(node, "status --wait 2m", 0)?;
+    load.advance(100).await.with_context(|| format!("after {} came back", node.name()))?;
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Tests an upgrade of a cluster from the last release, node by node, under load.
+//! Tests an upgrade of a cluster from each earlier release, node by node, under load.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,37 +9,39 @@ use anyhow::{Context, Result};
 use crate::cargo::{self, Metadata, cargo, run};
 use crate::setup::setup;
 
-/// The last release. Its stores have format 1.
-const RELEASE: &str = "a904995";
+/// The earlier releases. Their stores have the formats 1 and 3.
+const RELEASES: [&str; 2] = ["a904995", "ba7679d"];
 
-/// Builds the release if necessary, and runs the test that upgrades from it.
+/// Builds the releases if necessary, and runs the test that upgrades from each.
 pub(crate) fn upgrade() -> Result<()> {
     setup()?;
-    let released = released()?;
     // With the test target, both commands have the same features and share one build.
     run(&mut cargo(&["build", "--workspace", "--bin", "latitude", "--test", "cluster"]))?;
     let test = ["test", "--workspace", "--test", "cluster", "--", "--ignored", "rolling::"];
-    run(cargo(&test).env("LATITUDE_RELEASED_BIN", released))
+    for release in RELEASES {
+        run(cargo(&test).env("LATITUDE_RELEASED_BIN", released(release)?))?;
+    }
+    Ok(())
 }
 
-/// Returns the program of the last release. Builds it once from the history of this repository.
-fn released() -> Result<PathBuf> {
-    let dir = Metadata::load()?.target_dir()?.join("released").join(RELEASE);
+/// Returns the program of a release. Builds it once from the history of this repository.
+fn released(release: &str) -> Result<PathBuf> {
+    let dir = Metadata::load()?.target_dir()?.join("released").join(release);
     let program = dir.join("latitude");
     if program.exists() {
         return Ok(program);
     }
-    println!("upgrade: building the release {RELEASE}, once");
+    println!("upgrade: building the release {release}, once");
     let (source, archive) = (dir.join("source"), dir.join("source.tar"));
     fs::create_dir_all(source.join(".cargo"))?;
     let git = Command::new("git")
         .current_dir(cargo::root())
         .args(["archive", "--output"])
         .arg(&archive)
-        .arg(RELEASE)
+        .arg(release)
         .status()
         .context("cannot start git")?;
-    anyhow::ensure!(git.success(), "this clone lacks commit {RELEASE}: fetch the full history");
+    anyhow::ensure!(git.success(), "this clone lacks commit {release}: fetch the full history");
     run(Command::new("tar").arg("xf").arg(&archive).arg("-C").arg(&source))?;
     // The release links this machine's RocksDB archive too.
     let rocksdb = ".cargo/rocksdb.toml";
