@@ -1,7 +1,9 @@
 //! Compatibility with earlier releases: their stores open with the same content, and their command lines work.
 //!
 //! `released/store-N` is the store of one node, written by the first release of format N. `store-splits` has ranges
-//! that have split; its node was killed.
+//! that have split; its node was killed. `store-expiry` has TTLs, locks, transactions and keyspace options.
+
+mod expiry;
 
 use std::fs;
 use std::path::Path;
