@@ -6,7 +6,7 @@
 //!     ┌─────────────────────────────────────────────────────────────────┘
 //!     └─▶ cut off a region and heal it ─▶ kill -9 a leader and restart it ─┐
 //!     ┌────────────────────────────────────────────────────────────────────┘
-//!     └─▶ add a fourth node ─▶ verify all writes ─▶ exit 0
+//!     └─▶ add a fourth node ─▶ kill -9 the holder of a lock ─▶ verify all writes ─▶ exit 0
 //!
 //!     3 × `latitude start`, each with its own RocksDB, connected through the testbed's wide-area proxy
 //! ```
@@ -26,6 +26,7 @@ mod live;
 mod reads;
 mod screen;
 mod story;
+mod takeover;
 mod verify;
 mod world;
 mod zones;
@@ -53,7 +54,7 @@ const LOG_LINES: usize = 40;
 const EXIT_INTERRUPTED: u8 = 130;
 
 /// Run a cluster in three regions on this machine: import data, measure latency, cut off a region, kill a
-/// node, and verify every write
+/// node and the holder of a lock, and verify every write
 #[derive(Parser, Debug)]
 #[command(name = "latitude-demo", version, max_term_width = 100)]
 struct Args {

@@ -13,7 +13,7 @@ use crate::ledger::{Outcome, Write};
 use crate::screen::{Screen, count, table};
 use crate::world::{Range, WAIT_MAX, World};
 use crate::zones::Zone;
-use crate::{cost, cut_off, import, join, reads, verify};
+use crate::{cost, cut_off, import, join, reads, takeover, verify};
 
 /// Runs all steps after the start of the cluster.
 ///
@@ -26,6 +26,7 @@ pub(crate) async fn run(world: &mut World, zones: &[Zone], screen: &mut Screen) 
     cut_off(world, &ranges, &mut ledger, screen).await?;
     kill_and_restart(world, zones, &mut ledger, screen).await?;
     grow(world, zones, &mut ledger, screen).await?;
+    take_over(world, screen).await?;
     verify_all(world, &ledger, screen).await
 }
 
@@ -277,6 +278,23 @@ async fn grow(
         within(100),
     ))?;
     ledger.extend(joined.writes);
+    Ok(())
+}
+
+async fn take_over(world: &World, screen: &mut Screen) -> Result<()> {
+    screen.heading("Kill the holder of a lock")?;
+    let takeover::Takeover { events, took } =
+        takeover::show(world, |action| screen.progress(action)).await?;
+    let rows = events.into_iter().map(|(at, region, event)| [seconds(at), region, event]);
+    screen.text(table(["time", "client", ""], [0], rows))?;
+    screen.space()?;
+    screen.text(format!(
+        "Both processes ran `latitude elect {} REGION --ttl {}`. The watcher saw the new holder\n\
+         {} after the kill. Its fence is higher, so a resource can reject late requests of the old one.",
+        takeover::LOCK,
+        takeover::TTL,
+        seconds(took),
+    ))?;
     Ok(())
 }
 

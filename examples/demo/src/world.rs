@@ -1,6 +1,6 @@
 //! The cluster as the demo uses it: a site for each region, and the ranges of the keyspace.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -51,6 +51,8 @@ impl Site {
 
 /// A running cluster of one node in each of three regions.
 pub(crate) struct World {
+    /// The path of `latitude`.
+    pub(crate) program: PathBuf,
     /// The processes, and the network between them.
     pub(crate) cluster: Cluster,
     /// In the order of the cluster's nodes.
@@ -66,7 +68,7 @@ impl World {
             .start_within(WAIT_MAX)
             .start()
             .await?;
-        let mut world = Self { cluster, sites: Vec::new() };
+        let mut world = Self { program: latitude.to_owned(), cluster, sites: Vec::new() };
         for index in 0..world.cluster.nodes().len() {
             world.add_site(index).await?;
         }
