@@ -79,10 +79,18 @@ pub(crate) fn date(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
-/// Parses an RFC 3339 time to Unix milliseconds, limited to the years 1970 to 9999.
+/// Parses an RFC 3339 time to Unix milliseconds, limited to the years 1970 to 9999. The offset can also be
+/// `+0100` or `+01`, as `strftime` and PostgreSQL write it.
 pub(crate) fn parse_date(text: &str) -> Option<u64> {
     const LAST_MS: i128 = 253_402_300_799_999;
-    let ms = OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp_nanos() / 1_000_000;
+    let text = match text.rfind(['+', '-']).map(|sign| text.len() - sign) {
+        Some(3) => format!("{text}:00"),
+        Some(5) => {
+            text.split_at_checked(text.len() - 2).map(|(start, end)| format!("{start}:{end}"))?
+        }
+        _ => text.to_string(),
+    };
+    let ms = OffsetDateTime::parse(&text, &Rfc3339).ok()?.unix_timestamp_nanos() / 1_000_000;
     Some(ms.clamp(0, LAST_MS) as u64)
 }
 

@@ -198,7 +198,9 @@ impl Table {
                 .filter(|name| !name.is_empty())
                 .try_for_each(|name| find(&names, name, line).map(drop))?;
         }
-        let expiry = match columns.have_expiry().then(|| find(&names, EXPIRES_AT, line)) {
+        // A header that someone has tidied to "Expires at" must not lose the expiries.
+        let spelled: Vec<String> = names.iter().map(|name| name.replace([' ', '-'], "_")).collect();
+        let expiry = match columns.have_expiry().then(|| find(&spelled, EXPIRES_AT, line)) {
             None | Some(Err(HeaderError::Missing { .. })) => None,
             found => found.transpose()?,
         };

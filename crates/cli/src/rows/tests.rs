@@ -118,11 +118,16 @@ fn an_expiry_is_a_third_cell_a_field_or_a_column() {
 #[test]
 fn an_expiry_needs_a_date_a_time_and_a_zone() {
     let read = |cell: &str, columns| {
-        let file = format!("Key;Value;Expires_At\na;1;{cell}\n");
+        let file = format!("Key;Value;Expires At\na;1;{cell}\n");
         let rows = wait(whole_rows(file.as_bytes(), RowFormat::Csv, columns, ValueType::Register));
         rows.map(|rows| rows[0].expires_at)
     };
-    for cell in ["1970-01-01T00:00:02Z", " 1970-01-01 01:00:02+01:00 "] {
+    for cell in [
+        "1970-01-01T00:00:02Z",
+        " 1970-01-01 01:00:02+01:00 ",
+        "1970-01-01T01:00:02+0100",
+        "1969-12-31 23:00:02-01",
+    ] {
         assert_eq!(read(cell, None), Ok(Some(2000)), "{cell}");
     }
     assert_eq!(read(" ", None), Ok(None));
