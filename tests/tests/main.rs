@@ -4,6 +4,7 @@ mod bad_input;
 mod bench;
 mod calls;
 mod certificates;
+mod commands;
 mod connections;
 mod copies;
 mod elastic;
