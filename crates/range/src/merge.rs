@@ -231,7 +231,10 @@ impl MergeContext {
         if let Some(expires) = row.expires() {
             self.hint(key, expires, before.expires, staged);
         }
-        staged.record(key, &row, self.at.commit_ts, cause);
+        // A fold that loses changes nothing that a watcher can see.
+        if self.value_type != ValueType::Register || before.version != Some(row.version) {
+            staged.record(key, &row, self.at.commit_ts, cause);
+        }
         if !row.exists() {
             staged.release(&row_key);
         }

@@ -5,7 +5,7 @@ use latitude_types::{Error, Outcome, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Kv, meta};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, liveness};
 
 /// Checks that every node supports the features. That is enough for reads and watches, which store nothing.
 pub(crate) fn check(cluster: &Cluster) -> Result<(), Error> {
@@ -15,6 +15,8 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), Error> {
     }
     let why = match cluster.peers.lowest_level(cluster.node()?) {
         (EXPIRY_LEVEL.., _) => return Ok(()),
+        // As after a restart of a new cluster. No node is known to be old, so a retry may succeed.
+        (0, node) => return Err(liveness::version_unknown(node)),
         (_, node) if cluster.peers.state(node).level == 0 => {
             format!(
                 "the version of {node} is unknown because it has been unreachable: start or reconnect it"

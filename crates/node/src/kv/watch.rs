@@ -89,9 +89,9 @@ struct Sent {
 impl Watch {
     /// Validates a request. The watch reads nothing before [`Self::next`].
     pub(crate) async fn parse(kv: &Kv, request: v1::WatchRequest) -> Result<Self, Error> {
-        features::check(&kv.cluster)?;
         let name = if request.keyspace.is_empty() { lookup::DEFAULT } else { &request.keyspace };
         let keyspace = lookup::keyspace(&kv.replicas, name).await?;
+        features::check(&kv.cluster)?;
         let cluster = kv.cluster.id().ok_or_else(|| kv.cluster.not_joined())?;
         if request.end.iter().chain([&request.start]).any(|bound| bound.len() > KEY_LEN_MAX + 1) {
             let message =
