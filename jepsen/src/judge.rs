@@ -18,6 +18,8 @@
 //! Counters count every acknowledged add exactly once. In sets, no element is lost, reappears, or appears
 //! without an add; map fields, flags and siblings are checked as elements too. All replicas are equal.
 
+mod features;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -98,6 +100,9 @@ pub fn judge(history: &History, workload: Workload) -> Vec<Check> {
         }
         Workload::Bank => {
             return [vec![total(&operations)], check_log_operations(operations)].concat();
+        }
+        Workload::Expiry | Workload::Locks | Workload::Watch | Workload::Transfers => {
+            return features::judge(history, workload);
         }
         Workload::Deletes | Workload::Durability => vec![
             to_check("sessions", sessions::check_operations(&operations, DEFAULT_LEVEL)),

@@ -20,6 +20,7 @@ pub mod load;
 mod lossy_net;
 pub mod nemesis;
 pub mod raw;
+mod record;
 pub mod report;
 pub mod run;
 mod run_dir;

@@ -13,6 +13,7 @@
 //! that produced it. Versions are comparable across keys: first by time, then log writes above local writes,
 //! then by writer.
 
+mod features;
 mod keys;
 mod node;
 mod probe;
@@ -39,6 +40,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::raw::Raw;
 use crate::target::Target;
+use features::Watcher;
+pub(crate) use features::{GROUP_SEPARATOR, TRANSFERS_TOTAL, random_account};
 use keys::Keys;
 pub use probe::unserved;
 use process::{OperationOptions, Role};
@@ -94,6 +97,8 @@ struct Shared {
 pub struct Load {
     shared: Arc<Shared>,
     processes: JoinSet<Result<()>>,
+    /// The watchers of [`Workload::Watch`]. They outlive the processes, to be compared with the base.
+    watchers: JoinSet<Result<Watcher>>,
     history: PathBuf,
 }
 
@@ -148,7 +153,12 @@ impl Load {
         let pause = size
             .rate
             .map_or(Duration::ZERO, |rate| Duration::from_secs_f64(size.clients as f64 / rate));
-        let mut processes = JoinSet::new();
+        let (processes, watchers) = (JoinSet::new(), JoinSet::new());
+        let mut load = Self { shared, processes, watchers, history: history.to_owned() };
+        if workload.is_feature() {
+            load.start_feature(size.clients, pause);
+            return Ok(load);
+        }
         for (at, region) in target.regions().cycle().take(size.clients).enumerate() {
             let role = Role {
                 transport: Transport::Sdk(recorded(target.client(region), workload)),
@@ -158,9 +168,9 @@ impl Load {
                 only_reads: false,
                 pause,
             };
-            processes.spawn(Arc::clone(&shared).process(role, at as u64));
+            load.processes.spawn(Arc::clone(&load.shared).process(role, at as u64));
         }
-        Ok(Self { shared, processes, history: history.to_owned() })
+        Ok(load)
     }
 
     /// Adds a watcher for each node and level: a client that uses only that node, over plain gRPC. Watchers
@@ -306,7 +316,10 @@ impl Load {
         while let Some(ended) = self.processes.join_next().await {
             ended??;
         }
-        let complete = self.read_back(target, time_limit).await;
+        let complete = match self.workload().is_feature() {
+            true => self.finish_feature(time_limit).await,
+            false => self.read_back(target, time_limit).await,
+        };
         let shared = Arc::into_inner(self.shared).context("a process of the load still runs")?;
         Ok(Finished { history: shared.recorder.finish()?.0, complete })
     }

@@ -20,7 +20,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::bed::Bed;
 use crate::judge::{Check, Finding, judge};
-use crate::load::{Finished, Load, LoadSize, RANGES, Workload, unserved};
+use crate::load::{
+    Finished, GROUP_SEPARATOR, Load, LoadSize, RANGES, Workload, random_account, unserved,
+};
 use crate::nemesis::Fault;
 use crate::target::Target;
 
@@ -152,7 +154,11 @@ async fn split_ranges(target: &Target, plan: &Plan, count: &mut u32) -> Infallib
     let mut random = SmallRng::seed_from_u64(plan.seed);
     while let Some((pause, workload)) = plan.split_every.zip(plan.workloads.choose(&mut random)) {
         sleep(pause).await;
-        let key = [random.random_range(b'0'..=b'z'), random.random_range(b'0'..=b'9')];
+        let key = match workload {
+            // The cluster must move such a split to the start of the account's group.
+            Workload::Transfers if random.random() => random_account(&mut random).into_bytes(),
+            _ => vec![random.random_range(b'0'..=b'z'), random.random_range(b'0'..=b'9')],
+        };
         // A split may fail, because the range has no leader or is moving.
         let split =
             timeout(SPLIT_TIMEOUT, target.any().admin().split_range(workload.name(), key)).await;
@@ -257,6 +263,8 @@ async fn create_keyspace(client: &Client, workload: Workload) -> Result<()> {
         ranges: RANGES,
         r#type: workload.value_type() as i32,
         default_level: wire::Level::Strict as i32,
+        log_only: workload == Workload::Locks,
+        group_separator: if workload == Workload::Transfers { GROUP_SEPARATOR } else { "" }.into(),
         ..wire::CreateKeyspaceRequest::default()
     };
     let made = client.admin().create_keyspace(request).await;

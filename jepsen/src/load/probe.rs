@@ -18,6 +18,8 @@ use super::transport::{Completion, Seen, Transport, read};
 use crate::raw::Raw;
 use crate::target::Target;
 
+/// A part of every key that the probe uses.
+pub(super) const PROBE: &str = "-probe-";
 /// The timeout of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two attempts.
@@ -60,7 +62,7 @@ pub async fn unserved(
 }
 
 fn operations(workload: Workload, first: u8, tag: usize) -> [(&'static str, MicroOp); 2] {
-    let key = format!("{}-probe-{tag}", char::from(first));
+    let key = format!("{}{PROBE}{tag}", char::from(first));
     let read = read(&key, Value::Absent);
     let write = match workload.value_type() {
         wire::ValueType::Register => MicroOp::Write { key, value: 1 },

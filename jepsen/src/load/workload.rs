@@ -40,6 +40,14 @@ pub enum Workload {
     Deletes,
     /// Keep writing new keys at all four levels, so that no later write hides a lost one
     Durability,
+    /// Put registers with a TTL and read them until they are gone, at all four levels
+    Expiry,
+    /// Compete for locks; some holders are cut off from the cluster
+    Locks,
+    /// Put, delete and expire registers at all four levels, while watchers follow them
+    Watch,
+    /// Transfer money between keys with transactions, and read several keys at one moment
+    Transfers,
 }
 
 /// The behaviour of a process: its levels, and the sessions that it continues.
@@ -82,6 +90,10 @@ impl Workload {
             Self::LongFork => "long-fork",
             Self::Deletes => "deletes",
             Self::Durability => "durability",
+            Self::Expiry => "expiry",
+            Self::Locks => "locks",
+            Self::Watch => "watch",
+            Self::Transfers => "transfers",
         }
     }
 
@@ -94,6 +106,10 @@ impl Workload {
             | Self::LongFork
             | Self::Deletes
             | Self::Durability
+            | Self::Expiry
+            | Self::Locks
+            | Self::Watch
+            | Self::Transfers
             | Self::Mixed
             | Self::Causal => wire::ValueType::Register,
             Self::Counter | Self::Bounded => wire::ValueType::Counter,
@@ -106,7 +122,20 @@ impl Workload {
 
     /// Whether every operation goes through the log.
     pub fn is_log(self) -> bool {
-        matches!(self, Self::Register | Self::Append | Self::Bank | Self::LongFork)
+        matches!(
+            self,
+            Self::Register
+                | Self::Append
+                | Self::Bank
+                | Self::LongFork
+                | Self::Locks
+                | Self::Transfers
+        )
+    }
+
+    /// Whether it has its own clients, because single reads and writes cannot express its operations.
+    pub fn is_feature(self) -> bool {
+        matches!(self, Self::Expiry | Self::Locks | Self::Watch | Self::Transfers)
     }
 
     /// The levels of its operations.
@@ -130,7 +159,7 @@ impl Workload {
     /// The default number of clients.
     pub fn clients(self) -> usize {
         match self.value_type() {
-            wire::ValueType::Register => 12,
+            wire::ValueType::Register if !self.is_feature() => 12,
             _ => 6,
         }
     }
@@ -183,6 +212,10 @@ impl Workload {
         let is_log = matches!(level, Level::Strict | Level::Sequential);
         match (self, random.random_range(0..100), seen) {
             (_, 0..45, _) => MicroOp::Read { key: key(), value: Value::Absent },
+            // The clients of single nodes only read here: the checks must know every write.
+            (Self::Expiry | Self::Locks | Self::Watch | Self::Transfers, ..) => {
+                MicroOp::Read { key: key(), value: Value::Absent }
+            }
             (Self::Bank, _, Value::Integer(from)) => MicroOp::CompareAndSet {
                 key: key(),
                 from: Some(*from),

@@ -1,0 +1,99 @@
+//! Passes the records of a history to the checkers for expiry, locks, watches and banks.
+
+use std::time::Duration;
+
+use latitude_checker::history::Body;
+use latitude_checker::{History, Level, Problem, bank, expiry, locks, watch};
+
+use super::{Check, Finding};
+use crate::load::{TRANSFERS_TOTAL, Workload};
+use crate::nemesis::Fault;
+use crate::record::Record;
+
+/// Twice the default `--max-clock-offset`: the most by which two correct clocks differ.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
+
+pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
+    let records = match Record::all_of(history) {
+        Ok(records) => records,
+        Err(error) => {
+            let finding = Finding::Unknown(format!("a receipt has an invalid record: {error}"));
+            return vec![Check { name: "records", finding }];
+        }
+    };
+    let (mut puts, mut reads, mut holds, mut writes) = (vec![], vec![], vec![], vec![]);
+    let (mut watchers, mut banks, mut chains) = (Vec::<watch::Watcher>::new(), vec![], vec![]);
+    for record in records {
+        match record {
+            Record::Put(put) => puts.push(put),
+            Record::Read(read) => reads.push(read),
+            Record::Hold(hold) => holds.push(hold),
+            Record::Write(write) => writes.push(write),
+            Record::Watcher(next) => match watchers.iter_mut().find(|of| of.name == next.name) {
+                Some(watcher) => watcher.steps.extend(next.steps),
+                None => watchers.push(next),
+            },
+            Record::Bank(read) => banks.push(read),
+            Record::Chain(read) => chains.push(read),
+        }
+    }
+    match workload {
+        Workload::Expiry => {
+            vec![to_check("expiry", expiry::check(&puts, &reads, &bounds(history)))]
+        }
+        Workload::Locks => vec![to_check("one holder", locks::check(&holds))],
+        Workload::Watch => vec![to_check("events", watch::check(&writes, &watchers))],
+        _ => vec![
+            to_check("total", bank::check(&banks, TRANSFERS_TOTAL)),
+            to_check("one moment", bank::check_chains(&chains)),
+        ],
+    }
+}
+
+/// Sequential reads use no clock, so they have no bound. Causal and eventual reads have none if a node's clock
+/// was wrong, because such a node hides a value only by the session's clock.
+fn bounds(history: &History) -> expiry::Bounds {
+    let clock_faults = [Fault::Clock, Fault::Jump, Fault::Drift].map(Fault::name);
+    let mut faults = history.events().iter().filter(|of| matches!(of.body, Body::Nemesis { .. }));
+    let levels = match faults.any(|fault| clock_faults.contains(&fault.f)) {
+        true => &[Level::Strict][..],
+        false => &[Level::Strict, Level::Causal, Level::Eventual],
+    };
+    let late = levels.iter().map(|level| (*level, CLOCK_TOLERANCE)).collect();
+    expiry::Bounds { early: CLOCK_TOLERANCE, late }
+}
+
+fn to_check(name: &'static str, checked: Result<usize, Problem>) -> Check {
+    let finding = match checked {
+        Ok(_) => Finding::Holds,
+        Err(problem @ Problem::Violation { .. }) => Finding::Broken(problem.to_string()),
+        Err(problem @ Problem::Unexercised(_)) => Finding::Unknown(problem.to_string()),
+    };
+    Check { name, finding }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_checker::Recorder;
+    use latitude_checker::history::{Extras, MicroOp};
+
+    use super::*;
+
+    #[test]
+    fn the_records_of_a_history_decide_its_verdict() {
+        let recorder = Recorder::new(std::io::sink());
+        let mut findings = Vec::new();
+        for (client, from, until) in [(1, 1, 2), (2, 3, 6), (3, 5, 7)] {
+            let (from, until) = (Duration::from_secs(from), Duration::from_secs(until));
+            let hold = locks::Hold { lock: "a".to_owned(), client, fence: client, from, until };
+            let release = vec![MicroOp::Delete { key: hold.lock.clone() }];
+            let receipt = Some(Record::receipt(&[Record::Hold(hold)], None));
+            recorder.invoke(client, 0, release, Extras::default()).unwrap();
+            recorder.info(client, 0, Extras { receipt, ..Extras::default() }).unwrap();
+            findings.push(judge(&recorder.history(), Workload::Locks).remove(0).finding);
+        }
+        let expected =
+            matches!(findings[..], [Finding::Unknown(_), Finding::Holds, Finding::Broken(_)]);
+        assert!(expected, "{findings:?}");
+    }
+}

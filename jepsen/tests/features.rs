@@ -1,0 +1,39 @@
+//! Runs the workloads for expiry, locks, watches and transfers together, with a killed node and splits.
+
+use std::process::Command;
+
+/// A busy machine may recover slowly, and this test is not about recovery time.
+const RUN: &str = "--workload expiry,locks,watch,transfers --nemesis kill --nodes 3 --loopback \
+                   --split-every 1 --rate 40 --watch-every 0.5 --time 12 --quiet-time 4 --fault-time 2 \
+                   --served-within 60";
+
+fn harness(args: &[&str]) -> String {
+    let ran = Command::new(env!("CARGO_BIN_EXE_latitude-jepsen"))
+        .args(args)
+        .output()
+        .expect("the harness runs");
+    let output = String::from_utf8_lossy(&ran.stdout).into_owned();
+    assert!(ran.status.success(), "{output}\n{}", String::from_utf8_lossy(&ran.stderr));
+    output
+}
+
+#[test]
+fn expiry_locks_watches_and_transfers_hold_and_their_stored_histories_do_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let history = path("run.jsonl");
+    let args: Vec<&str> = RUN.split_whitespace().chain(["--history", &history]).collect();
+    let output = harness(&args);
+    assert!(output.contains("kill: n"), "{output}");
+    let checks = [
+        ("expiry", "expiry"),
+        ("locks", "one holder"),
+        ("watch", "events"),
+        ("transfers", "one moment"),
+    ];
+    for (workload, check) in checks {
+        let history = path(&format!("run-{workload}.jsonl"));
+        let judged = harness(&["--workload", workload, "--judge", &history]);
+        assert!(judged.contains(&format!("{check:<14}holds")), "{judged}");
+    }
+}
