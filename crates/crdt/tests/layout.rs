@@ -2,7 +2,7 @@
 //! deltas, statuses in id rows. If one changes, the version byte of its container must change.
 
 use bytes::Bytes;
-use latitude_crdt::{Content, Element, Expected, IdStatus, Op, WritePosition};
+use latitude_crdt::{Content, Element, Expected, IdStatus, LockOp, Op, WritePosition};
 use latitude_types::{
     ClientId, CommitTimestamp, NodeId, OperationId, OperationKind, Timestamp, WriteTime,
 };
@@ -65,6 +65,10 @@ fn the_layout_of_operations_never_changes() {
         (Op::MapRemove { field: bytes() }, "090162"),
         (Op::Enable, "0a"),
         (Op::Disable, "0b"),
+        (Op::Lock(LockOp::Take { value: bytes() }), "0c000162"),
+        (Op::Lock(LockOp::Renew { fence: commit_ts.time }), "0c0180808012"),
+        (Op::Lock(LockOp::Release { fence: commit_ts.time }), "0c0280808012"),
+        (Op::Transact, "0d"),
     ] {
         assert_eq!(hex(&op), layout, "{op:?}");
     }

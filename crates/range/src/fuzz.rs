@@ -1,21 +1,25 @@
 //! Fuzzes the decoding of entries, deltas and rows, which come from other nodes or from a store that may be
-//! damaged.
+//! damaged, and of the positions that clients send.
+
+use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_crdt::{Content, Element, Expected, IdStatus, Op, ValueType, WritePosition};
+use latitude_crdt::{Content, Element, Expected, IdStatus, LockOp, Op, ValueType, WritePosition};
 use latitude_kit::fuzz::fuzz;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Column, Engine, View, key};
 use latitude_types::{
-    ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
-    OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp, WriteTime,
+    ClientId, ClusterId, ClusterIdentity, CommitTimestamp, Dependencies, Epoch, Key, KeySpan,
+    KeyspaceId, Level, NodeId, OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp,
+    WriteTime,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::codec;
 use crate::{
-    Admission, Audit, Body, Delta, Entry, IdTable, Operation, Range, RangeMeta, Reader, Segment,
-    SegmentDelta, Staged, Sweep, ValueRow, Write,
+    Admission, Audit, Body, Condition, Delta, Entry, Expire, Extension, IdTable, Operation,
+    Position, Precondition, Range, RangeMeta, Reader, Segment, SegmentDelta, Since, Staged, Sweep,
+    Transaction, TransactionWrite, ValueRow, Write,
 };
 
 const RANGE: RangeId = RangeId(4);
@@ -100,6 +104,37 @@ fn write(operations: Vec<Operation>) -> Body {
     Body::Write(Write { segments: vec![], operations })
 }
 
+fn ttl() -> Vec<Extension> {
+    vec![Extension::ttl(Duration::from_millis(100))]
+}
+
+/// A transaction with each kind of condition, which hold after [`written`] in a range of registers.
+fn transaction() -> Transaction {
+    let key = || Key::new(b"k").unwrap();
+    let conditions = [
+        Precondition::Exists(true),
+        Precondition::Changed(commit_ts(10).time),
+        Precondition::Value(Bytes::from_static(b"v")),
+        Precondition::Version(WriteTime::of_log_write(commit_ts(10), ops().len() as u32 - 1)),
+    ];
+    let write =
+        TransactionWrite { key: key(), op: Op::Delete, removed_ids: vec![], ttl_ms: Some(5) };
+    let conditions = conditions.map(|expected| Condition { key: key(), expected }).to_vec();
+    Transaction { conditions, writes: vec![write] }
+}
+
+/// The operations that have an extension.
+fn extended() -> Vec<Operation> {
+    let (value, fence) = (Bytes::from_static(b"v"), commit_ts(10).time);
+    let locks =
+        [LockOp::Renew { fence }, LockOp::Release { fence }, LockOp::Take { value: value.clone() }];
+    let ops = locks.map(Op::Lock).into_iter().chain([Op::Put { value }, Op::Add { amount: 1 }]);
+    let with_ttl =
+        (51..).zip(ops).map(|(at, op)| Operation { extensions: ttl(), ..operation(at, op) });
+    let extensions = vec![Extension::transaction(&transaction())];
+    [Operation { extensions, ..operation(50, Op::Transact) }].into_iter().chain(with_ttl).collect()
+}
+
 /// Every kind of entry, with commit timestamps above those of [`written`].
 fn entries() -> Vec<Entry> {
     let deltas = (1..).zip(ops()).map(|(at, op)| SegmentDelta::Whole(delta(at, op).encode()));
@@ -125,7 +160,10 @@ fn entries() -> Vec<Entry> {
         Body::AdmitAgain(of),
         Body::Seal(of),
         Body::Sealed(of, Timestamp::from_ms(9)),
+        Body::Sweep(Sweep { keep_deletes_ms: 500, ..sweep.clone() }),
         Body::Sweep(sweep),
+        Body::Expire(Expire { keys: vec![Key::new(b"k").unwrap()] }),
+        write(extended()),
         Body::Audit(Audit { format: 1 }),
     ]);
     bodies.into_iter().map(|body| entry(1_000, body)).collect()
@@ -184,7 +222,8 @@ fn entries_of_a_log() {
 #[test]
 fn local_writes() {
     let body = |(at, op)| {
-        let bytes = delta(at, op).encode();
+        let extensions = if at % 2 == 0 { vec![] } else { ttl() };
+        let bytes = Delta { extensions, ..delta(at, op) }.encode();
         bytes[..bytes.len() - 8].to_vec()
     };
     fuzz((1..).zip(ops()).map(body), |body| {
@@ -219,6 +258,8 @@ fn rows() -> Vec<Vec<u8>> {
         deps: deps(),
     };
     let mut rows: Vec<_> = contents.into_iter().map(|content| row(content).encode()).collect();
+    let extensions = vec![Extension::expiry(Timestamp::from_ms(20))];
+    rows.push(ValueRow { extensions, ..row(Content::Counter(1)) }.encode());
     let (engine, range) = written(ValueType::Register);
     rows.push(range.meta().encode());
     let window = key::local::id_window(RANGE, ClientId([7; 16]));
@@ -243,5 +284,29 @@ fn rows_of_the_base() {
             accepted = true;
         }
         accepted | IdTable::default().load(ClientId([7; 16]), bytes).is_ok()
+    });
+}
+
+/// The input is the head of a position, or a continuation, without its checksum.
+#[test]
+fn positions_of_watches() {
+    let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
+    let span = |start: &[u8], end: &[u8]| KeySpan::new(start, Some(end)).unwrap();
+    let marks =
+        [(span(b"b", b"d"), Since::After(commit_ts(9).time)), (span(b"c", b"e"), Since::Now)];
+    let mut position = Position::new(cluster, KEYSPACE, span(b"a", b"m"), Since::Start);
+    position.set(&span(b"d", b"f"), Since::Now);
+    let (head, continuation) = (position.encode(), Position::encode_continuation(&marks));
+    let unsealed = |bytes: &[u8]| bytes[..bytes.len() - 4].to_vec();
+    fuzz([unsealed(&head[1..]), unsealed(&continuation)], |body| {
+        let sealed = [body, &(xxh3_64(body) as u32).to_le_bytes()].concat();
+        let inputs = [[&head[..1], &sealed, &continuation].concat(), [&head[..], &sealed].concat()];
+        let positions: Vec<_> =
+            inputs.iter().filter_map(|bytes| Position::decode(bytes).ok()).collect();
+        for position in &positions {
+            assert_eq!(Position::decode(&position.encode()).as_ref(), Ok(position));
+            assert_eq!(position.within(&KeySpan::all()).len(), position.mark_count());
+        }
+        !positions.is_empty()
     });
 }

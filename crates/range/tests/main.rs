@@ -5,3 +5,4 @@ mod laws;
 mod replica;
 mod scripts;
 mod sweeps;
+mod versions;

@@ -1,0 +1,76 @@
+//! Pins the stored forms of expiry and transactions, and the positions that clients keep.
+
+use latitude_range::{
+    Body, Condition, Expire, Extension, Op, Position, Precondition, Since, Transaction,
+    TransactionWrite, ValueType, WriteResult,
+};
+use latitude_storage::key::node;
+use latitude_types::{ClusterId, ClusterIdentity, KeySpan, WriteTime};
+
+use super::{KEYSPACE, Log, entry, key, put, sweep, time, ttl};
+
+fn hex_of(value: &impl serde::Serialize) -> String {
+    hex::encode(postcard::to_stdvec(value).unwrap())
+}
+
+#[test]
+fn the_layouts_of_an_expiry_and_of_a_keeping_sweep_never_change() {
+    let header = "8080801201040110";
+    let expire = Body::Expire(Expire { keys: vec![key("a"), key("b")] });
+    for (body, kind, rest) in [(expire, "0f", "0201610162"), (sweep(300), "10", "000000640000ac02")]
+    {
+        assert_eq!(hex::encode(entry(9, body).encode()), format!("01{kind}{header}{rest}"));
+    }
+}
+
+#[test]
+fn the_layouts_of_a_ttl_an_expiry_and_its_hint_never_change() {
+    assert_eq!(hex_of(&ttl(Some(300))), "011008000000000000012c");
+    let mut log = Log::new(ValueType::Register);
+    log.write(7, "k", put("v"), Some(2));
+    assert_eq!(hex_of(&log.row("k").unwrap().extensions), "0111080000000002400000");
+    let hint = node::expiry(time(9), KEYSPACE, &key("k"));
+    assert_eq!(hex::encode(hint), "100000000002400000000000106b");
+}
+
+#[test]
+fn the_layouts_of_a_transaction_and_of_its_failure_never_change() {
+    let version = WriteTime::of_log_write(entry(9, sweep(0)).commit_ts, 2);
+    let conditions = [
+        Precondition::Exists(true),
+        Precondition::Value("v".into()),
+        Precondition::Version(version),
+        Precondition::Changed(time(9)),
+    ];
+    let write = TransactionWrite {
+        key: key("b"),
+        op: Op::Delete,
+        removed_ids: Vec::new(),
+        ttl_ms: Some(300),
+    };
+    let conditions = conditions.map(|expected| Condition { key: key("a"), expected }).to_vec();
+    let Extension { kind, body } =
+        Extension::transaction(&Transaction { conditions, writes: vec![write] });
+    let layout = [
+        "04",
+        "01610001",
+        "0161010176",
+        "01610280808012010102",
+        "01610380808012",
+        "010162010001ac02",
+    ];
+    assert_eq!((kind, hex::encode(body)), (18, layout.concat()));
+    assert_eq!(hex_of(&WriteResult::Failed { condition: 3 }), "0403");
+}
+
+#[test]
+fn the_layout_of_a_position_never_changes() {
+    let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
+    let span = |start: &str| KeySpan::new(start.as_bytes(), None).unwrap();
+    let mut position = Position::new(cluster, KEYSPACE, span("a"), Since::Now);
+    position.set(&span("b"), Since::Start);
+    let continuation = Position::encode_continuation(&[(span("c"), Since::After(time(9)))]);
+    let layout =
+        format!("01{}011001610002016100016201e398bd7f0101630002808080123324c4c8", "07".repeat(16));
+    assert_eq!(hex::encode([position.encode(), continuation].concat()), layout);
+}
