@@ -13,6 +13,8 @@ const BEGIN_US: u64 = 1_767_225_600_000_000;
 pub(crate) struct SimClock {
     /// Elapsed time at the end of the last step, for readers outside of any host.
     stepped_us: Arc<AtomicU64>,
+    /// Time that has passed for all clocks without being simulated.
+    skipped_us: Arc<AtomicU64>,
 }
 
 impl SimClock {
@@ -21,7 +23,12 @@ impl SimClock {
         self.stepped_us.store(elapsed_us, Ordering::Relaxed);
     }
 
-    /// Microseconds since the simulation began.
+    /// Moves true time and the clocks of all nodes ahead.
+    pub(crate) fn skip(&self, us: u64) {
+        self.skipped_us.fetch_add(us, Ordering::Relaxed);
+    }
+
+    /// Simulated microseconds since the simulation began.
     pub(crate) fn elapsed_us(&self) -> u64 {
         match turmoil::in_simulation().then(turmoil::sim_elapsed).flatten() {
             Some(elapsed) => elapsed.as_micros() as u64,
@@ -32,11 +39,11 @@ impl SimClock {
 
 impl PhysicalClock for SimClock {
     fn wall_us(&self) -> u64 {
-        BEGIN_US + self.elapsed_us()
+        BEGIN_US + self.monotonic_us()
     }
 
     fn monotonic_us(&self) -> u64 {
-        self.elapsed_us()
+        self.elapsed_us() + self.skipped_us.load(Ordering::Relaxed)
     }
 }
 
@@ -57,7 +64,7 @@ impl NodeClock {
 
     /// Stops both clocks.
     pub(crate) fn stop(&self) {
-        self.stopped_at_us.store(self.sim.elapsed_us(), Ordering::Relaxed);
+        self.stopped_at_us.store(self.sim.monotonic_us(), Ordering::Relaxed);
     }
 
     /// Restarts both clocks, at the present time.
@@ -67,7 +74,7 @@ impl NodeClock {
 
     fn elapsed_us(&self) -> u64 {
         match self.stopped_at_us.load(Ordering::Relaxed) {
-            RUNNING => self.sim.elapsed_us(),
+            RUNNING => self.sim.monotonic_us(),
             stopped_at => stopped_at,
         }
     }

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
+use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use latitude_client::{Client, wire};
 use latitude_clock::{MAX_CLOCK_OFFSET_DEFAULT, PhysicalClock, SkewedClock};
 use latitude_consensus::{Settings, SnapshotSettings, Step, seed_thread_rng};
@@ -26,7 +27,9 @@ use latitude_rpc::net::{Net, channel};
 use latitude_rpc::pb::v1::latitude_client::LatitudeClient;
 use latitude_storage::View;
 use latitude_storage::memory::MemoryDisk;
-use latitude_types::{CommitTimestamp, Error, Key, RangeId, Reason, StoreId, Timestamp, WriteTime};
+use latitude_types::{
+    CommitTimestamp, Error, Key, KeyspaceId, RangeId, Reason, StoreId, Timestamp, WriteTime,
+};
 use program::{CrashPoint, Failure, NextReadMode, OpenEngine, Program, RunningNode};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -35,7 +38,7 @@ use turmoil::Sim;
 use crate::clock::{NodeClock, SimClock};
 use crate::cpu::SimCpu;
 use crate::disk::SyncDelay;
-use crate::invariants::{self, Invariants};
+use crate::invariants::{self, Invariants, KeyHistory};
 use crate::links::Links;
 use crate::net::SimNet;
 use crate::seeds::{align_task_ids, derive};
@@ -248,6 +251,25 @@ impl ClientHost {
             .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
         let reply = LatitudeClient::new(channel).execute(command).await;
         reply.map(|reply| reply.into_inner()).map_err(|status| error_from_status(&status))
+    }
+
+    /// Opens a watch at one node. It does not resume after an error.
+    pub async fn watch(
+        &self,
+        node: u32,
+        request: wire::WatchRequest,
+    ) -> latitude_client::Result<BoxStream<'static, latitude_client::Result<wire::WatchFrame>>>
+    {
+        let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)
+            .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
+        let opened = LatitudeClient::new(channel).watch(request).await;
+        let frames = opened.map_err(|status| error_from_status(&status))?.into_inner();
+        Ok(frames.map_err(|status| error_from_status(&status)).boxed())
+    }
+
+    /// The name of the client's host.
+    pub fn name(&self) -> &Arc<str> {
+        &self.host
     }
 
     /// Adds a line about the client to the trace.
@@ -554,6 +576,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets time pass for the clocks of all nodes, which is much cheaper than simulating it. No timer fires
+    /// earlier, and clients notice it only in replies.
+    pub fn skip(&self, time: Duration) {
+        self.clock.skip(time.as_micros() as u64);
+    }
+
     /// Records that the keyspace of a range is dropped, so that its replicas may be deleted.
     pub fn range_dropped(&self, range: RangeId) {
         self.invariants.dropped(range);
@@ -563,6 +591,11 @@ impl Cluster {
     /// timestamp.
     pub(crate) fn folded(&self) -> Vec<(WriteTime, Key, Content, CommitTimestamp)> {
         self.invariants.winners()
+    }
+
+    /// The history of a keyspace's keys in the applied logs.
+    pub(crate) fn history(&self, keyspace: KeyspaceId) -> KeyHistory {
+        self.invariants.history(keyspace)
     }
 
     /// A row in which replicas of one range differ, if there is one. They also differ while one has applied less.
@@ -586,7 +619,8 @@ impl Cluster {
         self.nodes.get(&node).expect("the node exists")
     }
 
-    pub(crate) fn host(&self, node: u32) -> Arc<str> {
+    /// The name of a node's host.
+    pub fn host(&self, node: u32) -> Arc<str> {
         Arc::clone(&self.sim_node(node).host)
     }
 }

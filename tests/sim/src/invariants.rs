@@ -53,8 +53,9 @@ use latitude_consensus::inspect::{self, EntryId};
 use latitude_node::LocalWatermarks;
 use latitude_range::{Content, RangeMeta};
 use latitude_storage::{Batch, Column, View, Write, key};
-use latitude_types::{CommitTimestamp, Key, NodeId, RangeId, Timestamp, WriteTime};
+use latitude_types::{CommitTimestamp, Key, KeyspaceId, NodeId, RangeId, Timestamp, WriteTime};
 
+pub(crate) use replay::KeyHistory;
 pub(crate) use replicas::{difference, ranges};
 use stretches::Subscription;
 
@@ -377,6 +378,11 @@ impl Invariants {
         // Within an entry, local writes of one key are in the order of their versions: each was replaced by the next.
         winners.sort_by_key(|(time, .., at)| (*at, *time));
         winners
+    }
+
+    /// The history of a keyspace's keys in the applied logs.
+    pub(crate) fn history(&self, keyspace: KeyspaceId) -> KeyHistory {
+        self.lock().replays.history(keyspace)
     }
 
     /// A host has synced.

@@ -20,6 +20,7 @@
 //!
 //! Sources: FoundationDB's simulation (Zhou et al., SIGMOD 2021); turmoil.
 
+mod applications;
 mod clock;
 pub mod cluster;
 mod cpu;

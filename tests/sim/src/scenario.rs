@@ -19,6 +19,7 @@ use latitude_probe::{Mark, Marks};
 use nemesis::Nemesis;
 use plan::{Plan, Unavailable};
 
+use crate::applications::{self, Applications};
 use crate::cluster::{Cluster, Crash};
 use crate::trace::{Kind, Trace};
 use crate::violation::{Check, Violation, catch};
@@ -30,6 +31,8 @@ pub const STANDARD: Range<u64> = 0..64;
 /// of the time.
 pub const QUICK: [u64; 21] =
     [0, 1, 6, 8, 9, 10, 13, 16, 25, 27, 30, 32, 37, 39, 41, 45, 51, 53, 54, 59, 62];
+/// Seeds with the applications that run before every commit.
+pub const QUICK_APPLICATIONS: [u64; 3] = [64, 67, 70];
 /// The time limit for serving every range, first with a healthy quorum and then with all nodes.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// A clock that was 10 s ahead is slewed back over 10 s, and its node is fenced until then.
@@ -104,8 +107,15 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
     cluster.trace().log(Kind::Fault, &"plan".into(), &"cluster".into(), &drawn);
     cluster.init()?;
     plan.workload.prepare(&mut cluster)?;
+    let start = || Applications::start(&mut cluster, plan.clocks_agree());
+    let applications = plan.applications.then(start).transpose()?;
     let running = plan.workload.start(&mut cluster);
-    let mut nemesis = Nemesis::new(&mut cluster, running.hosts(), plan.workload.split_keys());
+    let (mut hosts, mut split_keys) = (running.hosts(), plan.workload.split_keys());
+    if let Some(applications) = &applications {
+        hosts.extend(applications.hosts());
+        split_keys = applications::split_keys().collect();
+    }
+    let mut nemesis = Nemesis::new(&mut cluster, hosts, split_keys);
     inject_faults(&mut cluster, &mut nemesis, &plan)?;
     let open = quorum_serves(&mut cluster, &mut nemesis, &plan)
         .context("while only a quorum of the nodes is healthy")?;
@@ -113,8 +123,11 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
     check_served(&mut cluster, &mut nemesis, &plan.workload, "all", open)
         .context("after all faults have ended")?;
     let is_far = plan.faults.contains(&fault::Kind::FarSkew);
-    let history =
-        running.finish(&mut cluster, if is_far { SLEWED_WITHIN } else { Duration::ZERO })?;
+    let clocks_agree_within = if is_far { SLEWED_WITHIN } else { Duration::ZERO };
+    let history = running.finish(&mut cluster, clocks_agree_within)?;
+    if let Some(applications) = applications {
+        applications.finish(&mut cluster, clocks_agree_within)?;
+    }
     converge(&mut cluster)?;
     nemesis.check_failures(&mut cluster)?;
     let summary = history.judge()?;

@@ -70,6 +70,14 @@ pub enum Check {
     Counter,
     /// A set has exactly the elements that were added and not removed.
     Set,
+    /// No value vanishes before its expiry, stays too long, or returns.
+    Expiry,
+    /// A lock has one holder at a time, and fences rise.
+    Locks,
+    /// A watcher's state equals the base at each mark, and no event repeats or goes back.
+    Watches,
+    /// Transactions are atomic, and a read of several keys has one moment.
+    Moments,
     /// A node raised an alarm: it detected a violation of its own invariants.
     Alarm,
     /// A node stopped with a fatal error that no fault explains.
@@ -117,6 +125,10 @@ impl Check {
             Self::Convergence => "convergence",
             Self::Counter => "counter",
             Self::Set => "set",
+            Self::Expiry => "expiry",
+            Self::Locks => "locks",
+            Self::Watches => "watches",
+            Self::Moments => "moments",
             Self::Alarm => "alarm",
             Self::Stopped => "stopped",
             Self::Panic => "panic",

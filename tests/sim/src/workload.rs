@@ -34,6 +34,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
+pub(crate) use self::operations::version;
 use self::others::Others;
 use self::types::Typed;
 use crate::cluster::{ClientHost, Cluster, Layout, Pending};

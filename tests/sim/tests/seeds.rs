@@ -61,6 +61,15 @@ fn run_all(seeds: &[u64]) -> Vec<(u64, Result<Value, String>)> {
 }
 
 #[test]
+fn the_applications_pass_their_checks() {
+    for (seed, report) in run_all(&scenario::QUICK_APPLICATIONS) {
+        let report = report.unwrap();
+        let replay = format!("replay: cargo xtask sim --seed {seed} --trace");
+        assert!(!report["run"].is_null(), "seed {seed} WRONG: {}\n  {replay}", report["wrong"]);
+    }
+}
+
+#[test]
 fn every_seed_passes_all_checks_and_recovers() {
     let seeds = seeds();
     let (mut failed, mut hit, mut snapshots) = (0, BTreeSet::new(), 0);

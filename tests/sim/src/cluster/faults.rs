@@ -256,8 +256,13 @@ impl Cluster {
     /// Adds a delay to everything that one node sends another; the opposite direction keeps its latency.
     pub fn delay(&mut self, from: u32, to: u32, more: Duration) {
         let (from, to) = (self.host(from), self.host(to));
-        self.fault("delay", json!({ "from": &*from, "to": &*to, "ms": more.as_millis() as u64 }));
-        self.links.delay(&from, &to, more);
+        self.delay_hosts(&from, &to, more);
+    }
+
+    /// Adds a delay to everything that one host sends another.
+    pub fn delay_hosts(&mut self, from: &Arc<str>, to: &Arc<str>, more: Duration) {
+        self.fault("delay", json!({ "from": &**from, "to": &**to, "ms": more.as_millis() as u64 }));
+        self.links.delay(from, to, more);
     }
 
     /// Reduces the delay by `less`.

@@ -17,7 +17,9 @@ use bytes::Bytes;
 use latitude_consensus::inspect;
 use latitude_range::{Content, Entry, Range, Staged, ValueRow, image_spans};
 use latitude_storage::{Batch, Column, Result, Rows, Scan, View, Write, key};
-use latitude_types::{CommitTimestamp, Dependencies, Key, NodeId, RangeId, WriteTime};
+use latitude_types::{
+    CommitTimestamp, Dependencies, Key, KeyspaceId, NodeId, RangeId, Timestamp, WriteTime,
+};
 
 use super::values::Values;
 use crate::violation::{Check, Violation};
@@ -35,8 +37,13 @@ struct Replay {
     rows: History,
     /// The rows that each entry changed.
     changes: BTreeMap<u64, Vec<Vec<u8>>>,
+    /// The commit timestamp of each entry.
+    times: BTreeMap<u64, Timestamp>,
     values: Values,
 }
+
+/// The row of each key of a keyspace after each entry that wrote it, by the entry's commit timestamp.
+pub(crate) type KeyHistory = BTreeMap<Key, BTreeMap<Timestamp, Option<ValueRow>>>;
 
 /// The history of each row: the indexes of the entries that changed it, ascending, and its value after each.
 #[derive(Default)]
@@ -85,6 +92,23 @@ impl Replays {
         self.0.values().flat_map(|replay| replay.values.winners())
     }
 
+    /// The history of a keyspace's keys, over all its ranges.
+    pub(crate) fn history(&self, keyspace: KeyspaceId) -> KeyHistory {
+        let mut history = KeyHistory::new();
+        for replay in self.0.values().filter(|replay| replay.range.meta().keyspace == keyspace) {
+            for (row, states) in &replay.rows.0 {
+                let Some((_, key)) = key::base::key_of_value(row) else { continue };
+                // The first rows of a child have no entry: they are in the history of its parent.
+                let states = states.iter().filter_map(|(index, row)| {
+                    let row = row.as_ref().and_then(|row| ValueRow::decode(row).ok());
+                    Some((*replay.times.get(index)?, row))
+                });
+                history.entry(key).or_default().extend(states);
+            }
+        }
+        history
+    }
+
     /// Whether a range is being replayed.
     pub(crate) fn follows(&self, range: RangeId) -> bool {
         self.0.contains_key(&range)
@@ -108,9 +132,10 @@ impl Replays {
         let (members_at, spans) =
             (applied.map_or(0, |applied| applied.members.1), image_spans(opened.meta()));
         rows.0.remove(&key::local::applied(range)[..]);
+        let (changes, times) = (BTreeMap::new(), BTreeMap::new());
         self.0.insert(
             range,
-            Replay { range: opened, spans, members_at, rows, changes: BTreeMap::new(), values },
+            Replay { range: opened, spans, members_at, rows, changes, times, values },
         );
     }
 
@@ -136,6 +161,7 @@ impl Replays {
             };
         let batch = staged.into_batch();
         replay.record(index, &batch);
+        replay.times.insert(index, entry.commit_ts.time);
         if let Some(child) = applied.child.take() {
             let child = replay.split_off(*child);
             self.0.insert(child.range.meta().id, child);
@@ -223,6 +249,7 @@ impl Replay {
             members_at: 0,
             rows: History::default(),
             changes: BTreeMap::new(),
+            times: BTreeMap::new(),
             values,
         };
         child.record(0, &staged.into_batch());
@@ -233,9 +260,10 @@ impl Replay {
     fn record(&mut self, index: u64, batch: &Batch) {
         for write in batch {
             let (row, value) = match write {
-                Write::Put { key, value, .. } => (key, Some(value.clone())),
-                Write::Delete { key, .. } => (key, None),
-                Write::DeleteRange { .. } => continue,
+                Write::Put { column: Column::Base, key, value } => (key, Some(value.clone())),
+                Write::Delete { column: Column::Base, key } => (key, None),
+                // Expiry hints are not part of the base.
+                _ => continue,
             };
             self.rows.0.entry(row.to_vec()).or_default().push((index, value));
             self.changes.entry(index).or_default().push(row.to_vec());
@@ -270,8 +298,7 @@ mod tests {
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_types::{
-        ClientId, Epoch, KeySpan, KeyspaceId, Level, OperationId, OperationKind, OriginTimestamps,
-        Timestamp,
+        ClientId, Epoch, KeySpan, Level, OperationId, OperationKind, OriginTimestamps,
     };
 
     use super::*;

@@ -9,23 +9,30 @@
 //!
 //! A local write is in the log once its origin is folded past it. This checks INV-8 by its effects: a write
 //! that counts twice, is omitted or reappears is detected at the entry that causes it.
+//!
+//! [`expiring`] adds the key's expiry, and predicts the results of locks and of the conditions of transactions.
+
+mod expiring;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use expiring::{Expiring, LogWrite};
 use latitude_range::{
-    Applied, Body, Content, Delta, Entry, Op, Operation, RangeMeta, SegmentDelta, ValueRow,
-    ValueType, WriteResult,
+    Applied, Body, Content, Delta, Entry, Expire, Op, Operation, OriginState, RangeMeta,
+    SegmentDelta, ValueRow, ValueType, Write, WriteResult,
 };
 use latitude_storage::key;
-use latitude_types::{CommitTimestamp, Key, OperationId, WriteTime};
+use latitude_types::{CommitTimestamp, Key, OperationId, Timestamp, WriteTime};
 
 use crate::violation::{Check, Violation};
 
 /// The expected content of each key of a range, by its row.
 #[derive(Default)]
 pub(crate) struct Values {
-    keys: BTreeMap<Vec<u8>, Model>,
+    keys: BTreeMap<Vec<u8>, Expiring>,
+    /// The rows that the current entry may have changed.
+    touched: BTreeSet<Vec<u8>>,
     /// The local writes that won a register when they were folded, including those that the same entry
     /// replaced at once.
     winners: Vec<(WriteTime, Key, Content, CommitTimestamp)>,
@@ -69,13 +76,10 @@ impl Model {
         self.write(&delta.id, delta.time(), &delta.op, &delta.removed_ids);
     }
 
-    /// Applies a log write; `done` is its result.
-    fn log(&mut self, at: WriteTime, operation: &Operation, done: &WriteResult) {
-        if !matches!(done, WriteResult::Written { .. } | WriteResult::Added { .. }) {
-            return;
-        }
+    /// Applies a log write that takes effect.
+    fn log(&mut self, operation: &LogWrite<'_>) {
         if let Self::Live(elements) = &mut *self {
-            match &operation.op {
+            match operation.op {
                 Op::SetAdd { element: name }
                 | Op::SetRemove { element: name }
                 | Op::MapPut { field: name, .. }
@@ -86,7 +90,7 @@ impl Model {
                 _ => {}
             }
         }
-        self.write(&operation.id, at, &operation.op, &operation.removed_ids);
+        self.write(operation.id, operation.at, operation.op, operation.removed_ids);
     }
 
     fn write(&mut self, id: &OperationId, time: WriteTime, op: &Op, removed_ids: &[OperationId]) {
@@ -199,7 +203,7 @@ impl Values {
     /// Removes and returns the models of a child's keys.
     pub(crate) fn split_off(&mut self, child: &RangeMeta) -> Self {
         let keys = self.keys.split_off(&key::base::value_span(child.keyspace, &child.span).start);
-        Self { keys, winners: Vec::new(), unknown: self.unknown }
+        Self { keys, unknown: self.unknown, ..Self::default() }
     }
 
     /// Records that the range had earlier writes, which the model has not seen.
@@ -225,16 +229,62 @@ impl Values {
         applied: &Applied,
         row: impl Fn(&[u8]) -> Option<Bytes>,
     ) -> Option<Violation> {
-        let Body::Write(write) = &entry.body else { return None };
         if self.unknown {
             return None;
         }
-        let keyspace = after.keyspace;
+        match &entry.body {
+            Body::Write(write) => {
+                self.fold(write, entry.commit_ts, before, after);
+                let answered = write.operations.iter().zip(&applied.replies).zip(0..);
+                for ((operation, reply), ordinal) in answered {
+                    let done = reply.result.as_ref().ok().filter(|_| !reply.duplicate);
+                    let at = WriteTime::of_log_write(entry.commit_ts, ordinal);
+                    if let Some(done) = done.filter(|done| !self.log(operation, at, done, after)) {
+                        return Some(Check::Answers.found(format!(
+                            "{:?} in entry {} of {} returns {done:?}, but the model has {}",
+                            operation.op,
+                            entry.commit_ts,
+                            after.id,
+                            self.key(&operation.key, after).describe()
+                        )));
+                    }
+                }
+            }
+            // An entry with a stale commit timestamp has no effect.
+            Body::Expire(expire) if before.last_commit_ts < after.last_commit_ts => {
+                self.expire(expire, after);
+            }
+            _ => {}
+        }
+        std::mem::take(&mut self.touched).iter().find_map(|name| {
+            let found = row(name).and_then(|row| ValueRow::decode(&row).ok());
+            let model = self.keys.get(name)?;
+            (!model.is(found.as_ref(), entry.commit_ts)).then(|| {
+                Check::Ids.found(format!(
+                    "after entry {} of {} the row {} has {:?}, but the model has {}",
+                    entry.commit_ts,
+                    after.id,
+                    name.escape_ascii(),
+                    found.map(|row| (row.expires(), row.commit_ts, row.content)),
+                    model.describe()
+                ))
+            })
+        })
+    }
+
+    /// The model of a key. Its row is checked after the current entry.
+    fn key(&mut self, key: &Key, meta: &RangeMeta) -> &mut Expiring {
+        let row = key::base::value_key(meta.keyspace, key);
+        self.touched.insert(row.clone());
+        self.keys.entry(row).or_insert_with(|| Expiring::of(meta.value_type))
+    }
+
+    /// Folds the deltas that an entry's origins have advanced past.
+    fn fold(&mut self, write: &Write, at: CommitTimestamp, before: &RangeMeta, after: &RangeMeta) {
         let folded = |meta: &RangeMeta, node| {
             let origin = meta.origins.iter().find(|origin| origin.node == node);
             origin.map(|origin| origin.folded).unwrap_or_default()
         };
-        let mut touched = BTreeSet::new();
         let mut origin_timestamps = BTreeSet::new();
         let carried = write.segments.iter().flat_map(|segment| &segment.deltas);
         for carried in carried {
@@ -247,53 +297,45 @@ impl Values {
             if !is_new || !origin_timestamps.insert((delta.origin, delta.origin_ts)) {
                 continue;
             }
-            let row = key::base::value_key(keyspace, &delta.key);
-            let model = self.keys.entry(row.clone());
-            let model = model.or_insert_with(|| Model::of(after.value_type));
-            model.fold(&delta);
-            if let Model::Register(Some((time, left))) = model
-                && *time == delta.time()
-            {
-                let content = left.clone().map_or(Content::Deleted, Content::Plain);
-                self.winners.push((*time, delta.key.clone(), content, entry.commit_ts));
+            if let Some(left) = self.key(&delta.key, after).fold(&delta, at.time) {
+                let content = left.map_or(Content::Deleted, Content::Plain);
+                self.winners.push((delta.time(), delta.key, content, at));
             }
-            touched.insert(row);
         }
-        let answered = write.operations.iter().zip(&applied.replies).zip(0..);
-        for ((operation, reply), ordinal) in answered {
-            let Some(done) = reply.result.as_ref().ok().filter(|_| !reply.duplicate) else {
-                continue;
-            };
-            let row = key::base::value_key(keyspace, &operation.key);
-            let at = WriteTime::of_log_write(entry.commit_ts, ordinal);
-            let model = self.keys.entry(row.clone());
-            let model = model.or_insert_with(|| Model::of(after.value_type));
-            model.log(at, operation, done);
-            if !model.matches_reply(done) {
-                return Some(Check::Answers.found(format!(
-                    "{:?} in entry {} of {} returns {done:?}, but the model has {}",
-                    operation.op,
-                    entry.commit_ts,
-                    after.id,
-                    model.describe()
-                )));
-            }
-            touched.insert(row);
+    }
+
+    /// Applies an operation whose result is `done`. Returns whether the model has the same result.
+    fn log(&mut self, of: &Operation, at: WriteTime, done: &WriteResult, meta: &RangeMeta) -> bool {
+        let Operation { id, key, op, removed_ids, .. } = of;
+        let Some(transaction) = of.transaction().ok().flatten() else {
+            let write = LogWrite { id, at, op, removed_ids, ttl_ms: of.ttl_ms() };
+            return self.key(key, meta).log(&write, done);
+        };
+        // A transaction that fails must leave its keys as they are.
+        transaction.keys().for_each(|key| _ = self.key(key, meta));
+        let mut conditions = transaction.conditions.iter();
+        let failed =
+            conditions.position(|of| !self.key(&of.key, meta).holds(&of.expected, at.time));
+        if let Some(condition) = failed {
+            return *done == WriteResult::Failed { condition: condition as u32 };
         }
-        touched.iter().find_map(|name| {
-            let found = row(name).and_then(|row| ValueRow::decode(&row).ok());
-            let model = self.keys.get(name)?;
-            (!model.is(found.as_ref(), entry.commit_ts)).then(|| {
-                Check::Ids.found(format!(
-                    "after entry {} of {} the row {} has {:?}, but the model has {}",
-                    entry.commit_ts,
-                    after.id,
-                    name.escape_ascii(),
-                    found.map(|row| row.content),
-                    model.describe()
-                ))
-            })
-        })
+        for part in &transaction.writes {
+            let (op, removed_ids, ttl_ms) = (&part.op, &part.removed_ids[..], part.ttl_ms);
+            self.key(&part.key, meta).write(&LogWrite { id, at, op, removed_ids, ttl_ms });
+        }
+        *done == WriteResult::Written { version: at }
+    }
+
+    /// Removes the keys that are due. Other types than registers wait until every origin is folded that far.
+    fn expire(&mut self, expire: &Expire, meta: &RangeMeta) {
+        let now = meta.last_commit_ts.time;
+        let waits = meta.value_type != ValueType::Register;
+        let origins =
+            meta.origins.iter().filter(|origin| waits && origin.state != OriginState::Sealed);
+        let due = origins.map(|origin| origin.folded).fold(now, Timestamp::min);
+        for key in expire.keys.iter().filter(|key| meta.span.contains(key.as_bytes())) {
+            self.key(key, meta).expire(due, now);
+        }
     }
 }
 
@@ -328,6 +370,29 @@ mod tests {
         assert!(is(&model, Content::Deleted, deletes.time()));
         assert!(!model.is(None, CommitTimestamp::ZERO), "the tombstone was dropped too early");
         assert!(!is(&model, value, new.time()));
+    }
+
+    #[test]
+    fn a_register_expires_on_time_and_its_tombstone_is_a_change_with_the_old_version() {
+        let ttl = latitude_range::Extension::ttl(std::time::Duration::from_millis(5));
+        let put = Delta { extensions: vec![ttl], ..delta(1, 10) };
+        let (folded, expires) = (Timestamp(20), put.id.birth.plus_ms(5));
+        let is = |model: &Expiring, content, time, expires: Option<Timestamp>| {
+            let commit_ts = CommitTimestamp { time, ..CommitTimestamp::ZERO };
+            let extensions = expires.map(latitude_range::Extension::expiry).into_iter().collect();
+            model.is(
+                Some(&ValueRow { commit_ts, extensions, ..row(content, put.time()) }),
+                commit_ts,
+            )
+        };
+        let value = || Content::Plain(Bytes::from_static(b"v"));
+        let mut model = Expiring::of(ValueType::Register);
+        model.fold(&put, folded);
+        model.expire(folded.next(), folded.next());
+        assert!(is(&model, value(), folded, Some(expires)) && !is(&model, value(), folded, None));
+        model.expire(expires, expires);
+        assert!(is(&model, Content::Deleted, expires, None));
+        assert!(!is(&model, Content::Deleted, folded, None), "the expiry is no change");
     }
 
     #[test]

@@ -17,8 +17,9 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
-use super::Length;
 use super::fault::{self, Action, Kind, Targets};
+use super::{Length, STANDARD};
+use crate::applications;
 use crate::cluster::Layout;
 use crate::seeds::derive;
 use crate::workload::Workload;
@@ -32,6 +33,8 @@ pub(crate) struct Plan {
     pub(crate) layout: Layout,
     pub(crate) leases: bool,
     pub(crate) workload: Workload,
+    /// Whether the [`applications`] run beside the workload: in every third short run after the standard seeds.
+    pub(crate) applications: bool,
     /// The faults, in the order in which they begin.
     pub(crate) faults: Vec<Kind>,
     /// Every step of every fault, in order. Times are relative to the start of the fault phase.
@@ -55,6 +58,7 @@ impl Plan {
     pub(crate) fn of(seed: u64, length: Length) -> Self {
         let random = |name| random_of(seed, name);
         let leases = derive(seed, "read mode").is_multiple_of(3);
+        let applications = has_applications(seed, length);
         let layout = layout(seed, length, leases, &mut random("layout"));
         let workload = with_local(workload(&layout, &mut random("workload")), &mut random("local"));
         // If all clients use one element, every node should be able to serve it.
@@ -65,6 +69,7 @@ impl Plan {
             ..workload
         };
         let workload = match length {
+            Length::Short if applications => low_rate(workload, &mut random("long")),
             Length::Short => high_rate(workload, &mut random("hurry")),
             Length::Long => low_rate(workload, &mut random("long")),
         };
@@ -72,7 +77,7 @@ impl Plan {
         let skewed_node = random.random_range(1..=layout.nodes);
         let targets = Targets {
             nodes: layout.nodes,
-            clients: workload.clients,
+            clients: workload.clients + if applications { applications::CLIENTS } else { 0 },
             skewed_node,
             victim: random.random::<bool>().then(|| random.random_range(1..=layout.nodes)),
             regions: layout.regions.len().max(1) as u32,
@@ -120,6 +125,14 @@ impl Plan {
             let steps = fault::draw_late_transfers(from, &targets, former);
             drawn.push((from, Kind::TransferStorm, steps));
         }
+        // The applications always meet skewed clocks, transfers, moves and splits.
+        let more = &mut random_of(seed, "applications");
+        for kind in [Kind::Skew, Kind::Transfer].repeat(if applications { 6 } else { 0 }) {
+            let from = lasts.mul_f64(more.random());
+            let mut steps = fault::draw(kind, from, lasts / 4, &targets, more);
+            steps.extend(more.random::<bool>().then_some((from, Action::SplitRange)));
+            drawn.push((from, kind, steps));
+        }
         drawn.sort_by_key(|(from, ..)| *from);
         let faults = drawn.iter().map(|(_, kind, _)| *kind).collect();
         let mut steps: Vec<_> = drawn.into_iter().flat_map(|(.., steps)| steps).collect();
@@ -127,8 +140,17 @@ impl Plan {
         steps.extend(splits(lasts, &mut random_of(seed, "splits")));
         steps.sort_by_key(|(at, _)| *at);
         let unavailable = unavailable(&layout, &workload, skewed_node, random);
-        Self { layout, leases, workload, faults, steps, lasts, unavailable }
+        Self { layout, leases, workload, applications, faults, steps, lasts, unavailable }
     }
+
+    /// Whether all clocks stay within the maximum offset.
+    pub(crate) fn clocks_agree(&self) -> bool {
+        !self.faults.iter().any(|kind| matches!(kind, Kind::FarSkew | Kind::Strobe))
+    }
+}
+
+fn has_applications(seed: u64, length: Length) -> bool {
+    length == Length::Short && seed >= STANDARD.end && seed % 3 == 1
 }
 
 fn random_of(seed: u64, name: &str) -> SmallRng {
@@ -176,6 +198,7 @@ fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Lay
     // Long ticks are faster to simulate, and short ones allow more interleavings. The tick has its own
     // generator, so that the rest of a seed's plan does not depend on it.
     let ticks = match length {
+        Length::Short if has_applications(seed, length) => [4, 4, 8, 8],
         Length::Short => [1, 2, 4, 8],
         Length::Long => [4, 8, 8, 16],
     };
@@ -204,7 +227,8 @@ fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Lay
     layout.snapshots.log_bytes_max =
         *[1 << 10, 2 << 10, 4 << 10, 64 << 10].choose(random).unwrap_or(&4096);
     // In half of the runs with spare nodes, replicas move, both automatically and by command.
-    layout.rebalance = layout.nodes > 3 && random_of(seed, "moves").random();
+    let moves = has_applications(seed, length) || random_of(seed, "moves").random();
+    layout.rebalance = layout.nodes > 3 && moves;
     // In some runs the quota of unfolded writes is so small that local writes are throttled and rejected.
     let quotas = &mut random_of(seed, "quota");
     if quotas.random_ratio(1, 4) {
@@ -269,7 +293,8 @@ fn high_rate(workload: Workload, random: &mut SmallRng) -> Workload {
     }
 }
 
-/// Slows the clients of a long run down, so that the checkers can hold its operations.
+/// Slows the clients down, so that the checkers can hold the operations of a long run, or the applications have
+/// most of the time.
 fn low_rate(workload: Workload, random: &mut SmallRng) -> Workload {
     let most = *[1_000, 3_000, 8_000].choose(random).unwrap_or(&3_000);
     Workload { pause_ms: (100, most), chases: workload.chases.min(1), ..workload }
@@ -319,6 +344,12 @@ mod tests {
         let tight: Vec<_> = tight.map(|plan| (plan.layout.seed, quota(&plan))).collect();
         assert!(tight.len() > 4, "{tight:?}");
         println!("{tight:?}");
+    }
+
+    #[test]
+    fn the_quick_seeds_of_the_applications_run_them() {
+        let runs_them = |seed| Plan::of(seed, Length::Short).applications;
+        assert!(crate::scenario::QUICK_APPLICATIONS.into_iter().all(runs_them));
     }
 
     #[test]

@@ -287,7 +287,7 @@ impl Shared {
 }
 
 /// Converts a version for the history. Versions of log writes are comparable across keys.
-fn version(version: &WriteTime) -> Option<Version> {
+pub(crate) fn version(version: &WriteTime) -> Option<Version> {
     let WriteTime { time, writer, sequence } = *version;
     Some(Version(match writer {
         // At equal timestamps a log write is above a local one. An entry's own writes are above the deltas
@@ -315,7 +315,9 @@ pub(super) fn folded(winners: Vec<(WriteTime, Key, Content, CommitTimestamp)>) -
         let key = String::from_utf8_lossy(key.as_bytes()).into_owned();
         Some(Folded { key, value, version: version(&written)?, place: Version(place) })
     };
-    winners.into_iter().enumerate().filter_map(of).collect()
+    // The applications have other keys.
+    let winners = winners.into_iter().filter(|(_, key, ..)| key.as_bytes().starts_with(b"k"));
+    winners.enumerate().filter_map(of).collect()
 }
 
 fn is_log(level: Level) -> bool {
