@@ -22,7 +22,7 @@ fn rows() -> Vec<(String, String)> {
     let row = |line: &str| {
         let cells: Vec<_> = line.strip_prefix('|')?.strip_suffix('|')?.split('|').collect();
         let (number, test) = (cells.first()?.trim(), cells.last()?.trim());
-        let is_pitfall = number.trim_start_matches(['B', 'H', 'M']).parse::<u32>().is_ok();
+        let is_pitfall = number.trim_start_matches(['B', 'H', 'M', 'V']).parse::<u32>().is_ok();
         is_pitfall.then(|| (number.to_owned(), test.trim_matches('`').to_owned()))
     };
     repository::read(PAGE).lines().filter_map(row).collect()
@@ -38,6 +38,7 @@ fn cited(text: &str) -> BTreeSet<String> {
             ("b", digits) => ("B", digits),
             ("h", digits) => ("H", digits),
             ("m", digits) => ("M", digits),
+            ("v", digits) => ("V", digits),
             _ => ("", word),
         };
         let digits: String = digits.chars().take_while(char::is_ascii_digit).collect();

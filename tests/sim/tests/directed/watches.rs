@@ -1,0 +1,251 @@
+//! Watches. The prefixes `v12` to `v18` are the numbers of pitfalls in `docs/internals/pitfalls.md`.
+
+mod watcher;
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use anyhow::Result;
+use latitude_client::{Level, wire};
+use latitude_sim::cluster::Crash;
+use latitude_sim::{Cluster, Layout};
+use tokio::time::sleep;
+use watcher::Watcher;
+
+use super::script::{POLL_INTERVAL, SECOND, Script, layout, play, put, quiet, regions, split_at};
+
+/// This long after its last watch, no replica of a range has a change buffer.
+const BUFFERS_DROPPED: Duration = Duration::from_secs(23);
+
+#[test]
+fn v14_a_watch_of_idle_ranges_leaves_them_quiet() {
+    let ranges = wire::CreateKeyspaceRequest { ranges: 16, ..split_at(&[]) };
+    play(layout(1, 4), ranges, async |script| {
+        let replicas = script.until_quiet().await?;
+        let mut watcher = Watcher::open(script, 1, Level::Sequential).await?;
+        script.until_quiet().await?;
+        for _ in 0..10 {
+            watcher.read_frame().await?;
+            assert!(!watcher.is_stalled);
+            assert_eq!(script.on(quiet).await, replicas);
+        }
+        script.strict().put("k", "v").await?;
+        assert_eq!(watcher.up_to("k").await?, ["k=v"]);
+        assert_eq!(script.on(quiet).await, replicas - 3, "a write wakes only its own range");
+        Ok(())
+    });
+}
+
+/// Writes `a` and `x` in turn during `change`. A watch at node 1 must report each write by itself.
+async fn reports_every_write(
+    script: &Script,
+    change: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let mut watcher = Watcher::open(script, 1, Level::Sequential).await?;
+    let is_over = Cell::new(false);
+    let change = async {
+        sleep(SECOND / 2).await;
+        change.await?;
+        sleep(SECOND).await;
+        is_over.set(true);
+        anyhow::Ok(())
+    };
+    let write = async {
+        let mut count = 0;
+        while !is_over.get() {
+            count += 1;
+            for key in ["a", "x"] {
+                script.strict().put(key, count.to_string()).await?;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        for key in ["a", "x"] {
+            script.strict().delete(key).await?;
+        }
+        anyhow::Ok(count)
+    };
+    let read = async {
+        let mut events = watcher.up_to("a deleted").await?;
+        if !events.iter().any(|event| event.starts_with("x deleted")) {
+            events.extend(watcher.up_to("x deleted").await?);
+        }
+        anyhow::Ok(events)
+    };
+    let ((), count, events) = futures::try_join!(change, write, read)?;
+    for key in ["a", "x"] {
+        let puts = (1..=count).map(|value| format!("{key}={value}"));
+        let expected: Vec<_> = puts.chain([format!("{key} deleted")]).collect();
+        let found: Vec<_> = events.iter().filter(|event| event.starts_with(key)).cloned().collect();
+        assert_eq!(found, expected);
+    }
+    assert_eq!(events.len(), 2 * (count + 1));
+    Ok(())
+}
+
+/// A layout in which no replica needs a snapshot to catch up.
+fn long_logs(seed: u64, nodes: u32) -> Layout {
+    Layout { snapshots: Default::default(), ..layout(seed, nodes) }
+}
+
+#[test]
+fn a_watch_reports_every_write_across_a_failover() {
+    play(long_logs(2, 3), split_at(&[]), async |script| {
+        script.lead("a", 2).await?;
+        let failover = async {
+            script.on(|cluster| cluster.crash(2, Crash::PowerLost)).await;
+            Ok(script.strict().get("a").await.map(drop)?)
+        };
+        reports_every_write(script, Box::pin(failover)).await
+    });
+}
+
+#[test]
+fn v16_a_watch_reports_every_write_across_a_split() {
+    play(long_logs(3, 3), split_at(&[]), async |script| {
+        reports_every_write(script, script.split("m")).await
+    });
+}
+
+#[test]
+fn a_watch_reports_every_write_while_its_replica_moves_away_and_back() {
+    play(long_logs(4, 4), split_at(&[]), async |script| {
+        script.place("a", [1, 2, 3]).await?;
+        let moves = async {
+            script.place("a", [2, 3, 4]).await?;
+            script.place("a", [1, 3, 4]).await
+        };
+        reports_every_write(script, moves).await
+    });
+}
+
+#[test]
+fn a_watch_leaves_a_follower_that_waits_for_a_snapshot() {
+    play(layout(11, 3), split_at(&[]), async |script| {
+        let [_, _, late] = script.nodes_of("k").await?;
+        let position = Watcher::open(script, late, Level::Sequential).await?.close();
+        script.on(move |cluster| cluster.isolate(late)).await;
+        script.strict().put("k", "v").await?;
+        script.purge_log("filler").await?;
+        script.on(move |cluster| (cluster.slow_disk(late, 36_000 * SECOND), cluster.heal())).await;
+        sleep(3 * SECOND).await;
+        Watcher::resume(script, late, position).await?.up_to("k=v").await?;
+        assert_eq!(script.rows(late).await.values, 0, "the follower has caught up");
+        Ok(())
+    });
+}
+
+#[test]
+fn v17_a_watch_reports_the_changes_that_its_replica_receives_in_a_snapshot() {
+    play(layout(5, 3), split_at(&[]), async |script| {
+        let [_, _, late] = script.nodes_of("a").await?;
+        let mut watcher = Watcher::open(script, late, Level::Sequential).await?;
+        script.strict().put("a", "1").await?;
+        assert_eq!(watcher.up_to("a").await?, ["a=1"]);
+        let position = watcher.position();
+        script.on(move |cluster| cluster.isolate(late)).await;
+        script.strict().put("b", "2").await?;
+        script.strict().delete("a").await?;
+        script.purge_log("filler").await?;
+        watcher.until(|watcher| watcher.is_stalled).await?;
+        let installed =
+            script.on(|cluster| (cluster.heal(), cluster.snapshots_installed()).1).await;
+        script.until("a snapshot arrives", move |c| c.snapshots_installed() > installed).await?;
+        // The stalled watch has kept the buffer in use, but may continue at another replica.
+        let mut resumed = Watcher::resume(script, late, position).await?;
+        let events = resumed.until(|watcher| watcher.caught_up).await?;
+        assert_eq!(events, ["a deleted merged", "b=2 merged", "filler deleted merged"]);
+        watcher.up_to("b=2").await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn v18_a_watch_that_resumes_at_a_lagging_replica_does_not_go_back() {
+    play(long_logs(6, 3), split_at(&[]), async |script| {
+        let [leader, _, late] = script.nodes_of("k").await?;
+        let mut watcher = Watcher::open(script, leader, Level::Sequential).await?;
+        script.on(move |cluster| cluster.isolate(late)).await;
+        for value in ["1", "2"] {
+            script.strict().put("k", value).await?;
+        }
+        assert_eq!(watcher.up_to("k=2").await?, ["k=1", "k=2"]);
+        let mut watcher = Watcher::resume(script, late, watcher.close()).await?;
+        watcher.read_frame().await?;
+        script.on(Cluster::heal).await;
+        script.until("the replicas are equal", |c| c.replicas_differ().is_none()).await?;
+        script.strict().put("k", "3").await?;
+        assert_eq!(watcher.up_to("k=3").await?, ["k=3"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn v13_a_watch_that_resumes_after_an_expiry_loses_the_key() {
+    play(layout(7, 3), split_at(&[]), async |script| {
+        let mut live = Watcher::open(script, 1, Level::Strict).await?;
+        script.strict().with_ttl(SECOND).put("k", "v").await?;
+        assert_eq!(live.up_to("k").await?, ["k=v"]);
+        let position = live.position();
+        assert_eq!(live.up_to("k").await?, ["k expired"]);
+        drop(live);
+        sleep(BUFFERS_DROPPED).await;
+        let mut resumed = Watcher::resume(script, 2, position).await?;
+        assert_eq!(resumed.up_to("k").await?, ["k deleted merged"]);
+        Ok(())
+    });
+}
+
+/// Deletes a key while a watch is closed, and resumes the watch long after the default lifetime of a tombstone.
+/// Returns its events.
+async fn resume_late(script: &Script) -> Result<Vec<String>> {
+    for key in ["dead", "live"] {
+        script.strict().put(key, "v").await?;
+    }
+    let position = Watcher::open(script, 1, Level::Strict).await?.close();
+    script.strict().delete("dead").await?;
+    sleep(BUFFERS_DROPPED).await;
+    script.age("dead").await?;
+    let mut watcher = Watcher::resume(script, 2, position).await?;
+    watcher.until(|watcher| watcher.caught_up).await
+}
+
+#[test]
+fn v12_a_watch_that_resumes_after_a_sweep_gets_a_reset() {
+    play(layout(8, 3), split_at(&[]), async |script| {
+        assert_eq!(resume_late(script).await?, ["reset", "live=v merged"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn keeping_deletes_avoids_the_reset() {
+    let keeping = wire::CreateKeyspaceRequest { keep_deletes_ms: 1_800_000, ..split_at(&[]) };
+    play(layout(9, 3), keeping, async |script| {
+        assert_eq!(resume_late(script).await?, ["dead deleted merged"]);
+        script.age("dead").await?;
+        assert_eq!(script.rows(2).await.deleted, 0, "the tombstone stays forever");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_causal_watch_goes_on_in_a_region_that_is_cut_off_and_resumes_elsewhere_without_going_back() {
+    play(regions(10), split_at(&[]), async |script| {
+        let [leader, _, cut_off] = script.nodes_of("k").await?;
+        let mut watcher = Watcher::open(script, cut_off, Level::Causal).await?;
+        script.on(move |cluster| cluster.isolate(cut_off)).await;
+        script.strict().put("k", "older").await?;
+        sleep(5 * SECOND).await;
+        script.send(cut_off, Level::Causal, put("k", "newer")).await?;
+        watcher.up_to("k=newer").await?;
+        let mut watcher = Watcher::resume(script, leader, watcher.close()).await?;
+        for _ in 0..3 {
+            watcher.read_frame().await?;
+        }
+        script.on(Cluster::heal).await;
+        script.strict().put("last", "v").await?;
+        let events = watcher.up_to("last").await?;
+        assert!(!events.iter().any(|event| event.starts_with("k=older")), "{events:?}");
+        Ok(())
+    });
+}
