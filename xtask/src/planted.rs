@@ -9,8 +9,10 @@
 //! Every bug runs the same seeds in the same order; no seed was chosen for a bug. The table therefore shows
 //! how well the simulation finds bugs that it was not written for.
 //!
-//! The bugs in [`patches`] run first. Each of them must fail one specific test instead of the simulation.
+//! The bugs in [`patches`] and [`directed`] run first. Each of them must fail one specific test instead of the
+//! randomized simulation.
 
+mod directed;
 mod patches;
 
 use std::fmt::Write;
@@ -88,16 +90,21 @@ pub(crate) fn planted(args: &[String]) -> Result<()> {
     let all = only.is_empty();
     let is_wanted = |name: &str| all || only.iter().any(|wanted| wanted == name);
     let wanted: Vec<_> = patches::ALL.iter().filter(|patch| is_wanted(patch.name)).collect();
-    let missed = patches::missed(&wanted)?;
+    let directed: Vec<_> = directed::ALL.iter().filter(|bug| is_wanted(bug.name)).collect();
+    let missed = [patches::missed(&wanted)?, directed::missed(&directed)?].concat();
     ensure!(missed.is_empty(), "not caught: {}", missed.join(", "));
-    only.retain(|name| wanted.iter().all(|patch| patch.name != name));
+    only.retain(|name| wanted.iter().all(|patch| patch.name != name) && !is_directed(name));
     if all || !only.is_empty() {
         simulate(&only, limit)?;
     }
     Ok(())
 }
 
-/// Runs the simulation with each bug in `only`, or with every bug if `only` is empty.
+fn is_directed(name: &str) -> bool {
+    directed::ALL.iter().any(|bug| bug.name == name)
+}
+
+/// Runs the simulation with each bug in `only`, or with every bug without a directed test if `only` is empty.
 fn simulate(only: &[String], limit: Duration) -> Result<()> {
     let program = build()?;
     let listed = output(Command::new(&program).arg("--plants"))?;
@@ -106,7 +113,7 @@ fn simulate(only: &[String], limit: Duration) -> Result<()> {
         let patches: Vec<_> = patches::ALL.iter().map(|patch| patch.name).collect();
         bail!("unknown bug `{unknown}`; the bugs are {}, {}", bugs.join(", "), patches.join(", "));
     }
-    let wanted = |bug: &String| only.is_empty() || only.contains(bug);
+    let wanted = |bug: &String| only.contains(bug) || (only.is_empty() && !is_directed(bug));
     let bugs: Vec<_> = bugs.into_iter().filter(wanted).collect();
     let rows = in_parallel(bugs, |bug| search(&program, bug, limit))?;
     let seeds_max = rows.iter().map(|row| row.seeds).max().unwrap_or(0);

@@ -289,7 +289,7 @@ impl Patch {
 
 /// Whether the one test of a run passed. The exit code is not enough: it is the same for a failed test and a failed
 /// build, and 0 if no test ran.
-fn passed(stdout: &str) -> Result<bool> {
+pub(super) fn passed(stdout: &str) -> Result<bool> {
     if stdout.contains(" 1 passed; 0 failed;") {
         Ok(true)
     } else if stdout.contains(" 0 passed; 1 failed;") {
