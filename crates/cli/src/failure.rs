@@ -167,6 +167,8 @@ impl Failure {
                      keyspace create {name}`"
                 ));
             }
+            // The type is right, and the message already contains the remedy.
+            Reason::TypeMismatch if error.message.contains("cannot have locks") => return None,
             Reason::TypeMismatch => {
                 "each keyspace has one type (see `latitude admin keyspace list`): choose another keyspace with \
                  --keyspace, or create one with `latitude admin keyspace create NAME --type TYPE`"

@@ -221,12 +221,12 @@ impl Keyspace {
 
     async fn read_many(&self, keys: &[Bytes]) -> Result<Answer<Vec<KeyState>>> {
         let get = |_: &_| Wire::GetMany(v1::GetMany { keys: keys.to_vec() });
-        let answer = self.send(&Call::read("get_many", self, &keys[0], &get)).await?;
+        let answer = self.send(&Call::read("read of several keys", self, &keys[0], &get)).await?;
         answer.try_map(|result| match result {
             Some(v1::reply::Result::GetMany(many)) if many.results.len() == keys.len() => {
                 many.results.into_iter().map(KeyState::from_wire).collect()
             }
-            _ => Err(unexpected_reply("get_many", false)),
+            _ => Err(unexpected_reply("read of several keys", false)),
         })
     }
 }

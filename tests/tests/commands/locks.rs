@@ -1,11 +1,13 @@
 //! `latitude lock` and `latitude elect`.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use latitude_tests::Fixture;
 use rustix::process::Signal;
 
-use super::with_node;
+use super::{Cli, with_node};
 
 /// Ignores SIGTERM, starts an orphan in a session of its own, and prints both process ids.
 const STUBBORN: &str =
@@ -64,7 +66,7 @@ async fn the_command_and_its_children_are_stopped_when_the_node_is_paused() -> R
         let pids = holder.line().await?;
         node.process().pause().await?;
         holder.exits(125).await?;
-        holder.note("LOCK_LOST").await?;
+        holder.note("LOCK_LOST: the lock \"job\"").await?;
         ensure_gone(&pids)
     })
     .await
@@ -106,4 +108,26 @@ async fn an_observer_sees_each_leader() -> Result<()> {
         observer.exits(0).await
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_quorum_an_observer_says_so_and_bounded_commands_end() -> Result<()> {
+    let fixture = Fixture::three("no-quorum", Duration::from_millis(2)).await?;
+    let nodes: Vec<_> = fixture.cluster().nodes().iter().map(|node| node.address()).collect();
+    let cli = Cli::new(&nodes[..1], fixture.dir());
+    let mut ada = cli.spawn("elect boss ada --ttl 1h --timeout 60s")?;
+    let fence = ada.line().await?;
+    let mut observer = cli.spawn("elect boss --observe --timeout 60s")?;
+    while observer.line().await? != format!("{fence}\tada") {}
+    fixture.cluster().node(1).kill9().await?;
+    fixture.cluster().node(2).kill9().await?;
+    observer.note("stalled: ").await?;
+    let (_, _, (_, err)) = tokio::try_join!(
+        cli.exits(3, "elect boss --observe --timeout 2s"),
+        cli.exits(3, "watch boss --keyspace locks --initial --no-follow --timeout 2s"),
+        cli.exits(4, "lock job --wait 1s --timeout 60s -- true"),
+    )?;
+    ensure!(err.contains("no reply within --wait"), "{err}");
+    fixture.passed();
+    Ok(())
 }

@@ -5,7 +5,9 @@ use std::os::unix::ffi::OsStringExt;
 
 use clap::Args;
 use latitude_client::Leader;
+use latitude_types::{Error, Reason};
 use serde_json::{Map, json};
+use tokio::time::{Instant, timeout};
 
 use super::lock::{HoldArgs, hold};
 use crate::context::Context;
@@ -21,7 +23,7 @@ An election is a lock with a value, such as the leader's address. The command wa
 works like `latitude lock`: it runs the command, or prints the fence and leads until Ctrl-C.
 
 With --observe it prints the current leader and each later one as `fence<TAB>value`, or `none` while there is no \
-leader.
+leader. Without a quorum it prints `stalled` on stderr, and exits with 3 if it has no first line within --timeout.
 
 Examples:
   latitude elect scheduler 10.0.0.7:8080 -- ./scheduler
@@ -60,16 +62,38 @@ pub(super) async fn run(
     let keyspace = args.hold.keyspace(context)?;
     let mut signals = StopSignals::listen(context)?;
     signals::exit_if_stuck(context)?;
+    let (started, limit) = (Instant::now(), args.hold.timeout());
     let observe = async {
         let mut observer = keyspace.observe(key).await?;
-        for _ in 0..args.count.unwrap_or(u64::MAX) {
-            print_leader(&args.name, observer.next().await?, output)?;
+        for line in 0..args.count.unwrap_or(u64::MAX) {
+            let next = observer.next_with(|is_stalled| {
+                // The lines on stdout matter more than a closed stderr.
+                let _ = output.note(stalled_note(is_stalled));
+            });
+            let leader = if line == 0 {
+                let left = limit.saturating_sub(started.elapsed());
+                timeout(left, next).await.map_err(|_| {
+                    let message = format!("the election's state is still unknown after {limit:?}");
+                    Error::new(Reason::DeadlineExceeded, message)
+                })?
+            } else {
+                next.await
+            };
+            print_leader(&args.name, leader?, output)?;
         }
         Ok(Exit::Success)
     };
     tokio::select! {
         done = Box::pin(observe) => done,
         _ = signals.next() => Ok(Exit::Success),
+    }
+}
+
+fn stalled_note(is_stalled: bool) -> &'static str {
+    if is_stalled {
+        "stalled: no quorum is reachable, so the leader may have changed; changes follow later"
+    } else {
+        "resumed: the election is followed again"
     }
 }
 

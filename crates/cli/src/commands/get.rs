@@ -63,7 +63,7 @@ pub struct GetArgs {
     /// Show the remaining time of keys that expire, also if the output is not a terminal
     #[arg(long)]
     show_ttl: bool,
-    /// Print `key<TAB>time<TAB>value` lines with the time of each key's last change, for `txn --if-changed`.
+    /// Print `key<TAB>time<TAB>value` lines with the time of each key's last change, for `txn --if-unchanged`.
     /// It needs the level strict or sequential
     #[arg(long, conflicts_with_all = ["raw", "out"])]
     changed: bool,

@@ -48,6 +48,9 @@ Examples:
   latitude lock backup --no-wait -- tar czf backup.tgz data
   latitude lock deploy --wait 5m";
 
+/// The time that the first request gets even if `--wait` is shorter.
+const REQUEST_TIME_MIN: Duration = Duration::from_secs(2);
+
 /// The arguments of `latitude lock`.
 #[derive(Args, Debug)]
 pub struct LockArgs {
@@ -87,6 +90,10 @@ pub(super) struct HoldArgs {
 impl HoldArgs {
     pub(super) fn keyspace(&self, context: &Context) -> Result<Keyspace, Failure> {
         Ok(context.client(&self.connect)?.keyspace(&self.lock_keyspace))
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        self.connect.timeout
     }
 }
 
@@ -145,7 +152,16 @@ async fn acquire(
     output: &mut Output<'_>,
 ) -> Result<Option<Guard>, Failure> {
     let gives_up = Instant::now() + args.wait.map_or(Duration::ZERO, |wait| wait.0);
-    let guard = keyspace.try_campaign(name, value.clone(), args.ttl.0).await?;
+    let first = Box::pin(keyspace.try_campaign(name, value.clone(), args.ttl.0));
+    // A shorter timeout of the handle would also apply to the guard's renewals.
+    let guard = match args.wait {
+        Some(wait) => timeout(wait.0.max(REQUEST_TIME_MIN), first).await.map_err(|_| {
+            let message = "the request for the lock got no reply within --wait: if it was granted, the lock \
+                           expires after its TTL";
+            Error::unknown(Reason::DeadlineExceeded, message)
+        })??,
+        None => first.await?,
+    };
     if guard.is_some() || args.no_wait {
         return Ok(guard);
     }

@@ -28,7 +28,7 @@ choose another --delimiter, or use --hex.
 Examples:
   latitude txn -k shows --if-absent 7/seat-12 --put 7/seat-12=anna --put 7/last=seat-12
   latitude txn -k shows --if-value 7/seat-12=anna --delete 7/seat-12
-  latitude txn -k bank --if-changed ada/cash=91234567.0 --add ada/cash=-5 --add ada/savings=5
+  latitude txn -k bank --if-unchanged ada/cash=91234567.0 --add ada/cash=-5 --add ada/savings=5
   latitude txn --delimiter := --if-absent size=10 --put size=10:=large --ttl 1h";
 
 /// The arguments of `latitude txn`.
@@ -48,7 +48,7 @@ pub struct TxnArgs {
     if_version: Vec<String>,
     /// Require that the key's last change is still at this time, as printed by `get --changed`
     #[arg(long, value_name = "KEY=TIME", help_heading = "Conditions")]
-    if_changed: Vec<String>,
+    if_unchanged: Vec<String>,
     /// Write a key
     #[arg(long, value_name = "KEY=VALUE", help_heading = "Writes")]
     put: Vec<String>,
@@ -155,11 +155,11 @@ impl TxnArgs {
             transaction = transaction.if_version(key, version);
             name("--if-version", text);
         }
-        for text in &self.if_changed {
+        for text in &self.if_unchanged {
             let (key, time) = self.pair(text, "TIME")?;
             let time = parse_timestamp(time).map_err(Failure::Usage)?;
             transaction = transaction.if_changed_at(key, time);
-            name("--if-changed", text);
+            name("--if-unchanged", text);
         }
         Ok((transaction, names))
     }

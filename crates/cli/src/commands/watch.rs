@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use latitude_client::{Position, Watch};
-use latitude_types::Error;
+use latitude_types::{Error, Reason};
 use serde_json::json;
+use tokio::time::{Instant, timeout};
 
 use self::event::{event_json, event_line, stalled_note};
 use crate::context::Context;
@@ -64,7 +65,8 @@ pub struct WatchArgs {
     /// Exit after N events. With --position-file, the rest of the last batch is printed too
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Exit after the initial keys or the changes since the position, instead of waiting for more
+    /// Exit after the initial keys or the changes since the position, instead of waiting for more. Fails after
+    /// --timeout without progress
     #[arg(long)]
     no_follow: bool,
     /// Add the remaining time to keys that expire, also if stdout is not a terminal
@@ -139,8 +141,26 @@ async fn follow(
     let form = if args.hex { KeyForm::Hex } else { KeyForm::Text };
     let mut left = args.count.map_or(usize::MAX, |count| count as usize);
     let mut stalled: Vec<(Bytes, Option<Bytes>)> = Vec::new();
+    let mut progress_at = Instant::now();
     while left > 0 {
-        let changes = watch.next().await?;
+        let changes = if args.no_follow {
+            let (before, patience) = (watch.position(), args.connect.timeout);
+            let next = timeout(patience.saturating_sub(progress_at.elapsed()), watch.next()).await;
+            match next {
+                Ok(changes) => changes?,
+                // A scan of unchanged keys advances the position without events.
+                Err(_) if stalled.is_empty() && watch.position() != before => {
+                    progress_at = Instant::now();
+                    continue;
+                }
+                Err(_) => {
+                    let message = format!("the watch has made no progress for {patience:?}");
+                    return Err(Error::new(Reason::DeadlineExceeded, message).into());
+                }
+            }
+        } else {
+            watch.next().await?
+        };
         // No position lies inside a batch, so the file would skip or repeat a part of it.
         let limit = if args.position_file.is_some() { usize::MAX } else { left };
         for (index, event) in changes.events.iter().enumerate().take(limit) {
@@ -158,6 +178,9 @@ async fn follow(
         output.flush()?;
         save(watch, args, output)?;
         left = left.saturating_sub(changes.events.len());
+        if !changes.events.is_empty() {
+            progress_at = Instant::now();
+        }
         if changes.stalled != stalled {
             stalled = changes.stalled;
             output.note(&stalled_note(form, &stalled))?;

@@ -21,6 +21,14 @@ const SYNONYMS: [&[&str]; 10] = [
     &["nodes", "members", "member"],
 ];
 
+/// Commands of other databases that have no command of their own here, with their tips.
+const REPLACED: [(&str, &str); 4] = [
+    ("expire", "a write sets the TTL: use 'put KEY VALUE --ttl DURATION'"),
+    ("persist", "a write without --ttl removes a register's TTL: use 'put KEY VALUE'"),
+    ("lease", "each key has its own TTL: use 'put KEY VALUE --ttl DURATION', or 'lock NAME'"),
+    ("unlock", "'lock' releases its lock when it exits; to force that, use 'delete NAME -k locks'"),
+];
+
 /// Adds a tip to the error if one applies. `words` is the line that `command` failed to parse.
 pub(crate) fn with_tip(mut error: Error, command: &Command, words: &[OsString]) -> Error {
     let context_of = |kind| match error.get(kind) {
@@ -37,17 +45,40 @@ pub(crate) fn with_tip(mut error: Error, command: &Command, words: &[OsString]) 
             let before = words.iter().take_while(|typed| **typed != *word);
             let parent =
                 before.fold(command, |at, typed| at.find_subcommand(&**typed).unwrap_or(at));
-            if let Some(meant) = meant(parent, &word) {
-                let meant = ContextValue::Strings(vec![meant]);
-                error.insert(ContextKind::SuggestedSubcommand, meant);
+            let mut names = match error.remove(ContextKind::SuggestedSubcommand) {
+                Some(ContextValue::Strings(names)) => names,
+                _ => Vec::new(),
+            };
+            if let Some((_, tip)) = REPLACED.into_iter().find(|(name, _)| word == *name) {
+                tip.to_string()
+            } else {
+                if let Some(meant) = meant(parent, &word) {
+                    names = vec![meant];
+                }
+                // Clap also suggests this hidden command.
+                names.retain(|name| name != "supervise");
+                if !names.is_empty() {
+                    error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(names));
+                }
+                return error;
             }
-            return error;
         }
         ErrorKind::InvalidValue if argument == "<ACTION>" && is_typed("set") => {
             "`set` changes the elements of a set; `put` writes a value".to_string()
         }
         ErrorKind::UnknownArgument if is_typed("scan") && !argument.starts_with('-') => {
             format!("to read the keys with this prefix, use '--prefix {argument}'")
+        }
+        ErrorKind::UnknownArgument if argument == "--prefix" && is_typed("get") => {
+            "to read the keys with a prefix, use 'scan --prefix PREFIX'".to_string()
+        }
+        ErrorKind::UnknownArgument if argument == "--prefix" && is_typed("watch") => {
+            "the prefix needs no flag: use 'watch PREFIX'".to_string()
+        }
+        ErrorKind::UnknownArgument
+            if (is_typed("lock") || is_typed("elect")) && !argument.starts_with('-') =>
+        {
+            format!("the command to run follows '--', as in '-- {argument}'")
         }
         ErrorKind::ValueValidation => {
             let flag = argument.split(' ').next().unwrap_or_default();
@@ -134,6 +165,11 @@ mod tests {
     fn syntax_of_other_databases_gets_a_tip() {
         assert!(error_text("latitude set greeting hello").contains("`put` writes a value"));
         assert!(error_text("latitude scan user/").contains("'--prefix user/'"));
+        assert!(error_text("latitude get user/ --prefix").contains("'scan --prefix PREFIX'"));
+        assert!(error_text("latitude watch --prefix user/").contains("'watch PREFIX'"));
+        assert!(error_text("latitude lock job echo hi").contains("'-- echo'"));
+        assert!(error_text("latitude unlock job").contains("'delete NAME -k locks'"));
+        assert!(!error_text("latitude supervize").contains("supervise"));
         // A value from a flag needs no tip about the variable.
         assert!(!error_text("latitude get k --to nowhere").contains("LATITUDE_TO"));
     }

@@ -35,6 +35,7 @@ pub struct Observer {
     leader: Option<Leader>,
     /// The last result of [`Observer::next`].
     reported: Option<Option<Leader>>,
+    is_stalled: bool,
 }
 
 #[derive(Debug)]
@@ -80,7 +81,7 @@ impl Keyspace {
             Ok(watch) => Source::Watch(Box::new(watch)),
             Err(error) => Source::after(error, &keyspace)?,
         };
-        Ok(Observer { keyspace, key, source, leader: None, reported: None })
+        Ok(Observer { keyspace, key, source, leader: None, reported: None, is_stalled: false })
     }
 }
 
@@ -91,10 +92,18 @@ impl Observer {
     /// The result may be stale, and a holder that is replaced quickly may be skipped. Only a
     /// [`Guard`](crate::Guard) proves that a lock is held.
     pub async fn next(&mut self) -> Result<Option<Leader>> {
+        self.next_with(|_| {}).await
+    }
+
+    /// Like [`Observer::next`], and calls `on_stall(true)` when changes cannot be followed, as without a quorum.
+    /// The last result may be out of date until `on_stall(false)` follows.
+    pub async fn next_with(&mut self, mut on_stall: impl FnMut(bool)) -> Result<Option<Leader>> {
         loop {
+            let was_stalled = self.is_stalled;
             let is_current = match &mut self.source {
                 Source::Watch(watch) => match watch.next().await {
                     Ok(changes) => {
+                        self.is_stalled = !changes.stalled.is_empty();
                         match changes.events.into_iter().next_back() {
                             Some(Event::Put { entry, .. }) => self.leader = Some(holder(entry)?),
                             Some(_) => self.leader = None,
@@ -105,6 +114,7 @@ impl Observer {
                     Err(error) => {
                         self.source = Source::after(error, &self.keyspace)?;
                         self.leader = None;
+                        self.is_stalled = false;
                         true
                     }
                 },
@@ -116,6 +126,9 @@ impl Observer {
                     false
                 }
             };
+            if self.is_stalled != was_stalled {
+                on_stall(self.is_stalled);
+            }
             if is_current && self.reported.as_ref() != Some(&self.leader) {
                 self.reported = Some(self.leader.clone());
                 return Ok(self.leader.clone());

@@ -26,6 +26,7 @@ use super::processes::{self, POLL};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::OutputArgs;
+use crate::message::excerpt;
 use crate::output::Output;
 use crate::signals;
 
@@ -86,13 +87,16 @@ pub(crate) async fn run(args: SuperviseArgs, output: &mut Output<'_>) -> Result<
     let (mut schedule, now) = (Schedule::default(), uptime());
     schedule.set(Duration::from_millis(args.deadline_ms), now);
     if now >= schedule.terminate_at() {
-        return Err(lost("the lock was lost before the command started"));
+        return Err(lost("was lost before the command started"));
     }
     let (program, arguments) = args.command.split_first().context("the command is missing")?;
     let command = match Command::new(program).args(arguments).spawn() {
         Ok(command) => Pid::from_child(&command),
         Err(error) => {
             output.note(&format!("error: {} cannot be run: {error}", program.display()))?;
+            if error.kind() == ErrorKind::NotFound && program.as_encoded_bytes().contains(&b' ') {
+                output.note("hint: the command runs without a shell: use `-- sh -c 'COMMAND'`")?;
+            }
             return Ok(Exit::Command(if error.kind() == ErrorKind::NotFound { 127 } else { 126 }));
         }
     };
@@ -120,8 +124,12 @@ async fn supervise(
         let now = uptime();
         // This comes first: after a pause, a command that has exited may have run without the lock.
         if now >= schedule.terminate_at() {
-            outcome
-                .get_or_insert_with(|| Err(lost("the lock was lost, so the command was stopped")));
+            let why = if schedule.deadline.is_zero() {
+                "has expired or was removed, so the command was stopped"
+            } else {
+                "was not renewed in time, so the command was stopped"
+            };
+            outcome.get_or_insert_with(|| Err(lost(why)));
         }
         let is_running = processes::reap(|pid, status| {
             if pid == command {
@@ -152,7 +160,7 @@ async fn supervise(
                     Some(Message::Terminate) => processes::signal_all(Signal::TERM),
                     None => {
                         is_open = false;
-                        let why = "the holder of the lock has exited, so the command was stopped";
+                        let why = "lost its holder, which has exited, so the command was stopped";
                         outcome.get_or_insert_with(|| Err(lost(why)));
                     }
                 }
@@ -169,7 +177,10 @@ fn exit_of(status: WaitStatus) -> Exit {
     }
 }
 
-fn lost(message: &str) -> Failure {
+/// `why` continues a sentence that begins with the lock's name.
+fn lost(why: &str) -> Failure {
+    let name = std::env::var("LATITUDE_LOCK").unwrap_or_default();
+    let message = format!("the lock \"{}\" {why}", excerpt(name.as_bytes()));
     Error::new(Reason::LockLost, message).into()
 }
 
