@@ -86,7 +86,7 @@ fn late_expiry(kv: &Kv) -> Option<String> {
     let delay = kv.expiry_delay();
     (delay > EXPIRY_DELAY_MAX).then(|| {
         format!(
-            "expiry is {} s behind in the ranges that this node leads, so sequential reads and watches still show \
+            "expiry is {} s behind in the replicas on this node, so sequential reads and watches still show \
              due keys: check the node's load, and that all nodes are reachable",
             delay.as_secs()
         )

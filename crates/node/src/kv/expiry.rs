@@ -48,8 +48,8 @@ pub(crate) struct Expirer {
 struct State {
     /// The earliest and the latest hint whose key was due and still there.
     kept: Option<(Timestamp, Timestamp)>,
-    /// The earliest of them in a range that this node leads, as of the last retry.
-    oldest_led: Option<Timestamp>,
+    /// The earliest of them in a replica on this node, as of the last retry.
+    oldest: Option<Timestamp>,
     /// The last outage of each range that had one recently.
     outages: BTreeMap<RangeId, Instant>,
     /// When this process last ran, and when it last resumed after a pause.
@@ -64,9 +64,9 @@ impl Default for Expirer {
 }
 
 impl Kv {
-    /// How long the oldest due key in the ranges that this node leads has waited for its removal.
+    /// How long the oldest due key of this node's replicas has waited for its removal.
     pub(crate) fn expiry_delay(&self) -> Duration {
-        let oldest = self.expirer.state.lock().oldest_led;
+        let oldest = self.expirer.state.lock().oldest;
         let delay = |oldest: Timestamp| self.host.clock.estimate().ms().saturating_sub(oldest.ms());
         Duration::from_millis(oldest.map_or(0, delay))
     }
@@ -110,11 +110,11 @@ async fn retry_kept(kv: &Kv) {
     loop {
         let kept = kv.expirer.state.lock().kept.take();
         sleep(RETRY_AFTER).await;
-        let oldest_led = match kept {
-            Some((first, last)) => pass(kv, first, last, PAUSE.0).await.oldest_led,
+        let oldest = match kept {
+            Some((first, last)) => pass(kv, first, last, PAUSE.0).await.oldest,
             None => None,
         };
-        kv.expirer.state.lock().oldest_led = oldest_led;
+        kv.expirer.state.lock().oldest = oldest;
     }
 }
 
@@ -122,13 +122,13 @@ async fn retry_kept(kv: &Kv) {
 struct Pass {
     /// The first hint after it, or [`Timestamp::MAX`].
     next: Timestamp,
-    /// The earliest due key in a range that this node leads.
-    oldest_led: Option<Timestamp>,
+    /// The earliest due key in a replica on this node.
+    oldest: Option<Timestamp>,
 }
 
 /// Examines the hints from `first` to `last`, with a pause after each chunk.
 async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, pause: Duration) -> Pass {
-    let (mut rest, mut oldest_led) = (key::node::expiries_from(first), None);
+    let (mut rest, mut oldest) = (key::node::expiries_from(first), None);
     loop {
         let (engine, from) = (Arc::clone(&kv.host.engine), rest.clone());
         let examine = move || hints::examine(&*engine, from, last);
@@ -147,21 +147,23 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, pause: Duration) -> Pa
             let (low, high) = kept.unwrap_or((first.expires, last.expires));
             *kept = Some((low.min(first.expires), high.max(last.expires)));
         }
-        for (handle, due) in by_led_range(kv, chunk.due) {
+        for (handle, due) in by_replica(kv, chunk.due) {
             let first = due.iter().map(|due| due.expires).min();
-            oldest_led = oldest_led.into_iter().chain(first).min();
-            propose(kv, handle, due).await;
+            oldest = oldest.into_iter().chain(first).min();
+            if handle.leads() {
+                propose(kv, handle, due).await;
+            }
         }
         match chunk.next {
             Some((expires, row)) if expires <= last => rest.start = row,
-            next => return Pass { next: next.map_or(Timestamp::MAX, |(at, _)| at), oldest_led },
+            next => return Pass { next: next.map_or(Timestamp::MAX, |(at, _)| at), oldest },
         }
         sleep(pause).await;
     }
 }
 
-/// Groups keys by range, and leaves out the ranges that this node does not lead.
-fn by_led_range(kv: &Kv, keys: Vec<Due>) -> Vec<(Replica, Vec<Due>)> {
+/// Groups keys by range, and leaves out the ranges without a replica on this node.
+fn by_replica(kv: &Kv, keys: Vec<Due>) -> Vec<(Replica, Vec<Due>)> {
     let directory = kv.cluster.catalog.current();
     let mut by_range: BTreeMap<RangeId, Vec<Due>> = BTreeMap::new();
     for due in keys {
@@ -169,8 +171,8 @@ fn by_led_range(kv: &Kv, keys: Vec<Due>) -> Vec<(Replica, Vec<Due>)> {
             by_range.entry(range.id).or_default().push(due);
         }
     }
-    let led = |(range, due)| Some((kv.replicas.get(range).filter(Replica::leads)?, due));
-    by_range.into_iter().filter_map(led).collect()
+    let here = |(range, due)| Some((kv.replicas.get(range)?, due));
+    by_range.into_iter().filter_map(here).collect()
 }
 
 /// Whether the leader of a range may expire keys now.

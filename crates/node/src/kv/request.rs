@@ -15,8 +15,8 @@ use latitude_consistency as levels;
 use latitude_consistency::{Plan, Token};
 use latitude_directory::KeyspaceRecord;
 use latitude_range::{Extension, Op, Transaction, ValueType};
-use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
+use latitude_rpc::{FromWire, KEYS_MAX};
 use latitude_types::{
     ClusterIdentity, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind, RangeId,
     Reason, RoutingKey,
@@ -33,8 +33,6 @@ const SCAN_BYTES: (usize, usize) = (8 << 20, 1 << 20);
 /// The longest timeout that a client may set.
 const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 const REQUEST_ID_LEN_MAX: usize = 64;
-/// The most keys of one read, and the most conditions and writes of one transaction.
-const KEYS_MAX: usize = 128;
 /// The longest TTL.
 const TTL_MAX_DAYS: u64 = 3650;
 

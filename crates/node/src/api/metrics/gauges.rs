@@ -214,7 +214,7 @@ impl Readings {
         let expiry_delay = Seconds::default();
         registry.register(
             "expiry_delay_seconds",
-            "How long the oldest due key of the ranges led here has waited for its removal",
+            "How long the oldest due key of this node's replicas has waited for its removal",
             expiry_delay.clone(),
         );
         Self { gauges, counters, aliases, unfolded_age, expiry_delay, clock_offset, round_trip }
