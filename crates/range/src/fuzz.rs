@@ -292,11 +292,13 @@ fn rows_of_the_base() {
 fn positions_of_watches() {
     let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
     let span = |start: &[u8], end: &[u8]| KeySpan::new(start, Some(end)).unwrap();
-    let marks =
-        [(span(b"b", b"d"), Since::After(commit_ts(9).time)), (span(b"c", b"e"), Since::Now)];
     let mut position = Position::new(cluster, KEYSPACE, span(b"a", b"m"), Since::Start);
-    position.set(&span(b"d", b"f"), Since::Now);
-    let (head, continuation) = (position.encode(), Position::encode_continuation(&marks));
+    position.set(&span(b"d", b"f"), Since::Now, Default::default());
+    let head = position.encode();
+    let mut seen = OriginTimestamps::default();
+    seen.advance(NodeId(2), commit_ts(8).time);
+    position.set(&span(b"b", b"d"), Since::After(commit_ts(9).time), seen);
+    let continuation = position.encode_continuation([&span(b"b", b"e")]);
     let unsealed = |bytes: &[u8]| bytes[..bytes.len() - 4].to_vec();
     fuzz([unsealed(&head[1..]), unsealed(&continuation)], |body| {
         let sealed = [body, &(xxh3_64(body) as u32).to_le_bytes()].concat();
@@ -306,6 +308,7 @@ fn positions_of_watches() {
         for position in &positions {
             assert_eq!(Position::decode(&position.encode()).as_ref(), Ok(position));
             assert_eq!(position.within(&KeySpan::all()).len(), position.mark_count());
+            position.seen_within(&KeySpan::all());
         }
         !positions.is_empty()
     });

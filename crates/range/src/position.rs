@@ -12,7 +12,9 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use latitude_types::{ClusterIdentity, Error, KeySpan, KeyspaceId, Reason, Timestamp};
+use latitude_types::{
+    ClusterIdentity, Error, KeySpan, KeyspaceId, OriginTimestamps, Reason, Timestamp,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -24,6 +26,7 @@ const CHECKSUM_LEN: usize = 4;
 /// The limits of a position that a client sends.
 const LEN_MAX: usize = 4 << 20;
 const MARKS_MAX: usize = 1 << 16;
+const ORIGINS_MAX: usize = 64;
 
 /// The changes of some keys that a watch has yet to send.
 ///
@@ -48,6 +51,9 @@ impl Since {
     }
 }
 
+/// The progress of a watch for some keys, with the origin timestamps up to which it has reported their deltas.
+type Mark = (Since, OriginTimestamps);
+
 /// The progress of a watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Position {
@@ -57,10 +63,10 @@ pub struct Position {
     pub keyspace: KeyspaceId,
     span: KeySpan,
     /// Each entry holds up to the next one. The first is at the start of the span, and neighbours differ.
-    marks: BTreeMap<Vec<u8>, Since>,
+    marks: BTreeMap<Vec<u8>, Mark>,
 }
 
-type Head = (ClusterIdentity, KeyspaceId, KeySpan, Vec<(Vec<u8>, Since)>);
+type Head = (ClusterIdentity, KeyspaceId, KeySpan, Vec<(Vec<u8>, Mark)>);
 
 impl Position {
     /// The position of a watch that has sent nothing.
@@ -70,7 +76,7 @@ impl Position {
         span: KeySpan,
         since: Since,
     ) -> Self {
-        let marks = BTreeMap::from([(span.start().to_vec(), since)]);
+        let marks = BTreeMap::from([(span.start().to_vec(), (since, OriginTimestamps::default()))]);
         Self { cluster, keyspace, span, marks }
     }
 
@@ -84,39 +90,55 @@ impl Position {
         self.marks.len()
     }
 
-    /// The mark of a watched key.
-    pub fn at(&self, key: &[u8]) -> Option<Since> {
+    fn at(&self, key: &[u8]) -> Option<&Mark> {
         let mut below = self.marks.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
-        below.next_back().map(|(_, since)| *since).filter(|_| self.span.contains(key))
+        below.next_back().map(|(_, mark)| mark).filter(|_| self.span.contains(key))
+    }
+
+    fn marks_within(&self, span: &KeySpan) -> Vec<(KeySpan, &Mark)> {
+        let Some(span) = span.intersection(&self.span) else { return Vec::new() };
+        let first = self.at(span.start()).map(|mark| (span.start(), mark));
+        let later = self.marks.range::<[u8], _>(inside(&span));
+        let starts: Vec<_> = first.into_iter().chain(later.map(|(at, of)| (&at[..], of))).collect();
+        let ends = starts.iter().skip(1).map(|(start, _)| Some(*start)).chain([span.end()]);
+        let pieces = starts.iter().zip(ends);
+        pieces.filter_map(|((start, mark), end)| Some((KeySpan::new(start, end)?, *mark))).collect()
     }
 
     /// The marks of the watched keys in a span, in key order.
     pub fn within(&self, span: &KeySpan) -> Vec<(KeySpan, Since)> {
-        let Some(span) = span.intersection(&self.span) else { return Vec::new() };
-        let first = self.at(span.start()).map(|since| (span.start(), since));
-        let later = self.marks.range::<[u8], _>(inside(&span));
-        let starts: Vec<_> =
-            first.into_iter().chain(later.map(|(at, of)| (&at[..], *of))).collect();
-        let ends = starts.iter().skip(1).map(|(start, _)| Some(*start)).chain([span.end()]);
-        let piece =
-            |((start, since), end): (&(&[u8], Since), _)| Some((KeySpan::new(start, end)?, *since));
-        starts.iter().zip(ends).filter_map(piece).collect()
+        self.marks_within(span).into_iter().map(|(span, (since, _))| (span, *since)).collect()
     }
 
-    /// Sets the mark of the watched keys in a span.
-    pub fn set(&mut self, span: &KeySpan, since: Since) {
+    /// The origin timestamps up to which the deltas of all keys in a span were reported. Keys without a mark do not
+    /// count, because their first event includes their deltas.
+    pub fn seen_within(&self, span: &KeySpan) -> OriginTimestamps {
+        let marks = self.marks_within(span);
+        let all = || {
+            marks.iter().filter(|(_, (since, _))| since.mark().is_some()).map(|(_, (_, seen))| seen)
+        };
+        let mut least = OriginTimestamps::default();
+        for (origin, _) in all().next().iter().flat_map(|first| first.by_node.iter()) {
+            least.advance(*origin, all().map(|seen| seen.of(*origin)).min().unwrap_or_default());
+        }
+        least
+    }
+
+    /// Sets the mark of the watched keys in a span, and the origin timestamps up to which their deltas were reported.
+    pub fn set(&mut self, span: &KeySpan, since: Since, seen: OriginTimestamps) {
         let Some(span) = span.intersection(&self.span) else { return };
-        let after = span.end().and_then(|end| Some((end, self.at(end)?)));
+        let mark = (since, seen);
+        let after = span.end().and_then(|end| Some((end, self.at(end)?.clone())));
         let replaced = self.marks.range::<[u8], _>(inside(&span)).map(|(at, _)| at.clone());
         replaced.collect::<Vec<_>>().iter().for_each(|at| _ = self.marks.remove(at));
         match after {
-            Some((end, after)) if after == since => _ = self.marks.remove(end),
+            Some((end, after)) if after == mark => _ = self.marks.remove(end),
             Some((end, after)) => _ = self.marks.insert(end.to_vec(), after),
             None => {}
         }
         self.marks.remove(span.start());
-        if self.at(span.start()) != Some(since) {
-            self.marks.insert(span.start().to_vec(), since);
+        if self.at(span.start()) != Some(&mark) {
+            self.marks.insert(span.start().to_vec(), mark);
         }
     }
 
@@ -125,8 +147,10 @@ impl Position {
         seal(&[VERSION], &(self.cluster, self.keyspace, &self.span, &self.marks))
     }
 
-    /// Encodes marks as bytes that a client appends to an encoded position.
-    pub fn encode_continuation(marks: &[(KeySpan, Since)]) -> Vec<u8> {
+    /// Encodes the marks of some spans, as bytes that a client appends to an earlier position.
+    pub fn encode_continuation<'a>(&self, spans: impl IntoIterator<Item = &'a KeySpan>) -> Vec<u8> {
+        let marks: BTreeMap<_, _> =
+            spans.into_iter().flat_map(|span| self.marks_within(span)).collect();
         seal(&[], &marks)
     }
 
@@ -146,16 +170,26 @@ impl Position {
         let mut rest = bytes.strip_prefix(&[VERSION]).filter(|_| bytes.len() <= LEN_MAX)?;
         let (cluster, keyspace, span, marks): Head = unseal(&mut rest)?;
         let marks: BTreeMap<_, _> = marks.into_iter().collect();
-        if !marks.contains_key(span.start()) || !marks.keys().all(|at| span.contains(at)) {
+        if !marks.contains_key(span.start())
+            || !marks.keys().all(|at| span.contains(at))
+            || marks.values().any(has_too_many)
+        {
             return None;
         }
         let mut position = Self { cluster, keyspace, span, marks };
         while !rest.is_empty() {
-            let marks: Vec<(KeySpan, Since)> = unseal(&mut rest)?;
-            marks.iter().for_each(|(span, since)| position.set(span, *since));
+            let marks: Vec<(KeySpan, Mark)> = unseal(&mut rest)?;
+            if marks.iter().any(|(_, mark)| has_too_many(mark)) {
+                return None;
+            }
+            marks.into_iter().for_each(|(span, (since, seen))| position.set(&span, since, seen));
         }
         (position.marks.len() <= MARKS_MAX).then_some(position)
     }
+}
+
+fn has_too_many((_, seen): &Mark) -> bool {
+    seen.by_node.len() > ORIGINS_MAX
 }
 
 /// The bounds of a span without its start.
@@ -184,7 +218,7 @@ fn unseal<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::ClusterId;
+    use latitude_types::{ClusterId, NodeId};
     use proptest::prelude::*;
 
     use super::*;
@@ -214,9 +248,9 @@ mod tests {
             for (start, len, time) in marks {
                 let span = KeySpan::new(&[start], Some(&[start + len])).unwrap();
                 let since = Since::After(Timestamp(time));
-                position.set(&span, since);
+                position.set(&span, since, OriginTimestamps::default());
                 model[usize::from(start)..usize::from(start + len)].fill(since);
-                appended.extend(Position::encode_continuation(&[(span, since)]));
+                appended.extend(position.encode_continuation([&span]));
             }
             let pieces = position.within(&KeySpan::all());
             prop_assert_eq!(pieces.len(), model[2..9].chunk_by(|a, b| a == b).count());
@@ -228,6 +262,22 @@ mod tests {
             prop_assert_eq!(Position::decode(&appended), Ok(position.clone()));
             prop_assert_eq!(Position::decode(&position.encode()), Ok(position));
         }
+    }
+
+    #[test]
+    fn a_span_has_seen_only_the_deltas_that_all_its_marked_keys_have_seen() {
+        let seen = |times: &[(u32, u64)]| {
+            let mut seen = OriginTimestamps::default();
+            times.iter().for_each(|(node, time)| seen.advance(NodeId(*node), Timestamp(*time)));
+            seen
+        };
+        let span = |start, end| KeySpan::new(&[start], Some(&[end])).unwrap();
+        let (mut position, since) = (position(), Since::After(Timestamp(1)));
+        position.set(&span(3, 5), since, seen(&[(1, 7), (2, 4), (3, 1)]));
+        position.set(&span(5, 7), since, seen(&[(1, 5), (2, 9)]));
+        let position = Position::decode(&position.encode()).unwrap();
+        assert_eq!(position.seen_within(&span(2, 9)), seen(&[(1, 5), (2, 4)]));
+        assert_eq!(position.seen_within(&span(6, 9)), seen(&[(1, 5), (2, 9)]));
     }
 
     #[test]

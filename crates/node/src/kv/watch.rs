@@ -16,7 +16,7 @@ mod local;
 pub(crate) mod poll;
 mod step;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use latitude_range::{Position, Since};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KEY_LEN_MAX, KeySpan, Kind, Level, Reason, Timestamp};
+use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
@@ -209,7 +210,7 @@ impl Watch {
             Ok(polled) => {
                 self.divide(&mut cursor, &polled.span);
                 let was_caught_up = cursor.is_caught_up();
-                self.add(&polled);
+                self.add(&polled)?;
                 cursor.succeeded(polled, &self.position);
                 self.catching_up -= usize::from(cursor.is_caught_up() && !was_caught_up);
             }
@@ -228,22 +229,27 @@ impl Watch {
     }
 
     /// Adds the result of a poll to the next frame.
-    fn add(&mut self, polled: &Polled) {
+    fn add(&mut self, polled: &Polled) -> Result<(), Error> {
         let (next, now) = (&mut self.next, self.kv.host.clock.estimate());
         next.events.extend(polled.resets.iter().map(values::reset));
         for change in &polled.changes {
             next.bytes += change.size();
-            next.events.push(values::event(change, self.keyspace.value_type, now));
+            let event = values::event(change, self.keyspace.value_type, now);
+            if change.size() > poll::MESSAGE_MAX && event.encoded_len() > poll::MESSAGE_MAX {
+                return Err(poll::too_large(&change.key));
+            }
+            next.events.push(event);
         }
         next.scanned += polled.scanned;
         for (span, mark) in &polled.marks {
-            self.position.set(span, Since::After(*mark));
+            self.position.set(span, Since::After(*mark), polled.seen.clone());
             next.marked.insert(span.clone());
         }
         if !polled.changes.is_empty() || polled.scanned > 0 {
             next.has_new_token = true;
             polled.observe(&mut self.session, self.level);
         }
+        Ok(())
     }
 
     fn take_frame(&mut self) -> (v1::WatchFrame, usize) {
@@ -274,9 +280,7 @@ impl Watch {
             return (Vec::new(), true);
         }
         if self.position.mark_count() > WHOLE_MARKS_MAX {
-            let marks: BTreeMap<_, _> =
-                marked.iter().flat_map(|span| self.position.within(span)).collect();
-            let continuation = Position::encode_continuation(&Vec::from_iter(marks));
+            let continuation = self.position.encode_continuation(marked);
             sent.appended_len += continuation.len();
             if sent.appended_len <= sent.whole_len {
                 return (continuation, true);

@@ -14,6 +14,9 @@ const RETURNED_MAX: usize = 512;
 /// The deltas that have become visible in a range.
 #[derive(Default)]
 pub(crate) struct NewDeltas {
+    /// The requested `seen`, lowered to the deltas that are visible here. A watch that comes from another node may
+    /// get an older state of a key here, and must then get the later deltas again.
+    pub(crate) from: OriginTimestamps,
     /// The wanted ones, by origin and then in order.
     pub(crate) deltas: Vec<Arc<Delta>>,
     /// No wanted delta up to these origin timestamps is missing, unless it was folded.
@@ -33,11 +36,16 @@ impl Streams {
     ) -> NewDeltas {
         let mut new = NewDeltas { is_complete: true, ..NewDeltas::default() };
         let state = self.state();
+        for (origin, seen) in &seen.by_node {
+            new.from.advance(*origin, self.visible_to(&state, range, level, *origin).min(*seen));
+        }
         let Some(overlay) = state.overlays.get(&range) else { return new };
         for (origin, ..) in overlay.origins() {
             let (visible, before) =
                 (self.visible_to(&state, range, level, origin), new.deltas.len());
-            for (count, delta) in overlay.of_origin(origin, seen.of(origin), visible).enumerate() {
+            for (count, delta) in
+                overlay.of_origin(origin, new.from.of(origin), visible).enumerate()
+            {
                 if count == EXAMINED_MAX || new.deltas.len() - before == RETURNED_MAX {
                     new.is_complete = false;
                     break;

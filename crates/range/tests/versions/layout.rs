@@ -68,9 +68,14 @@ fn the_layout_of_a_position_never_changes() {
     let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
     let span = |start: &str| KeySpan::new(start.as_bytes(), None).unwrap();
     let mut position = Position::new(cluster, KEYSPACE, span("a"), Since::Now);
-    position.set(&span("b"), Since::Start);
-    let continuation = Position::encode_continuation(&[(span("c"), Since::After(time(9)))]);
-    let layout =
-        format!("01{}011001610002016100016201e398bd7f0101630002808080123324c4c8", "07".repeat(16));
-    assert_eq!(hex::encode([position.encode(), continuation].concat()), layout);
+    position.set(&span("b"), Since::Start, Default::default());
+    let (head, mut seen) = (position.encode(), latitude_types::OriginTimestamps::default());
+    seen.advance(latitude_types::NodeId(2), time(8));
+    position.set(&span("c"), Since::After(time(9)), seen);
+    let continuation = position.encode_continuation([&span("c")]);
+    let layout = format!(
+        "01{}0110016100020161000000016201000086ce72e001016300028080801201028080801000bc40523e",
+        "07".repeat(16)
+    );
+    assert_eq!(hex::encode([head, continuation].concat()), layout);
 }

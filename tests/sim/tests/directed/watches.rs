@@ -119,6 +119,28 @@ fn a_watch_reports_every_write_while_its_replica_moves_away_and_back() {
 }
 
 #[test]
+fn a_watch_leaves_a_follower_that_waits_for_a_snapshot() {
+    let mut layout = layout(11, 3);
+    layout.snapshots.bytes_per_second = 16 << 10;
+    play(layout, split_at(&[]), async |script| {
+        let [_, _, late] = script.nodes_of("k").await?;
+        for key in ["a", "b", "c", "d"] {
+            script.strict().put(key, vec![0; 256 << 10]).await?;
+        }
+        script.until("the replicas are equal", |c| c.replicas_differ().is_none()).await?;
+        let position = Watcher::open(script, late, Level::Sequential).await?.close();
+        script.on(move |cluster| cluster.isolate(late)).await;
+        script.strict().put("k", "v").await?;
+        script.purge_log("filler").await?;
+        script.on(Cluster::heal).await;
+        sleep(3 * SECOND).await;
+        Watcher::resume(script, late, position).await?.up_to("k=v").await?;
+        assert_eq!(script.rows(late).await.values, 4, "the follower has caught up");
+        Ok(())
+    });
+}
+
+#[test]
 fn v17_a_watch_reports_the_changes_that_its_replica_receives_in_a_snapshot() {
     play(layout(5, 3), split_at(&[]), async |script| {
         let [_, _, late] = script.nodes_of("a").await?;
@@ -230,6 +252,45 @@ fn a_causal_watch_goes_on_in_a_region_that_is_cut_off_and_resumes_elsewhere_with
         script.strict().put("last", "v").await?;
         let events = watcher.up_to("last").await?;
         assert!(!events.iter().any(|event| event.starts_with("k=older")), "{events:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_watch_that_resumes_after_each_write_repeats_no_unfolded_one() {
+    play(regions(12), split_at(&[]), async |script| {
+        let [_, _, cut_off] = script.nodes_of("k").await?;
+        script.send(cut_off, Level::Causal, put("admitted", "v")).await?;
+        sleep(5 * SECOND).await;
+        let mut positions = Vec::new();
+        for level in [Level::Causal, Level::Eventual] {
+            positions.push(Watcher::open(script, cut_off, level).await?.close());
+        }
+        script.on(move |cluster| cluster.isolate(cut_off)).await;
+        for key in ["a", "b", "c"] {
+            script.send(cut_off, Level::Causal, put(key, "v")).await?;
+            for position in &mut positions {
+                let mut watcher = Watcher::resume(script, cut_off, position.clone()).await?;
+                assert_eq!(watcher.up_to(key).await?, [format!("{key}=v")]);
+                *position = watcher.close();
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_watch_that_opens_without_a_quorum_is_stalled_before_it_is_caught_up() {
+    play(regions(13), split_at(&[]), async |script| {
+        let [_, _, cut_off] = script.nodes_of("k").await?;
+        let request = Watcher::open(script, cut_off, Level::Sequential).await?.close();
+        script.on(move |cluster| cluster.isolate(cut_off)).await;
+        sleep(10 * SECOND).await;
+        let mut watcher = Watcher::resume(script, cut_off, request).await?;
+        watcher.until(|watcher| watcher.caught_up).await?;
+        assert!(watcher.is_stalled);
+        script.on(Cluster::heal).await;
+        watcher.until(|watcher| !watcher.is_stalled).await?;
         Ok(())
     });
 }

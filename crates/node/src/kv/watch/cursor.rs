@@ -33,14 +33,17 @@ pub(super) struct Cursor {
     is_open: bool,
     /// Whether that node has more changes than the last poll returned.
     has_more: bool,
-    /// The deltas that were reported, and the node on which they are visible.
-    seen: (Option<NodeId>, OriginTimestamps),
+    /// The deltas that this node has reported, or will include in its scans.
+    seen: OriginTimestamps,
     /// The replica's last entry at the first poll.
     target: Option<Timestamp>,
     is_caught_up: bool,
     /// The nodes that have failed recently.
     avoided: Vec<(NodeId, Instant)>,
     failing_since: Option<Instant>,
+    /// Whether a replica has ever been usable, and whether all have failed at some time.
+    was_healthy: bool,
+    has_tried_all: bool,
     is_local_level: bool,
 }
 
@@ -56,6 +59,8 @@ impl Cursor {
             is_caught_up: false,
             avoided: Vec::new(),
             failing_since: None,
+            was_healthy: false,
+            has_tried_all: false,
             is_local_level: false,
         }
     }
@@ -70,7 +75,9 @@ impl Cursor {
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        self.failing_since.is_some_and(|since| since.elapsed() >= STALLED_AFTER)
+        // A new watch must not look healthy at first, or its client would take this node for a better one.
+        let never_worked = self.has_tried_all && !self.was_healthy;
+        self.failing_since.is_some_and(|since| never_worked || since.elapsed() >= STALLED_AFTER)
     }
 
     /// Removes the keys beyond a range that has the first key, and returns a cursor for them.
@@ -94,6 +101,7 @@ impl Cursor {
         self.node = node;
         let Some(node) = node else {
             self.avoided.clear();
+            self.has_tried_all = true;
             let failing_for = self.failing_since.map(|since| since.elapsed()).unwrap_or_default();
             let error = Error::new(Reason::Unreachable, "no replica can serve the keys");
             return sleep((failing_for / 4).clamp(PAUSE.0, PAUSE.1))
@@ -136,15 +144,19 @@ impl Cursor {
             token: (needs_session && !self.is_open).then(|| watch.session.encode()),
             is_session_implicit: false,
             clock: watch.session.clock(),
-            seen: if self.seen.0 == self.node { self.seen.1.clone() } else { Default::default() },
+            seen: if self.is_open {
+                self.seen.clone()
+            } else {
+                watch.position.seen_within(&self.span)
+            },
             pieces,
         }
     }
 
     /// Records a result, whose marks are in `position` already.
     pub(super) fn succeeded(&mut self, polled: Polled, position: &Position) {
-        (self.seen, self.has_more) = ((self.node, polled.seen), polled.has_more);
-        if !self.is_caught_up {
+        (self.seen, self.has_more) = (polled.seen, polled.has_more);
+        if !self.is_caught_up && (!polled.is_stalled || self.has_tried_all) {
             // Under constant load, there may always be more.
             let target = *self.target.get_or_insert(polled.applied);
             let has_deltas = self.is_local_level && !polled.has_all_deltas;
@@ -152,7 +164,7 @@ impl Cursor {
         }
         match polled.is_stalled {
             true => self.failed(),
-            false => (self.is_open, self.failing_since) = (true, None),
+            false => (self.is_open, self.was_healthy, self.failing_since) = (true, true, None),
         }
     }
 

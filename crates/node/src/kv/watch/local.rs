@@ -97,10 +97,11 @@ pub(super) async fn merge(
     plan: &mut Plan,
     polled: &mut Polled,
 ) -> Result<(), Error> {
+    polled.seen = new.from;
     let mut changed = Changed::default();
     for change in &plan.read.changes {
         match change.cause {
-            Cause::Folded(origin, origin_ts) if origin_ts <= poll.seen.of(origin) => {}
+            Cause::Folded(origin, origin_ts) if origin_ts <= polled.seen.of(origin) => {}
             cause => _ = changed.add(&change.key, cause),
         }
     }

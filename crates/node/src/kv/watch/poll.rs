@@ -17,7 +17,7 @@ use latitude_range::{Budget, Change, Since};
 use latitude_rpc::pb::v1;
 use latitude_rpc::{MESSAGE_LEN_MAX, ToWire};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, Error, KeySpan, KeyspaceId, Level, NodeId,
+    CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, KeyspaceId, Level, NodeId,
     OriginTimestamps, RangeId, Reason, Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,8 @@ use crate::kv::{Kv, quorum, router, serve};
 use crate::replica::closed_timestamps::gone;
 use crate::replica::handle::Replica;
 
+/// The size limit of a reply to a poll, and of an event. It leaves room for the rest of a frame.
+pub(super) const MESSAGE_MAX: usize = MESSAGE_LEN_MAX - (1 << 20);
 /// A waiting poll checks its replica, and its sender checks the node, at this interval.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A waiting poll returns after this many checks, so that its watch can choose a better replica.
@@ -196,14 +198,24 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
             return Ok(encode(&applied.unwrap_or_default().time));
         }
     };
-    let reply = encode(&serve(kv, poll).await);
+    let polled = serve(kv, poll).await;
+    let reply = encode(&polled);
     // A longer message would end the connection.
-    if reply.len() > MESSAGE_LEN_MAX - (1 << 20) {
-        let message =
-            "the values do not fit in a message: use fewer keys, or a node with a replica of them";
-        return Ok(encode(&Err::<Polled, _>(Error::new(Reason::ValueTooLarge, message))));
+    if reply.len() > MESSAGE_MAX
+        && let Some(largest) = polled.iter().flat_map(|of| &of.changes).max_by_key(|of| of.size())
+    {
+        return Ok(encode(&Err::<Polled, _>(too_large(&largest.key))));
     }
     Ok(reply)
+}
+
+/// The error for a key that concurrent writes have made too large for a message.
+pub(super) fn too_large(key: &Key) -> Error {
+    let message = format!(
+        "the value of the key {key:?} does not fit in a message of {MESSAGE_MAX} bytes: delete the key or a \
+         part of it, then repeat the read or resume the watch"
+    );
+    Error::new(Reason::ValueTooLarge, message)
 }
 
 /// Serves a poll from this node's replica of its first key.
@@ -251,7 +263,8 @@ async fn serve(kv: &Kv, mut poll: Poll) -> Result<Polled, Error> {
                 let span =
                     span_of(&poll).filter(|span| span.without(&polled.span).next().is_none());
                 let Some(span) = span.filter(|_| waits) else {
-                    if is_advanced {
+                    // At the other levels, a step returns all marks that its `seen` is valid for.
+                    if is_advanced && poll.level.writes_through_log() {
                         keep_marks(&mut polled, &poll);
                     }
                     return Ok(*polled);

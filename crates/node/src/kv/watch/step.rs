@@ -102,9 +102,10 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
         Some(deltas) => local::merge(kv, handle, poll, deltas, &mut plan, &mut polled).await?,
         None => polled.changes = std::mem::take(&mut plan.read.changes),
     }
-    let begins = poll.pieces.iter().any(|(_, since)| *since == Since::Now);
+    let is_new = !poll.level.writes_through_log()
+        || poll.pieces.iter().any(|(_, since)| *since == Since::Now);
     for (keys, mark) in plan.buffered {
-        if begins || mark < plan.read.up_to || InjectedBug::MarkIgnored.is_on() {
+        if is_new || mark < plan.read.up_to || InjectedBug::MarkIgnored.is_on() {
             polled.marks.push((keys, mark.max(plan.read.up_to)));
         }
     }
