@@ -24,7 +24,7 @@ pub struct Staged<'a> {
     /// The expiry hints to write (`true`) and to delete, in order. They are not part of the base.
     hints: Vec<(Vec<u8>, bool)>,
     pub(crate) first_hint: Option<Timestamp>,
-    /// `None` if nobody watches the range, or if the changes were too large.
+    /// `None` if the range has no watch, or if the changes were too large.
     recording: Option<Recording>,
 }
 

@@ -1,4 +1,4 @@
-//! Has due keys removed from the ranges that this node leads.
+//! Finds due keys, and proposes their removal in the ranges that this node leads.
 //!
 //! ```text
 //!   new hints that are due ─▶ read their rows ─▶ still due? ─▶ leader, and no recent outage? ─▶ propose Expire
@@ -30,8 +30,8 @@ use crate::replica::handle::Replica;
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
 /// Hints of keys that were still there are examined again after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// After an election or an outage, nothing expires for this long. Clients can then renew their locks and
-/// registrations, which would otherwise all lapse at once.
+/// After an election or an outage, this task proposes no removal for this long. Clients can then renew their locks
+/// and registrations, which would otherwise all lapse at once.
 const GRACE: Duration = Duration::from_secs(5);
 /// A commit or a pause of this process that takes longer is an outage.
 const OUTAGE: Duration = Duration::from_secs(2);

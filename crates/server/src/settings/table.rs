@@ -58,7 +58,7 @@ settings! {
         /// Split large and hot ranges automatically
         ///
         /// A hot range splits only if CPU limits it and another node has CPU to spare. Ranges never merge. The leader
-        /// of each range decides whether it splits, so set the same value on every node. `latitude admin rebalancer
+        /// of a range uses its own node's value, so set the same value on every node. `latitude admin rebalancer
         /// pause` pauses the splits in a running cluster.
         auto_split: bool { value: "BOOL", default: "true" }
 

@@ -36,7 +36,7 @@ fn v14_a_watch_of_idle_ranges_leaves_them_quiet() {
     });
 }
 
-/// Writes `a` and `x` in turn during `change`. A watch at node 1 must report each write by itself.
+/// Writes `a` and `x` in turn during `change`. A watch at node 1 must report each write as a separate event.
 async fn reports_every_write(
     script: &Script,
     change: impl Future<Output = Result<()>>,
