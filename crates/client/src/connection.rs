@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -98,6 +99,10 @@ impl Net for Dialer {
 
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<(String, Incoming)>> {
         self.net.listen(address)
+    }
+
+    fn reset_stream_duration(&self) -> Option<Duration> {
+        self.net.reset_stream_duration()
     }
 }
 

@@ -152,6 +152,12 @@ pub trait Net: Send + Sync + 'static {
         false
     }
 
+    /// How long a client's HTTP/2 connection remembers a cancelled call, by the system clock. `None` keeps the
+    /// library's default.
+    fn reset_stream_duration(&self) -> Option<Duration> {
+        None
+    }
+
     /// Security warnings for the operator of a node that listens on `address`.
     fn warnings(&self, _address: &str) -> Vec<String> {
         Vec::new()
@@ -199,12 +205,12 @@ pub fn channel(
     connect_timeout: Duration,
 ) -> Result<Channel, http::Error> {
     let uri = Uri::builder().scheme("http").authority(address).path_and_query("/").build()?;
-    let address = address.to_string();
+    let (address, reset_stream_duration) = (address.to_string(), net.reset_stream_duration());
     let connector = tower::service_fn(move |_: Uri| {
         let dialled = net.dial(&address);
         async move { dialled.await.map(TokioIo::new) }
     });
-    let endpoint = Endpoint::from(uri)
+    let mut endpoint = Endpoint::from(uri)
         .connect_timeout(connect_timeout)
         // Large windows, for values of megabytes over links of hundreds of milliseconds. The default of 64
         // KiB would send only 64 KiB per round trip.
@@ -217,6 +223,9 @@ pub fn channel(
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true);
+    if let Some(duration) = reset_stream_duration {
+        endpoint = endpoint.http2_reset_stream_duration(duration);
+    }
     Ok(endpoint.connect_with_connector_lazy(connector))
 }
 

@@ -108,6 +108,12 @@ impl Net for SimNet {
             Ok((address, Box::pin(incoming) as Incoming))
         })
     }
+
+    /// Unlimited. When HTTP/2 forgets a cancelled call, it reorders the other calls of the connection. The system
+    /// clock would then decide which of them fails first when the connection breaks.
+    fn reset_stream_duration(&self) -> Option<Duration> {
+        Some(Duration::MAX)
+    }
 }
 
 impl SimNet {
