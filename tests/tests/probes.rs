@@ -16,8 +16,8 @@ use tonic_health::pb::health_client::HealthClient;
 
 /// The files that name metrics.
 const NAMING: [(&str, &str); 4] = [
-    ("docs/grafana.json", include_str!("../../docs/grafana.json")),
-    ("docs/alerts.yml", include_str!("../../docs/alerts.yml")),
+    ("deploy/monitoring/grafana.json", include_str!("../../deploy/monitoring/grafana.json")),
+    ("deploy/monitoring/alerts.yml", include_str!("../../deploy/monitoring/alerts.yml")),
     ("docs/operating/monitoring.md", include_str!("../../docs/operating/monitoring.md")),
     ("docs/reference/metrics.md", include_str!("../../docs/reference/metrics.md")),
 ];
