@@ -1,0 +1,153 @@
+# shellcheck shell=bash
+# Shared functions of the package tests. A test runs as `SCRIPT RELEASE_DIR`, and starts with:
+#
+#   # shellcheck source=tests/packages/lib.sh
+#   source "$(dirname "$0")/lib.sh"
+#
+# The test then runs in an empty directory outside the checkout, with these variables:
+#
+#   ROOT      the checkout
+#   RELEASE   the output of `cargo xtask release`
+#   SCRATCH   the working directory; removed at the end
+#   PORT      the first of 100 ports on 127.0.0.1 that the test may use; PACKAGE_TEST_PORT overrides it
+#   ADDRESS   127.0.0.1:$PORT
+set -euo pipefail
+
+# fail MESSAGE: ends the test.
+fail() {
+    echo "FAILED: $*" >&2
+    exit 1
+}
+
+# step MESSAGE: prints the next check.
+step() {
+    echo "- $*"
+}
+
+# expect EXPECTED COMMAND...: fails unless the command succeeds and prints EXPECTED.
+expect() {
+    local expected=$1 printed
+    shift
+    printed=$("$@") || fail "\`$*\` exited with $?"
+    [ "$printed" = "$expected" ] || fail "\`$*\` printed '$printed', not '$expected'"
+}
+
+# wait_until SECONDS COMMAND...: repeats the command until it succeeds.
+wait_until() {
+    local limit=$1 deadline=$((SECONDS + $1))
+    shift
+    until "$@" > "$SCRATCH/wait.out" 2>&1; do
+        ((SECONDS < deadline)) || fail "\`$*\` did not succeed in $limit s: $(tail -n 5 "$SCRATCH/wait.out")"
+        sleep 0.2
+    done
+}
+
+need_root() {
+    [ "$(id -u)" = 0 ] || fail "this test needs root"
+}
+
+# need_debian PROGRAM [PACKAGE]: installs a missing program as root on Debian. Elsewhere it names the package.
+need_debian() {
+    local program=$1 package=${2:-$1}
+    command -v "$program" > /dev/null && return
+    if [ "$(id -u)" != 0 ] || ! command -v apt-get > /dev/null; then
+        fail "$program is missing; run \`sudo apt-get install $package\`, or the equivalent for this system"
+    fi
+    step "installing $package"
+    apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends --no-upgrade "$package" > /dev/null
+}
+
+# need_conda PROGRAM [PACKAGE]: puts a missing program from conda-forge on PATH. Without micromamba it names the package.
+need_conda() {
+    local program=$1 package=${2:-$1}
+    local prefix=$TOOLS/$package
+    command -v "$program" > /dev/null && return
+    if [ ! -x "$prefix/bin/$program" ]; then
+        command -v micromamba > /dev/null ||
+            fail "$program is missing; install it, or install micromamba to get $package from conda-forge"
+        step "installing $package into $prefix"
+        micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$package" > /dev/null
+    fi
+    PATH=$PATH:$prefix/bin
+}
+
+# spawn NAME COMMAND...: starts a program in the background. Its output goes to $SCRATCH/NAME.log.
+spawn() {
+    local name=$1
+    shift
+    "$@" >> "$SCRATCH/$name.log" 2>&1 &
+    PIDS[$name]=$!
+}
+
+# stop NAME: sends SIGTERM, and fails unless the program exits with 0 within 30 s.
+stop() {
+    local pid=${PIDS[$1]} status=0
+    kill -TERM "$pid" || fail "$1 has already exited"
+    wait_until 30 has_exited "$pid"
+    unset "PIDS[$1]"
+    wait "$pid" || status=$?
+    [ "$status" = 0 ] || fail "$1 exited with $status after SIGTERM"
+}
+
+has_exited() {
+    ! kill -0 "$1" 2> /dev/null
+}
+
+# In the next functions, LATITUDE... is the command that runs the program: `./latitude`, or `chroot DIR /latitude`.
+
+# start_node LATITUDE...: starts a cluster of one node, named `node`, at $ADDRESS.
+start_node() {
+    spawn node "$@" start --listen "$ADDRESS" --store store
+}
+
+# put_and_get LATITUDE...: writes the key `greeting` at $ADDRESS, and reads it. The client waits for the node.
+put_and_get() {
+    "$@" put greeting hello --to "$ADDRESS" --timeout 60s > /dev/null || fail "the put failed"
+    get_greeting "$@"
+}
+
+# get_greeting LATITUDE...: checks the key that `put_and_get` wrote.
+get_greeting() {
+    expect hello "$@" get greeting --to "$ADDRESS" --timeout 60s
+}
+
+# smoke_test LATITUDE...: start, put, get and SIGTERM.
+smoke_test() {
+    step "start, put, get, SIGTERM"
+    start_node "$@"
+    put_and_get "$@"
+    stop node
+}
+
+# Kills the programs that `spawn` started, and removes $SCRATCH. After a failure it prints the end of each log.
+clean_up() {
+    local status=$? pid log
+    for pid in "${PIDS[@]}"; do
+        { kill -KILL "$pid" && wait "$pid"; } 2> /dev/null || true
+    done
+    if [ "$status" != 0 ]; then
+        for log in "$SCRATCH"/*.log; do
+            [ ! -s "$log" ] || tail --verbose --lines 20 "$log" >&2
+        done
+    fi
+    cd /
+    rm -rf --one-file-system "$SCRATCH"
+}
+
+[ -d "${1:-}" ] || fail "usage: $0 RELEASE_DIR"
+# The user's settings must not redirect a client or configure a node.
+unset "${!LATITUDE_@}"
+declare -A PIDS=()
+# shellcheck disable=SC2034 # The tests use these variables.
+{
+    ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+    RELEASE=$(cd "$1" && pwd)
+    TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/latitude/tools
+    PORT=${PACKAGE_TEST_PORT:-22200}
+    ADDRESS=127.0.0.1:$PORT
+    SCRATCH=$(mktemp -d -t latitude-package.XXXXXX)
+}
+trap clean_up EXIT
+trap 'exit 130' INT TERM
+cd "$SCRATCH"
