@@ -46,16 +46,19 @@ need_root() {
     [ "$(id -u)" = 0 ] || fail "this test needs root"
 }
 
-# need_debian PROGRAM [PACKAGE]: installs a missing program as root on Debian. Elsewhere it names the package.
-need_debian() {
-    local program=$1 package=${2:-$1}
-    command -v "$program" > /dev/null && return
+# install_debian PACKAGE: installs a package as root on Debian. Elsewhere it fails and names the package.
+install_debian() {
     if [ "$(id -u)" != 0 ] || ! command -v apt-get > /dev/null; then
-        fail "$program is missing; run \`sudo apt-get install $package\`, or the equivalent for this system"
+        fail "$1 is missing; run \`sudo apt-get install $1\`, or the equivalent for this system"
     fi
-    step "installing $package"
+    step "installing $1"
     apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends --no-upgrade "$package" > /dev/null
+    DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends --no-upgrade "$1" > /dev/null
+}
+
+# need_debian PROGRAM [PACKAGE]: installs the package if the program is missing.
+need_debian() {
+    command -v "$1" > /dev/null || install_debian "${2:-$1}"
 }
 
 # need_conda PROGRAM [PACKAGE]: puts a missing program from conda-forge on PATH. Without micromamba it names the package.

@@ -1,0 +1,22 @@
+#!/usr/bin/env bash
+# Verifies the checksums, unpacks the archive and runs its program.
+# shellcheck source=tests/packages/lib.sh
+source "$(dirname "$0")/lib.sh"
+
+step "SHA256SUMS matches the program and the three packages"
+(cd "$RELEASE" && sha256sum --check --strict --quiet SHA256SUMS) || fail "a checksum does not match"
+expect 4 grep --count '' "$RELEASE/SHA256SUMS"
+
+step "unpack"
+tar --extract --file "$RELEASE"/latitude-*.tar.gz
+dirs=(latitude-*)
+dir=${dirs[0]}
+for file in LICENSE completions/{latitude.bash,_latitude,latitude.fish}; do
+    [ -s "$dir/$file" ] || fail "the archive has no $file"
+done
+cmp "$dir/latitude" "$RELEASE/latitude" || fail "the archive has a different program"
+
+smoke_test "$dir/latitude"
+
+step "the program has the version of the archive"
+expect "latitude $(cut -d - -f 2 <<< "$dir")" "$dir/latitude" --version
