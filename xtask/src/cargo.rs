@@ -89,10 +89,18 @@ impl Metadata {
 
     /// The directory of a package's source.
     pub(crate) fn source_of(&self, package: &str) -> Result<PathBuf> {
-        let found = elements(&self.0["packages"]).find(|found| text(&found["name"]) == package);
-        let manifest = found.map_or("", |found| text(&found["manifest_path"]));
-        let dir = Path::new(manifest).parent();
-        Ok(dir.with_context(|| format!("cargo metadata has no package {package}"))?.to_owned())
+        let dir = Path::new(text(&self.package(package)?["manifest_path"])).parent();
+        Ok(dir.with_context(|| format!("cargo metadata has no manifest of {package}"))?.to_owned())
+    }
+
+    /// The version of a package.
+    pub(crate) fn version_of(&self, package: &str) -> Result<&str> {
+        Ok(text(&self.package(package)?["version"]))
+    }
+
+    fn package(&self, name: &str) -> Result<&Value> {
+        let found = elements(&self.0["packages"]).find(|found| text(&found["name"]) == name);
+        found.with_context(|| format!("cargo metadata has no package {name}"))
     }
 
     /// Parses cargo's output.

@@ -22,8 +22,10 @@ mod pgo;
 mod planted;
 mod programs;
 mod progress;
+mod release;
 mod run;
 mod setup;
+mod shell;
 mod sim;
 mod test;
 mod unity;
@@ -43,9 +45,9 @@ cargo xtask <verb>
                 run takes about five minutes on two cores; later runs return immediately.
                 Every verb that needs RocksDB runs setup first.
 
-  test          Run every check that a commit must pass: format, crate graph, lints and all
-                tests. Stops at the first failed step and changes no tracked file. CI runs only
-                this command.
+  test          Run every check that a commit must pass: format, crate graph, shellcheck, lints
+                and all tests. Stops at the first failed step and changes no tracked file. CI runs
+                only this command.
   fix           Apply automatic fixes: update docs/graph.txt, apply clippy's safe suggestions,
                 and format the code. Review the diff afterwards.
 
@@ -81,6 +83,12 @@ cargo xtask <verb>
   upgrade       Start a cluster of each earlier release and upgrade it node by node under load. The
                 first run builds the releases from the git history, which takes some minutes.
 
+  release       Build the program once, and write an archive, a .deb, a wheel, the files of an image
+                and SHA256SUMS into target/dist. Refuses uncommitted changes. `--profile NAME`
+                replaces the profile `production`; `--program PATH` packages that program instead
+                of building one. `--check` then runs the scripts in tests/packages, some of which
+                need root. `--only NAMES` selects some, as in `--only deb,wheel`.
+
   help          Print this text.
 ";
 
@@ -97,8 +105,10 @@ fn main() -> ExitCode {
 }
 
 fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
-    let takes_args =
-        matches!(verb, "demo" | "bench" | "compare" | "jepsen" | "sim" | "planted" | "fuzz");
+    let takes_args = matches!(
+        verb,
+        "demo" | "bench" | "compare" | "jepsen" | "sim" | "planted" | "fuzz" | "release"
+    );
     ensure!(takes_args || args.is_empty(), "takes no arguments, got `{}`", args.join(" "));
     match verb {
         "setup" => setup::setup(),
@@ -114,6 +124,7 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
         "planted" => planted::planted(&args),
         "fuzz" => fuzz::fuzz(&args),
         "upgrade" => upgrade::upgrade(),
+        "release" => release::release(&args),
         "help" | "-h" | "--help" => {
             print!("{HELP}");
             Ok(())

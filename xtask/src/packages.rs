@@ -1,6 +1,6 @@
 //! The required tools: a C++ compiler, make, and libclang, which reads RocksDB's header to create the
 //! bindings. This module installs them if it runs as root on Debian or a derivative. Otherwise it reports the
-//! missing ones.
+//! missing ones. It does the same for the tools of single verbs, such as shellcheck.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,22 +17,37 @@ pub(crate) fn ensure() -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    let packages = missing.join(" ");
+    install("The build needs a C++ compiler, make and libclang", &missing)?;
+    if !self::missing().is_empty() {
+        bail!("installed {}, but cannot find them; set CXX and LIBCLANG_PATH", missing.join(" "));
+    }
+    Ok(())
+}
+
+/// Ensures that programs are on the `PATH`. Each tool is a program and its Debian package.
+pub(crate) fn ensure_tools(tools: &[(&str, &str)]) -> Result<()> {
+    let (programs, packages): (Vec<_>, Vec<_>) =
+        tools.iter().copied().filter(|(program, _)| !is_on_path(program)).unzip();
+    if programs.is_empty() {
+        return Ok(());
+    }
+    install(&format!("This command needs {}", programs.join(", ")), &packages)
+}
+
+/// Installs Debian packages. Without root or apt-get, it fails with the reason and the command to run.
+fn install(reason: &str, packages: &[&str]) -> Result<()> {
+    let names = packages.join(" ");
     if !(is_on_path("apt-get") && is_root()) {
         bail!(
-            "The build needs a C++ compiler, make and libclang; run\n\n  \
-             sudo apt-get update && sudo apt-get install -y {packages}\n\n\
+            "{reason}; run\n\n  \
+             sudo apt-get update && sudo apt-get install -y {names}\n\n\
              (or the equivalent for this system) and try again"
         );
     }
-    println!("setup: installing {packages}");
+    println!("setup: installing {names}");
     run(&mut apt_get(&["update"]))?;
     // Skip recommended packages, because they can upgrade the system's C library.
-    run(apt_get(&["install", "-y", "--no-install-recommends", "--no-upgrade"]).args(&missing))?;
-    if !self::missing().is_empty() {
-        bail!("installed {packages}, but cannot find them; set CXX and LIBCLANG_PATH");
-    }
-    Ok(())
+    run(apt_get(&["install", "-y", "--no-install-recommends", "--no-upgrade"]).args(packages))
 }
 
 /// Ensures that rustfmt and clippy are installed. A toolchain with rustup's minimal profile has neither.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::cargo::{cargo, run};
-use crate::{graph, packages, programs, setup};
+use crate::{graph, packages, programs, setup, shell};
 
 type Step = (&'static str, fn() -> Result<()>);
 
@@ -13,6 +13,7 @@ const STEPS: &[Step] = &[
     ("setup", prepare),
     ("format", || run(&mut cargo(&["fmt", "--all", "--check"]))),
     ("graph", graph::check),
+    ("shell", shell::check),
     ("lints", || {
         let clippy = ["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"];
         run(&mut cargo(&clippy))
@@ -59,7 +60,7 @@ fn run_steps(steps: &[Step]) -> Result<()> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "shows the duration of a step to the user")]
-fn now() -> Instant {
+pub(crate) fn now() -> Instant {
     Instant::now()
 }
 

@@ -1,0 +1,179 @@
+//! `cargo xtask release`, which builds the program once and packages it.
+//!
+//! ```text
+//!   build ─▶ strip ─▶ check libraries ─▶ deploy/packages/*.sh       archive, .deb, wheel ─▶ SHA256SUMS
+//!                                    └─▶ deploy/docker/context.sh   image/
+//! ```
+
+mod check;
+mod libraries;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::cargo::{self, Metadata, cargo, output, run};
+use crate::packages;
+use crate::setup::setup;
+
+const PACKAGE: &str = "latitude-server";
+
+/// The programs that packaging needs, with their Debian packages.
+const TOOLS: [(&str, &str); 4] =
+    [("strip", "binutils"), ("objdump", "binutils"), ("dpkg-deb", "dpkg"), ("zip", "zip")];
+
+#[derive(Default, PartialEq, Eq, Debug)]
+struct Options {
+    profile: Option<String>,
+    /// A program to package instead of building one.
+    program: Option<PathBuf>,
+    check: bool,
+    /// The tests to run. An empty list selects all.
+    only: Vec<String>,
+}
+
+impl Options {
+    fn parse(args: &[String]) -> Result<Self> {
+        let mut options = Self::default();
+        let mut args = args.iter();
+        while let Some(flag) = args.next() {
+            let mut value = || args.next().with_context(|| format!("{flag} needs a value"));
+            match flag.as_str() {
+                "--check" => options.check = true,
+                "--only" => options.only.extend(value()?.split(',').map(str::to_owned)),
+                "--profile" => options.profile = Some(value()?.clone()),
+                "--program" => options.program = Some(value()?.into()),
+                _ => bail!("unknown argument `{flag}`; `cargo xtask help` lists the arguments"),
+            }
+        }
+        ensure!(options.check || options.only.is_empty(), "--only selects tests; add --check");
+        ensure!(
+            options.program.is_none() || options.profile.is_none(),
+            "--program skips the build, so it cannot be combined with --profile"
+        );
+        Ok(options)
+    }
+}
+
+/// Writes the packages into `target/dist`. With `--check` it then tests them.
+pub(crate) fn release(args: &[String]) -> Result<()> {
+    let options = Options::parse(args)?;
+    // A misspelt test name fails here, before the long build.
+    let tests = check::select(&cargo::root().join("tests/packages"), &options.only)?;
+    let commit = clean_commit(&cargo::root())?;
+    packages::ensure_tools(&TOOLS)?;
+    let metadata = Metadata::load()?;
+    let target = metadata.target_dir()?;
+    let program = match options.program {
+        Some(program) => program,
+        None => build(&target, options.profile.as_deref().unwrap_or("production"), &commit)?,
+    };
+    let dist = target.join("dist");
+    package(&program, metadata.version_of(PACKAGE)?, &dist)?;
+    if options.check { check::run(&tests, &dist) } else { Ok(()) }
+}
+
+/// Returns the commit of a checkout that has no uncommitted changes.
+fn clean_commit(checkout: &Path) -> Result<String> {
+    let git = |args: &[&str]| output(Command::new("git").current_dir(checkout).args(args));
+    let changes = git(&["status", "--porcelain", "--untracked-files=normal"])?;
+    ensure!(
+        changes.is_empty(),
+        "a release must match a commit; commit or remove these changes:\n{}",
+        changes.trim_end()
+    );
+    Ok(git(&["rev-parse", "--short=12", "HEAD"])?.trim().to_owned())
+}
+
+/// Builds the program, and returns its path.
+fn build(target: &Path, profile: &str, commit: &str) -> Result<PathBuf> {
+    setup()?;
+    // `cargo rustc` passes the flags to the last crate only, so other builds share all dependencies.
+    let mut build = cargo(&["rustc", "--locked", "--profile", profile, "-p", PACKAGE]);
+    build.args(["--bin", "latitude", "--"]).args(libraries::link_flags(target)?);
+    run(build.env("LATITUDE_COMMIT", commit))?;
+    Ok(target.join(if profile == "dev" { "debug" } else { profile }).join("latitude"))
+}
+
+/// Replaces `dist` with the packages of `program`.
+fn package(program: &Path, version: &str, dist: &Path) -> Result<()> {
+    libraries::check(program)?;
+    // The program may be in `dist`, and a failed step must not leave half a release there.
+    let staging = dist.with_extension("partial");
+    remove_dir(&staging)?;
+    fs::create_dir_all(&staging).with_context(|| format!("cannot create {}", staging.display()))?;
+    let stripped = staging.join("latitude");
+    run(Command::new("strip").arg("-o").arg(&stripped).arg(program))?;
+
+    let deploy = cargo::root().join("deploy");
+    for name in ["archive", "deb", "wheel"] {
+        println!("release: {name}");
+        let mut script = Command::new(deploy.join(format!("packages/{name}.sh")));
+        script.env("VERSION", version).env("GLIBC", libraries::GLIBC);
+        run(script.arg(&stripped).arg(&staging))?;
+    }
+    let files = file_names(&staging)?;
+    let sums = output(Command::new("sha256sum").current_dir(&staging).args(&files))?;
+    fs::write(staging.join("SHA256SUMS"), sums).context("cannot write SHA256SUMS")?;
+    println!("release: image");
+    run(Command::new(deploy.join("docker/context.sh")).arg(&stripped).arg(staging.join("image")))?;
+
+    remove_dir(dist)?;
+    fs::rename(&staging, dist).with_context(|| format!("cannot create {}", dist.display()))?;
+    println!("release: wrote {}", dist.display());
+    file_names(dist)?.iter().for_each(|name| println!("  {name}"));
+    Ok(())
+}
+
+/// The sorted names of a directory's entries.
+fn file_names(dir: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.sort();
+    Ok(names)
+}
+
+fn remove_dir(dir: &Path) -> Result<()> {
+    if dir.exists() {
+        fs::remove_dir_all(dir).with_context(|| format!("cannot remove {}", dir.display()))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<Options> {
+        Options::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn only_takes_a_list_and_can_be_repeated() {
+        let options = parse("--only deb,wheel --check --only git").unwrap();
+        assert_eq!(options.only, ["deb", "wheel", "git"]);
+    }
+
+    #[test]
+    fn arguments_that_would_have_no_effect_are_rejected() {
+        for line in ["--only deb", "--program a --profile release", "--profile", "--chek"] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_checkout_with_an_untracked_file_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let identity = "-c user.name=a -c user.email=a@example.com -c commit.gpgsign=false";
+        for line in ["init --quiet", &format!("{identity} commit --quiet --allow-empty -m a")] {
+            run(Command::new("git").current_dir(dir.path()).args(line.split(' '))).unwrap();
+        }
+        assert_eq!(clean_commit(dir.path()).unwrap().len(), 12);
+        fs::write(dir.path().join("new.rs"), "").unwrap();
+        assert!(clean_commit(dir.path()).unwrap_err().to_string().contains("new.rs"));
+    }
+}
