@@ -1,0 +1,24 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    # As root on Debian, xtask installs the tools that it needs.
+    container: rust:1.95-bookworm
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/latitude/rocksdb
+          key: rocksdb-${{ hashFiles('Cargo.lock', '.cargo/config.toml') }}
+          restore-keys: rocksdb-
+      - run: cargo xtask test

@@ -1,0 +1,40 @@
+# Builds and tests the packages, and attaches them to the run. It publishes nothing.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  release:
+    runs-on: ubuntu-latest
+    container:
+      # A build on a newer system needs a newer glibc than a release may.
+      image: rust:1.95-bookworm
+      # The package tests create mount and network namespaces.
+      options: --privileged
+    timeout-minutes: 180
+    env:
+      # The checkout belongs to the runner's user, and the container runs as root.
+      GIT_CONFIG_COUNT: 1
+      GIT_CONFIG_KEY_0: safe.directory
+      GIT_CONFIG_VALUE_0: "*"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The test of `cargo install --git` pushes the commit, which needs the whole history.
+          fetch-depth: 0
+      # The package tests get some of their tools from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: cargo xtask release --check
+      - uses: actions/upload-artifact@v4
+        with:
+          name: latitude
+          path: target/dist
+          if-no-files-found: error
