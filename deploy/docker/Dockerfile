@@ -1,0 +1,17 @@
+# The build context is the directory `image` of a release, which context.sh assembles:
+#
+#   docker build --tag localhost/latitude:0.2.0 RELEASE_DIR/image
+FROM scratch
+
+COPY etc /etc
+COPY lib64 /lib64
+COPY usr /usr
+# A new named volume inherits the owner of /var/lib/latitude.
+COPY --chown=65532:65532 var /var
+
+# Kubernetes can verify `runAsNonRoot` only for a numeric user.
+USER 65532:65532
+ENV PATH=/usr/bin LATITUDE_STORE=/var/lib/latitude
+EXPOSE 7400
+ENTRYPOINT ["/usr/bin/latitude"]
+CMD ["start"]
