@@ -91,7 +91,7 @@ make_volume() {
         mkdir "$directory/lost+found"
         chmod -R 2770 "$directory"
     fi
-    chgrp -R "$(jq .spec.securityContext.fsGroup "$1.json")" "$directory"
+    chgrp -R "$(jq '.spec.securityContext.fsGroup // 0' "$1.json")" "$directory"
 }
 
 # start_pod POD: starts the pod's container at a new IP address. A region's Service leads to its first pod.

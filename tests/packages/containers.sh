@@ -10,7 +10,7 @@ need_debian buildah
 need_debian jq
 need_debian ip iproute2
 # buildah does not start without its network helper, which is not on PATH.
-[ -x /usr/lib/podman/netavark ] || [ -x /usr/libexec/podman/netavark ] || need_debian netavark
+[ -x /usr/lib/podman/netavark ] || [ -x /usr/libexec/podman/netavark ] || install_debian netavark
 
 LATITUDE=$RELEASE/latitude
 # The last byte of the last IP address in use, and the address of each namespace.
@@ -35,7 +35,7 @@ build_image() {
     touch rootfs/etc/hosts
 }
 
-# on NAME COMMAND...: runs one of this machine's programs in the network namespace NAME, with the containers' host names.
+# on NAME COMMAND...: runs a program of this machine in the network namespace NAME, with the containers' host names.
 on() {
     (exec_on "$@")
 }
