@@ -48,6 +48,9 @@ expect "latitude:latitude 700" chroot root stat -c '%U:%G %a' /var/lib/latitude
 step "the unit is valid and disabled"
 # systemd-analyze exits with 0 after a warning about a misspelt key, so any output is a failure.
 expect "" chroot root sh -c 'systemd-analyze verify latitude.service 2>&1'
+sed 's/^Restart=/Restrat=/' "$unit" > root/tmp/misspelt.service
+[[ $(chroot root systemd-analyze verify /tmp/misspelt.service 2>&1) == *Restrat* ]] ||
+    fail "systemd-analyze did not report a misspelt key, so its silence proves nothing"
 expect disabled chroot root sh -c 'systemctl is-enabled latitude.service || true'
 
 step "start as the unit's user, put, reload, get"
