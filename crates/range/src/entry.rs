@@ -314,9 +314,9 @@ impl Entry {
         bytes.starts_with(&[VERSION, EntryKind::Split as u8])
     }
 
-    /// Whether an encoded entry reads many rows when it is applied: a sweep or an expiry.
+    /// Whether an encoded entry scans many rows when it is applied, as a sweep does.
     pub fn reads_many(bytes: &[u8]) -> bool {
-        let kinds = [EntryKind::Sweep, EntryKind::KeepingSweep, EntryKind::Expire];
+        let kinds = [EntryKind::Sweep, EntryKind::KeepingSweep];
         kinds.iter().any(|kind| bytes.starts_with(&[VERSION, *kind as u8]))
     }
 

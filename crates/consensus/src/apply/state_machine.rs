@@ -214,8 +214,7 @@ impl StateMachine {
         Some(Snapshot { meta, snapshot: SnapshotData::Base })
     }
 
-    /// Applies a batch. A row that misses the cache stalls only this task, and so do the reads of a sweep or
-    /// an expiry.
+    /// Applies a batch. A row that misses the cache stalls only this task, and so do the reads of a sweep.
     fn apply_without_stalling(
         &mut self,
         mut entries: Vec<EntryResponder<TypeConfig>>,

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Applying the entry deletes the hints on every replica. Until then a follower keeps them, because it may become
-//! the leader. No range wakes, and no row is read, before a hint is due.
+//! the leader. No range wakes, and no row is read, before a hint is due. A follower reads only the rows of hints
+//! that are still there a second later.
 
 mod hints;
 
@@ -15,19 +16,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_range::{Body, Expire, OriginState, ValueType};
+use latitude_range::{Body, EXPIRE_KEYS_MAX, Expire, OriginState, ValueType};
 use latitude_storage::{Lane, key, offload};
 use latitude_types::{Error, Key, OriginTimestamps, RangeId, Reason, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::hints::Due;
+use self::hints::{Budget, Due};
 use super::{Kv, quorum};
 use crate::replica::handle::Replica;
 
 /// The shortest and the longest pause between two passes over new hints. Small entries delay other writes least.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
+/// The pause after a chunk that has only due keys of other leaders.
+const FOLLOWER_PAUSE: Duration = Duration::from_millis(50);
+/// The rows in a chunk that is on time. Applying its entry takes about a millisecond.
+const CHUNK_ROWS_MIN: usize = 64;
+/// A retry reads this many due rows of ranges that this node follows, to learn how late their expiry is.
+const FOLLOWED_ROWS_MAX: usize = 64;
 /// Hints of keys that were still there are examined again after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// After an election or an outage, this task proposes no removal for this long. Clients can then renew their locks
@@ -50,6 +57,8 @@ struct State {
     kept: Option<(Timestamp, Timestamp)>,
     /// The earliest of them in a replica on this node, as of the last retry.
     oldest: Option<Timestamp>,
+    /// The next new hint, while a pass is behind.
+    backlog: Option<Timestamp>,
     /// The last outage of each range that had one recently.
     outages: BTreeMap<RangeId, Instant>,
     /// When this process last ran, and when it last resumed after a pause.
@@ -66,7 +75,10 @@ impl Default for Expirer {
 impl Kv {
     /// How long the oldest due key of this node's replicas has waited for its removal.
     pub(crate) fn expiry_delay(&self) -> Duration {
-        let oldest = self.expirer.state.lock().oldest;
+        let oldest = {
+            let state = self.expirer.state.lock();
+            state.oldest.into_iter().chain(state.backlog).min()
+        };
         let delay = |oldest: Timestamp| self.host.clock.estimate().ms().saturating_sub(oldest.ms());
         Duration::from_millis(oldest.map_or(0, delay))
     }
@@ -98,7 +110,8 @@ async fn follow_new(kv: &Kv) {
         next = next.min(kv.replicas.snapshots.hints().take_first());
         let now = kv.host.clock.estimate();
         if next <= now {
-            next = pass(kv, next, now, Duration::ZERO).await.next;
+            next = pass(kv, next, now, Hints::New).await.next;
+            kv.expirer.state.lock().backlog = None;
         }
         let until_next = Duration::from_millis(next.ms().saturating_sub(now.ms()));
         sleep(until_next.clamp(PAUSE.0, PAUSE.1)).await;
@@ -111,11 +124,25 @@ async fn retry_kept(kv: &Kv) {
         let kept = kv.expirer.state.lock().kept.take();
         sleep(RETRY_AFTER).await;
         let oldest = match kept {
-            Some((first, last)) => pass(kv, first, last, PAUSE.0).await.oldest,
+            Some((first, last)) => pass(kv, first, last, Hints::Kept).await.oldest,
             None => None,
         };
         kv.expirer.state.lock().oldest = oldest;
     }
+}
+
+/// The hints of a pass.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Hints {
+    New,
+    Kept,
+}
+
+/// The rows in a chunk whose first hint is this late. A burst of expiries is spread out, so that it does not delay
+/// requests. Chunks grow with the delay, and are largest after two minutes, so a steady high rate is served too.
+fn chunk_rows(late_ms: u64) -> usize {
+    let seconds = (late_ms / 1000).min(1000) as usize;
+    (CHUNK_ROWS_MIN + seconds * seconds / 16).min(EXPIRE_KEYS_MAX)
 }
 
 /// The result of a pass over hints.
@@ -127,11 +154,20 @@ struct Pass {
 }
 
 /// Examines the hints from `first` to `last`, with a pause after each chunk.
-async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, pause: Duration) -> Pass {
-    let (mut rest, mut oldest) = (key::node::expiries_from(first), None);
+async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass {
+    let (mut rest, mut oldest, mut position) = (key::node::expiries_from(first), None, first);
+    let mut followed = if hints == Hints::Kept { FOLLOWED_ROWS_MAX } else { 0 };
     loop {
-        let (engine, from) = (Arc::clone(&kv.host.engine), rest.clone());
-        let examine = move || hints::examine(&*engine, from, last);
+        let rows = chunk_rows(kv.host.clock.estimate().ms().saturating_sub(position.ms()));
+        let (of_thread, from) = (kv.clone(), rest.clone());
+        let examine = move || {
+            let (kv, directory) = (&of_thread, of_thread.cluster.catalog.current());
+            let leads = |keyspace, key: &Key| {
+                let range = directory.range_of(keyspace, key);
+                range.and_then(|range| kv.replicas.get(range.id)).is_some_and(|it| it.leads())
+            };
+            hints::examine(&*kv.host.engine, from, last, Budget { rows, followed }, leads)
+        };
         let chunk = offload(&*kv.host.engine, Lane::Background, examine).await;
         let chunk = match chunk {
             Ok(chunk) => chunk,
@@ -142,6 +178,9 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, pause: Duration) -> Pa
             }
         };
         kv.replicas.snapshots.hints().written(chunk.first_written);
+        followed = chunk.followed;
+        let only_waits = hints == Hints::Kept && !chunk.due.is_empty();
+        let mut pause = if only_waits { FOLLOWER_PAUSE } else { PAUSE.0 };
         if let Some((first, last)) = chunk.due.first().zip(chunk.due.last()) {
             let kept = &mut kv.expirer.state.lock().kept;
             let (low, high) = kept.unwrap_or((first.expires, last.expires));
@@ -151,12 +190,16 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, pause: Duration) -> Pa
             let first = due.iter().map(|due| due.expires).min();
             oldest = oldest.into_iter().chain(first).min();
             if handle.leads() {
+                pause = PAUSE.0;
                 propose(kv, handle, due).await;
             }
         }
         match chunk.next {
-            Some((expires, row)) if expires <= last => rest.start = row,
+            Some((expires, row)) if expires <= last => (position, rest.start) = (expires, row),
             next => return Pass { next: next.map_or(Timestamp::MAX, |(at, _)| at), oldest },
+        }
+        if hints == Hints::New {
+            kv.expirer.state.lock().backlog = Some(position);
         }
         sleep(pause).await;
     }
@@ -234,4 +277,15 @@ pub(super) async fn expire(kv: &Kv, handle: &Replica, keys: Vec<Key>) -> Result<
     handle.proposer.propose_entry(Body::Expire(Expire { keys })).await?;
     kv.host.metrics.observe_expired(count);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_grow_with_the_delay_up_to_the_largest_entry() {
+        let rows = [0, 3_999, 20_000, 60_000, 123_000, u64::MAX].map(chunk_rows);
+        assert_eq!(rows, [64, 64, 89, 289, EXPIRE_KEYS_MAX, EXPIRE_KEYS_MAX]);
+    }
 }

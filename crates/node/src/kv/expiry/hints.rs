@@ -25,11 +25,20 @@ const PACE: Duration = Duration::from_millis(10);
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-/// A key whose row has the expiry of a due hint.
+/// A key with a due hint. Its row has that expiry, or was not read.
 pub(super) struct Due {
     pub(super) expires: Timestamp,
     pub(super) keyspace: KeyspaceId,
     pub(super) key: Key,
+}
+
+/// The most rows that one chunk may read.
+#[derive(Clone, Copy)]
+pub(super) struct Budget {
+    /// Rows of any range. The chunk ends after them.
+    pub(super) rows: usize,
+    /// Due rows of the ranges that this node does not lead. Further keys of such ranges count as due.
+    pub(super) followed: usize,
 }
 
 /// The result of examining some hints.
@@ -40,21 +49,35 @@ pub(super) struct Chunk {
     pub(super) first_written: Timestamp,
     /// The time and the row key of the first hint that was not examined.
     pub(super) next: Option<(Timestamp, Vec<u8>)>,
+    /// The unused part of [`Budget::followed`].
+    pub(super) followed: usize,
 }
 
 /// Examines the first hints of a span, up to the time `last`. Replaces the hint of a key that has another expiry
 /// now, and deletes that of a key without one.
-pub(super) fn examine(engine: &dyn Engine, hints: Span, last: Timestamp) -> Result<Chunk> {
-    let mut chunk = Chunk { due: Vec::new(), first_written: Timestamp::MAX, next: None };
+pub(super) fn examine(
+    engine: &dyn Engine,
+    hints: Span,
+    last: Timestamp,
+    Budget { mut rows, followed }: Budget,
+    leads: impl Fn(KeyspaceId, &Key) -> bool,
+) -> Result<Chunk> {
+    let mut chunk = Chunk { due: Vec::new(), first_written: Timestamp::MAX, next: None, followed };
     let (mut batch, mut bytes) = (Batch::new(), 0);
     for (count, found) in engine.scan(Column::Node, hints.scan()).enumerate() {
         let (hint, _) = found?;
         let (expires, keyspace, key) =
             key::node::decode_expiry(&hint).ok_or("a hint has an unknown format")?;
-        if expires > last || count == EXPIRE_KEYS_MAX || bytes >= CHUNK_BYTES_MAX {
+        if expires > last || count == EXPIRE_KEYS_MAX || rows == 0 || bytes >= CHUNK_BYTES_MAX {
             chunk.next = Some((expires, hint.to_vec()));
             break;
         }
+        let is_followed = !leads(keyspace, &key);
+        if is_followed && chunk.followed == 0 {
+            chunk.due.push(Due { expires, keyspace, key });
+            continue;
+        }
+        rows -= 1;
         let row = engine.get(Column::Base, &key::base::value_key(keyspace, &key));
         bytes += row.iter().flatten().map(Bytes::len).sum::<usize>();
         let expires_now = match row.map(|row| row.map(|row| ValueRow::decode(&row))) {
@@ -64,6 +87,7 @@ pub(super) fn examine(engine: &dyn Engine, hints: Span, last: Timestamp) -> Resu
             Ok(Some(Err(_))) | Err(_) => Some(expires),
         };
         if expires_now == Some(expires) {
+            chunk.followed -= usize::from(is_followed);
             chunk.due.push(Due { expires, keyspace, key });
             continue;
         }
@@ -144,4 +168,43 @@ fn hint_rows(engine: &dyn Engine, rows: Span) -> Result<(Timestamp, Option<Span>
         engine.write(batch)?;
     }
     Ok((first, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_storage::memory::{MemoryDisk, MemoryEngine};
+
+    use super::*;
+
+    /// Examines ten hints whose rows are gone. A hint is deleted if its row was read.
+    fn examine_stale(budget: Budget, leads: bool) -> (Chunk, usize) {
+        let (engine, mut batch) = (MemoryEngine::open(&MemoryDisk::new()).unwrap(), Batch::new());
+        let at = Timestamp::default().plus_ms(1);
+        for byte in 0..10 {
+            let hint = key::node::expiry(at, KeyspaceId(16), &Key::new(&[b'a' + byte]).unwrap());
+            batch.put(Column::Node, hint, Bytes::new());
+        }
+        engine.write(batch).unwrap();
+        let all = || key::node::expiries_from(at);
+        let chunk = examine(&engine, all(), at, budget, |_, _| leads).unwrap();
+        (chunk, engine.scan(Column::Node, all().scan()).count())
+    }
+
+    #[test]
+    fn a_chunk_ends_after_its_rows() {
+        let (chunk, left) = examine_stale(Budget { rows: 4, followed: 0 }, true);
+        assert_eq!((chunk.due.len(), chunk.next.is_some(), left), (0, true, 6));
+    }
+
+    #[test]
+    fn a_follower_without_a_budget_reads_no_row_and_keeps_the_hints() {
+        let (chunk, left) = examine_stale(Budget { rows: 4, followed: 0 }, false);
+        assert_eq!((chunk.due.len(), chunk.next.is_some(), left), (10, false, 10));
+    }
+
+    #[test]
+    fn stale_hints_do_not_use_up_the_budget_of_a_follower() {
+        let (chunk, left) = examine_stale(Budget { rows: 100, followed: 1 }, false);
+        assert_eq!((chunk.followed, left), (1, 0));
+    }
 }
