@@ -23,6 +23,10 @@ use crate::ticker::Ticker;
 
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 const COMPACT_INTERVAL: Duration = Duration::from_secs(20);
+/// A round is postponed if this many rows were released since the previous one and rows are still being released.
+const BURST_ROWS: usize = 20_000;
+/// The most rounds in a row that are postponed.
+const POSTPONED_MAX: u32 = 8;
 /// The maximum number of rows that one measurement reads.
 const SAMPLES_MAX: usize = 128;
 /// Released keys are ignored while this many wait for a measurement.
@@ -44,6 +48,31 @@ struct State {
     /// Whether `freed` has changed since the last round, or that round lacked disk space.
     needs_round: bool,
     is_saved: bool,
+    burst: Burst,
+}
+
+/// Detects a burst of deletes. A compaction during it would slow requests, and would have to be repeated.
+#[derive(Default)]
+struct Burst {
+    /// The rows released since the last round.
+    rows: usize,
+    /// Whether the last measurement found released rows.
+    is_ongoing: bool,
+    postponed: u32,
+}
+
+impl Burst {
+    fn measured(&mut self, rows: usize) {
+        (self.rows, self.is_ongoing) = (self.rows + rows, rows > 0);
+    }
+
+    /// Whether to postpone the round that is due.
+    fn postpones(&mut self) -> bool {
+        let is_burst = std::mem::take(&mut self.rows) >= BURST_ROWS && self.is_ongoing;
+        let postpones = is_burst && self.postponed < POSTPONED_MAX;
+        self.postponed = if postpones { self.postponed + 1 } else { 0 };
+        postpones
+    }
 }
 
 /// The keys of a file that is worth a compaction.
@@ -58,7 +87,8 @@ struct Candidate<'a> {
 impl Compactor {
     pub(crate) fn new(store: Arc<Store>, options: &Options) -> Self {
         let freed = Freed::load(store.directory.path());
-        let state = State { needs_round: freed != Freed::default(), freed, is_saved: true };
+        let needs_round = freed != Freed::default();
+        let state = State { needs_round, freed, is_saved: true, burst: Burst::default() };
         let memtable_bytes = options.write_buffer_bytes as u64;
         Self { store, memtable_bytes, released: Mutex::default(), state: Mutex::new(state) }
     }
@@ -69,6 +99,9 @@ impl Compactor {
         Ok([
             Ticker::start("storage-compact", COMPACT_INTERVAL, move |ticks| {
                 for () in ticks {
+                    if compacting.state.lock().burst.postpones() {
+                        continue;
+                    }
                     compacting.compact(compacting.store.directory.free_space().unwrap_or(0));
                 }
             })?,
@@ -96,6 +129,7 @@ impl Compactor {
     /// Estimates the bytes that the rows of the released keys take in files.
     pub(crate) fn measure(&self) {
         let mut keys = std::mem::take(&mut *self.released.lock());
+        self.state.lock().burst.measured(keys.len());
         if keys.is_empty() {
             return;
         }
@@ -181,4 +215,23 @@ fn candidates(files: &[LiveFile], mut unspent: Freed) -> Vec<Candidate<'_>> {
         }
     }
     chosen
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_of_deletes_postpones_rounds_until_it_ends_but_not_forever() {
+        let mut burst = Burst::default();
+        let mut round = |measured: &[usize]| {
+            measured.iter().for_each(|rows| burst.measured(*rows));
+            burst.postpones()
+        };
+        assert!(!round(&[BURST_ROWS - 1]));
+        assert!(round(&[BURST_ROWS]));
+        assert!(!round(&[BURST_ROWS, 0]));
+        assert!((0..POSTPONED_MAX).all(|_| round(&[BURST_ROWS])));
+        assert!(!round(&[BURST_ROWS]));
+    }
 }

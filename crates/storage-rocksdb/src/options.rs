@@ -134,7 +134,8 @@ impl Options {
         options.set_write_buffer_size(match column {
             Column::Log | Column::Base => self.write_buffer_bytes,
             Column::Overlay | Column::Stream => self.write_buffer_bytes / 2,
-            Column::Node => self.write_buffer_bytes / 16,
+            // Each key with a TTL has a row here, and a full memtable flushes all columns.
+            Column::Node => self.write_buffer_bytes / 4,
         });
         options.set_max_write_buffer_number(3);
         options.set_max_compaction_bytes(Self::COMPACTION_BYTES_MAX);
