@@ -355,8 +355,7 @@ mod tests {
     fn the_flags_of_this_workspace_are_found() {
         let config = fs::read_to_string(cargo::root().join(".cargo/config.toml")).unwrap();
         let flags = rustflags(&config, "x86_64-unknown-linux-gnu");
-        assert!(flags.contains(&"target-cpu=x86-64-v3".into()), "{flags:?}");
-        assert!(flags.contains(&"target-feature=+pclmulqdq".into()), "{flags:?}");
+        assert_eq!(flags, ["--cfg", "tokio_unstable"]);
     }
 
     #[test]
