@@ -44,6 +44,7 @@ async fn under_load(fixture: Fixture) -> Result<(Fixture, Steady)> {
 async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
     let (fixture, mut load) = loaded("rolling").await?;
     restart_in_turn(&fixture, &mut load).await?;
+    versions_are(&fixture, [env!("CARGO_PKG_VERSION"); 3]).await?;
     load.finish().await?;
     fixture.passed();
     Ok(())
@@ -66,7 +67,10 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     restart(&fixture, &mut load, 0, false).await?;
     restart(&fixture, &mut load, 1, false).await?;
     features::are_not_enabled(&fixture).await.context("while one old node remains")?;
+    let new = env!("CARGO_PKG_VERSION");
+    versions_are(&fixture, [new, new, "0.1.0"]).await?;
     restart(&fixture, &mut load, 2, false).await?;
+    versions_are(&fixture, [new; 3]).await?;
     features::work(&fixture).await.context("after the upgrade")?;
     // Restart again, now that every node is new, with stores that the new version has written.
     restart_in_turn(&fixture, &mut load).await?;
@@ -86,6 +90,17 @@ fn admin(at: &Node, line: &str, code: i32) -> Result<String> {
     let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
     ensure!(ended.status.code() == Some(code), "admin {line}: {}: {text}", ended.status);
     Ok(text)
+}
+
+/// Checks the last column of `admin nodes` at the first node.
+async fn versions_are(fixture: &Fixture, expected: [&str; 3]) -> Result<()> {
+    eventually("the versions are known", async || {
+        let table = admin(fixture.cluster().node(0), "nodes", 0)?;
+        let versions = table.lines().skip(1).filter_map(|row| row.split_whitespace().last());
+        ensure!(versions.eq(expected), "{table}");
+        Ok(())
+    })
+    .await
 }
 
 async fn restart_in_turn(fixture: &Fixture, load: &mut Steady) -> Result<()> {

@@ -91,6 +91,7 @@ struct Inner {
     channels: Mutex<BTreeMap<String, Channel>>,
     states: Mutex<BTreeMap<NodeId, PeerState>>,
     addresses: Mutex<BTreeMap<NodeId, ReportedAddress>>,
+    versions: Mutex<BTreeMap<NodeId, String>>,
     /// Throttles the logging of refusals by peers.
     refusals: LogThrottle<(NodeId, String)>,
     silences: Mutex<Reachability>,
@@ -122,6 +123,7 @@ impl Peers {
             channels: Mutex::default(),
             states: Mutex::default(),
             addresses: Mutex::default(),
+            versions: Mutex::default(),
             refusals: LogThrottle::default(),
             silences: Mutex::default(),
             offsets: Mutex::default(),
@@ -172,7 +174,7 @@ impl Peers {
         });
     }
 
-    /// Records the features and the address in a peer's greeting.
+    /// Records the features, the version and the address in a peer's greeting.
     pub(crate) fn on_greeting(&self, node: NodeId, greeting: &Greeting) {
         self.update_state(node, |state| {
             state.level = greeting.feature_level;
@@ -180,6 +182,8 @@ impl Peers {
             state.reports_health = greeting.reports_health;
             state.starts = state.starts.max(greeting.store_starts);
         });
+        let version = if greeting.version.is_empty() { "0.1.0" } else { &greeting.version };
+        self.inner.versions.lock().insert(node, version.to_owned());
         if greeting.address.is_empty() {
             return;
         }
@@ -189,6 +193,11 @@ impl Peers {
         if addresses.get(&node).is_none_or(|reported| reported.starts <= starts) {
             addresses.insert(node, ReportedAddress { starts, address, has_failed: false });
         }
+    }
+
+    /// The version in a peer's last greeting.
+    pub(crate) fn version_of(&self, node: NodeId) -> Option<String> {
+        self.inner.versions.lock().get(&node).cloned()
     }
 
     /// The lowest feature level in the cluster, and a node that has it. 0 if that node's level is unknown.
@@ -219,6 +228,7 @@ impl Peers {
             feature_level: LEVEL,
             restores_folds: true,
             reports_health: true,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             address: host.address.default.clone(),
             region_addresses: region_addresses(&host.address),
             store_starts: incarnations.starts(),

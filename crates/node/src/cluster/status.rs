@@ -46,6 +46,10 @@ pub(crate) fn node_status(
         store_id: Bytes::copy_from_slice(&record.store.0),
         state: state as i32,
         replicas: replicas as u32,
+        version: match cluster.node() == Ok(record.id) {
+            true => env!("CARGO_PKG_VERSION").to_owned(),
+            false => peers.version_of(record.id).unwrap_or_default(),
+        },
     }
 }
 

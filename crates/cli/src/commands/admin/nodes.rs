@@ -18,8 +18,17 @@ pub(super) async fn run(admin: &Admin, output: &mut Output<'_>) -> Result<Exit, 
 
 /// Nodes as a table.
 pub(crate) fn nodes_table(nodes: &[NodeStatus]) -> String {
-    let header =
-        ["NODE", "ADDRESS", "REGION", "ZONE", "LIVE", "REPLICAS", "ROUND TRIP", "CLOCK OFFSET"];
+    let header = [
+        "NODE",
+        "ADDRESS",
+        "REGION",
+        "ZONE",
+        "LIVE",
+        "REPLICAS",
+        "ROUND TRIP",
+        "CLOCK OFFSET",
+        "VERSION",
+    ];
     let row = |node: &NodeStatus| {
         let round_trip = match node.round_trip_us {
             0 => "-".to_string(),
@@ -38,6 +47,7 @@ pub(crate) fn nodes_table(nodes: &[NodeStatus]) -> String {
             node.replicas.to_string(),
             round_trip,
             format!("{:+} ms", node.clock_offset_ms),
+            if node.version.is_empty() { "-".into() } else { node.version.clone() },
         ]
     };
     table(header, nodes.iter().map(row))
@@ -60,6 +70,7 @@ pub(crate) fn node_json(node: &NodeStatus) -> Json {
         "round_trip_us": (node.round_trip_us != 0).then_some(node.round_trip_us),
         "clock_offset_ms": node.clock_offset_ms,
         "store": hex::encode(&node.store_id),
+        "version": (!node.version.is_empty()).then_some(&node.version),
     })
 }
 
@@ -81,6 +92,7 @@ pub(crate) mod tests {
             store_id: Bytes::from_static(&[0xab; 16]),
             state: if node == 2 { NodeState::Leaving } else { NodeState::Up } as i32,
             replicas: node * 3,
+            version: if node == 1 { "0.2.0" } else { "" }.to_string(),
         };
         vec![node(1, "eu", 0, 0), node(2, "us", 81_250, -3)]
     }
@@ -90,9 +102,9 @@ pub(crate) mod tests {
         assert_eq!(
             nodes_table(&two_nodes()),
             "\
-NODE  ADDRESS        REGION  ZONE  LIVE     REPLICAS  ROUND TRIP  CLOCK OFFSET
-n1    10.0.0.1:7400  eu      a     yes      3         -           +0 ms
-n2    10.0.0.2:7400  us      a     leaving  6         81.2 ms     -3 ms"
+NODE  ADDRESS        REGION  ZONE  LIVE     REPLICAS  ROUND TRIP  CLOCK OFFSET  VERSION
+n1    10.0.0.1:7400  eu      a     yes      3         -           +0 ms         0.2.0
+n2    10.0.0.2:7400  us      a     leaving  6         81.2 ms     -3 ms         -"
         );
     }
 
