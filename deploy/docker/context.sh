@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Assembles the build context of the container image: the program, its libraries and their licences, a user, a data
-# directory and the Dockerfile. Run it on the Debian or Ubuntu system that built the program.
+# directory and the Dockerfile. Run it on the Debian or Ubuntu system that built the program. The file THIRD-PARTY must
+# be next to the program.
 set -euo pipefail
 umask 022
 
@@ -29,6 +30,7 @@ mkdir -p "$out"/{etc,lib64,usr/lib,usr/share/common-licenses,var/lib/latitude}
 install -m 644 "$here/Dockerfile" "$out/Dockerfile"
 install -D -m 755 "$program" "$out/usr/bin/latitude"
 install -D -m 644 "$here/../../LICENSE" "$out/usr/share/doc/latitude/LICENSE"
+install -m 644 "$(dirname "$program")/THIRD-PARTY" "$out/usr/share/doc/latitude"
 
 echo 'latitude:x:65532:65532:Latitude:/var/lib/latitude:/sbin/nologin' > "$out/etc/passwd"
 echo 'latitude:x:65532:' > "$out/etc/group"

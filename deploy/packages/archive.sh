@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Writes the archive: the program, its completions and the licence.
+# Writes the archive: the program, its completions and the licences.
 # shellcheck source=deploy/packages/lib.sh
 source "$(dirname "$0")/lib.sh"
 
 name=latitude-$VERSION-$(uname -m)-linux
 install -D -m 755 "$PROGRAM" "$name/latitude"
-install -m 644 "$ROOT/LICENSE" "$name/LICENSE"
+install -m 644 "$ROOT/LICENSE" "$OUT/THIRD-PARTY" "$name"
 completions bash "$name/completions/latitude.bash"
 completions zsh "$name/completions/_latitude"
 completions fish "$name/completions/latitude.fish"

@@ -7,6 +7,7 @@ install -D -m 755 "$PROGRAM" usr/bin/latitude
 install -D -m 644 "$ROOT/deploy/systemd/latitude.service" usr/lib/systemd/system/latitude.service
 install -D -m 644 "$ROOT/deploy/systemd/latitude.toml" etc/latitude.toml
 install -D -m 644 "$ROOT/LICENSE" usr/share/doc/latitude/copyright
+install -m 644 "$OUT/THIRD-PARTY" usr/share/doc/latitude
 completions bash usr/share/bash-completion/completions/latitude
 completions zsh usr/share/zsh/vendor-completions/_latitude
 completions fish usr/share/fish/vendor_completions.d/latitude.fish

@@ -8,6 +8,7 @@ tag=py3-none-manylinux_${GLIBC/./_}_$(uname -m)
 info=$name.dist-info
 install -D -m 755 "$PROGRAM" "$name.data/scripts/latitude"
 install -D -m 644 "$ROOT/LICENSE" "$info/LICENSE"
+install -m 644 "$OUT/THIRD-PARTY" "$info"
 cat > "$info/METADATA" << END
 Metadata-Version: 2.1
 Name: latitude-server

@@ -10,7 +10,7 @@ start_network
 
 step "the image has the release's program, and the licences of its libraries"
 cmp "$LATITUDE" rootfs/usr/bin/latitude || fail "the image has another program"
-for file in latitude/LICENSE latitude/LIBRARIES libc6/copyright ../common-licenses/LGPL-2.1; do
+for file in latitude/{LICENSE,THIRD-PARTY} latitude/LIBRARIES libc6/copyright ../common-licenses/LGPL-2.1; do
     [ -s "rootfs/usr/share/doc/$file" ] || fail "the image lacks /usr/share/doc/$file"
 done
 

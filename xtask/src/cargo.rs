@@ -103,6 +103,14 @@ impl Metadata {
         found.with_context(|| format!("cargo metadata has no package {name}"))
     }
 
+    /// The directory of the source of one version of a package.
+    pub(crate) fn source_of_version(&self, package: &str, version: &str) -> Result<PathBuf> {
+        let found = elements(&self.0["packages"])
+            .find(|found| text(&found["name"]) == package && text(&found["version"]) == version);
+        let dir = found.and_then(|found| Path::new(text(&found["manifest_path"])).parent());
+        Ok(dir.with_context(|| format!("cargo metadata has no {package} {version}"))?.to_owned())
+    }
+
     /// Parses cargo's output.
     pub(crate) fn parse(json: &str) -> Result<Self> {
         let metadata: Value = serde_json::from_str(json).context("cannot parse cargo metadata")?;

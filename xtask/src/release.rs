@@ -7,6 +7,7 @@
 
 mod check;
 mod libraries;
+mod notices;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -90,9 +91,11 @@ fn clean_commit(checkout: &Path) -> Result<String> {
 /// Builds the program, and returns its path.
 fn build(target: &Path, profile: &str, commit: &str) -> Result<PathBuf> {
     setup()?;
-    // `cargo rustc` passes the flags to the last crate only, so other builds share all dependencies.
+    // `cargo rustc` passes the linker's flags to the last crate only.
     let mut build = cargo(&["rustc", "--locked", "--profile", profile, "-p", PACKAGE]);
     build.args(["--bin", "latitude", "--"]).args(libraries::link_flags(target)?);
+    // The flags in `.cargo/config.toml` are for simulations. `cargo install` builds without them too.
+    build.env("CARGO_ENCODED_RUSTFLAGS", "");
     run(build.env("LATITUDE_COMMIT", commit))?;
     Ok(target.join(if profile == "dev" { "debug" } else { profile }).join("latitude"))
 }
@@ -106,6 +109,8 @@ fn package(program: &Path, version: &str, dist: &Path) -> Result<()> {
     fs::create_dir_all(&staging).with_context(|| format!("cannot create {}", staging.display()))?;
     let stripped = staging.join("latitude");
     run(Command::new("strip").arg("-o").arg(&stripped).arg(program))?;
+    fs::write(staging.join("THIRD-PARTY"), notices::render()?)
+        .context("cannot write THIRD-PARTY")?;
 
     let deploy = cargo::root().join("deploy");
     for name in ["archive", "deb", "wheel"] {
