@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 use latitude_client::wire::InitReply;
+use latitude_client::{Admin, Reason};
 use serde_json::{Value as Json, json};
+use tokio::time::{Instant, sleep};
 
 use super::admin::nodes::{node_json, nodes_table};
 use crate::address::Address;
@@ -16,6 +18,8 @@ use crate::flags::{OutputArgs, seeds};
 use crate::output::{Format, Output};
 use crate::units::duration;
 use crate::waiting;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -30,9 +34,9 @@ pub struct InitArgs {
     to: Vec<Address>,
     #[command(flatten)]
     url: UrlArg,
-    /// How long to wait for the other nodes
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
-    wait: Duration,
+    /// How long to wait for all nodes to start [default: 30s, and only a moment for the node of --to]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    wait: Option<Duration>,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
@@ -41,7 +45,7 @@ pub struct InitArgs {
 
 pub(super) async fn run(args: InitArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let admin = args.tls.client()?.seeds(seeds(&args.to)).build().admin();
-    let initialized = admin.init(Some(args.wait));
+    let initialized = initialize(&admin, args.wait);
     let why = async { "all nodes in the --join list must be running".to_string() };
     let reply =
         waiting::with_notice(initialized, why, |why| waiting::print_notice(why, output.format()))
@@ -51,6 +55,21 @@ pub(super) async fn run(args: InitArgs, output: &mut Output<'_>) -> Result<Exit,
         Format::Json => output.json(&init_json(&reply))?,
     }
     Ok(Exit::Success)
+}
+
+/// With `wait`, retries while the node is unreachable. In a container, its name may not even resolve yet.
+async fn initialize(admin: &Admin, wait: Option<Duration>) -> latitude_client::Result<InitReply> {
+    let (began, mut left) = (Instant::now(), wait);
+    loop {
+        let result = admin.init(left).await;
+        left = wait.and_then(|wait| wait.checked_sub(began.elapsed() + RETRY_INTERVAL));
+        match result {
+            Err(error) if error.reason == Reason::Unreachable && left.is_some() => {
+                sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
 }
 
 /// The result of `latitude init` as text.
