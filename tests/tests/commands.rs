@@ -1,7 +1,9 @@
-//! Runs the commands for expiry, locks, elections and watches as processes, against real nodes.
+//! Runs commands as processes, against real nodes.
 
 mod expiry;
+mod init;
 mod locks;
+mod playground;
 mod watches;
 
 use std::net::SocketAddr;
@@ -77,12 +79,7 @@ impl Cli {
     }
 
     fn spawn(&self, line: &str) -> Result<Running> {
-        let mut command = self.command(line)?;
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn()?;
-        let out = BufReader::new(child.stdout.take().context("stdout is a pipe")?).lines();
-        let err = BufReader::new(child.stderr.take().context("stderr is a pipe")?).lines();
-        Ok(Running { child, out, err })
+        Running::spawn(self.command(line)?)
     }
 }
 
@@ -94,6 +91,14 @@ struct Running {
 }
 
 impl Running {
+    fn spawn(mut command: Command) -> Result<Self> {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn()?;
+        let out = BufReader::new(child.stdout.take().context("stdout is a pipe")?).lines();
+        let err = BufReader::new(child.stderr.take().context("stderr is a pipe")?).lines();
+        Ok(Self { child, out, err })
+    }
+
     /// The next line on stdout.
     async fn line(&mut self) -> Result<String> {
         next_line(&mut self.out, "").await

@@ -54,7 +54,7 @@ cargo xtask <verb>
   graph         Print the dependencies between our crates. `test` compares them with
                 docs/graph.txt, so a new dependency shows in a diff.
 
-  demo [args]   Build the database and the demo in release mode, and run the demo.
+  demo [args]   Build the database in release mode, and run `latitude demo`.
                 `demo --help` lists its arguments.
   bench [args]  Build the database in release mode, and run `latitude bench` with the arguments.
   pgo           Build the fastest program, target/pgo/latitude, with the profile `production` and

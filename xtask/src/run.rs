@@ -12,9 +12,8 @@ use crate::setup::setup;
 
 /// Runs the demo with the database of this source tree.
 pub(crate) fn demo(args: &[String]) -> Result<()> {
-    let release = build(&["-p", "latitude-server", "-p", "latitude-demo", "--bins"])?;
-    let latitude = release.join("latitude");
-    exec(&release.join("latitude-demo"), |demo| demo.arg("--latitude").arg(latitude).args(args))
+    let release = build(&["-p", "latitude-server", "--bin", "latitude"])?;
+    exec(&release.join("latitude"), |latitude| latitude.arg("demo").args(args))
 }
 
 /// Runs the database's built-in benchmark.

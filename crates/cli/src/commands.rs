@@ -42,7 +42,7 @@ use crate::grammar::environment;
 use crate::output::{Format, Output};
 use crate::waiting;
 
-/// Every command except `start`.
+/// The commands that need no code of a node.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Initialize a cluster from a node and its --join list
@@ -76,8 +76,6 @@ pub enum Command {
         #[arg(value_name = "SHELL")]
         shell: clap_complete::Shell,
     },
-    /// Print the version
-    Version,
     /// Explain the exit codes
     #[command(long_about = Exit::MEANING)]
     ExitCodes,
@@ -97,9 +95,7 @@ impl Command {
             Self::Bench(args) => args.output.output,
             Self::Session(args) => args.output.output,
             Self::Supervise(args) => args.output.output,
-            Self::Certs(_) | Self::Completions { .. } | Self::Version | Self::ExitCodes => {
-                Format::Text
-            }
+            Self::Certs(_) | Self::Completions { .. } | Self::ExitCodes => Format::Text,
         }
     }
 }
@@ -236,10 +232,6 @@ pub fn run(
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut grammar(), "latitude", &mut script);
             output.raw(&script)?;
-            Ok(Exit::Success)
-        }
-        Command::Version => {
-            output.line(concat!("latitude ", env!("CARGO_PKG_VERSION")))?;
             Ok(Exit::Success)
         }
         Command::ExitCodes => {

@@ -19,13 +19,14 @@ use crate::message;
 #[command(name = "latitude", version, max_term_width = 100, after_help = EXAMPLES)]
 #[command(mut_subcommands(environment::without_empty_variables))]
 pub struct Cli<C: Subcommand = Command> {
-    /// The command. The binary adds `start` to those of this crate.
+    /// The command. The binary adds `start` and a few others to those of this crate.
     #[command(subcommand)]
     pub command: C,
 }
 
 const EXAMPLES: &str = "\
 Getting started:
+  latitude demo                           see three regions survive a partition and a crash
   latitude start                          start a one-node cluster on this machine
   latitude put greeting hello             write a key
   latitude get greeting                   read it back

@@ -1,4 +1,4 @@
-//! Every command of `latitude` except `start`. This crate is a client of a cluster: it links no storage engine and
+//! The client commands of `latitude`. This crate is a client of a cluster: it links no storage engine and
 //! no node. `latitude-server` builds the binary, and adds `start`.
 //!
 //! ```text

@@ -1,7 +1,8 @@
-//! The binary `latitude`. This crate runs a node (`latitude start`); `latitude-cli` has every other command.
+//! The binary `latitude`. This crate runs a node (`latitude start`), and dispatches the other commands.
 //!
 //! ```text
 //!   main ─┬─ start:   settings (flags, variables, file) ─▶ start ─▶ a node, in latitude-node
+//!         ├─ demo, playground:  latitude-demo
 //!         └─ others:  latitude-cli
 //! ```
 //!
@@ -17,6 +18,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Subcommand};
 use latitude_cli::{Cli, Exit, Failure, Format, Output};
+use latitude_demo::{DemoArgs, Ending};
 
 use settings::{ConfigFile, StartFlags};
 use telemetry::{LogFilter, LogFormat};
@@ -29,6 +31,18 @@ enum Command {
     Start(Box<StartFlags>),
     #[command(flatten)]
     Client(latitude_cli::Command),
+    /// Run three regions on this machine, inject faults, and verify every write
+    ///
+    /// The demo imports data, measures latency at each level, cuts off a region, and kills a leader and the holder
+    /// of a lock. It takes about two minutes, and removes its files at the end.
+    Demo(DemoArgs),
+    /// Run a temporary cluster of three regions on this machine until Ctrl-C
+    ///
+    /// The command prints the address of each node. A proxy adds round trips of 80 to 220 ms between the regions.
+    /// The data is deleted at the end.
+    Playground,
+    /// Print the version, the commit, the store format and the feature level
+    Version,
 }
 
 const START_EXAMPLES: &str = "\
@@ -55,8 +69,8 @@ pub fn main() -> ExitCode {
         Err(exit) => return exit.into(),
     };
     let format = match &command {
-        Command::Start(_) => Format::Text,
         Command::Client(command) => command.format(),
+        _ => Format::Text,
     };
     // Neither is locked: a node logs to stderr from every thread.
     let (mut out, mut err) = (BufWriter::new(stdout()), stderr());
@@ -64,6 +78,9 @@ pub fn main() -> ExitCode {
     let done = match command {
         Command::Start(flags) => run_start(*flags, &mut output),
         Command::Client(command) => run_client(command, &mut output),
+        Command::Demo(args) => exit_of(latitude_demo::demo(&args)),
+        Command::Playground => exit_of(latitude_demo::playground()),
+        Command::Version => print_version(&mut output),
     };
     telemetry::flush();
     let flushed = output.flush().map_err(Failure::from);
@@ -84,7 +101,25 @@ fn run_start(flags: StartFlags, output: &mut Output<'_>) -> Result<Exit, Failure
     Ok(Exit::Success)
 }
 
-/// Runs any command but `start`. It logs only if `LATITUDE_LOG` is set.
+fn exit_of(ending: anyhow::Result<Ending>) -> Result<Exit, Failure> {
+    Ok(match ending? {
+        Ending::Finished => Exit::Success,
+        // A shell reports this code for a program that Ctrl-C has ended.
+        Ending::Interrupted => Exit::Command(130),
+    })
+}
+
+fn print_version(output: &mut Output<'_>) -> Result<Exit, Failure> {
+    // `cargo xtask release` sets the variable. A build script that asked git would relink after every commit.
+    let commit = option_env!("LATITUDE_COMMIT").unwrap_or("unknown");
+    output.line(concat!("latitude ", env!("CARGO_PKG_VERSION")))?;
+    output.line(&format!("commit         {commit}"))?;
+    output.line(&format!("store format   {}", latitude_storage_rocksdb::FORMAT))?;
+    output.line(&format!("feature level  {}", latitude_directory::LEVEL))?;
+    Ok(Exit::Success)
+}
+
+/// Runs a command of `latitude-cli`. It logs only if `LATITUDE_LOG` is set.
 fn run_client(command: latitude_cli::Command, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let filter = std::env::var("LATITUDE_LOG").unwrap_or_default();
     if !filter.is_empty() {
@@ -95,7 +130,7 @@ fn run_client(command: latitude_cli::Command, output: &mut Output<'_>) -> Result
     latitude_cli::run(command, grammar, output)
 }
 
-/// The whole command line: `start`, and the commands of `latitude-cli`.
+/// The whole command line: the commands of this crate and of `latitude-cli`.
 fn grammar() -> clap::Command {
     Cli::<Command>::command()
 }

@@ -34,6 +34,16 @@ fn help_about_exit_codes_lists_them() {
 }
 
 #[test]
+fn version_shows_the_commit_the_store_format_and_the_feature_level() {
+    let (code, out, _) = latitude(&["version"]);
+    let commit = option_env!("LATITUDE_COMMIT").unwrap_or("unknown");
+    let first = latitude(&["--version"]).1;
+    assert_eq!(first, concat!("latitude ", env!("CARGO_PKG_VERSION"), "\n"));
+    let expected = format!("{first}commit         {commit}\nstore format   3\nfeature level  5\n");
+    assert_eq!((code, out), (0, expected));
+}
+
+#[test]
 fn start_is_in_the_help_in_completions_and_in_tips() {
     let (_, help, _) = latitude(&["--help"]);
     assert!(help.contains("Commands:\n  start "), "{help}");

@@ -13,7 +13,7 @@ use crate::marker::Marker;
 /// The format this version writes. Raised when an older version could not read the store.
 ///
 /// 1: RocksDB with its write-ahead log. 2: RocksDB and the journal. 3: the journal may have packed values.
-const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 3;
 
 const IDENTITY: &str = "LATITUDE";
 /// The temporary name of the identity file. A crash may leave it behind.

@@ -51,5 +51,6 @@ mod tests;
 mod ticker;
 mod view;
 
+pub use directory::FORMAT;
 pub use engine::{RocksEngine, Wait};
 pub use options::Options;

@@ -1,48 +1,17 @@
-//! The demo for new users. It runs a cluster in three regions with real data, measures request latency, and
-//! injects faults.
-//!
-//! ```text
-//!   start ─▶ import ─▶ measure writes and reads ─▶ hand over a session ─┐
-//!     ┌─────────────────────────────────────────────────────────────────┘
-//!     └─▶ cut off a region and heal it ─▶ kill -9 a leader and restart it ─┐
-//!     ┌────────────────────────────────────────────────────────────────────┘
-//!     └─▶ add a fourth node ─▶ kill -9 the holder of a lock ─▶ verify all writes ─▶ exit 0
-//!
-//!     3 × `latitude start`, each with its own RocksDB, connected through the testbed's wide-area proxy
-//! ```
-//!
-//! The demo uses only the SDK and the command line, as a user would. It does not depend on the server's
-//! internals.
+//! Starts the cluster, runs the demo on it if asked, and removes it at the end or on a signal.
 
-mod cost;
-mod crash;
-mod cut_off;
-mod handover;
-mod import;
-mod join;
-mod latencies;
-mod ledger;
-mod live;
-mod reads;
-mod screen;
-mod story;
-mod takeover;
-mod verify;
-mod world;
-mod zones;
-
-use std::fs;
-use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::Command;
+use std::{env, fs, io};
 
 use anyhow::{Context, Result, ensure};
-use clap::Parser;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::screen::Screen;
 use crate::world::World;
+use crate::{story, zones};
 
 /// The data directory with `--keep`.
 const KEEP_DIR: &str = ".demo";
@@ -50,65 +19,67 @@ const KEEP_DIR: &str = ".demo";
 /// The number of log lines shown for a node that is not running.
 const LOG_LINES: usize = 40;
 
-/// The exit code that a shell reports for a program ended by Ctrl-C.
-const EXIT_INTERRUPTED: u8 = 130;
-
-/// Run a cluster in three regions on this machine: import data, measure latency, cut off a region, kill a
-/// node and the holder of a lock, and verify every write
-#[derive(Parser, Debug)]
-#[command(name = "latitude-demo", version, max_term_width = 100)]
-struct Args {
-    /// Path of the `latitude` program
-    #[arg(long, value_name = "FILE")]
-    latitude: PathBuf,
-    /// Keep the cluster running until Ctrl-C, with its stores in ./.demo
-    #[arg(long)]
-    keep: bool,
+/// What to do with the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Plan {
+    Demo { keep: bool },
+    Playground,
 }
 
-fn main() -> ExitCode {
-    let args = Args::parse();
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return failed(&error.into()),
-    };
-    match runtime.block_on(run(&args)) {
-        Ok(code) => code,
-        Err(error) => failed(&error),
+/// How a run without an error ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ending {
+    /// All its steps ran.
+    Finished,
+    /// A signal arrived before that.
+    Interrupted,
+}
+
+pub(crate) fn run(plan: Plan) -> Result<Ending> {
+    let latitude = env::current_exe().context("cannot find the path of this program")?;
+    drop_settings(&latitude)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    runtime.block_on(run_cluster(plan, &latitude))
+}
+
+/// Restarts this process without the `LATITUDE_` variables, if it has any. They describe the user's own cluster,
+/// and the nodes would inherit them.
+fn drop_settings(latitude: &Path) -> Result<()> {
+    let names = env::vars_os().map(|(name, _)| name);
+    let names: Vec<_> =
+        names.filter(|name| name.as_encoded_bytes().starts_with(b"LATITUDE_")).collect();
+    if names.is_empty() {
+        return Ok(());
     }
+    let mut command = Command::new(latitude);
+    for name in names {
+        command.env_remove(name);
+    }
+    Err(command.args(env::args_os().skip(1)).exec()).context("cannot restart this program")
 }
 
-fn failed(error: &anyhow::Error) -> ExitCode {
-    // If stderr is closed too, the exit code still reports the failure.
-    let _ = writeln!(io::stderr(), "\nThe demo failed: {error:#}");
-    ExitCode::FAILURE
-}
-
-async fn run(args: &Args) -> Result<ExitCode> {
+async fn run_cluster(plan: Plan, latitude: &Path) -> Result<Ending> {
     let mut signals = Signals::listen()?;
     let mut screen = Screen::stdout();
-    let latitude = fs::canonicalize(&args.latitude)
-        .with_context(|| format!("cannot find the program {}", args.latitude.display()))?;
-    let data_dir = DataDir::create(args.keep)?;
+    let data_dir = DataDir::create(plan == Plan::Demo { keep: true })?;
     let result = tokio::select! {
         biased;
         () = signals.recv() => None,
-        result = run_demo(&latitude, data_dir.path(), &mut screen) => Some(result),
+        result = start(plan, latitude, data_dir.path(), &mut screen) => Some(result),
     };
     match result {
-        // Dropping the future of `run_demo` has killed the nodes.
+        // Dropping the future of `start` has killed the nodes.
         None => {
             data_dir.remove()?;
-            Ok(ExitCode::from(EXIT_INTERRUPTED))
+            Ok(Ending::Interrupted)
         }
         Some(Ok(world)) => {
-            if args.keep {
-                story::show_connect_commands(&world, &latitude, &mut screen)?;
+            if plan != (Plan::Demo { keep: false }) {
                 signals.recv().await;
             }
             world.stop().await?;
             data_dir.remove()?;
-            Ok(ExitCode::SUCCESS)
+            Ok(Ending::Finished)
         }
         Some(Err(error)) => {
             let path = data_dir.keep();
@@ -117,20 +88,26 @@ async fn run(args: &Args) -> Result<ExitCode> {
     }
 }
 
-/// Runs the whole demo. Returns the cluster, still running.
-async fn run_demo(latitude: &Path, dir: &Path, screen: &mut Screen) -> Result<World> {
+/// Starts the cluster, and runs the demo if it is planned. Returns the cluster, still running.
+async fn start(plan: Plan, latitude: &Path, dir: &Path, screen: &mut Screen) -> Result<World> {
     let started = Instant::now();
-    let zones = zones::all()?;
     screen.heading("Three nodes in three regions, on this machine")?;
     screen.progress("starting")?;
     let mut world = World::start(latitude, dir).await?;
     story::show_nodes(&world, started.elapsed(), screen).await?;
-    if let Err(error) = story::run(&mut world, &zones, screen).await {
+    let Plan::Demo { keep } = plan else {
+        story::show_playground_commands(&world, screen)?;
+        return Ok(world);
+    };
+    if let Err(error) = story::run(&mut world, &zones::all()?, screen).await {
         return Err(with_logs_of_dead_nodes(&world, error).await);
     }
     let took = started.elapsed().as_secs_f64();
     screen.heading(&format!("All checks passed in {took:.0} s"))?;
     story::show_next_steps(latitude, screen)?;
+    if keep {
+        story::show_connect_commands(&world, latitude, screen)?;
+    }
     Ok(world)
 }
 
@@ -159,10 +136,10 @@ enum DataDir {
 impl DataDir {
     fn create(keep: bool) -> Result<Self> {
         if !keep {
-            let dir = tempfile::Builder::new().prefix("latitude-demo-").tempdir();
+            let dir = tempfile::Builder::new().prefix("latitude-").tempdir();
             return Ok(Self::Temporary(dir.context("cannot create a temporary directory")?));
         }
-        let path = std::env::current_dir()?.join(KEEP_DIR);
+        let path = env::current_dir()?.join(KEEP_DIR);
         ensure!(
             !path.exists(),
             "{} exists from an earlier demo: remove it if that demo has stopped",

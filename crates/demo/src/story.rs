@@ -331,7 +331,7 @@ async fn verify_all(world: &World, ledger: &[Write], screen: &mut Screen) -> Res
 pub(crate) fn show_next_steps(latitude: &Path, screen: &mut Screen) -> Result<()> {
     let latitude = as_command(latitude)?;
     screen.text(format!(
-        "The latitude program is {latitude}. To run your own node:\n\n  \
+        "`{latitude} playground` runs such a cluster until Ctrl-C. To run a single node:\n\n  \
          {latitude} start &\n  \
          {latitude} put greeting hello\n  \
          {latitude} get greeting"
@@ -341,6 +341,11 @@ pub(crate) fn show_next_steps(latitude: &Path, screen: &mut Screen) -> Result<()
 
 /// The path of a program, as typed in a shell in the current directory.
 fn as_command(program: &Path) -> Result<String> {
+    let dirs = std::env::var_os("PATH").unwrap_or_default();
+    let mut found = std::env::split_paths(&dirs).map(|dir| dir.join("latitude").canonicalize());
+    if found.find_map(Result::ok).is_some_and(|found| found == program) {
+        return Ok("latitude".into());
+    }
     Ok(match program.strip_prefix(std::env::current_dir()?) {
         Ok(relative) => format!("./{}", relative.display()),
         Err(_) => program.display().to_string(),
@@ -364,6 +369,24 @@ pub(crate) fn show_connect_commands(
     }
     screen.space()?;
     screen.text(format!("{latitude} admin ranges -k zones --to {}", world.process(0).address()))?;
+    Ok(())
+}
+
+/// Shows how to use the playground from another terminal.
+pub(crate) fn show_playground_commands(world: &World, screen: &mut Screen) -> Result<()> {
+    screen.heading("The cluster runs until Ctrl-C, which deletes its data")?;
+    let latitude = as_command(&world.program)?;
+    let from = |site: usize| {
+        format!("--region {} --to {}", world.sites[site].region, world.process(site).address())
+    };
+    let (eu, us, ap) = (from(0), from(1), from(2));
+    screen.text(format!(
+        "In another terminal, write from one region and read from the others:\n\n  \
+         {latitude} put greeting hello --level causal {eu}\n  \
+         {latitude} get greeting --level causal --receipt short {us}\n  \
+         {latitude} get greeting --level strict --receipt short {ap}\n  \
+         {latitude} admin status {eu}"
+    ))?;
     Ok(())
 }
 

@@ -1,0 +1,62 @@
+//! `latitude demo` and `latitude playground`: a cluster in three regions on this machine. The demo loads real
+//! data, measures request latency, and injects faults. The playground only keeps the cluster running.
+//!
+//! ```text
+//!   start ─▶ import ─▶ measure writes and reads ─▶ hand over a session ─┐
+//!     ┌─────────────────────────────────────────────────────────────────┘
+//!     └─▶ cut off a region and heal it ─▶ kill -9 a leader and restart it ─┐
+//!     ┌────────────────────────────────────────────────────────────────────┘
+//!     └─▶ add a fourth node ─▶ kill -9 the holder of a lock ─▶ verify all writes ─▶ exit 0
+//!
+//!     3 × `latitude start`, each with its own RocksDB, connected through the testbed's wide-area proxy
+//! ```
+//!
+//! Both use only the SDK and the command line, as a user would. They do not depend on the server's internals.
+
+mod cost;
+mod crash;
+mod cut_off;
+mod handover;
+mod import;
+mod join;
+mod latencies;
+mod ledger;
+mod live;
+mod reads;
+mod run;
+mod screen;
+mod story;
+mod takeover;
+mod verify;
+mod world;
+mod zones;
+
+use anyhow::Result;
+use clap::Args;
+
+pub use crate::run::Ending;
+use crate::run::Plan;
+
+/// The arguments of `latitude demo`.
+#[derive(Args, Debug)]
+pub struct DemoArgs {
+    /// Keep the cluster running until Ctrl-C, with its stores in ./.demo
+    #[arg(long)]
+    keep: bool,
+}
+
+/// Runs the demo. This process must be `latitude`, because it starts the nodes from its own program.
+///
+/// # Errors
+/// If the cluster does not start, or a check fails. The stores and logs are then kept.
+pub fn demo(args: &DemoArgs) -> Result<Ending> {
+    run::run(Plan::Demo { keep: args.keep })
+}
+
+/// Runs an empty cluster until Ctrl-C, and then deletes it. This process must be `latitude`.
+///
+/// # Errors
+/// If the cluster does not start. The stores and logs are then kept.
+pub fn playground() -> Result<Ending> {
+    run::run(Plan::Playground)
+}

@@ -1,0 +1,68 @@
+//! `latitude playground` and `latitude demo`.
+
+use std::net::TcpStream;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use latitude_tests::eventually;
+use latitude_tests::fixture::{RunDir, turn};
+use rustix::process::Signal;
+
+use super::{Cli, Running, next_line};
+
+/// The text after `label` in the next line that has it.
+async fn after(running: &mut Running, label: &str) -> Result<String> {
+    let line = next_line(&mut running.out, label).await?;
+    Ok(line.split_once(label).context("the line has the label")?.1.trim().to_owned())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_printed_commands_of_the_playground_work_until_ctrl_c() -> Result<()> {
+    let _turn = turn().await;
+    let dir = RunDir::new("playground")?;
+    let cli = Cli::new(&[], dir.path());
+    let mut command = cli.command("playground")?;
+    // A setting of the user's own cluster must not reach these nodes.
+    command.env("LATITUDE_CONFIG", "no-such-file.toml");
+    let mut playground = Running::spawn(command)?;
+    let stores = PathBuf::from(after(&mut playground, "stores and logs").await?);
+    ensure!(stores.join("n3").is_dir(), "{}", stores.display());
+
+    let put = after(&mut playground, "latitude put").await?;
+    cli.ok(&format!("put {put}")).await?;
+    for _ in 0..2 {
+        let get = format!("get {}", after(&mut playground, "latitude get").await?);
+        let value = eventually("the write has arrived", async || cli.ok(&get).await).await?;
+        ensure!(value.starts_with("hello\n"), "{value}");
+    }
+    let status = after(&mut playground, "latitude admin").await?;
+    cli.ok(&format!("admin {status} --wait 1m")).await?;
+
+    playground.signal(Signal::INT)?;
+    playground.exits(0).await?;
+    let address = put.rsplit(' ').next().context("the command ends with an address")?;
+    ensure!(TcpStream::connect(address).is_err() && !stores.exists());
+    dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_demo_leaves_no_node_and_no_file() -> Result<()> {
+    let _turn = turn().await;
+    let dir = RunDir::new("demo")?;
+    let mut demo = Cli::new(&[], dir.path()).spawn("demo --keep")?;
+    let address = format!("127.0.0.1:{}", after(&mut demo, "127.0.0.1:").await?);
+    let address = address.split(' ').next().context("the row has an address")?;
+    after(&mut demo, "Imported 312 zones").await?;
+    ensure!(dir.path().join(".demo/n1").is_dir());
+    demo.signal(Signal::INT)?;
+    demo.exits(130).await?;
+    ensure!(!dir.path().join(".demo").exists());
+    eventually("the node has ended", async || {
+        ensure!(TcpStream::connect(address).is_err(), "{address} accepts connections");
+        Ok(())
+    })
+    .await?;
+    dir.discard();
+    Ok(())
+}
