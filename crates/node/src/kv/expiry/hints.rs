@@ -172,6 +172,7 @@ fn hint_rows(engine: &dyn Engine, rows: Span) -> Result<(Timestamp, Option<Span>
 
 #[cfg(test)]
 mod tests {
+    use latitude_storage::View;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 
     use super::*;
