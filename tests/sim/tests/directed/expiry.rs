@@ -204,3 +204,27 @@ fn v7_a_counter_is_not_hidden_by_the_clock_and_an_add_in_time_saves_its_sum() {
         Ok(())
     });
 }
+
+#[test]
+fn status_warns_while_expiry_is_more_than_a_minute_late() {
+    let counters =
+        wire::CreateKeyspaceRequest { r#type: wire::ValueType::Counter as i32, ..split_at(&[]) };
+    play(regions(9), counters, async |script| {
+        let [leader, follower, cut_off] = script.nodes_of("k").await?;
+        let warns = async |node: u32| {
+            let status = script.host.client.status_of(&format!("node-{node}:7400")).await?;
+            anyhow::Ok(status.warnings.concat().contains("expiry is"))
+        };
+        script.strict().with_ttl(3 * SECOND).add("k", 5).await?;
+        script.on(move |cluster| cluster.isolate(cut_off)).await;
+        for (wait, is_late) in [(55, false), (15, true)] {
+            sleep(wait * SECOND).await;
+            assert_eq!([warns(leader).await?, warns(follower).await?], [is_late; 2]);
+        }
+        script.on(Cluster::heal).await;
+        gone(script).await?;
+        sleep(3 * SECOND).await;
+        assert_eq!([warns(leader).await?, warns(follower).await?], [false; 2]);
+        Ok(())
+    });
+}
