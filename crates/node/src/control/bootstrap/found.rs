@@ -35,6 +35,7 @@ use crate::host::Host;
 use crate::kv::{Kv, meta, probe};
 
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The default value size limit of a keyspace.
 const VALUE_LEN_MAX: u32 = 1 << 20;
@@ -176,6 +177,10 @@ async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Erro
             }
         };
         if !identity.cluster_id.is_empty() {
+            // A concurrent `init` on another node may have adopted this peer, and adopts this node next.
+            if is_adopted_by(cluster, &identity.cluster_id, deadline).await {
+                return Ok(Founder::Elsewhere(address.clone()));
+            }
             let message = format!("the node at {address} already belongs to a cluster");
             return Err(Error::new(Reason::AlreadyInitialized, message));
         }
@@ -218,6 +223,15 @@ async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Erro
 }
 
 /// Forwards `init` to the founding node.
+/// Waits briefly for this node to become a member of that cluster.
+async fn is_adopted_by(cluster: &Cluster, cluster_id: &[u8], deadline: Instant) -> bool {
+    let deadline = deadline.min(Instant::now() + ADOPTION_TIMEOUT);
+    while cluster.id().is_none() && Instant::now() < deadline {
+        sleep(RETRY_INTERVAL).await;
+    }
+    cluster.id().is_some_and(|own| own.id.0 == cluster_id)
+}
+
 async fn init_elsewhere(
     host: &Host,
     address: &str,
