@@ -3,6 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use std::{env, fs, io};
 
 use anyhow::{Context, Result, ensure};
@@ -18,6 +19,7 @@ const KEEP_DIR: &str = ".demo";
 
 /// The number of log lines shown for a node that is not running.
 const LOG_LINES: usize = 40;
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What to do with the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -75,7 +77,10 @@ async fn run_cluster(plan: Plan, latitude: &Path) -> Result<Ending> {
         }
         Some(Ok(world)) => {
             if plan != (Plan::Demo { keep: false }) {
-                signals.recv().await;
+                tokio::select! {
+                    () = signals.recv() => {}
+                    result = report_exits(&world, &mut screen) => result?,
+                }
             }
             world.stop().await?;
             data_dir.remove()?;
@@ -124,6 +129,24 @@ async fn with_logs_of_dead_nodes(world: &World, error: anyhow::Error) -> anyhow:
         }
     }
     anyhow::Error::msg(text)
+}
+
+/// Prints a line for each node that exits. Users kill nodes to see what happens, so the others keep running.
+async fn report_exits(world: &World, screen: &mut Screen) -> Result<()> {
+    let mut running: Vec<_> = world.cluster.nodes().iter().collect();
+    loop {
+        tokio::time::sleep(EXIT_CHECK_INTERVAL).await;
+        for node in std::mem::take(&mut running) {
+            match node.pid().await {
+                Some(_) => running.push(node),
+                None => screen.text(format!(
+                    "The node at {} has exited. Its log is {}",
+                    node.address(),
+                    node.log().display()
+                ))?,
+            }
+        }
+    }
 }
 
 /// The directory of stores and logs.

@@ -385,7 +385,8 @@ pub(crate) fn show_playground_commands(world: &World, screen: &mut Screen) -> Re
          {latitude} put greeting hello --level causal {eu}\n  \
          {latitude} get greeting --level causal --receipt short {us}\n  \
          {latitude} get greeting --level strict --receipt short {ap}\n  \
-         {latitude} admin status {eu}"
+         {latitude} admin status {eu}\n\n\
+         Each command is a new session, so a read may miss the causal write for a moment."
     ))?;
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use latitude_tests::eventually;
 use latitude_tests::fixture::{RunDir, turn};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Cli, Running, next_line};
 
@@ -37,6 +37,16 @@ async fn the_printed_commands_of_the_playground_work_until_ctrl_c() -> Result<()
     }
     let status = after(&mut playground, "latitude admin").await?;
     cli.ok(&format!("admin {status} --wait 1m")).await?;
+
+    let store = stores.join("n3").into_os_string().into_encoded_bytes();
+    let is_n3 = |pid: &i32| {
+        let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        words.split(|byte| *byte == 0).any(|word| word == store)
+    };
+    let pids = std::fs::read_dir("/proc")?.flatten();
+    let n3 = pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(is_n3);
+    kill_process(n3.and_then(Pid::from_raw).context("n3 is not running")?, Signal::KILL)?;
+    ensure!(after(&mut playground, "has exited").await?.contains("n3"));
 
     playground.signal(Signal::INT)?;
     playground.exits(0).await?;
