@@ -53,7 +53,7 @@ impl Watch {
         Self { keyspace, reader, held, cursor, status, ended: None }
     }
 
-    /// Waits for events, or for a change of [`Changes::caught_up`] or [`Changes::stalled`]. It is cancel-safe.
+    /// Waits for events, or for a change of another field of [`Changes`]. It is cancel-safe.
     ///
     /// # Errors
     /// Only permanent ones, such as a revoked right or a dropped keyspace. Later calls return the same error.
@@ -97,6 +97,12 @@ impl Watch {
                     .collect());
             }
         }
+    }
+
+    /// Like [`Watch::barrier`], but returns at once, so that memory stays bounded. [`Watch::next`] returns the events,
+    /// and then [`Changes::complete_to`]. That never comes while a range has no quorum.
+    pub fn start_barrier(&mut self) {
+        self.reader.request_barrier();
     }
 
     /// Waits until a node has accepted the watch. One that begins now also waits until all its ranges have a

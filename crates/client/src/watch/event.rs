@@ -21,6 +21,11 @@ pub struct Changes {
     /// The spans whose changes cannot be followed now, as inclusive start and exclusive end. Their ranges have
     /// no reachable leader, or the client reaches no node. The watch reports their changes later.
     pub stalled: Vec<(Bytes, Option<Bytes>)>,
+    /// Set once for each [`Watch::start_barrier`](super::Watch::start_barrier), at strict and sequential: every
+    /// change up to this commit timestamp has been reported, in all ranges.
+    pub complete_to: Option<Timestamp>,
+    /// Set if these events may omit changes up to this commit timestamp, because later ones replaced them.
+    pub merged_to: Option<Timestamp>,
 }
 
 /// A change of the watched keys.

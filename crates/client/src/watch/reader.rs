@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use latitude_consistency::Token;
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
-use latitude_types::{Error, KeySpan, Kind, Reason, Result};
+use latitude_types::{Error, KeySpan, Kind, Reason, Result, Timestamp};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -324,6 +324,8 @@ impl Task {
             events: frame.events.into_iter().map(Event::from_wire).collect::<Result<_>>()?,
             caught_up: frame.caught_up,
             stalled: stalled.iter().map(bounds).collect(),
+            complete_to: (frame.complete_to > 0).then_some(Timestamp(frame.complete_to)),
+            merged_to: (frame.merged_to > 0).then_some(Timestamp(frame.merged_to)),
         };
         Ok(Update { changes, step: Some(step), barrier: self.barrier })
     }

@@ -61,6 +61,8 @@ pub(crate) struct Watch {
     fetches: Arc<Semaphore>,
     /// The number of cursors that have not caught up.
     catching_up: usize,
+    /// All changes up to this time have been returned by the cursors that have caught up.
+    complete_to: Timestamp,
     stalled: BTreeSet<KeySpan>,
     next: Unsent,
     sent: Sent,
@@ -75,6 +77,8 @@ struct Unsent {
     has_new_token: bool,
     bytes: usize,
     scanned: usize,
+    /// The highest mark of a poll that has scanned.
+    merged_to: Timestamp,
 }
 
 /// The state that the client has after the last frame.
@@ -123,6 +127,7 @@ impl Watch {
             polls: FuturesUnordered::new(),
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             catching_up: 1,
+            complete_to: Timestamp::MAX,
             stalled: BTreeSet::new(),
             next: Unsent::default(),
             sent: Sent { at: Instant::now(), is_caught_up: false, whole_len: 0, appended_len: 0 },
@@ -212,7 +217,10 @@ impl Watch {
                 let was_caught_up = cursor.is_caught_up();
                 self.add(&polled)?;
                 cursor.succeeded(polled, &self.position);
-                self.catching_up -= usize::from(cursor.is_caught_up() && !was_caught_up);
+                if cursor.is_caught_up() && !was_caught_up {
+                    self.catching_up -= 1;
+                    self.complete_to = self.complete_to.min(cursor.complete_to());
+                }
             }
             Err(error) if error.kind() == Kind::Invalid => return Err(error),
             Err(error) => {
@@ -244,6 +252,9 @@ impl Watch {
         for (span, mark) in &polled.marks {
             self.position.set(span, Since::After(*mark), polled.seen.clone());
             next.marked.insert(span.clone());
+            if polled.scanned > 0 {
+                next.merged_to = next.merged_to.max(*mark);
+            }
         }
         if !polled.changes.is_empty() || polled.scanned > 0 {
             next.has_new_token = true;
@@ -253,13 +264,18 @@ impl Watch {
     }
 
     fn take_frame(&mut self) -> (v1::WatchFrame, usize) {
-        let Unsent { events, marked, has_new_token, scanned, .. } = std::mem::take(&mut self.next);
+        let Unsent { events, marked, has_new_token, scanned, merged_to, .. } =
+            std::mem::take(&mut self.next);
         let (position, position_continues) = self.encode_position(&marked);
         let mut token = Bytes::new();
         if has_new_token {
             self.kv.forget_stable(&mut self.session);
             token = self.session.encode().into();
         }
+        let passes_barrier = self.has_barrier
+            && self.level.writes_through_log()
+            && self.catching_up == 0
+            && !self.sent.is_caught_up;
         (self.sent.at, self.sent.is_caught_up) = (Instant::now(), self.catching_up == 0);
         let frame = v1::WatchFrame {
             events,
@@ -268,6 +284,8 @@ impl Watch {
             token,
             caught_up: self.sent.is_caught_up,
             stalled: stalled_to_wire(&self.stalled),
+            complete_to: if passes_barrier { self.complete_to.0 } else { 0 },
+            merged_to: merged_to.0,
         };
         (frame, scanned)
     }

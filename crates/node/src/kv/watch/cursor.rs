@@ -37,6 +37,8 @@ pub(super) struct Cursor {
     seen: OriginTimestamps,
     /// The replica's last entry at the first poll.
     target: Option<Timestamp>,
+    /// The range has no entry after `target` and up to this time.
+    closed: Timestamp,
     is_caught_up: bool,
     /// The nodes that have failed recently.
     avoided: Vec<(NodeId, Instant)>,
@@ -56,6 +58,7 @@ impl Cursor {
             has_more: false,
             seen: Default::default(),
             target: None,
+            closed: Timestamp::ZERO,
             is_caught_up: false,
             avoided: Vec::new(),
             failing_since: None,
@@ -72,6 +75,11 @@ impl Cursor {
     /// Whether all changes up to the start of the watch have been returned.
     pub(super) fn is_caught_up(&self) -> bool {
         self.is_caught_up
+    }
+
+    /// Once the cursor has caught up, all changes up to this time have been returned.
+    pub(super) fn complete_to(&self) -> Timestamp {
+        self.closed
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -158,6 +166,9 @@ impl Cursor {
         (self.seen, self.has_more) = (polled.seen, polled.has_more);
         if !self.is_caught_up && (!polled.is_stalled || self.has_tried_all) {
             // Under constant load, there may always be more.
+            if self.target.is_none() {
+                self.closed = polled.closed;
+            }
             let target = *self.target.get_or_insert(polled.applied);
             let has_deltas = self.is_local_level && !polled.has_all_deltas;
             self.is_caught_up = !has_deltas && least_mark(position, &self.span) >= Some(target);

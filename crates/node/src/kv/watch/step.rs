@@ -9,7 +9,7 @@ use latitude_storage::{Lane, Tier, offload};
 use latitude_types::{Error, KeySpan, Reason, Timestamp};
 
 use super::local;
-use super::poll::{Poll, Polled, Purpose};
+use super::poll::{Close, Poll, Polled, Purpose};
 use crate::kv::Kv;
 use crate::kv::serve::internal;
 use crate::replica::closed_timestamps::gone;
@@ -63,12 +63,10 @@ impl Plan {
 /// Returns the changes of a poll's keys without waiting for new ones.
 pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step, Error> {
     // Read the closed timestamp first, so that the changes include everything up to it.
-    let closed = match poll.purpose {
-        Purpose::Read | Purpose::Moment => {
-            handle.closed_timestamps.reached(handle.group.applied_position().0)
-        }
-        Purpose::Watch | Purpose::Wait => None,
-    };
+    let needs_closed =
+        matches!(poll.purpose, Purpose::Read | Purpose::Moment) || poll.close == Close::Now;
+    let reached = || handle.closed_timestamps.reached(handle.group.applied_position().0);
+    let closed = needs_closed.then(reached).flatten();
     closed.iter().for_each(|closed| handle.group.rely_on_closed(closed.time));
     // Read the overlay before the buffer: a delta that has left the overlay is in the buffer by then.
     let deltas = local::new_deltas(kv, handle, poll)?;
