@@ -280,6 +280,31 @@ impl Admin {
         .await
     }
 
+    /// Returns the current settings and range bounds of all keyspaces. It needs a quorum of the meta range.
+    pub async fn export_keyspaces(&self) -> Result<Vec<v1::ExportedKeyspace>> {
+        let reply = self.read(v1::ExportKeyspacesRequest {}, |mut admin, request| {
+            Box::pin(async move { admin.export_keyspaces(request).await })
+        });
+        Ok(reply.await?.keyspaces)
+    }
+
+    /// Returns all roles and users, with the hashes of their passwords and tokens.
+    pub async fn export_users(&self) -> Result<v1::Accounts> {
+        self.read(v1::ExportUsersRequest {}, |mut admin, request| {
+            Box::pin(async move { admin.export_users(request).await })
+        })
+        .await
+    }
+
+    /// Creates exported roles and users. Returns the names of the users that exist with other settings, which stay
+    /// as they are. It fails if a role exists with other rights. Safe to repeat.
+    pub async fn import_users(&self, accounts: v1::Accounts) -> Result<Vec<String>> {
+        let reply = self.change(Repeat::Safe, accounts, |mut admin, request| {
+            Box::pin(async move { admin.import_users(request).await })
+        });
+        Ok(reply.await?.kept)
+    }
+
     /// Changes the settings of a keyspace. Fields that are not set keep their values. Replicas move
     /// automatically to match a new placement.
     pub async fn alter_keyspace(

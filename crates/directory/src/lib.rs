@@ -29,6 +29,7 @@ mod fuzz;
 mod moves;
 mod options;
 mod record;
+mod restore;
 mod users;
 
 pub use change::{Change, ChangeError, Members, Placement};
@@ -40,6 +41,7 @@ pub use record::{
     Address, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, NodeState, RangeRecord,
     RecordError, RegionReplicas, key,
 };
+pub use restore::{is_restore_keyspace, restore_keyspace};
 pub use users::{ANONYMOUS, Intent, ROOT, Right, Role, TokenHash, User, Users};
 
 #[cfg(doc)]

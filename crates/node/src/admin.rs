@@ -7,6 +7,7 @@
 //! It does not serve gRPC and does not check whether a principal may make a call: the api layer does both.
 
 pub(crate) mod audit;
+pub(crate) mod backup;
 pub(crate) mod deltas;
 pub(crate) mod explain;
 pub(crate) mod forward;

@@ -125,6 +125,30 @@ impl Admin for FakeAdmin {
         Ok(Response::new(v1::ListUsersReply::default()))
     }
 
+    async fn export_keyspaces(
+        &self,
+        _: Request<v1::ExportKeyspacesRequest>,
+    ) -> Result<Response<v1::ExportKeyspacesReply>, Status> {
+        self.record("export_keyspaces")?;
+        Ok(Response::new(v1::ExportKeyspacesReply::default()))
+    }
+
+    async fn export_users(
+        &self,
+        _: Request<v1::ExportUsersRequest>,
+    ) -> Result<Response<v1::Accounts>, Status> {
+        self.record("export_users")?;
+        Ok(Response::new(v1::Accounts::default()))
+    }
+
+    async fn import_users(
+        &self,
+        _: Request<v1::Accounts>,
+    ) -> Result<Response<v1::ImportUsersReply>, Status> {
+        self.record("import_users")?;
+        Ok(Response::new(v1::ImportUsersReply::default()))
+    }
+
     async fn audit(
         &self,
         request: Request<v1::AuditRequest>,

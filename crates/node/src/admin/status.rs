@@ -64,6 +64,7 @@ pub(crate) fn warnings(auth: &Auth) -> Vec<String> {
     warnings.extend(expiry::warning(auth));
     warnings.extend(auth.cluster.distance_warning());
     warnings.extend(older_nodes(&auth.cluster));
+    warnings.extend(super::backup::unfinished_restores(&auth.cluster));
     warnings
 }
 

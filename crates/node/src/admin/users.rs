@@ -19,8 +19,8 @@ use crate::replica::Replicas;
 
 const NAME_LEN_MAX: usize = 64;
 const PASSWORD_LEN: RangeInclusive<usize> = 8..=256;
-const SUBJECT_LEN_MAX: usize = 256;
-const TOKENS_MAX: usize = 16;
+pub(super) const SUBJECT_LEN_MAX: usize = 256;
+pub(super) const TOKENS_MAX: usize = 16;
 /// The initial limits of the user `anonymous`.
 const ANONYMOUS_OPERATIONS: Rate = Rate::per_second(100, 100);
 const ANONYMOUS_BYTES: Rate = Rate::per_second(1 << 20, 1 << 20);
@@ -158,7 +158,7 @@ async fn set_credentials(
 }
 
 /// Waits until all reachable nodes have loaded a change, so that it is enforced when the command returns.
-async fn propagate(replicas: &Replicas) {
+pub(super) async fn propagate(replicas: &Replicas) {
     let others = broadcast(&replicas.cluster, |mut admin| async move {
         admin.list_users(v1::ListUsersRequest {}).await
     });
@@ -209,7 +209,11 @@ pub(crate) async fn set_role(
 }
 
 /// Revokes a role from every user that has it.
-async fn revoke_from_all(kv: &Kv, directory: &Directory, role: &str) -> Result<(), Error> {
+pub(super) async fn revoke_from_all(
+    kv: &Kv,
+    directory: &Directory,
+    role: &str,
+) -> Result<(), Error> {
     for user in directory.users().users().filter(|user| user.roles.contains(role)) {
         let mut changed = user.clone();
         changed.roles.remove(role);
@@ -236,7 +240,7 @@ pub(crate) async fn list(replicas: &Replicas) -> Result<v1::ListUsersReply, Erro
     })
 }
 
-fn check_name(name: &str) -> Result<(), Error> {
+pub(super) fn check_name(name: &str) -> Result<(), Error> {
     let is_allowed = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
     if !name.is_empty() && name.len() <= NAME_LEN_MAX && name.chars().all(is_allowed) {
         return Ok(());
@@ -246,7 +250,7 @@ fn check_name(name: &str) -> Result<(), Error> {
     )))
 }
 
-fn user_to_wire(user: &User) -> v1::User {
+pub(super) fn user_to_wire(user: &User) -> v1::User {
     v1::User {
         name: user.name.clone(),
         roles: user.roles.iter().cloned().collect(),
@@ -258,7 +262,7 @@ fn user_to_wire(user: &User) -> v1::User {
     }
 }
 
-fn role_to_wire(role: &Role) -> v1::RoleGrant {
+pub(super) fn role_to_wire(role: &Role) -> v1::RoleGrant {
     v1::RoleGrant {
         name: role.name.clone(),
         rights: role.rights.iter().map(|right| right.name().to_owned()).collect(),
@@ -268,7 +272,7 @@ fn role_to_wire(role: &Role) -> v1::RoleGrant {
     }
 }
 
-fn role_from_wire(wire: v1::RoleGrant) -> Result<Role, Error> {
+pub(super) fn role_from_wire(wire: v1::RoleGrant) -> Result<Role, Error> {
     let right = |name: &String| {
         let found = Right::ALL.into_iter().find(|right| right.name() == name);
         found.ok_or_else(|| {

@@ -64,6 +64,7 @@ const CALLS: &[(&str, Access)] = &[
     ("/latitude.v1.Admin/Plan", Access::Monitor),
     ("/latitude.v1.Admin/Load", Access::Monitor),
     ("/latitude.v1.Admin/ExplainRange", Access::Monitor),
+    ("/latitude.v1.Admin/ExportKeyspaces", Access::Monitor),
     ("/latitude.v1.Admin/Init", Access::Admin),
     ("/latitude.v1.Admin/SetOrigin", Access::Admin),
     ("/latitude.v1.Admin/CreateKeyspace", Access::Admin),
@@ -78,6 +79,8 @@ const CALLS: &[(&str, Access)] = &[
     ("/latitude.v1.Admin/SetUser", Access::Admin),
     ("/latitude.v1.Admin/SetRole", Access::Admin),
     ("/latitude.v1.Admin/ListUsers", Access::Admin),
+    ("/latitude.v1.Admin/ExportUsers", Access::Admin),
+    ("/latitude.v1.Admin/ImportUsers", Access::Admin),
     ("/latitude.v1.Admin/Audit", Access::Admin),
 ];
 
@@ -242,8 +245,8 @@ fn has_users(directory: &Directory) -> bool {
 }
 
 fn users_not_loaded() -> Error {
-    let message =
-        "the node has just started and has not loaded the users yet: retry, or try another node";
+    let message = "the node has not loaded the users yet: retry, or try another node. In a new cluster, run \
+                   `latitude init` with root's certificate in --cert";
     Error::new(Reason::NoLeader, message).retry_after(Duration::from_millis(100))
 }
 

@@ -258,6 +258,38 @@ impl Admin for Services {
         admin::users::list(&control.replicas).await.map(Response::new).map_err(status)
     }
 
+    async fn export_keyspaces(
+        &self,
+        _request: Request<v1::ExportKeyspacesRequest>,
+    ) -> Result<Response<v1::ExportKeyspacesReply>, Status> {
+        let control = self.joined().await?;
+        admin::backup::export_keyspaces(&control.replicas).await.map(Response::new).map_err(status)
+    }
+
+    async fn export_users(
+        &self,
+        request: Request<v1::ExportUsersRequest>,
+    ) -> Result<Response<v1::Accounts>, Status> {
+        let control = self.joined().await?;
+        logged(request)?;
+        admin::backup::export_users(&control.replicas).await.map(Response::new).map_err(status)
+    }
+
+    async fn import_users(
+        &self,
+        request: Request<v1::Accounts>,
+    ) -> Result<Response<v1::ImportUsersReply>, Status> {
+        let control = self.joined().await?;
+        meta::check_quorum(&control.cluster).map_err(status)?;
+        let mut redacted = request.get_ref().clone();
+        for account in &mut redacted.users {
+            *account = v1::Account { user: account.user.take(), ..v1::Account::default() };
+        }
+        access_log::change(&principal(&request)?, &redacted);
+        let reply = admin::backup::import_users(&control.kv, request.into_inner()).await;
+        reply.map(Response::new).map_err(status)
+    }
+
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferLeaderRequest>,
