@@ -1,5 +1,6 @@
 //! Runs commands as processes, against real nodes.
 
+mod backups;
 mod expiry;
 mod init;
 mod locks;
@@ -38,12 +39,18 @@ async fn with_node(
 struct Cli {
     to: String,
     dir: PathBuf,
+    env: Vec<(String, String)>,
 }
 
 impl Cli {
     fn new(nodes: &[SocketAddr], dir: &Path) -> Self {
         let to = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        Self { to, dir: dir.to_owned() }
+        Self { to, dir: dir.to_owned(), env: Vec::new() }
+    }
+
+    fn with_env<'a>(&self, env: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Self { to: self.to.clone(), dir: self.dir.clone(), env }
     }
 
     /// The words of `line` are split at spaces. The text after ` -- ` is a script for `sh`.
@@ -56,7 +63,7 @@ impl Cli {
             None => command.args(line.split(' ')),
         };
         command.env_clear().env("PATH", std::env::var("PATH")?).env("LATITUDE_TO", &self.to);
-        command.current_dir(&self.dir).kill_on_drop(true);
+        command.envs(self.env.clone()).current_dir(&self.dir).kill_on_drop(true);
         Ok(command)
     }
 

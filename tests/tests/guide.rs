@@ -41,8 +41,12 @@ use self::shell::Shell;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const GUIDE: &str = "docs/guide";
-const OTHER_PAGES: [&str; 3] =
-    ["README.md", "docs/operating/security.md", "docs/operating/monitoring.md"];
+const OTHER_PAGES: [&str; 4] = [
+    "README.md",
+    "docs/operating/backup.md",
+    "docs/operating/security.md",
+    "docs/operating/monitoring.md",
+];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_prints_what_its_page_shows() -> Result<()> {

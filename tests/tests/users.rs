@@ -4,6 +4,7 @@ mod features;
 mod hot_keys;
 mod limits;
 mod logins;
+mod restored;
 
 use std::io::{Seek, Write};
 use std::process::Command;

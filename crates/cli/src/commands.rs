@@ -5,6 +5,7 @@
 
 mod add;
 pub(crate) mod admin;
+mod backup;
 mod bench;
 mod cas;
 mod certs;
@@ -20,6 +21,7 @@ mod lock;
 mod map;
 mod put;
 mod reset;
+mod restore;
 mod scan;
 mod session;
 mod set;
@@ -54,6 +56,12 @@ pub enum Command {
     /// The commands that also work in the shell.
     #[command(flatten)]
     Cluster(ClusterCommand),
+    /// Save a cluster to a directory or a bucket, and look after its backups
+    #[command(after_help = backup::EXAMPLES)]
+    Backup(Box<backup::BackupArgs>),
+    /// Restore a cluster or one keyspace from a backup
+    #[command(after_help = restore::EXAMPLES, mut_arg("timeout", long_timeout))]
+    Restore(Box<restore::RestoreArgs>),
     /// Start an interactive shell with history and completion
     #[command(after_help = shell::EXAMPLES)]
     Shell(shell::ShellArgs),
@@ -90,6 +98,8 @@ impl Command {
         match self {
             Self::Init(args) => args.output.output,
             Self::Cluster(cluster_command) => cluster_command.format(),
+            Self::Backup(args) => args.output.output,
+            Self::Restore(args) => args.output.output,
             Self::Shell(args) => args.output.output,
             Self::Top(args) => args.output.output,
             Self::Bench(args) => args.output.output,
@@ -221,6 +231,14 @@ pub fn run(
         }
         Command::Cluster(command) => {
             wait_for(run_on_cluster(command, &Context::of_command_line(), output))
+        }
+        Command::Backup(args) => {
+            // One worker receives changes while the other compresses a file.
+            wait_on(Builder::new_multi_thread().worker_threads(2), backup::run(*args, output))
+        }
+        Command::Restore(args) => {
+            // The worker renews the lock while this thread decodes a file.
+            wait_on(Builder::new_multi_thread().worker_threads(1), restore::run(*args, output))
         }
         Command::Supervise(args) => wait_for(lock::supervisor::run(args, output)),
         Command::Shell(args) => shell::run(args, output),

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use latitude_backup::Damage;
 use latitude_types::{Error, Kind, Outcome, Reason};
 use serde_json::json;
 
@@ -37,6 +38,12 @@ pub enum Failure {
         /// The remedy, if one is known.
         hint: Option<&'static str>,
     },
+    /// The directory or bucket of a backup failed.
+    #[error("{0}")]
+    BackupStorage(String),
+    /// A file of a backup is missing, truncated or altered.
+    #[error(transparent)]
+    BackupDamaged(Damage),
     /// Writing the output failed.
     #[error("the output cannot be written: {0}")]
     Output(#[from] io::Error),
@@ -45,12 +52,25 @@ pub enum Failure {
     Other(#[from] anyhow::Error),
 }
 
+impl From<latitude_backup::Error> for Failure {
+    fn from(error: latitude_backup::Error) -> Self {
+        match error {
+            latitude_backup::Error::Cluster(error) => Self::Request(error),
+            latitude_backup::Error::Refused(message) => Self::Usage(message),
+            latitude_backup::Error::Storage(message) => Self::BackupStorage(message),
+            latitude_backup::Error::Damaged(damage) => Self::BackupDamaged(damage),
+        }
+    }
+}
+
 impl Failure {
     /// The exit code of the command.
     pub fn exit(&self) -> Exit {
         match self {
             Self::Request(error) => Exit::of(error),
             Self::Usage(_) | Self::UsageWithHint { .. } | Self::Config(_) => Exit::Refused,
+            Self::BackupStorage(_) => Exit::Unavailable,
+            Self::BackupDamaged(_) => Exit::Refused,
             // The reader closed the pipe, as in `latitude scan | head`.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Success,
             Self::Output(_) | Self::Node { .. } | Self::Other(_) => Exit::Fault,
@@ -118,6 +138,12 @@ impl Failure {
             Self::Usage(message) | Self::UsageWithHint { message, .. } => {
                 json!({ "reason": "USAGE", "message": message })
             }
+            Self::BackupStorage(message) => {
+                json!({ "reason": "BACKUP_STORAGE", "message": message })
+            }
+            Self::BackupDamaged(damage) => {
+                json!({ "reason": "BACKUP_DAMAGED", "message": damage.to_string(), "file": damage.file })
+            }
             Self::Config(message) => json!({ "reason": "CONFIG", "message": message }),
             Self::Output(_) | Self::Node { .. } | Self::Other(_) => {
                 json!({ "reason": "LOCAL", "message": self.to_string() })
@@ -140,6 +166,11 @@ impl Failure {
         let error = match self {
             Self::Request(error) => error,
             Self::UsageWithHint { hint, .. } => return Some(hint.clone()),
+            Self::BackupDamaged(_) => {
+                let hint = "`latitude backup verify` names all damaged files; a moment before them, or in another \
+                            chain, can still be restored with --at";
+                return Some(hint.into());
+            }
             Self::Node { hint, .. } => return hint.map(ToString::to_string),
             _ => return None,
         };
@@ -150,7 +181,8 @@ impl Failure {
             );
         }
         let hint = match error.reason {
-            // A TLS error already contains its remedy.
+            // These errors already contain their remedy.
+            Reason::Unreachable if error.message.contains("of the join list") => return None,
             Reason::Unreachable if is_about_tls(&error.message) => return None,
             Reason::Unreachable => {
                 "check that a node is running at that address; choose another with --to, or start one with `latitude \

@@ -3,8 +3,8 @@
 mod advice;
 mod pipeline;
 mod tally;
-mod window;
-mod write;
+pub(super) mod window;
+pub(super) mod write;
 
 use std::fmt::Display;
 use std::fs::File;

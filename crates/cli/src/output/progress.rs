@@ -23,6 +23,11 @@ impl Progress {
         Self(bar)
     }
 
+    /// Removes the bar while other output is printed.
+    pub(crate) fn hide_during<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.0.suspend(print)
+    }
+
     /// Updates the progress.
     pub(crate) fn set(&self, rows: u64, bytes: u64) {
         // Skip the formatting if the bar is hidden.

@@ -253,7 +253,7 @@ fn alter_request(args: SetKeyspaceArgs) -> Result<AlterKeyspaceRequest, Failure>
 }
 
 /// Parses replicas per region. The keyword in `none` means an empty list.
-fn placement(text: &str, none: &str) -> Result<Placement, Failure> {
+pub(crate) fn placement(text: &str, none: &str) -> Result<Placement, Failure> {
     let regions = text.split(',').filter(|_| text != none).map(|part| {
         let (region, replicas) = by_region::<u32>(part).map_err(Failure::Usage)?;
         Ok(RegionReplicas { region: region.into(), replicas })

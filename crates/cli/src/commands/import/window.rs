@@ -19,7 +19,7 @@ const ROWS_MAX: usize = 2048;
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// The limit on rows in flight.
-pub(super) struct Window {
+pub(crate) struct Window {
     min: usize,
     max: usize,
     /// When the most recent rows were written, oldest first.
@@ -28,7 +28,7 @@ pub(super) struct Window {
 
 impl Window {
     /// A limit of `concurrency` rows if that is given, and otherwise the default for the type.
-    pub(super) fn new(concurrency: Option<NonZeroUsize>, value_type: ValueType) -> Self {
+    pub(crate) fn new(concurrency: Option<NonZeroUsize>, value_type: ValueType) -> Self {
         let (min, max) = match (concurrency, value_type) {
             (Some(rows), _) => (rows.get(), rows.get()),
             (None, ValueType::Register | ValueType::Counter | ValueType::Flag) => {
@@ -41,7 +41,7 @@ impl Window {
     }
 
     /// Counts a row that was written at `now`.
-    pub(super) fn on_written(&mut self, now: Instant) {
+    pub(crate) fn on_written(&mut self, now: Instant) {
         if self.written.len() == 2 * ROWS_MAX {
             self.written.pop_front();
         }
@@ -49,7 +49,7 @@ impl Window {
     }
 
     /// The number of rows that may be in flight at `now`.
-    pub(super) fn limit(&mut self, now: Instant) -> usize {
+    pub(crate) fn limit(&mut self, now: Instant) -> usize {
         while self.written.front().is_some_and(|at| now - *at > PERIOD) {
             self.written.pop_front();
         }

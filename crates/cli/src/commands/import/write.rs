@@ -28,18 +28,18 @@ const ATTEMPTS: usize = 16;
 const CONTEXT_SIBLINGS_MAX: usize = 1000;
 
 /// Writes rows to a keyspace.
-pub(super) struct Writer {
+pub(crate) struct Writer {
     keyspace: Keyspace,
     parts: Semaphore,
 }
 
 impl Writer {
-    pub(super) fn new(keyspace: Keyspace) -> Self {
+    pub(crate) fn new(keyspace: Keyspace) -> Self {
         Self { keyspace, parts: Semaphore::new(PARTS_IN_FLIGHT) }
     }
 
     /// Sets the row's key to its value and its expiry.
-    pub(super) async fn write(&self, Row { key, value, expires_at }: Row) -> Result<(), Error> {
+    pub(crate) async fn write(&self, Row { key, value, expires_at }: Row) -> Result<(), Error> {
         let row = RowWriter { writer: self, expires_at };
         match value {
             Value::Register(value) => row.keyspace().put(key, value).await.map(drop),
@@ -57,7 +57,7 @@ impl Writer {
 ///
 /// HAZARD: an error of this machine's clock moves the expiries of an import by the same amount.
 #[expect(clippy::disallowed_methods, reason = "the command line does not run in a simulation")]
-pub(super) fn time_until(at: u64) -> Duration {
+pub(crate) fn time_until(at: u64) -> Duration {
     Duration::from_millis(at.saturating_sub(unix_ms(SystemTime::now())))
 }
 

@@ -1,0 +1,324 @@
+//! Follows all keyspaces of a cluster, and writes their changes in steps.
+//!
+//! A step is written whenever enough records are in memory, so a backup that is killed continues from there. The last
+//! step of a [`Backup::save`] also has the moments that the files up to it can restore.
+
+mod followed;
+pub(crate) mod steps;
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::select_all;
+use latitude_client::{Changes, Client, NodeId, Timestamp, wire};
+use latitude_directory::is_restore_keyspace;
+use tokio::time::{Instant, sleep_until};
+
+use self::followed::Followed;
+use self::steps::Steps;
+use crate::catalog::{Catalog, read_manifest};
+use crate::format::{Change, Manifest, Moments, Record};
+use crate::place::Place;
+use crate::{Error, Result, folds};
+
+/// A step is written when its records need this much memory.
+const STEP_BYTES: usize = 16 << 20;
+/// The number of watches that may catch up at the same time. Each buffers some MiB then.
+const CATCHING_UP_MAX: usize = 2;
+/// The pause between two barriers, while one range's clock is behind another's.
+const BARRIER_PAUSE: Duration = Duration::from_millis(20);
+
+/// The settings of a backup.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Begins a new chain, unless the last one is an unfinished full backup.
+    pub full: bool,
+    /// Also saves roles and users.
+    pub users: bool,
+    /// How long a keyspace may be unavailable.
+    pub timeout: Duration,
+}
+
+/// The result of [`Backup::save`].
+#[derive(Clone, Debug, Default)]
+pub struct Saved {
+    /// The newest moment of the backup.
+    pub moment: Timestamp,
+    /// Whether this completed a full backup.
+    pub is_full: bool,
+    /// The number of keyspaces.
+    pub keyspaces: usize,
+    /// The number of records that were written since the last result.
+    pub records: u64,
+    /// The size of their files.
+    pub bytes: u64,
+    /// The nodes whose causal and eventual writes may be missing.
+    pub unfolded: Vec<NodeId>,
+    /// The keyspaces of which unchanged keys were copied again, because the cluster had forgotten their deletes.
+    pub recopied: Vec<String>,
+    /// Whether the cluster has an unfinished restore.
+    pub has_restore: bool,
+}
+
+/// A running backup. After an error, open a new one.
+pub struct Backup {
+    client: Client,
+    options: Options,
+    keyspaces: Vec<Followed>,
+    steps: Steps,
+    /// The first moment of the chain.
+    began: Option<Timestamp>,
+    /// The records omit no change that matters at this time or later.
+    exact_from: Timestamp,
+    newest_change: Timestamp,
+    /// The memory of the records that are in no step yet.
+    pending_bytes: usize,
+    /// Rotates the order in which the watches are read, so that none starves.
+    turn: usize,
+    saved: Saved,
+    progress: Box<dyn FnMut(u64, u64)>,
+}
+
+impl std::fmt::Debug for Backup {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Backup").field("options", &self.options).finish_non_exhaustive()
+    }
+}
+
+impl Backup {
+    /// Continues the last chain of a place, or begins one. `progress` gets the records and the bytes of each save.
+    pub async fn open(
+        client: &Client,
+        place: &Place,
+        options: Options,
+        progress: impl FnMut(u64, u64) + 'static,
+    ) -> Result<Self> {
+        let (catalog, status) = (Catalog::read(place).await?, client.admin().status().await?);
+        let chain = catalog.steps.get(&catalog.last).map(|step| step.chain);
+        let chain = catalog.chains().into_iter().find(|of| Some(of.number) == chain);
+        let began = chain.and_then(|chain| chain.moments.first().map(|moments| moments.first()));
+        let last = match catalog.last == 0 || options.full && began.is_some() {
+            true => None,
+            false => match last_step(&catalog, &status).await {
+                Err(Error::Damaged(_) | Error::Refused(_)) if options.full => None,
+                last => Some(last?),
+            },
+        };
+        let began = began.filter(|_| last.is_some());
+        let (last, previous) = last.unwrap_or_else(|| {
+            let before_the_chain = Manifest {
+                number: catalog.last,
+                chain: catalog.last.saturating_add(1),
+                cluster_id: status.cluster_id,
+                cluster_incarnation: status.cluster_incarnation,
+                exact_from: status.clock,
+                ..Manifest::default()
+            };
+            (before_the_chain, Vec::new())
+        });
+        Ok(Self {
+            client: client.clone(),
+            options,
+            began,
+            exact_from: Timestamp(last.exact_from),
+            newest_change: Timestamp(last.newest_change),
+            steps: Steps::after(place.clone(), &last, previous),
+            keyspaces: last.keyspaces.into_iter().map(Followed::from).collect(),
+            pending_bytes: 0,
+            turn: 0,
+            saved: Saved::default(),
+            progress: Box::new(progress),
+        })
+    }
+
+    /// The first moment of the chain, unless its full backup is unfinished.
+    pub fn began(&self) -> Option<Timestamp> {
+        self.began
+    }
+
+    /// Writes all changes up to a moment that includes every write that was acknowledged before this call.
+    pub async fn save(&mut self) -> Result<Saved> {
+        let client = self.client.clone();
+        self.refresh_keyspaces().await?;
+        self.saved.unfolded = self.read_during(folds::wait(&client)).await??;
+        let mut wanted = None;
+        let to = loop {
+            let complete_to = self.barrier().await?;
+            // A keyspace that is missing here may have changes before that time.
+            if self.refresh_keyspaces().await? {
+                continue;
+            }
+            // A range whose clock is ahead has reported changes that the others have not reached yet.
+            let wanted = *wanted.get_or_insert(self.newest_change);
+            if complete_to >= wanted.max(self.exact_from) {
+                break complete_to;
+            }
+            self.follow_until(Instant::now() + BARRIER_PAUSE).await?;
+        };
+        let users = match self.options.users {
+            true => Some(client.admin().export_users().await?),
+            false => None,
+        };
+        let from = std::mem::replace(&mut self.exact_from, to);
+        self.write_step(Some(Moments { from: from.0, to: to.0 }), users).await?;
+        let bytes = self.steps.finish().await?;
+        let (is_full, keyspaces) = (self.began.is_none(), self.keyspaces.len());
+        self.began.get_or_insert(from);
+        Ok(Saved { moment: to, is_full, keyspaces, bytes, ..std::mem::take(&mut self.saved) })
+    }
+
+    /// Collects the changes until a deadline. Without this, the next save omits the moments in between.
+    pub async fn follow_until(&mut self, deadline: Instant) -> Result<()> {
+        self.read_during(sleep_until(deadline)).await
+    }
+
+    /// Reads the watches until every one has passed a barrier. Returns the time up to which all are complete.
+    async fn barrier(&mut self) -> Result<Timestamp> {
+        self.keyspaces.iter_mut().for_each(Followed::start_barrier);
+        loop {
+            let waiting =
+                self.keyspaces.iter().filter(|of| of.deadline(self.options.timeout).is_some());
+            let unstarted = self.keyspaces.iter().position(|of| !of.is_started());
+            if let Some(index) = unstarted.filter(|_| waiting.count() < CATCHING_UP_MAX) {
+                let started = self.keyspaces[index].start(&self.client).await;
+                self.unless_dropped(index, started).await?;
+                continue;
+            }
+            let deadlines =
+                self.keyspaces.iter().filter_map(|of| of.deadline(self.options.timeout));
+            let Some(deadline) = deadlines.min() else {
+                let complete_to = self.keyspaces.iter().filter_map(Followed::complete_to).min();
+                return Ok(complete_to.expect("the keyspace `default` cannot be dropped"));
+            };
+            if self.read_once(pin!(sleep_until(deadline))).await?.is_some() {
+                self.keyspaces.iter().try_for_each(|of| of.check_deadline(self.options.timeout))?;
+            }
+        }
+    }
+
+    async fn read_during<T>(&mut self, other: impl Future<Output = T>) -> Result<T> {
+        let mut other = pin!(other);
+        loop {
+            if let Some(result) = self.read_once(other.as_mut()).await? {
+                return Ok(result);
+            }
+        }
+    }
+
+    /// Handles the next changes of any watch, unless `other` ends first.
+    async fn read_once<T>(&mut self, other: impl Future<Output = T>) -> Result<Option<T>> {
+        self.turn += 1;
+        let started = self.keyspaces.iter_mut().enumerate().filter(|(_, of)| of.is_started());
+        let mut reads: Vec<_> =
+            started.map(|(index, of)| Box::pin(of.next().map(move |next| (index, next)))).collect();
+        if reads.is_empty() {
+            return Ok(Some(other.await));
+        }
+        let first = self.turn % reads.len();
+        reads.rotate_left(first);
+        let (index, changes) = tokio::select! {
+            biased;
+            result = other => return Ok(Some(result)),
+            (next, ..) = select_all(reads) => next,
+        };
+        match changes {
+            Ok(changes) => self.record(index, changes).await?,
+            Err(error) => self.unless_dropped(index, Err(error.into())).await?,
+        }
+        Ok(None)
+    }
+
+    async fn record(&mut self, index: usize, changes: Changes) -> Result<()> {
+        let keyspace = &mut self.keyspaces[index];
+        self.exact_from = self.exact_from.max(changes.merged_to.unwrap_or_default());
+        for event in changes.events {
+            let unknown =
+                "the cluster has a value that this program cannot save: use a newer release";
+            let record = Record::of_event(event).ok_or_else(|| Error::Refused(unknown.into()))?;
+            if record.change() == Change::Clear
+                && !self.saved.recopied.contains(&keyspace.settings.name)
+            {
+                self.saved.recopied.push(keyspace.settings.name.clone());
+            }
+            self.newest_change = self.newest_change.max(Timestamp(record.changed));
+            self.pending_bytes += keyspace.records.push(&record);
+            self.saved.records += 1;
+        }
+        (self.progress)(self.saved.records, self.steps.bytes());
+        if self.pending_bytes >= STEP_BYTES {
+            let started = Instant::now();
+            self.write_step(None, None).await?;
+            // A slow place must not count as an unavailable keyspace.
+            self.keyspaces.iter_mut().for_each(|of| of.extend_deadline(started.elapsed()));
+        }
+        Ok(())
+    }
+
+    /// Ignores the failure of a keyspace's watch if the keyspace was dropped.
+    async fn unless_dropped(&mut self, index: usize, result: Result<()>) -> Result<()> {
+        let (Err(error), id) = (result, self.keyspaces[index].id) else { return Ok(()) };
+        self.refresh_keyspaces().await?;
+        if self.keyspaces.iter().any(|of| of.id == id) { Err(error) } else { Ok(()) }
+    }
+
+    /// Loads the current keyspaces and their settings. Returns whether one was created or dropped.
+    async fn refresh_keyspaces(&mut self) -> Result<bool> {
+        let current = self.client.admin().export_keyspaces().await?;
+        let (mut known, mut has_new) = (std::mem::take(&mut self.keyspaces), false);
+        self.saved.has_restore = false;
+        for wire::ExportedKeyspace { keyspace_id: id, settings } in current {
+            let settings = settings.unwrap_or_default();
+            if is_restore_keyspace(&settings.name) {
+                self.saved.has_restore = true;
+                continue;
+            }
+            let index = known.iter().position(|of| of.id == id);
+            has_new |= index.is_none();
+            let mut keyspace =
+                index.map_or_else(|| Followed::new(id), |index| known.swap_remove(index));
+            keyspace.settings = settings;
+            self.keyspaces.push(keyspace);
+        }
+        if !known.is_empty() {
+            // The last changes of a dropped keyspace are unknown, so the moments before the drop are not exact.
+            let now = Timestamp(self.client.admin().status().await?.clock);
+            self.exact_from = self.exact_from.max(now);
+        }
+        Ok(has_new || !known.is_empty())
+    }
+
+    async fn write_step(
+        &mut self,
+        moments: Option<Moments>,
+        users: Option<wire::Accounts>,
+    ) -> Result<()> {
+        self.pending_bytes = 0;
+        let (keyspaces, records) = self.keyspaces.iter_mut().map(Followed::take_step).unzip();
+        let (exact_from, newest_change) = (self.exact_from.0, self.newest_change.0);
+        let manifest = Manifest {
+            keyspaces,
+            moments,
+            users,
+            exact_from,
+            newest_change,
+            ..Manifest::default()
+        };
+        self.steps.write(manifest, records).await
+    }
+}
+
+/// The last manifest and its checksum, if its chain is whole and belongs to this cluster.
+async fn last_step(catalog: &Catalog, status: &wire::StatusReply) -> Result<(Manifest, Vec<u8>)> {
+    catalog.keyspaces(catalog.last, |_| true).await?;
+    let (last, digest) = read_manifest(&catalog.place, catalog.last).await?;
+    if last.cluster_id != status.cluster_id
+        || last.cluster_incarnation != status.cluster_incarnation
+    {
+        return Err(Error::Refused(format!(
+            "the backup in {} is of another cluster: check --to, or begin a new chain with --full",
+            catalog.place
+        )));
+    }
+    Ok((last, digest.into()))
+}

@@ -1,0 +1,191 @@
+//! The directory or bucket that holds a backup, and the names of its files.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path as LocalPath;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+
+use crate::format::{DataFile, Digest, FILE_LEN_MAX, Record};
+use crate::{Damage, Error, Result};
+
+pub(crate) const MANIFESTS: &str = "manifests";
+pub(crate) const DATA: &str = "data";
+/// Has the number of the first manifest that was not pruned.
+pub(crate) const FIRST: &str = "manifests/first";
+/// Has the number of the newest manifest with moments, so that its loss is noticed.
+pub(crate) const LATEST: &str = "manifests/latest";
+
+pub(crate) fn manifest_name(number: u64) -> String {
+    format!("{MANIFESTS}/{number:010}")
+}
+
+/// The name includes the checksum, so two writers never overwrite each other's data.
+pub(crate) fn data_name(manifest: u64, keyspace: u32, digest: &Digest) -> String {
+    format!("{DATA}/{manifest:010}-{keyspace}-{}.zst", hex::encode(&digest[..8]))
+}
+
+/// The number of the manifest that a file is or belongs to. `None` for any other file.
+pub(crate) fn number_of(name: &str) -> Option<u64> {
+    let (digits, rest) = name.split_once('/')?.1.split_at_checked(10)?;
+    let number = digits.parse().ok()?;
+    let is_data = name.starts_with(&format!("{DATA}/{number:010}-")) && rest.ends_with(".zst");
+    (is_data || name == manifest_name(number)).then_some(number)
+}
+
+/// A directory or an S3-compatible bucket.
+#[derive(Clone, Debug)]
+pub struct Place {
+    store: Arc<dyn ObjectStore>,
+    name: Arc<str>,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+impl Place {
+    /// Opens a path, `file://PATH` or `s3://BUCKET/PREFIX`. `creates` allows a directory that does not exist yet.
+    ///
+    /// A bucket gets its settings from the `AWS_` variables. Only with `instance_credentials` may it request
+    /// credentials from the cloud's metadata service.
+    pub fn open(name: &str, creates: bool, instance_credentials: bool) -> Result<Self> {
+        let store = match name.split_once("://") {
+            None => directory(name, creates)?,
+            Some(("file", path)) => directory(path, creates)?,
+            Some(("s3", path)) => bucket(AmazonS3Builder::from_env(), path, instance_credentials)?,
+            Some((scheme, _)) => {
+                let message =
+                    format!("{scheme}:// is not supported: use a directory or s3://BUCKET");
+                return Err(Error::Refused(message));
+            }
+        };
+        Ok(Self { store, name: name.into() })
+    }
+
+    /// Reads a data file, and checks it against its description.
+    pub async fn records(&self, file: &DataFile) -> Result<Vec<Record>> {
+        let content = self.read(&file.name).await?;
+        let content = content.ok_or_else(|| Damage::new(&file.name, "is missing"))?;
+        Ok(file.decode(&content).map_err(|problem| Damage::new(&file.name, problem))?)
+    }
+
+    /// Returns `None` if the file does not exist.
+    pub(crate) async fn read(&self, name: &str) -> Result<Option<Bytes>> {
+        let file = match self.store.get(&Path::from(name)).await {
+            Err(object_store::Error::NotFound { .. }) => return Ok(None),
+            file => file.map_err(|error| self.failed("read", name, &error))?,
+        };
+        if file.meta.size > FILE_LEN_MAX as u64 {
+            return Err(Damage::new(name, format!("has more than {FILE_LEN_MAX} bytes")).into());
+        }
+        file.bytes().await.map(Some).map_err(|error| self.failed("read", name, &error))
+    }
+
+    /// Writes a file atomically and durably.
+    pub(crate) async fn write(&self, name: &str, content: Bytes) -> Result<()> {
+        let written = self.store.put(&Path::from(name), content.into()).await;
+        written.map(drop).map_err(|error| self.failed("write", name, &error))
+    }
+
+    /// Like [`Self::write`], but fails if the file exists with other content.
+    pub(crate) async fn write_new(&self, name: &str, content: Bytes) -> Result<()> {
+        let (path, payload) = (Path::from(name), content.clone().into());
+        match self.store.put_opts(&path, payload, PutMode::Create.into()).await {
+            Ok(_) => Ok(()),
+            // A retry finds the file of an attempt whose reply was lost.
+            Err(object_store::Error::AlreadyExists { .. }) => match self.read(name).await? {
+                Some(stored) if stored == content => Ok(()),
+                _ => Err(Error::Refused(format!(
+                    "another backup has written {name} in {self}: run only one backup for each place"
+                ))),
+            },
+            Err(error) => Err(self.failed("write", name, &error)),
+        }
+    }
+
+    /// The names and sizes of the files in a folder.
+    pub(crate) async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>> {
+        let files = self.store.list(Some(&Path::from(folder)));
+        let files = files.map_ok(|file| (file.location.to_string(), file.size)).try_collect().await;
+        files.map_err(|error| self.failed("list", folder, &error))
+    }
+
+    pub(crate) async fn delete(&self, names: Vec<String>) -> Result<()> {
+        let paths = futures::stream::iter(names).map(|name| Ok(Path::from(name)));
+        let deleted = self.store.delete_stream(paths.boxed()).try_for_each(async |_| Ok(())).await;
+        deleted.map_err(|error| self.failed("delete", "files", &error))
+    }
+
+    fn failed(&self, action: &str, name: &str, error: &object_store::Error) -> Error {
+        Error::Storage(format!("cannot {action} {name} in {self}: {error}"))
+    }
+}
+
+fn directory(path: &str, creates: bool) -> Result<Arc<dyn ObjectStore>> {
+    let refused = |why: &dyn fmt::Display| {
+        Error::Refused(format!("cannot use the directory {path:?} for backups: {why}"))
+    };
+    if creates && !LocalPath::new(path).exists() {
+        std::fs::create_dir_all(path).map_err(|error| refused(&error))?;
+    }
+    if !LocalPath::new(path).metadata().map_err(|error| refused(&error))?.is_dir() {
+        return Err(refused(&"it is a file"));
+    }
+    let store = LocalFileSystem::new_with_prefix(path).map_err(|error| refused(&error))?;
+    Ok(Arc::new(store.with_fsync(true)))
+}
+
+fn bucket(
+    builder: AmazonS3Builder,
+    path: &str,
+    instance_credentials: bool,
+) -> Result<Arc<dyn ObjectStore>> {
+    let refused = |why: &dyn fmt::Display| Error::Refused(format!("cannot use the bucket: {why}"));
+    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    if bucket.is_empty() || !bucket.chars().all(is_allowed) {
+        return Err(refused(&"write s3://BUCKET/PREFIX, and put the endpoint into AWS_ENDPOINT"));
+    }
+    if !instance_credentials && builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_none()
+    {
+        return Err(refused(
+            &"there are no credentials. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass \
+              --instance-credentials to use the role of this machine",
+        ));
+    }
+    let prefix = Path::parse(prefix).map_err(|error| refused(&error))?;
+    let store = builder.with_bucket_name(bucket).build().map_err(|error| refused(&error))?;
+    Ok(Arc::new(PrefixStore::new(store, prefix)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_without_credentials_is_refused_before_any_request() {
+        let error = bucket(AmazonS3Builder::new(), "backups/a", false).unwrap_err();
+        assert!(error.to_string().contains("--instance-credentials"), "{error}");
+    }
+
+    #[test]
+    fn only_our_own_names_have_a_number() {
+        assert_eq!(number_of(&manifest_name(7)), Some(7));
+        assert_eq!(number_of(&data_name(8, 16, &[0; 32])), Some(8));
+        for other in
+            [LATEST, "data/0000000001.txt", "data/+000000001-a.zst", "manifests/00000000012"]
+        {
+            assert_eq!(number_of(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Verifies the files of a place, and deletes old chains.
+
+use std::time::Duration;
+
+use crate::catalog::Catalog;
+use crate::format::seal;
+use crate::place::{FIRST, MANIFESTS, number_of};
+use crate::{Damage, Error, Result};
+
+/// Reads every file, and returns the damaged ones. `progress` gets the records and the bytes that were read so far.
+pub async fn verify(catalog: &Catalog, mut progress: impl FnMut(u64, u64)) -> Result<Vec<Damage>> {
+    catalog.require_backup()?;
+    let mut damaged: Vec<Damage> = catalog.damage().cloned().collect();
+    let (mut records, mut bytes) = (0, 0);
+    for (_, file) in catalog.steps.values().flat_map(|step| &step.files) {
+        match catalog.place.records(file).await {
+            Ok(_) => (records, bytes) = (records + file.records, bytes + file.len),
+            Err(Error::Damaged(damage)) => damaged.push(damage),
+            Err(error) => return Err(error),
+        }
+        progress(records, bytes);
+    }
+    Ok(damaged)
+}
+
+/// The result of [`prune`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Pruned {
+    /// The number of deleted chains.
+    pub chains: usize,
+    /// The size of the deleted data files.
+    pub bytes: u64,
+}
+
+/// Deletes the chains that end more than `keep` before the newest moment. It deletes nothing if a file of the newest
+/// moment is missing. A second run completes an interrupted one.
+pub async fn prune(catalog: &Catalog, keep: Duration) -> Result<Pruned> {
+    let newest = catalog.newest()?;
+    catalog.keyspaces(newest.manifest, |_| true).await?;
+    let oldest_ms =
+        newest.time.ms().saturating_sub(keep.as_millis().try_into().unwrap_or(u64::MAX));
+    let chains = catalog.chains();
+    let is_recent = |moments: &crate::Moments| moments.last().ms() >= oldest_ms;
+    let kept = chains.iter().position(|chain| chain.moments.last().is_some_and(is_recent));
+    let kept = kept.expect("the chain of the newest moment is whole");
+    let (place, first) = (&catalog.place, chains[kept].number);
+    place.write(FIRST, seal(&first).0).await?;
+
+    let manifests = place.list(MANIFESTS).await?;
+    let is_old = |name: &&String| number_of(name).is_some_and(|number| number < first);
+    let old_data = catalog.data.iter().filter(|(name, _)| is_old(name));
+    let bytes = old_data.map(|(_, len)| len).sum();
+    let old = manifests.keys().chain(catalog.data.keys()).filter(is_old);
+    place.delete(old.cloned().collect()).await?;
+    Ok(Pruned { chains: kept, bytes })
+}

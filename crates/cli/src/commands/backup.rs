@@ -1,0 +1,60 @@
+//! `latitude backup`: saves a cluster, and looks after its backups.
+
+mod save;
+mod upkeep;
+
+use clap::{Args, Subcommand};
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::{OutputArgs, long_timeout};
+use crate::output::Output;
+
+pub(super) const EXAMPLES: &str = "\
+A backup has every keyspace at one moment, with its settings and expiries. Clients can keep writing. A place holds \
+chains: a full backup, and the changes that later runs add to it. `latitude restore` reads them.
+
+A bucket gets its settings from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT. An endpoint \
+without TLS also needs AWS_ALLOW_HTTP=true.
+
+Examples:
+  latitude backup create backups/prod --users
+  latitude backup follow s3://backups/prod --users
+  latitude backup list s3://backups/prod
+  latitude backup verify s3://backups/prod
+  latitude backup prune s3://backups/prod --keep 7d";
+
+/// The arguments of `latitude backup`.
+#[derive(Args, Debug)]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    command: BackupCommand,
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+}
+
+#[derive(Subcommand, Debug)]
+enum BackupCommand {
+    /// Save the cluster, or its changes since the last run. It continues an interrupted run
+    #[command(mut_arg("timeout", long_timeout))]
+    Create(save::CreateArgs),
+    /// Keep saving the changes, so that any recent moment can be restored
+    #[command(mut_arg("timeout", long_timeout))]
+    Follow(save::FollowArgs),
+    /// List the moments that can be restored
+    List(upkeep::ListArgs),
+    /// Read every file, and name those that are missing, truncated or altered
+    Verify(upkeep::ListArgs),
+    /// Delete old chains
+    Prune(upkeep::PruneArgs),
+}
+
+pub(super) async fn run(args: BackupArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    match args.command {
+        BackupCommand::Create(args) => Box::pin(save::create(args, output)).await,
+        BackupCommand::Follow(args) => Box::pin(save::follow(args, output)).await,
+        BackupCommand::List(args) => upkeep::list(args, output).await,
+        BackupCommand::Verify(args) => upkeep::verify(args, output).await,
+        BackupCommand::Prune(args) => upkeep::prune(args, output).await,
+    }
+}

@@ -1,0 +1,130 @@
+//! `latitude backup list`, `verify` and `prune`. They contact no cluster.
+
+use clap::Args;
+use latitude_backup::{Catalog, Chain, Damage, Moments, Pruned};
+use serde_json::{Value as Json, json};
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::place::PlaceArgs;
+use crate::message::printable;
+use crate::output::human::{count, size};
+use crate::output::progress::Progress;
+use crate::output::table::{print_all, table, yes};
+use crate::output::{Format, Output};
+use crate::text::date;
+use crate::units::Lifetime;
+
+#[derive(Args, Debug)]
+pub(super) struct ListArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct PruneArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+    /// Keep every chain that ends within this time before the newest moment
+    #[arg(long, value_name = "DURATION")]
+    keep: Lifetime,
+}
+
+async fn catalog(place: &PlaceArgs) -> Result<Catalog, Failure> {
+    let catalog = Catalog::read(&place.open(false)?).await?;
+    catalog.require_backup()?;
+    Ok(catalog)
+}
+
+pub(super) async fn list(args: ListArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    let catalog = catalog(&args.place).await?;
+    print_all(&catalog.chains(), chains_table, chain_json, output)?;
+    for damage in catalog.damage() {
+        output.note(&format!("warning: {damage}"))?;
+    }
+    Ok(if catalog.damage().next().is_some() { Exit::No } else { Exit::Success })
+}
+
+/// One line for each interval of moments.
+fn chains_table(chains: &[Chain]) -> String {
+    let mut rows = Vec::new();
+    for chain in chains {
+        let mut intervals: Vec<_> = chain.moments.iter().map(bounds).collect();
+        if intervals.is_empty() {
+            intervals.push(["unfinished".into(), "-".into()]);
+        }
+        let mut about =
+            [size(chain.bytes), yes(chain.has_users), printable(&chain.keyspaces.join(", "))];
+        for [from, to] in intervals {
+            let [size, users, keyspaces] = std::mem::take(&mut about);
+            rows.push([chain.number.to_string(), from, to, size, users, keyspaces]);
+        }
+    }
+    table(["CHAIN", "FROM", "TO", "SIZE", "USERS", "KEYSPACES"], rows.into_iter())
+}
+
+fn chain_json(chain: &Chain) -> Json {
+    let moments =
+        chain.moments.iter().map(bounds).map(|[from, to]| json!({ "from": from, "to": to }));
+    json!({
+        "chain": chain.number,
+        "moments": moments.collect::<Vec<_>>(),
+        "bytes": chain.bytes,
+        "users": chain.has_users,
+        "keyspaces": chain.keyspaces,
+    })
+}
+
+fn bounds(moments: &Moments) -> [String; 2] {
+    [moments.first(), moments.last()].map(|time| date(time.unix_ms()))
+}
+
+pub(super) async fn verify(args: ListArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    let catalog = catalog(&args.place).await?;
+    let total = catalog.chains().iter().map(|chain| chain.bytes).fold(0, u64::saturating_add);
+    let (progress, mut records) = (Progress::new(Some(total), output.format()), 0);
+    let damaged = latitude_backup::verify(&catalog, |rows, bytes| {
+        progress.set(rows, bytes);
+        records = rows;
+    });
+    let damaged = damaged.await?;
+    drop(progress);
+    // Files that are all intact are no backup yet if the first run was interrupted.
+    let newest = damaged.is_empty().then(|| catalog.newest()).transpose()?;
+    let newest = newest.map(|moment| date(moment.time.unix_ms()));
+    match (output.format(), &newest) {
+        (Format::Text, Some(newest)) => {
+            let records = count(records, "record");
+            output
+                .line(&format!("all files are intact: {records}; the newest moment is {newest}"))?;
+        }
+        (Format::Text, None) => {
+            damaged.iter().try_for_each(|damage| output.line(&printable(&damage.to_string())))?;
+            output.note(
+                "replace these files from a copy, or begin a new chain with `backup create --full`",
+            )?;
+        }
+        (Format::Json, _) => {
+            let json =
+                |Damage { file, problem }: &Damage| json!({ "file": file, "problem": problem });
+            let damaged: Vec<_> = damaged.iter().map(json).collect();
+            output.json(&json!({ "records": records, "newest": newest, "damaged": damaged }))?;
+        }
+    }
+    Ok(if newest.is_some() { Exit::Success } else { Exit::No })
+}
+
+pub(super) async fn prune(args: PruneArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    let catalog = catalog(&args.place).await?;
+    let Pruned { chains, bytes } = latitude_backup::prune(&catalog, args.keep.0).await?;
+    match output.format() {
+        Format::Text if bytes == 0 => {
+            output.line(&format!("{} deleted", count(chains as u64, "chain")))?
+        }
+        Format::Text => {
+            output.line(&format!("{} deleted, {}", count(chains as u64, "chain"), size(bytes)))?;
+        }
+        Format::Json => output.json(&json!({ "chains": chains, "bytes": bytes }))?,
+    }
+    Ok(Exit::Success)
+}

@@ -1,0 +1,221 @@
+//! `latitude restore`: brings the keyspaces and users of a backup into a cluster.
+//!
+//! ```text
+//!   plan ─▶ claim the job ─▶ create the keyspaces ─▶ replay their files ─▶ their last settings ─▶ users ─▶ end the job
+//! ```
+
+mod job;
+mod keyspace;
+mod plan;
+mod replay;
+
+use clap::Args;
+use latitude_backup::{Catalog, Place};
+use latitude_client::wire::{Accounts, Placement};
+use latitude_client::{Admin, Client};
+use serde_json::json;
+
+use self::job::{Job, State};
+use self::plan::Plan;
+use self::replay::Replay;
+use super::admin::keyspace::placement;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::place::PlaceArgs;
+use crate::flags::{ConnectArgs, OutputArgs};
+use crate::output::human::count;
+use crate::output::progress::Progress;
+use crate::output::{Format, Output};
+use crate::text::{date, parse_date};
+
+/// The number of users in one request.
+const USERS_PER_CALL: usize = 32;
+
+pub(super) const EXAMPLES: &str = "\
+Restores every keyspace with its settings, and then the roles and users if the backup has them. A keyspace must not \
+exist, or be empty. A user that exists stays as it is. Keys keep their expiry, and get new versions.
+
+If the command is interrupted, run it again with the same --keyspace, --as, --at and --no-expiry. It continues where it \
+stopped. Until then, `latitude admin status` warns of the unfinished restore.
+
+Examples:
+  latitude restore s3://backups/prod
+  latitude restore backups/prod --keyspace orders --as orders-old --at 2030-01-31T12:00:00Z
+  latitude restore backups/prod --place spread";
+
+/// The arguments of `latitude restore`.
+#[derive(Args, Debug)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    from: PlaceArgs,
+    /// Restore only this keyspace, and no users
+    #[arg(long, short, value_name = "NAME")]
+    keyspace: Option<String>,
+    /// Give the keyspace this name
+    #[arg(long = "as", value_name = "NAME", requires = "keyspace")]
+    rename: Option<String>,
+    /// The moment to restore, from an interval of `backup list` [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    at: Option<u64>,
+    /// Replace the placement of every keyspace: voters per region, or `spread`. It removes learners and preferences
+    #[arg(long, value_name = "REGION=N", value_parser = voters)]
+    place: Option<Placement>,
+    /// Restore keys without their expiry, also those that have expired since
+    #[arg(long)]
+    no_expiry: bool,
+    /// Do not restore roles and users
+    #[arg(long)]
+    no_users: bool,
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+fn time(text: &str) -> Result<u64, String> {
+    parse_date(text).ok_or_else(|| "write a time with its zone, like 2030-01-31T12:00:00Z".into())
+}
+
+fn voters(text: &str) -> Result<Placement, String> {
+    placement(text, "spread").map_err(|failure| failure.to_string())
+}
+
+/// The counts of a finished restore.
+#[derive(Default)]
+struct Restored {
+    expired: u64,
+    kept_users: Vec<String>,
+}
+
+pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    let (place, client) =
+        (args.from.open(false)?, Context::of_command_line().client(&args.connect)?);
+    let catalog = Catalog::read(&place).await?;
+    let job = Job::of(&client, &args);
+    // A restore that cannot work must fail before it changes the cluster.
+    let begun = job.moment().await?;
+    let plan = Plan::new(&catalog, &args, begun).await?;
+    plan.check(&client, &job).await?;
+
+    let lock = job.claim(&plan).await?;
+    // All keyspaces come first, so that a bad name or placement fails before any data is written.
+    let states = match prepare(&plan, &job, &client).await {
+        Err(failure) if begun.is_none() && failure.exit() == Exit::Refused => {
+            job.end().await?;
+            return Err(failure);
+        }
+        states => states,
+    };
+    let restored = async { restore(&plan, states?, &job, &place, &client, &args).await };
+    let restored = tokio::select! {
+        biased;
+        error = lock.lost() => Err(error.into()),
+        restored = Box::pin(restored) => restored,
+    };
+    let Ok(restored) = restored else {
+        output.note(
+            "the restore is unfinished: fix the error below, and run the command again to continue",
+        )?;
+        // Otherwise the lock expires.
+        drop(lock.release().await);
+        return restored.map(|_| Exit::Success);
+    };
+    job.end().await?;
+    report(&plan, &restored, output)?;
+    Ok(Exit::Success)
+}
+
+async fn prepare(plan: &Plan, job: &Job, client: &Client) -> Result<Vec<State>, Failure> {
+    let mut states = Vec::new();
+    for saved in &plan.keyspaces {
+        states.push(keyspace::prepare(client, job, &saved.settings).await?);
+    }
+    Ok(states)
+}
+
+async fn restore(
+    plan: &Plan,
+    states: Vec<State>,
+    job: &Job,
+    place: &Place,
+    client: &Client,
+    args: &RestoreArgs,
+) -> Result<Restored, Failure> {
+    let files = plan.keyspaces.iter().flat_map(|saved| &saved.files);
+    let total = files.map(|file| file.len).fold(0, u64::saturating_add);
+    let progress = Progress::new(Some(total), args.output.output);
+    let (mut restored, mut records, mut bytes) = (Restored::default(), 0, 0);
+    for (saved, mut state) in plan.keyspaces.iter().zip(states) {
+        let mut replay = Replay::new(client, &saved.settings, plan.moment.time, args.no_expiry);
+        for (index, file) in saved.files.iter().enumerate() {
+            replay.may_have_expiry |= file.has_expiry && !args.no_expiry;
+            if index >= state.files {
+                let on_row = |done: u64| {
+                    progress.set(records + done, bytes + file.len * done / file.records)
+                };
+                restored.expired +=
+                    replay.apply(place.records(file).await?, &file.name, on_row).await?;
+                state.files = index + 1;
+                job.set_state(&saved.settings.name, &state).await?;
+            }
+            (records, bytes) = (records + file.records, bytes + file.len);
+        }
+        keyspace::finish(client, job, &saved.settings).await?;
+    }
+    if let Some((_, accounts)) = &plan.users {
+        restored.kept_users = import_users(&client.admin(), accounts).await?;
+    }
+    Ok(restored)
+}
+
+/// Returns the users that were not changed, because they exist with other settings.
+async fn import_users(admin: &Admin, accounts: &Accounts) -> Result<Vec<String>, Failure> {
+    let mut kept =
+        admin.import_users(Accounts { roles: accounts.roles.clone(), users: vec![] }).await?;
+    for users in accounts.users.chunks(USERS_PER_CALL) {
+        kept.extend(admin.import_users(Accounts { roles: vec![], users: users.to_vec() }).await?);
+    }
+    Ok(kept)
+}
+
+fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(), Failure> {
+    let moment = date(plan.moment.time.unix_ms());
+    let names: Vec<&str> = plan.keyspaces.iter().map(|saved| &*saved.settings.name).collect();
+    let users = plan.users.as_ref().map(|(time, accounts)| {
+        (
+            date(time.unix_ms()),
+            accounts.users.len().saturating_sub(restored.kept_users.len()) as u64,
+        )
+    });
+    if output.format() == Format::Json {
+        return Ok(output.json(&json!({
+            "moment": moment,
+            "keyspaces": names,
+            "expired": restored.expired,
+            "users": users.as_ref().map(|(_, number)| number),
+            "kept_users": restored.kept_users,
+        }))?);
+    }
+    output.line(&format!("restored as of {moment}: {}", names.join(", ")))?;
+    match users {
+        Some((time, number)) => {
+            output.line(&format!("restored {} as of {time}", count(number, "user")))?
+        }
+        None if plan.lacks_users => {
+            output.note("the backup has no users: it was made without --users")?
+        }
+        None => {}
+    }
+    if restored.expired > 0 {
+        let rows = count(restored.expired, "expired row");
+        output.note(&format!("skipped {rows}: --no-expiry restores such rows too"))?;
+    }
+    if !restored.kept_users.is_empty() {
+        let names = restored.kept_users.join(", ");
+        output.note(&format!(
+            "these users existed with other settings, and were not changed: {names}"
+        ))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! Creates the keyspaces of a restore, or takes over empty ones.
+//!
+//! During the restore, a keyspace has no default TTL and the largest value limit. Its rows may be older than those
+//! settings.
+
+use latitude_client::wire::{
+    AlterKeyspaceRequest, CreateKeyspaceRequest, ExportedKeyspace, Placement,
+};
+use latitude_client::{Client, Level, Reason, Scan};
+
+use super::job::{Job, State};
+use crate::failure::Failure;
+
+const VALUE_LEN_MAX: u32 = 8 << 20;
+
+/// The relation of a restored keyspace to the cluster.
+pub(super) enum Found {
+    Absent,
+    /// An empty keyspace with this id and these range bounds can take the rows.
+    Empty(u32, Vec<bytes::Bytes>),
+    /// The job has begun to fill it.
+    Begun(State),
+}
+
+/// Fails if the cluster has a keyspace of this name that the restore must not write to.
+pub(super) async fn check(
+    client: &Client,
+    job: &Job,
+    wanted: &CreateKeyspaceRequest,
+) -> Result<Found, Failure> {
+    let (name, existing) = (&wanted.name, client.admin().export_keyspaces().await?);
+    let names = existing.iter().filter_map(|keyspace| Some(&*keyspace.settings.as_ref()?.name));
+    if let Some(rival) = job.rival(names, name).await? {
+        return Err(Failure::UsageWithHint {
+            message: format!(
+                "another restore of the keyspace {name:?} is running or was interrupted"
+            ),
+            hint: format!(
+                "finish it, or drop the keyspaces that `latitude scan --keyspace {rival}` lists, and {rival}"
+            ),
+        });
+    }
+    let found = existing.into_iter().find_map(|ExportedKeyspace { keyspace_id, settings }| {
+        Some((keyspace_id, settings.filter(|settings| settings.name == *name)?))
+    });
+    let Some((id, found)) = found else { return Ok(Found::Absent) };
+    let state = job.state(name).await?;
+    if state.keyspace_id == id {
+        return Ok(Found::Begun(state));
+    }
+    let fixed = |of: &CreateKeyspaceRequest| (of.r#type, of.log_only, of.group_separator.clone());
+    let why = if fixed(&found) != fixed(wanted) || found.default_ttl_ms != 0 {
+        "with other settings"
+    } else if has_keys(client, name).await? {
+        "and is not empty"
+    } else {
+        return Ok(Found::Empty(id, found.split_at));
+    };
+    Err(Failure::UsageWithHint {
+        message: format!("the keyspace {name:?} exists {why}"),
+        hint: "restore into a new cluster, or give one keyspace another name with --keyspace NAME --as NEW".into(),
+    })
+}
+
+async fn has_keys(client: &Client, name: &str) -> Result<bool, Failure> {
+    let keyspace = client.keyspace(name).with_level(Level::Strict);
+    let mut next = Some(Scan::all().keys_only().limit(1));
+    while let Some(scan) = next {
+        let page = keyspace.scan_entries(scan).await?.value;
+        if !page.entries.is_empty() {
+            return Ok(true);
+        }
+        next = page.next;
+    }
+    Ok(false)
+}
+
+/// Makes the keyspace ready for its rows, and returns its progress.
+pub(super) async fn prepare(
+    client: &Client,
+    job: &Job,
+    wanted: &CreateKeyspaceRequest,
+) -> Result<State, Failure> {
+    let admin = client.admin();
+    let relaxed =
+        CreateKeyspaceRequest { value_len_max: VALUE_LEN_MAX, default_ttl_ms: 0, ..wanted.clone() };
+    let refused = |error: latitude_client::Error| match error.reason {
+        Reason::PlacementUnsatisfiable => Failure::UsageWithHint {
+            message: format!("the keyspace {:?} cannot be created: {}", wanted.name, error.message),
+            hint: "if this cluster has other regions or fewer nodes, add --place spread".into(),
+        },
+        _ => error.into(),
+    };
+    let keyspace_id = match check(client, job, wanted).await? {
+        Found::Begun(state) => return Ok(state),
+        Found::Absent => admin.create_keyspace(relaxed).await.map_err(refused)?.keyspace_id,
+        Found::Empty(id, bounds) => {
+            admin.alter_keyspace(alteration(relaxed)).await.map_err(refused)?;
+            for bound in wanted.split_at.iter().filter(|bound| bounds.binary_search(bound).is_err())
+            {
+                admin.split_range(&wanted.name, bound).await?;
+            }
+            id
+        }
+    };
+    let state = State { keyspace_id, files: 0 };
+    job.set_state(&wanted.name, &state).await?;
+    Ok(state)
+}
+
+/// Gives the keyspace its final settings.
+pub(super) async fn finish(
+    client: &Client,
+    job: &Job,
+    wanted: &CreateKeyspaceRequest,
+) -> Result<(), Failure> {
+    let altered = client.admin().alter_keyspace(alteration(wanted.clone())).await?;
+    if altered.keyspace_id != job.state(&wanted.name).await?.keyspace_id {
+        let message = format!("the keyspace {:?} was dropped during the restore", wanted.name);
+        return Err(Failure::Usage(message));
+    }
+    Ok(())
+}
+
+fn alteration(settings: CreateKeyspaceRequest) -> AlterKeyspaceRequest {
+    AlterKeyspaceRequest {
+        name: settings.name,
+        place: Some(Placement { regions: settings.place }),
+        learners: Some(Placement { regions: settings.learners }),
+        default_level: settings.default_level,
+        value_len_max: settings.value_len_max,
+        prefer: settings.prefer,
+        follow_readers: settings.follow_readers,
+        default_ttl_ms: Some(settings.default_ttl_ms),
+        keep_deletes_ms: Some(settings.keep_deletes_ms),
+    }
+}

@@ -1,0 +1,117 @@
+//! Chooses the moment, the keyspaces and the users of a restore, and checks that the cluster can take them.
+
+use latitude_backup::{Catalog, Moment, SavedKeyspace};
+use latitude_client::wire::Accounts;
+use latitude_client::{Client, Timestamp};
+
+use super::job::Job;
+use super::{RestoreArgs, keyspace};
+use crate::failure::Failure;
+use crate::text::date;
+
+/// The content of a restore.
+pub(super) struct Plan {
+    pub(super) moment: Moment,
+    /// With their new names and placements.
+    pub(super) keyspaces: Vec<SavedKeyspace>,
+    /// With the time at which they were saved.
+    pub(super) users: Option<(Timestamp, Accounts)>,
+    /// Whether users are wanted, and the backup has none.
+    pub(super) lacks_users: bool,
+}
+
+impl Plan {
+    /// `begun` is the moment of an interrupted run. The backup may have newer ones by now.
+    pub(super) async fn new(
+        catalog: &Catalog,
+        args: &RestoreArgs,
+        begun: Option<(Moment, &str)>,
+    ) -> Result<Self, Failure> {
+        catalog.require_backup()?;
+        let moment = match (begun, args.at) {
+            (Some((moment, _)), _) if catalog.has(&moment) => moment,
+            (Some((moment, job)), _) => {
+                return Err(Failure::UsageWithHint {
+                    message: format!(
+                        "the cluster has an unfinished restore of the moment {}, which this place lacks",
+                        date(moment.time.unix_ms())
+                    ),
+                    hint: format!(
+                        "continue it from its own place, or drop the keyspaces that `latitude scan --keyspace {job}` \
+                         lists, and {job}"
+                    ),
+                });
+            }
+            (None, Some(at)) => catalog.at(at).ok_or_else(|| no_moment(catalog, at))?,
+            (None, None) => catalog.newest()?,
+        };
+        let is_wanted = |name: &str| args.keyspace.as_ref().is_none_or(|wanted| wanted == name);
+        let mut keyspaces = catalog.keyspaces(moment.manifest, is_wanted).await?;
+        if let Some(name) = args.keyspace.as_ref().filter(|_| keyspaces.is_empty()) {
+            return Err(no_keyspace(catalog, name, moment));
+        }
+        for SavedKeyspace { settings, .. } in &mut keyspaces {
+            if let Some(name) = &args.rename {
+                settings.name.clone_from(name);
+            }
+            if let Some(voters) = &args.place {
+                settings.place.clone_from(&voters.regions);
+                (settings.learners, settings.prefer, settings.follow_readers) = Default::default();
+            }
+        }
+        let wants_users = args.keyspace.is_none() && !args.no_users;
+        let users = if wants_users { catalog.users(&moment).await? } else { None };
+        Ok(Self { moment, keyspaces, lacks_users: wants_users && users.is_none(), users })
+    }
+
+    /// Fails if a keyspace or a role is in the way. It changes nothing.
+    pub(super) async fn check(&self, client: &Client, job: &Job) -> Result<(), Failure> {
+        for saved in &self.keyspaces {
+            keyspace::check(client, job, &saved.settings).await?;
+        }
+        let Some((_, accounts)) = &self.users else { return Ok(()) };
+        let existing = client.admin().users().await?.roles;
+        let differs = |role: &&latitude_client::wire::RoleGrant| {
+            existing.iter().any(|other| other.name == role.name && other != *role)
+        };
+        match accounts.roles.iter().find(differs) {
+            None => Ok(()),
+            Some(role) => Err(Failure::UsageWithHint {
+                message: format!(
+                    "the role {:?} exists with other rights than in the backup",
+                    role.name
+                ),
+                hint: "drop that role, or restore with --no-users".into(),
+            }),
+        }
+    }
+}
+
+fn no_moment(catalog: &Catalog, unix_ms: u64) -> Failure {
+    let chains = catalog.chains();
+    let intervals = chains.iter().flat_map(|chain| &chain.moments);
+    let before = intervals.clone().map(|of| of.last().unix_ms()).filter(|ms| *ms < unix_ms).max();
+    let after = intervals.map(|of| of.first().unix_ms()).filter(|ms| *ms > unix_ms).min();
+    let nearest: Vec<String> = before.into_iter().chain(after).map(date).collect();
+    let mut message = format!("the backup does not have the moment {}", date(unix_ms));
+    if let Some(damage) = catalog.damage().next() {
+        message += &format!(", and {damage}");
+    }
+    let hint = match &nearest[..] {
+        [] => "see `latitude backup list`".into(),
+        _ => format!(
+            "use --at {}; `latitude backup list` shows all moments",
+            nearest.join(" or --at ")
+        ),
+    };
+    Failure::UsageWithHint { message, hint }
+}
+
+fn no_keyspace(catalog: &Catalog, name: &str, moment: Moment) -> Failure {
+    let message = format!("the backup has no keyspace {name:?} at {}", date(moment.time.unix_ms()));
+    let hint = match catalog.newest_with(name) {
+        Some(moment) => format!("its newest moment is --at {}", date(moment.time.unix_ms())),
+        None => "`latitude backup list` shows the keyspaces".into(),
+    };
+    Failure::UsageWithHint { message, hint }
+}

@@ -1,0 +1,124 @@
+//! Backups in a real S3 server on loopback: SeaweedFS, from conda-forge.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use latitude_testbed::{Binary, Process};
+use latitude_tests::eventually;
+use latitude_tests::single::Single;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::super::{Cli, with_node};
+use super::{CHANGES, CONTENT, content, new_cluster, run_all};
+
+const PACKAGE: &str = "seaweedfs=4.18";
+/// The login of the test's own server.
+const KEYS: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "test-only")];
+
+/// Installs the server into the cache. Returns `None` if there is no program that can install it.
+fn install() -> Result<Option<PathBuf>> {
+    let home = || Some(Path::new(&std::env::var_os("HOME")?).join(".cache"));
+    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
+    let prefix = cache.context("HOME is not set")?.join("latitude/tools/seaweedfs");
+    let weed = prefix.join("bin/weed");
+    for installer in ["micromamba", "conda"] {
+        if weed.is_file() {
+            break;
+        }
+        let mut command = Command::new(installer);
+        command.args([
+            "create",
+            "--quiet",
+            "--yes",
+            "--override-channels",
+            "--channel",
+            "conda-forge",
+        ]);
+        if let Ok(output) = command.arg("--prefix").arg(&prefix).arg(PACKAGE).output() {
+            ensure!(output.status.success(), "cannot install {PACKAGE}: {output:?}");
+        }
+    }
+    Ok(weed.is_file().then_some(weed))
+}
+
+/// Starts the server with the bucket `backups`, and all its ports on loopback. Returns its endpoint.
+async fn start(weed: &Path, dir: &Path) -> Result<(Process, String)> {
+    let data = dir.join("seaweedfs");
+    std::fs::create_dir(&data)?;
+    let mut server =
+        Binary::new(weed).args(["server", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3"]);
+    server = server.args([
+        "-s3.port.iceberg=0",
+        "-master.telemetry=false",
+        "-master.volumeSizeLimitMB=64",
+    ]);
+    server = server.args([format!("-dir={}", data.display())]);
+    let mut addresses = Vec::new();
+    for part in ["master", "volume", "filer", "s3"] {
+        let (http, grpc) = (Single::free_address()?, Single::free_address()?.port());
+        server = server
+            .args([format!("-{part}.port={}", http.port()), format!("-{part}.port.grpc={grpc}")]);
+        addresses.push(http);
+    }
+    for (name, value) in KEYS.into_iter().chain([("AWS_EC2_METADATA_DISABLED", "true")]) {
+        server = server.env(name, value);
+    }
+    let process = Process::spawn(&server, &dir.join("seaweedfs.log"))?;
+    // A bucket is a folder of the filer.
+    eventually("the filer has created the bucket", async || {
+        let (mut stream, mut reply) = (TcpStream::connect(addresses[2]).await?, String::new());
+        stream.write_all(b"POST /buckets/backups/ HTTP/1.0\r\nContent-Length: 0\r\n\r\n").await?;
+        stream.read_to_string(&mut reply).await?;
+        ensure!(reply.starts_with("HTTP/1.0 201"), "{reply}");
+        Ok(())
+    })
+    .await?;
+    Ok((process, format!("http://{}", addresses[3])))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_comes_back_through_a_bucket() -> Result<()> {
+    let Some(weed) = install()? else {
+        ensure!(
+            std::env::var_os("CI").is_none_or(|ci| ci != "true"),
+            "CI needs micromamba or conda"
+        );
+        // Not with `eprintln!`, because the output of a test that passes is not shown.
+        return Ok(writeln!(std::io::stderr(), "S3 is not tested: install micromamba")?);
+    };
+    with_node("backup-bucket", async |cli, node| {
+        let (_server, endpoint) = start(&weed, &cli.dir).await?;
+        let with_bucket = |cli: &Cli, secret: &str| {
+            // If a defect made the program request credentials, it would ask the test's server.
+            let endpoints = [("AWS_ENDPOINT", &*endpoint), ("AWS_METADATA_ENDPOINT", &*endpoint)];
+            let keys = [KEYS[0], (KEYS[1].0, secret)].into_iter().filter(|_| !secret.is_empty());
+            cli.with_env(keys.chain(endpoints).chain([("AWS_ALLOW_HTTP", "true")]))
+        };
+        let (_, error) = with_bucket(cli, "").exits(2, "backup create s3://backups/prod").await?;
+        ensure!(error.contains("--instance-credentials"), "{error}");
+
+        let source = with_bucket(cli, KEYS[1].1);
+        run_all(&source, CONTENT).await?;
+        eventually("the server has started", async || {
+            source.ok("backup create s3://backups/prod").await
+        })
+        .await?;
+        source.ok("backup create s3://backups/prod --full").await?;
+        run_all(&source, CHANGES).await?;
+        source.ok("backup create s3://backups/prod").await?;
+        ensure!(source.json("backup prune s3://backups/prod --keep 1ms").await?["chains"] == 1);
+        source.ok("backup verify s3://backups/prod").await?;
+        ensure!(source.exits(2, "backup list s3://backups/pro").await?.1.contains("no backup"));
+        with_bucket(cli, "wrong").exits(3, "backup list s3://backups/prod").await?;
+
+        let (target, restored) = new_cluster(cli, "target").await?;
+        with_bucket(&target, KEYS[1].1).ok("restore s3://backups/prod").await?;
+        ensure!(content(&target, &restored).await? == content(cli, node).await?);
+        Ok(())
+    })
+    .await
+}
