@@ -1,12 +1,13 @@
-//! Scenarios that measure expiry, watches and locks, each in a temporary cluster of three nodes.
+//! Scenarios that measure expiry, watches, locks and backups, each in a temporary cluster of three nodes.
 //!
 //! ```text
-//!   expiry, idle_watch ────────────────────────▶ Latitude
+//!   backup, expiry, idle_watch ────────────────▶ Latitude
 //!   watch, locks ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
 //! ```
 //!
 //! Each returns one JSON object per measurement, and names the figures that its table shows.
 
+mod backup;
 mod connection;
 mod expiry;
 mod idle_watch;
@@ -40,6 +41,9 @@ pub enum Scenario {
     /// Measure how often a contended lock passes from one client to another
     #[command(after_help = locks::HELP)]
     Locks(locks::LocksArgs),
+    /// Compare a backup with export, and a restore with import
+    #[command(after_help = backup::HELP)]
+    Backup(backup::BackupArgs),
 }
 
 impl Scenario {
@@ -52,6 +56,7 @@ impl Scenario {
             Self::Expiry(args) => Box::pin(expiry::measure(args, &this, progress)).await,
             Self::Watch(args) => Box::pin(watch::measure(args, this, progress)).await,
             Self::IdleWatch(args) => Box::pin(idle_watch::measure(args, &this, progress)).await,
+            Self::Backup(args) => Box::pin(backup::measure(args, &this, progress)).await,
             Self::Locks(args) => Box::pin(locks::measure(args, this, progress)).await,
         }
     }

@@ -103,8 +103,9 @@ async fn an_existing_keyspace_with_another_number_of_ranges_gets_a_warning() -> 
 /// One test runs all scenarios at once, because they spend most of their time waiting for stable leaders.
 #[test]
 fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()> {
-    let [expiry, watch, idle, locks] = thread::scope(|scope| {
+    let [backup, expiry, watch, idle, locks] = thread::scope(|scope| {
         let running = [
+            "backup --megabytes 1 --seconds 1",
             "expiry --keys 50 --seconds 2 --rate 10",
             "watch --watchers 6 --rate 10 --seconds 1 --rounds 1",
             "idle-watch --ranges 3 --seconds 1",
@@ -117,6 +118,10 @@ fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()>
         rows.iter().filter_map(|row| row.pointer(name)?.as_u64()).collect()
     };
     let (expiry, watch, idle, locks) = (expiry?, watch?, idle?, locks?);
+    let backup = backup?;
+    let is_measured =
+        |part: &str| backup[0][part]["speed"].as_f64().is_some_and(|speed| speed > 0.0);
+    ensure!(is_measured("backup") && is_measured("restore"), "{backup:?}");
     ensure!(counts(&expiry, "/stored") == [50], "{expiry:?}");
     // Each of the ten puts has its own key, so no event can be merged away.
     ensure!(counts(&watch, "/expected") == [10, 10, 60], "{watch:?}");
