@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::select_all;
-use latitude_client::{Changes, Client, NodeId, Timestamp, wire};
+use latitude_client::{Changes, Client, NodeId, Reason, Timestamp, wire};
 use latitude_directory::is_restore_keyspace;
 use tokio::time::{Instant, sleep_until};
 
@@ -26,6 +26,8 @@ use crate::{Error, Result, folds};
 const STEP_BYTES: usize = 16 << 20;
 /// The number of watches that may catch up at the same time. Each buffers some MiB then.
 const CATCHING_UP_MAX: usize = 2;
+/// A save fails if the list of keyspaces changes during this many of its barriers.
+const RESTARTS_MAX: u32 = 20;
 /// The pause between two barriers, while one range's clock is behind another's.
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 
@@ -34,6 +36,8 @@ const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 pub struct Options {
     /// Begins a new chain, unless the last one is an unfinished full backup.
     pub full: bool,
+    /// With `full`, also begins a chain if the last one is of another cluster.
+    pub any_cluster: bool,
     /// Also saves roles and users.
     pub users: bool,
     /// How long a keyspace may be unavailable.
@@ -98,12 +102,12 @@ impl Backup {
         let chain = catalog.steps.get(&catalog.last).map(|step| step.chain);
         let chain = catalog.chains().into_iter().find(|of| Some(of.number) == chain);
         let began = chain.and_then(|chain| chain.moments.first().map(|moments| moments.first()));
-        let last = match catalog.last == 0 || options.full && began.is_some() {
-            true => None,
-            false => match last_step(&catalog, &status).await {
-                Err(Error::Damaged(_) | Error::Refused(_)) if options.full => None,
-                last => Some(last?),
-            },
+        let last = match last_step(&catalog, &status).await {
+            _ if catalog.last == 0 => None,
+            Err(Error::Damaged(_)) if options.full => None,
+            Err(Error::Refused(_)) if options.full && options.any_cluster => None,
+            Ok(_) if options.full && began.is_some() => None,
+            last => Some(last?),
         };
         let began = began.filter(|_| last.is_some());
         let (last, previous) = last.unwrap_or_else(|| {
@@ -142,11 +146,18 @@ impl Backup {
         let client = self.client.clone();
         self.refresh_keyspaces().await?;
         self.saved.unfolded = self.read_during(folds::wait(&client)).await??;
-        let mut wanted = None;
+        let (mut wanted, mut restarts) = (None, 0);
         let to = loop {
             let complete_to = self.barrier().await?;
             // A keyspace that is missing here may have changes before that time.
             if self.refresh_keyspaces().await? {
+                restarts += 1;
+                if restarts == RESTARTS_MAX {
+                    let message = "the backup reaches no moment, because keyspaces are created or dropped all the time";
+                    return Err(
+                        latitude_client::Error::new(Reason::DeadlineExceeded, message).into()
+                    );
+                }
                 continue;
             }
             // A range whose clock is ahead has reported changes that the others have not reached yet.
@@ -310,7 +321,6 @@ impl Backup {
 
 /// The last manifest and its checksum, if its chain is whole and belongs to this cluster.
 async fn last_step(catalog: &Catalog, status: &wire::StatusReply) -> Result<(Manifest, Vec<u8>)> {
-    catalog.keyspaces(catalog.last, |_| true).await?;
     let (last, digest) = read_manifest(&catalog.place, catalog.last).await?;
     if last.cluster_id != status.cluster_id
         || last.cluster_incarnation != status.cluster_incarnation
@@ -320,5 +330,6 @@ async fn last_step(catalog: &Catalog, status: &wire::StatusReply) -> Result<(Man
             catalog.place
         )));
     }
+    catalog.keyspaces(catalog.last, |_| true).await?;
     Ok((last, digest.into()))
 }

@@ -23,7 +23,14 @@ pub(crate) async fn wait(client: &Client) -> Result<Vec<NodeId>> {
 }
 
 async fn folded(client: &Client, node: &wire::NodeStatus) -> Result<()> {
-    let now = client.status_of(&node.address).await?.clock;
+    // The status times out until the node has noticed that a peer is frozen.
+    let now = loop {
+        match client.status_of(&node.address).await {
+            Ok(status) => break status.clock,
+            Err(error) if error.is_retryable() => sleep(POLL_INTERVAL).await,
+            Err(error) => return Err(error),
+        }
+    };
     let is_older =
         |deltas: &wire::UnfoldedDeltas| deltas.origin == node.node && deltas.folded < now;
     while client.deltas_at(&node.address, "").await?.deltas.iter().any(is_older) {

@@ -161,6 +161,16 @@ async fn a_second_writer_cannot_replace_a_manifest() {
 }
 
 #[tokio::test]
+async fn a_step_fails_if_its_place_was_emptied() {
+    let (dir, place) = place_with("a", &[&[Some((1, 2))]]).await;
+    fs::remove_dir_all(dir.path().join(MANIFESTS)).unwrap();
+    let mut steps =
+        Steps::after(place, &Manifest { number: 1, chain: 1, ..Manifest::default() }, Vec::new());
+    steps.write(Manifest::default(), Vec::new()).await.unwrap();
+    assert!(matches!(steps.finish().await, Err(Error::Damaged(_))));
+}
+
+#[tokio::test]
 async fn a_pointer_far_beyond_the_manifests_is_one_error() {
     let (_dir, place) = place_with("a", &[&[Some((1, 2))]]).await;
     place.write(LATEST, seal(&u64::MAX).0).await.unwrap();

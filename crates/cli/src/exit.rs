@@ -33,7 +33,8 @@ Exit codes:
   1  A negative result: `get` did not find a key, a condition of `cas` or `txn` or the bounds of `add`
      did not hold, `lock` or `elect` gave up waiting, `limit take` found too few tokens,
      `admin audit` found replicas that differ, `admin status` found the cluster unhealthy,
-     `admin node can-stop` found the node needed, or `backup verify` or `list` found damage.
+     `admin node can-stop` found the node needed, `backup verify` or `list` found damage, or
+     `restore` could write only a part of a key.
   2  The command or request is invalid, or the cluster's state does not allow it. Fix the cause
      before you retry.
   3  Temporarily unavailable: no node or quorum replied in time, or a node is overloaded. A write

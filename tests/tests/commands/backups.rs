@@ -198,6 +198,25 @@ async fn keys_keep_their_expiry_and_those_that_have_expired_stay_gone() -> Resul
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_map_that_its_last_field_took_over_the_limit_is_restored() -> Result<()> {
+    with_node("backup-large-map", async |cli, node| {
+        cli.ok("admin keyspace create maps --type map").await?;
+        let maps = node.client().keyspace("maps");
+        for field in 0..41 {
+            maps.map_put("k", format!("z{field}"), vec![1; 100_000]).await?;
+        }
+        maps.map_put("k", "a", vec![2; 1_000_000]).await?;
+        run_all(cli, "backup create place\nrestore place -k maps --as copy").await?;
+        ensure!(
+            node.client().keyspace("copy").fields("k").await?.value
+                == maps.fields("k").await?.value
+        );
+        Ok(())
+    })
+    .await
+}
+
 /// Writes rows for several steps of a backup. Returns them as `export` prints them.
 async fn import_large(cli: &Cli) -> Result<String> {
     let rows: String =

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use tokio::task::JoinHandle;
 
 use crate::Result;
+use crate::catalog::read_manifest;
 use crate::format::{Digest, Manifest, Records, seal};
 use crate::place::{LATEST, Place, data_name, manifest_name};
 
@@ -83,6 +84,10 @@ async fn upload(
     records: Vec<Records>,
 ) -> Result<(Digest, u64)> {
     let (number, mut bytes) = (manifest.number, 0);
+    // Without this, a long run would go on reporting success after its place was emptied or unmounted.
+    if number != manifest.chain {
+        read_manifest(&place, number - 1).await?;
+    }
     for (keyspace, records) in manifest.keyspaces.iter_mut().zip(records) {
         if let Some((file, content)) =
             records.finish(|digest| data_name(number, keyspace.id, digest))

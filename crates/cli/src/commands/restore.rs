@@ -24,6 +24,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::place::PlaceArgs;
 use crate::flags::{ConnectArgs, OutputArgs};
+use crate::message::excerpt;
 use crate::output::human::count;
 use crate::output::progress::Progress;
 use crate::output::{Format, Output};
@@ -86,6 +87,8 @@ fn voters(text: &str) -> Result<Placement, String> {
 struct Restored {
     expired: u64,
     kept_users: Vec<String>,
+    /// The keys that lack a part of their value.
+    incomplete: Vec<String>,
 }
 
 pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
@@ -123,7 +126,7 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
     };
     job.end().await?;
     report(&plan, &restored, output)?;
-    Ok(Exit::Success)
+    Ok(if restored.incomplete.is_empty() { Exit::Success } else { Exit::No })
 }
 
 async fn prepare(plan: &Plan, job: &Job, client: &Client) -> Result<Vec<State>, Failure> {
@@ -154,13 +157,18 @@ async fn restore(
                 let on_row = |done: u64| {
                     progress.set(records + done, bytes + file.len * done / file.records)
                 };
+                let records = place.records(file).await?;
                 restored.expired +=
-                    replay.apply(place.records(file).await?, &file.name, on_row).await?;
+                    replay.apply(records, &file.name, &mut state.incomplete, on_row).await?;
                 state.files = index + 1;
                 job.set_state(&saved.settings.name, &state).await?;
             }
             (records, bytes) = (records + file.records, bytes + file.len);
         }
+        let named = |key: &Vec<u8>| format!("{} in {}", excerpt(key), saved.settings.name);
+        restored.incomplete.extend(state.incomplete.iter().map(named));
+    }
+    for saved in &plan.keyspaces {
         keyspace::finish(client, job, &saved.settings).await?;
     }
     if let Some((_, accounts)) = &plan.users {
@@ -195,6 +203,7 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
             "expired": restored.expired,
             "users": users.as_ref().map(|(_, number)| number),
             "kept_users": restored.kept_users,
+            "incomplete_keys": restored.incomplete,
         }))?);
     }
     output.line(&format!("restored as of {moment}: {}", names.join(", ")))?;
@@ -206,6 +215,11 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
             output.note("the backup has no users: it was made without --users")?
         }
         None => {}
+    }
+    for key in &restored.incomplete {
+        output.note(&format!(
+            "error: the key {key} was restored only in part: concurrent writes had made it larger than the limit of 4 MiB"
+        ))?;
     }
     if restored.expired > 0 {
         let rows = count(restored.expired, "expired row");

@@ -164,8 +164,8 @@ pub(super) fn unfinished_restores(cluster: &Cluster) -> Vec<String> {
     let names = directory.keyspaces().map(|keyspace| &keyspace.name);
     let warning = |name| {
         format!(
-            "a restore is running or was interrupted, so the keyspaces that `latitude scan --keyspace {name}` \
-             lists may be incomplete: run the same `latitude restore` again, or drop them and {name}"
+            "a restore is running or was interrupted, so its keyspaces may be incomplete: run the same \
+             `latitude restore` again, or give it up by dropping the keyspace {name}"
         )
     };
     names.filter(|name| is_restore_keyspace(name)).map(warning).collect()

@@ -62,7 +62,12 @@ impl Saver {
         Ok(Self {
             client: Context::of_command_line().client(&args.connect)?,
             place: args.place.open(true)?,
-            options: Options { full: args.full, users: args.users, timeout: args.connect.timeout },
+            options: Options {
+                full: args.full,
+                any_cluster: true,
+                users: args.users,
+                timeout: args.connect.timeout,
+            },
             progress: Rc::new(Progress::new(None, format)),
         })
     }
@@ -120,6 +125,8 @@ async fn follow_chain(
         saver.report(&saved, output)?;
         let age_ms = backup.began().map_or(0, |began| saved.moment.ms().saturating_sub(began.ms()));
         saver.options.full = !saved.is_full && age_ms >= args.full_every.ms();
+        // Otherwise an empty cluster at the same address could begin the chain for which `prune` deletes all others.
+        saver.options.any_cluster = false;
         if saver.options.full {
             return Ok(());
         }

@@ -7,6 +7,7 @@
 //! | `.moment` | the chosen moment |
 //! | the name of each restored keyspace | its [`State`] |
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -35,6 +36,8 @@ pub(super) struct State {
     pub(super) keyspace_id: u32,
     /// The number of files that have been replayed.
     pub(super) files: usize,
+    /// The keys whose values are too large to be written whole.
+    pub(super) incomplete: BTreeSet<Vec<u8>>,
 }
 
 /// A restore, which may not have begun.
@@ -94,8 +97,12 @@ impl Job {
         }
         let running =
             || Failure::Usage("the same restore is running elsewhere: wait for it".into());
-        let lock =
-            timeout(2 * LOCK_TTL, self.0.lock(LOCK, LOCK_TTL)).await.map_err(|_| running())??;
+        let lock = match timeout(2 * LOCK_TTL, self.0.lock(LOCK, LOCK_TTL)).await {
+            Ok(Err(error)) if error.reason == Reason::KeyspaceUnknown => {
+                return Err(Failure::Usage("the same restore has just ended elsewhere".into()));
+            }
+            lock => lock.map_err(|_| running())??,
+        };
         match self.moment().await? {
             Some((moment, _)) if moment != plan.moment => return Err(running()),
             Some(_) => {}

@@ -35,9 +35,7 @@ pub(super) async fn check(
             message: format!(
                 "another restore of the keyspace {name:?} is running or was interrupted"
             ),
-            hint: format!(
-                "finish it, or drop the keyspaces that `latitude scan --keyspace {rival}` lists, and {rival}"
-            ),
+            hint: format!("finish it, or give it up with `latitude admin keyspace drop {rival}`"),
         });
     }
     let found = existing.into_iter().find_map(|ExportedKeyspace { keyspace_id, settings }| {
@@ -103,7 +101,7 @@ pub(super) async fn prepare(
             id
         }
     };
-    let state = State { keyspace_id, files: 0 };
+    let state = State { keyspace_id, ..State::default() };
     job.set_state(&wanted.name, &state).await?;
     Ok(state)
 }

@@ -37,8 +37,7 @@ impl Plan {
                         date(moment.time.unix_ms())
                     ),
                     hint: format!(
-                        "continue it from its own place, or drop the keyspaces that `latitude scan --keyspace {job}` \
-                         lists, and {job}"
+                        "continue it from its own place, or give it up with `latitude admin keyspace drop {job}`"
                     ),
                 });
             }

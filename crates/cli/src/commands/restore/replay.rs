@@ -1,7 +1,8 @@
 //! Applies one data file to a keyspace. Applying it again gives the same result, so a restore continues at the start of
 //! the file in which it was killed.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_backup::{Change, Damage, Record};
 use latitude_client::wire::{self, CreateKeyspaceRequest};
-use latitude_client::{Client, Error, Keyspace, Level, Reason, ReceiptDetail, Scan, Timestamp};
+use latitude_client::{
+    Client, Error, Keyspace, Level, Operation, Reason, ReceiptDetail, Scan, Timestamp,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::commands::import::window::Window;
@@ -80,17 +83,21 @@ impl Replay {
         Self { keyspace, writer, value_type, moment, no_expiry, may_have_expiry: false }
     }
 
-    /// Returns the number of rows that have expired. `on_row` gets the number of finished rows.
+    /// Returns the number of rows that have expired. `on_row` gets the number of finished rows. `incomplete` has the
+    /// keys that lack a part of their value.
     pub(super) async fn apply(
         &self,
         records: Vec<Record>,
         file: &str,
+        incomplete: &mut BTreeSet<Vec<u8>>,
         on_row: impl Fn(u64),
     ) -> Result<u64, Failure> {
         let Effect { cleared, last } = Effect::of(records, self.moment);
+        incomplete.retain(|key| !last.contains_key(&key[..]));
         for (start, end) in cleared {
             // No key sorts after this end.
             let end = end.unwrap_or_else(|| vec![0xff; latitude_types::KEY_LEN_MAX + 1].into());
+            incomplete.retain(|key| !(&start[..]..&end[..]).contains(&&key[..]));
             let mut next = Some(Scan::span(start, end).keys_only());
             while let Some(scan) = next {
                 let page = self.keyspace.scan_entries(scan).await?.value;
@@ -100,7 +107,7 @@ impl Replay {
                 next = page.next;
             }
         }
-        let mut expired = 0;
+        let (mut expired, incomplete) = (0, &RefCell::new(incomplete));
         let writes = last.into_values().map(|record| {
             let expires_at = record.expires_at.filter(|_| !self.no_expiry);
             let has_expired = expires_at.is_some_and(|at| time_until(at).is_zero());
@@ -109,12 +116,18 @@ impl Replay {
                 let key = record.key.clone();
                 // An earlier file may have written the key without an expiry.
                 if has_expired || record.change() == Change::Delete {
-                    return Ok(self.delete(key).await?);
+                    return Ok::<_, Failure>(self.delete(key).await?);
                 }
                 let problem = "has a value that does not fit its keyspace's type".into();
                 let damage = || latitude_backup::Error::from(Damage { file: file.into(), problem });
                 let value = value_of(record, self.value_type).ok_or_else(damage)?;
-                Ok(self.put(Row { key, value, expires_at }).await?)
+                match self.put(Row { key: key.clone(), value, expires_at }).await {
+                    Err(error) if error.reason == Reason::ValueTooLarge => {
+                        incomplete.borrow_mut().insert(key.into());
+                        Ok(())
+                    }
+                    result => Ok(result?),
+                }
             }
         });
         self.all(writes, on_row).await?;
@@ -154,9 +167,42 @@ impl Replay {
                 {
                     sleep(SETTINGS_DELAY / 20).await;
                 }
+                Err(error) if error.reason == Reason::ValueTooLarge => {
+                    return self.put_largest_last(row).await.unwrap_or(Err(error));
+                }
                 result => return result,
             }
         }
+    }
+
+    /// A collection accepts a part of any size until it has exceeded its limit. Returns `None` for other types.
+    async fn put_largest_last(&self, mut row: Row) -> Option<Result<(), Error>> {
+        fn take_largest<T>(parts: &mut Vec<T>, len: impl Fn(&T) -> usize) -> Option<T> {
+            let index = (0..parts.len()).max_by_key(|index| len(&parts[*index]))?;
+            Some(parts.remove(index))
+        }
+        let last = match &mut row.value {
+            Value::Set(elements) => {
+                Operation::set_add(&row.key, take_largest(elements, Bytes::len)?)
+            }
+            Value::Siblings(values) => Operation::put(&row.key, take_largest(values, Bytes::len)?),
+            Value::Map(fields) => {
+                let (field, value) =
+                    take_largest(fields, |(field, value)| field.len() + value.len())?;
+                Operation::map_put(&row.key, field, value)
+            }
+            _ => return None,
+        };
+        let write = async {
+            self.delete(row.key.clone()).await?;
+            self.writer.write(row).await?;
+            self.keyspace
+                .batch(vec![last])
+                .await
+                .into_iter()
+                .try_for_each(|answer| answer.map(drop))
+        };
+        Some(write.await)
     }
 
     async fn delete(&self, key: Bytes) -> Result<(), Error> {
