@@ -299,9 +299,10 @@ fn keep_marks(polled: &mut Polled, poll: &Poll) {
 type AppliedOnLeader = BoxFuture<'static, Result<Bytes, TransportError>>;
 
 /// Requests the leader's last entry, which wakes no range. A follower may lag although its leader is live, as when
-/// it waits for a snapshot. If its disk hangs, it also stays quiet while the range is awake.
+/// it waits for a snapshot.
 fn applied_on_leader(kv: &Kv, handle: &Replica) -> Option<AppliedOnLeader> {
-    let leader = handle.group.leadership().leader.filter(|_| !handle.leads())?;
+    let leader =
+        handle.group.leadership().leader.filter(|_| !handle.leads() && !handle.group.is_quiet())?;
     Some(kv.cluster.peers.changes(leader.node, encode(&Message::Applied(handle.id()))))
 }
 
