@@ -3,9 +3,10 @@
 # shellcheck source=tests/packages/lib.sh
 source "$(dirname "$0")/lib.sh"
 
-step "SHA256SUMS matches the program and the three packages"
+step "SHA256SUMS matches the program, its notices and the three packages"
 (cd "$RELEASE" && sha256sum --check --strict --quiet SHA256SUMS) || fail "a checksum does not match"
-expect 4 grep --count '' "$RELEASE/SHA256SUMS"
+expect 5 grep --count '' "$RELEASE/SHA256SUMS"
+expect 5 grep --count --extended-regexp '  (latitude|THIRD-PARTY|latitude.*\.(tar\.gz|deb|whl))$' "$RELEASE/SHA256SUMS"
 
 step "unpack"
 tar --extract --file "$RELEASE"/latitude-*.tar.gz
