@@ -5,7 +5,7 @@ mod watcher;
 use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use latitude_client::{Level, wire};
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
@@ -36,12 +36,13 @@ fn v14_a_watch_of_idle_ranges_leaves_them_quiet() {
     });
 }
 
-/// Writes `a` and `x` in turn during `change`. A watch at node 1 must report each write as a separate event.
+/// Writes `a` and `x` in turn during `change`. A watch at `node` must report each write as a separate event.
 async fn reports_every_write(
     script: &Script,
+    node: u32,
     change: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let mut watcher = Watcher::open(script, 1, Level::Sequential).await?;
+    let mut watcher = Watcher::open(script, node, Level::Sequential).await?;
     let is_over = Cell::new(false);
     let change = async {
         sleep(SECOND / 2).await;
@@ -95,14 +96,26 @@ fn a_watch_reports_every_write_across_a_failover() {
             script.on(|cluster| cluster.crash(2, Crash::PowerLost)).await;
             Ok(script.strict().get("a").await.map(drop)?)
         };
-        reports_every_write(script, Box::pin(failover)).await
+        reports_every_write(script, 1, Box::pin(failover)).await
     });
 }
 
 #[test]
 fn v16_a_watch_reports_every_write_across_a_split() {
     play(long_logs(3, 3), split_at(&[]), async |script| {
-        reports_every_write(script, script.split("m")).await
+        reports_every_write(script, 1, script.split("m")).await
+    });
+    // A node without the meta range learns of a split late, and meanwhile polls the parent for the child's keys.
+    play(long_logs(3, 7), split_at(&[]), async |script| {
+        script.place("a", [1, 2, 3]).await?;
+        let ranges = script.host.client.admin().ranges("").await?;
+        let has_meta = |node: &u32| {
+            let meta = ranges.iter().filter(|range| range.range_id == 1);
+            meta.flat_map(|range| &range.replicas).any(|replica| replica.node == *node)
+        };
+        let node =
+            (4..=7).rfind(|node| !has_meta(node)).context("all nodes have the meta range")?;
+        reports_every_write(script, node, script.split("m")).await
     });
 }
 
@@ -114,7 +127,7 @@ fn a_watch_reports_every_write_while_its_replica_moves_away_and_back() {
             script.place("a", [2, 3, 4]).await?;
             script.place("a", [1, 3, 4]).await
         };
-        reports_every_write(script, moves).await
+        reports_every_write(script, 1, moves).await
     });
 }
 
