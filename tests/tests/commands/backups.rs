@@ -320,3 +320,17 @@ async fn a_backup_of_format_1_is_restored_whole() -> Result<()> {
     })
     .await
 }
+
+/// `released/backup-1-cleared` has the keys a, b, c, x, y and z in two ranges. Its second step was made after the cluster
+/// had forgotten the deletes of a, c and z, so it clears both ranges.
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_stay_deleted_whose_deletes_the_cluster_had_forgotten() -> Result<()> {
+    with_node("backup-cleared", async |cli, _| {
+        let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/backup-1-cleared");
+        std::os::unix::fs::symlink(sample, cli.dir.join("sample"))?;
+        cli.ok("restore sample").await?;
+        ensure!(cli.ok("export").await? == "b\tnew\nw\tnew\nx\told\ny\told\n");
+        Ok(())
+    })
+    .await
+}
