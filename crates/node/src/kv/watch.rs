@@ -95,8 +95,12 @@ impl Watch {
     /// Validates a request. The watch reads nothing before [`Self::next`].
     pub(crate) async fn parse(kv: &Kv, request: v1::WatchRequest) -> Result<Self, Error> {
         let name = if request.keyspace.is_empty() { lookup::DEFAULT } else { &request.keyspace };
-        let keyspace = lookup::keyspace(&kv.replicas, name).await?;
-        features::check(&kv.cluster)?;
+        let keyspace = lookup::keyspace(&kv.replicas, name).await;
+        // An observer takes an unknown keyspace `locks` for a free lock, so a missing feature must be reported first.
+        if keyspace.as_ref().err().is_none_or(|error| error.reason == Reason::KeyspaceUnknown) {
+            features::check(&kv.cluster)?;
+        }
+        let keyspace = keyspace?;
         let cluster = kv.cluster.id().ok_or_else(|| kv.cluster.not_joined())?;
         if request.end.iter().chain([&request.start]).any(|bound| bound.len() > KEY_LEN_MAX + 1) {
             let message =
