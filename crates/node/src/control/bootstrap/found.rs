@@ -57,15 +57,16 @@ pub(crate) async fn init(
     let _alone = alone.map_err(|_| StartupPhase::Founding.error())?;
     let planned = bootstrap.cluster.identity.lock().plan.clone();
     if let (Some(membership), None) = (bootstrap.membership.get(), &planned) {
-        // Another node may still be founding. The cluster is complete once it serves.
-        wait_until_founded(bootstrap.serving().await?, deadline).await?;
-        return init_reply(&bootstrap.cluster, membership, false);
+        return init_as_member(bootstrap, membership, deadline).await;
     }
     let plan = match planned {
         Some(plan) => plan,
         None => {
-            let plan = match make_plan(&bootstrap.cluster, deadline).await? {
+            let plan = match make_plan(bootstrap, deadline).await? {
                 Founder::Here(plan) => *plan,
+                Founder::Adopter(membership) => {
+                    return init_as_member(bootstrap, membership, deadline).await;
+                }
                 Founder::Elsewhere(address) => {
                     return init_elsewhere(&bootstrap.host, &address, deadline).await;
                 }
@@ -97,6 +98,16 @@ pub(crate) async fn init(
     identity.plan = None;
     bootstrap.cluster.save_identity(identity).await?;
     init_reply(&bootstrap.cluster, &membership, true)
+}
+
+/// Another node may still be founding. The cluster is complete once it serves.
+async fn init_as_member(
+    bootstrap: &Bootstrap,
+    membership: &Membership,
+    deadline: Instant,
+) -> Result<v1::InitReply, Error> {
+    wait_until_founded(bootstrap.serving().await?, deadline).await?;
+    init_reply(&bootstrap.cluster, membership, false)
 }
 
 /// Founds a cluster of this node alone.
@@ -152,16 +163,19 @@ fn init_reply(
 }
 
 /// The node that founds the cluster.
-enum Founder {
+enum Founder<'a> {
     /// This node.
     Here(Box<Plan>),
     /// The node at this address, which is the lowest. So concurrent `init` calls on different nodes found
     /// only one cluster.
     Elsewhere(String),
+    /// Another node, which has just made this one a member.
+    Adopter(&'a Membership),
 }
 
 /// Identifies the nodes of the join list and assigns their ids.
-async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Error> {
+async fn make_plan(bootstrap: &Bootstrap, deadline: Instant) -> Result<Founder<'_>, Error> {
+    let cluster = &bootstrap.cluster;
     let mut found: Vec<(String, pb::IdentifyReply)> = vec![(String::new(), identify(cluster))];
     for address in &cluster.host.config.join {
         let identity = loop {
@@ -178,8 +192,8 @@ async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Erro
         };
         if !identity.cluster_id.is_empty() {
             // A concurrent `init` on another node may have adopted this peer, and adopts this node next.
-            if is_adopted_by(cluster, &identity.cluster_id, deadline).await {
-                return Ok(Founder::Elsewhere(address.clone()));
+            if let Some(membership) = adopted(bootstrap, &identity.cluster_id, deadline).await {
+                return Ok(Founder::Adopter(membership));
             }
             let message = format!("the node at {address} already belongs to a cluster");
             return Err(Error::new(Reason::AlreadyInitialized, message));
@@ -224,12 +238,16 @@ async fn make_plan(cluster: &Cluster, deadline: Instant) -> Result<Founder, Erro
 
 /// Forwards `init` to the founding node.
 /// Waits briefly for this node to become a member of that cluster.
-async fn is_adopted_by(cluster: &Cluster, cluster_id: &[u8], deadline: Instant) -> bool {
+async fn adopted<'a>(
+    bootstrap: &'a Bootstrap,
+    cluster_id: &[u8],
+    deadline: Instant,
+) -> Option<&'a Membership> {
     let deadline = deadline.min(Instant::now() + ADOPTION_TIMEOUT);
-    while cluster.id().is_none() && Instant::now() < deadline {
+    while bootstrap.membership.get().is_none() && Instant::now() < deadline {
         sleep(RETRY_INTERVAL).await;
     }
-    cluster.id().is_some_and(|own| own.id.0 == cluster_id)
+    bootstrap.membership.get().filter(|own| own.cluster.id.0 == cluster_id)
 }
 
 async fn init_elsewhere(
