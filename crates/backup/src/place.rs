@@ -18,9 +18,9 @@ use crate::{Damage, Error, Result};
 
 pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const DATA: &str = "data";
-/// Has the number of the first manifest that was not pruned.
+/// The file that stores the number of the first manifest that was not pruned.
 pub(crate) const FIRST: &str = "manifests/first";
-/// Has the number of the newest manifest with moments, so that its loss is noticed.
+/// The file that stores the number of the newest restorable manifest, so that a reader notices if that manifest is lost.
 pub(crate) const LATEST: &str = "manifests/latest";
 
 pub(crate) fn manifest_name(number: u64) -> String {
