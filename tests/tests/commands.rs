@@ -5,6 +5,7 @@ mod expiry;
 mod init;
 mod locks;
 mod playground;
+mod recovery;
 mod watches;
 
 use std::net::SocketAddr;

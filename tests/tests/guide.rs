@@ -41,9 +41,10 @@ use self::shell::Shell;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const GUIDE: &str = "docs/guide";
-const OTHER_PAGES: [&str; 4] = [
+const OTHER_PAGES: [&str; 5] = [
     "README.md",
     "docs/operating/backup.md",
+    "docs/operating/recovery.md",
     "docs/operating/security.md",
     "docs/operating/monitoring.md",
 ];

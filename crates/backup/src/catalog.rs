@@ -247,6 +247,25 @@ impl Catalog {
         Ok(keyspaces.into_values().collect())
     }
 
+    /// The settings of each keyspace at the newest moment, by id. It fails for a backup of another cluster.
+    pub async fn settings_by_id(
+        &self,
+        cluster: &[u8],
+    ) -> Result<Vec<(u32, wire::CreateKeyspaceRequest)>> {
+        let (manifest, _) = read_manifest(&self.place, self.newest()?.manifest).await?;
+        if manifest.cluster_id != cluster {
+            return Err(Error::Refused(format!(
+                "the backup in {} is of another cluster",
+                self.place
+            )));
+        }
+        Ok(manifest
+            .keyspaces
+            .into_iter()
+            .map(|keyspace| (keyspace.id, keyspace.settings))
+            .collect())
+    }
+
     /// The newest users of the cluster that has this moment, with the time at which they were saved. Older users
     /// would bring back revoked rights.
     pub async fn users(&self, of: &Moment) -> Result<Option<(Timestamp, wire::Accounts)>> {

@@ -23,7 +23,7 @@ use crate::place::Place;
 use crate::{Error, Result, folds};
 
 /// A step is written when its records need this much memory.
-const STEP_BYTES: usize = 16 << 20;
+pub(crate) const STEP_BYTES: usize = 16 << 20;
 /// The number of watches that may catch up at the same time. Each buffers some MiB then.
 const CATCHING_UP_MAX: usize = 2;
 /// A save fails if the list of keyspaces changes during this many of its barriers.
@@ -99,6 +99,10 @@ impl Backup {
         progress: impl FnMut(u64, u64) + 'static,
     ) -> Result<Self> {
         let (catalog, status) = (Catalog::read(place).await?, client.admin().status().await?);
+        // A node that starts, or waits for a recovery, does not name its cluster yet.
+        if status.cluster_id.is_empty() && !status.not_serving.is_empty() {
+            return Err(latitude_client::Error::new(Reason::NoLeader, status.not_serving).into());
+        }
         let chain = catalog.steps.get(&catalog.last).map(|step| step.chain);
         let chain = catalog.chains().into_iter().find(|of| Some(of.number) == chain);
         let began = chain.and_then(|chain| chain.moments.first().map(|moments| moments.first()));
@@ -322,8 +326,9 @@ impl Backup {
 /// The last manifest and its checksum, if its chain is whole and belongs to this cluster.
 async fn last_step(catalog: &Catalog, status: &wire::StatusReply) -> Result<(Manifest, Vec<u8>)> {
     let (last, digest) = read_manifest(&catalog.place, catalog.last).await?;
+    // After a recovery the watches begin with a reset, so the chain can go on.
     if last.cluster_id != status.cluster_id
-        || last.cluster_incarnation != status.cluster_incarnation
+        || !(1..=status.cluster_incarnation).contains(&last.cluster_incarnation)
     {
         return Err(Error::Refused(format!(
             "the backup in {} is of another cluster: check --to, or begin a new chain with --full",
@@ -331,5 +336,5 @@ async fn last_step(catalog: &Catalog, status: &wire::StatusReply) -> Result<(Man
         )));
     }
     catalog.keyspaces(catalog.last, |_| true).await?;
-    Ok((last, digest.into()))
+    Ok((Manifest { cluster_incarnation: status.cluster_incarnation, ..last }, digest.into()))
 }

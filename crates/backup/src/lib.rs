@@ -9,6 +9,7 @@
 //! | `format` | manifests and data files as bytes |
 //! | `place` | a directory or a bucket, and the names of its files |
 //! | `create`, `folds` | follow a cluster and write its changes |
+//! | `snapshot` | write the rows of a salvaged store |
 //! | `catalog` | the manifests of a place, and the files that a moment needs |
 //! | `upkeep` | verify and prune |
 //!
@@ -22,6 +23,7 @@ mod format;
 #[cfg(test)]
 mod fuzz;
 mod place;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -30,6 +32,7 @@ pub use catalog::{Catalog, Chain, Moment, SavedKeyspace};
 pub use create::{Backup, Options, Saved};
 pub use format::{Change, DataFile, Moments, Record};
 pub use place::Place;
+pub use snapshot::Snapshot;
 pub use upkeep::{Pruned, prune, verify};
 
 /// The failure of a backup operation.

@@ -20,6 +20,7 @@ mod limit;
 mod lock;
 mod map;
 mod put;
+mod recover;
 mod reset;
 mod restore;
 mod scan;
@@ -62,6 +63,9 @@ pub enum Command {
     /// Restore a cluster or one keyspace from a backup
     #[command(after_help = restore::EXAMPLES, mut_arg("timeout", long_timeout))]
     Restore(Box<restore::RestoreArgs>),
+    /// Make the survivors serve again after most replicas of a range are lost for good
+    #[command(after_help = recover::EXAMPLES)]
+    Recover(Box<recover::RecoverArgs>),
     /// Start an interactive shell with history and completion
     #[command(after_help = shell::EXAMPLES)]
     Shell(shell::ShellArgs),
@@ -100,6 +104,7 @@ impl Command {
             Self::Cluster(cluster_command) => cluster_command.format(),
             Self::Backup(args) => args.output.output,
             Self::Restore(args) => args.output.output,
+            Self::Recover(args) => args.output.output,
             Self::Shell(args) => args.output.output,
             Self::Top(args) => args.output.output,
             Self::Bench(args) => args.output.output,
@@ -240,6 +245,7 @@ pub fn run(
             // The worker renews the lock while this thread decodes a file.
             wait_on(Builder::new_multi_thread().worker_threads(1), restore::run(*args, output))
         }
+        Command::Recover(args) => wait_for(recover::run(*args, output)),
         Command::Supervise(args) => wait_for(lock::supervisor::run(args, output)),
         Command::Shell(args) => shell::run(args, output),
         Command::Top(args) => wait_for(top::run(args, output)),

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use latitude_rpc::Credentials;
 use latitude_rpc::net::{Net, Tcp};
 use latitude_rpc::pb::v1;
@@ -187,6 +188,24 @@ impl Client {
         let request = v1::ListOriginsRequest { keyspace: keyspace.to_string() };
         let reply = link.unary(attempt_timeout(&link, 0), admin.list_origins(request)).await;
         reply.map_err(IntoRead::into_read)
+    }
+
+    /// Describes the store of a node in recovery mode. Only `latitude recover` can use the result.
+    #[doc(hidden)]
+    pub async fn survey_store(&self, address: &str) -> Result<Bytes> {
+        let link = self.inner.checked_link(address).await?;
+        let reply = link
+            .unary(self.inner.timeout, link.admin().survey_store(v1::SurveyStoreRequest {}))
+            .await;
+        Ok(reply.map_err(IntoRead::into_read)?.survey)
+    }
+
+    /// Applies a plan of `latitude recover` to one node, or only checks it.
+    #[doc(hidden)]
+    pub async fn apply_recovery(&self, address: &str, plan: Bytes, check: bool) -> Result<()> {
+        let link = self.inner.checked_link(address).await?;
+        let request = v1::ApplyRecoveryRequest { plan, check };
+        link.unary(self.inner.timeout, link.admin().apply_recovery(request)).await.map(drop)
     }
 }
 

@@ -5,6 +5,7 @@
 //! channel reconnects silently, which would skip that check. The channel of a checked connection refuses to reconnect.
 
 use std::io;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -109,21 +110,36 @@ impl Net for Dialer {
 /// The cluster that a client is bound to. The first seed that replies as a cluster member sets it, and it
 /// never changes.
 #[derive(Clone, Default)]
-pub(crate) struct OwnCluster(Arc<OnceLock<Bytes>>);
+pub(crate) struct OwnCluster {
+    id: Arc<OnceLock<Bytes>>,
+    /// The highest incarnation that a node has reported.
+    incarnation: Arc<AtomicU32>,
+}
 
 impl OwnCluster {
     /// Binds the client to a seed's cluster, unless it is already bound.
     pub(crate) fn adopt(&self, id: &[u8]) {
-        self.0.get_or_init(|| Bytes::copy_from_slice(id));
+        self.id.get_or_init(|| Bytes::copy_from_slice(id));
     }
 
     pub(crate) fn is_known(&self) -> bool {
-        self.0.get().is_some()
+        self.id.get().is_some()
+    }
+
+    /// Fails for a node from before a recovery that the client has seen. Lost nodes may return with a quorum.
+    pub(crate) fn check_incarnation(&self, address: &str, incarnation: u32) -> Result<()> {
+        if incarnation >= self.incarnation.fetch_max(incarnation, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let message = format!(
+            "the node at {address} is from before the cluster's recovery: stop it, and erase its store"
+        );
+        Err(Error::new(Reason::Unreachable, message))
     }
 
     /// Fails if the client has a cluster, and the node at `address` belongs to another one.
     pub(crate) fn check(&self, address: &str, id: &[u8]) -> Result<()> {
-        let Some(own) = self.0.get().filter(|own| own[..] != *id) else { return Ok(()) };
+        let Some(own) = self.id.get().filter(|own| own[..] != *id) else { return Ok(()) };
         let hex = |id: &[u8]| hex::encode(&id[..id.len().min(16)]);
         let (found, own) = (hex(id), hex(own));
         let message = format!(

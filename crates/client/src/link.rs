@@ -481,6 +481,7 @@ impl Shared {
             return Ok(());
         }
         cluster.check(&self.address, &reply.cluster_id)?;
+        cluster.check_incarnation(&self.address, reply.cluster_incarnation)?;
         if connection.confirm(NodeId(reply.node), reply.feature_level) {
             return Ok(());
         }

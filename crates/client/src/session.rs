@@ -40,8 +40,8 @@ const UNSERVED_MAX: Duration = Duration::from_secs(30);
 ///   it. To find out whether it took effect, read at [`Level::Strict`].
 /// - **A write is newer** than everything that its session has seen, including in another process
 ///   ([`Session::from_token`]).
-/// - **A session belongs to one cluster.** A token from another cluster, or from before a restore from
-///   backup, is rejected with [`Reason::TokenForeign`]. Start a new session in that case.
+/// - **A session belongs to one cluster.** A token from another cluster, or from before a
+///   recovery, is rejected with [`Reason::TokenForeign`]. Start a new session in that case.
 ///
 /// ```
 /// # use latitude_client::{Client, Level, Result, Session};

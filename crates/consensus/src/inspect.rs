@@ -1,7 +1,6 @@
 //! Decodes the rows of a replica for simulations and tools, which read a store from outside.
 //!
-//! `latitude_storage::key` defines the row keys. The node does not use this module: it gets the same state
-//! from openraft.
+//! `latitude_storage::key` defines the row keys. A running replica gets the same state from openraft.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -98,7 +97,7 @@ pub fn applied(row: &[u8]) -> io::Result<Applied> {
     Ok(Applied { last: last.as_ref().map(entry_id), voters, members: (members, at) })
 }
 
-fn entry_id(id: &types::LogId) -> EntryId {
+pub(crate) fn entry_id(id: &types::LogId) -> EntryId {
     EntryId { leader: LeaderToken::of(id.leader_id), index: id.index }
 }
 

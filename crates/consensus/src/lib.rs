@@ -41,6 +41,7 @@ mod heartbeat;
 pub mod inspect;
 mod log;
 mod members;
+pub mod offline;
 mod quiet;
 mod registry;
 mod replication;

@@ -147,6 +147,13 @@ impl RangeRecord {
         self.newest().max(self.change.taken)
     }
 
+    /// Marks a generation as used, so that no later replica gets it.
+    #[must_use]
+    pub fn with_used(mut self, generation: Generation) -> Self {
+        self.change.taken = self.change.taken.max(generation);
+        self.normalized()
+    }
+
     /// Begins a change to the replicas in `next`. At most one of them may be new, and it must have the [next
     /// generation](Self::next_generation). The new replica may replace a damaged one on the same node.
     ///

@@ -270,6 +270,11 @@ impl Directory {
         self.keyspaces.values().filter(|keyspace| keyspace.state == KeyspaceState::Active)
     }
 
+    /// Whether a keyspace is known to be dropped. The record is replaced when its name is used again.
+    pub fn was_dropped(&self, id: KeyspaceId) -> bool {
+        self.keyspaces.values().any(|of| of.id == id && of.state == KeyspaceState::Dropped)
+    }
+
     /// Looks up an active keyspace by name. If `known` is set, the keyspace must have that id.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! The calls of operators, one file for each subject.
 //!
 //! Each call is a function from a request message to a reply message. It takes the lowest layer that it needs, so it runs
-//! only on a node that has joined; [`status`] is the exception. A call that changes the cluster writes records of the meta
+//! only on a node that has joined; [`status`] and [`salvage`] are the exceptions. A call that changes the cluster writes records of the meta
 //! range, and the control layer acts on them. This layer has no state and no tasks.
 //!
 //! It does not serve gRPC and does not check whether a principal may make a call: the api layer does both.
@@ -19,6 +19,7 @@ pub(crate) mod nodes;
 pub(crate) mod origins;
 pub(crate) mod ranges;
 pub(crate) mod rebalancer;
+pub(crate) mod salvage;
 pub(crate) mod status;
 pub(crate) mod users;
 

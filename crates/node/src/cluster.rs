@@ -106,6 +106,11 @@ impl Cluster {
         self.membership().map(|membership| membership.cluster)
     }
 
+    /// The incarnation of the cluster, or 0 until the node has joined.
+    pub(crate) fn incarnation(&self) -> u32 {
+        self.id().map_or(0, |cluster| cluster.incarnation)
+    }
+
     /// The node's id, or [`Cluster::not_joined`].
     pub(crate) fn node(&self) -> Result<NodeId, Error> {
         self.membership().map(|membership| membership.node).ok_or_else(|| self.not_joined())

@@ -10,7 +10,8 @@
 //! | [`loads`], [`split`] | a range's leader | split large and hot ranges, and finish interrupted splits |
 //! | [`planner`] | the meta range's leader | decides which replicas move |
 //!
-//! The rules are in `latitude_placement`. [`Control`] exists once the node has joined; [`bootstrap`] gets it there.
+//! The rules are in `latitude_placement`. [`Control`] exists once the node has joined; [`bootstrap`] gets it there,
+//! after [`recovery`] if the node was started for one.
 //!
 //! This layer knows nothing about operators or their calls. They change records, and these tasks follow the records.
 
@@ -28,6 +29,7 @@ pub(crate) mod move_history;
 pub(crate) mod planner;
 pub(crate) mod reconciler;
 pub(crate) mod records;
+pub(crate) mod recovery;
 pub(crate) mod split;
 
 use std::collections::BTreeMap;

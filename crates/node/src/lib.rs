@@ -38,6 +38,7 @@ mod node;
 mod replica;
 mod streams;
 
+pub use admin::salvage::{Salvage, SalvagedKeyspace};
 pub use host::adapters;
 pub use host::config::{Limits, NodeConfig, ReadMode};
 pub use host::ports::{CpuMeter, Ports, Secrets};

@@ -33,6 +33,7 @@ use crate::cluster::leases::{Leases, Promise};
 use crate::cluster::startup::AfterJoin;
 use crate::cluster::{Cluster, catalog, wall_clock};
 use crate::control::bootstrap::Bootstrap;
+use crate::control::recovery::Recovery;
 use crate::control::{Control, balancer};
 use crate::host::Host;
 use crate::host::adversary::DelayedApply;
@@ -153,8 +154,10 @@ impl Node {
         let cluster = Arc::new(Cluster::new(&host, identity, incarnations, leases));
         let auth = Arc::new(Auth::new(&cluster, secrets));
         let kv = Arc::new(AfterJoin::new(&cluster));
+        let replicas = Arc::new(Replicas::new(&cluster, snapshots));
         let services = Arc::new(Services {
-            replicas: Arc::new(Replicas::new(&cluster, snapshots)),
+            recovery: Recovery::new(&replicas),
+            replicas,
             bootstrap: Arc::new(Bootstrap::new(&cluster, &kv)),
             control: AfterJoin::new(&cluster),
             gateway: Arc::new(Gateway::new(&auth, &kv)),
@@ -251,7 +254,8 @@ async fn persist_start(
 
 /// Waits until the clock may issue timestamps, then joins a cluster.
 async fn start_up(services: Arc<Services>, kv: Arc<AfterJoin<Kv>>) {
-    let Services { host, cluster, bootstrap, .. } = &*services;
+    let Services { host, cluster, bootstrap, recovery, .. } = &*services;
+    recovery.wait().await;
     wall_clock::settle(cluster).await;
     if !host.clock.begin().await {
         // The store has failed. The task that watches it stops the node.

@@ -6,7 +6,9 @@ use latitude_crdt::{
 };
 use latitude_probe::InjectedBug;
 use latitude_storage::key;
-use latitude_types::{ClientId, Dependencies, Key, KeySpan, KeyspaceId, WriteTime};
+use latitude_types::{
+    ClientId, CommitTimestamp, Dependencies, Key, KeySpan, KeyspaceId, WriteTime,
+};
 
 use crate::changes::Cause;
 use crate::codec::DecodeError;
@@ -14,8 +16,9 @@ use crate::delta::Delta;
 use crate::entry::Operation;
 use crate::expiry::Lifetime;
 use crate::id_rows::StagedIds;
+use crate::meta::RangeMeta;
 use crate::range::{ApplyError, Refusal, WriteResult};
-use crate::row::ValueRow;
+use crate::row::{FOLDED, ValueRow};
 use crate::staged::Staged;
 
 /// The log position of a merge, and the keyspace and type of its value.
@@ -251,6 +254,29 @@ impl MergeContext {
             }
         }
         Ok(Merged::Into(row))
+    }
+}
+
+impl Delta {
+    /// Merges the delta into the rows of a range that lacks it. For salvage only: the base then differs from its log.
+    pub fn fold_outside_log(
+        &self,
+        meta: &RangeMeta,
+        staged: &mut Staged<'_>,
+    ) -> Result<(), ApplyError> {
+        let is_folded = match meta.origins.iter().find(|origin| origin.node == self.origin) {
+            Some(origin) => self.origin_ts <= origin.folded,
+            // An origin is removed only after its last write is folded.
+            None => self.admitted <= meta.last_commit_ts,
+        };
+        let RangeMeta { keyspace, value_type, .. } = *meta;
+        if is_folded || keyspace != self.keyspace || !meta.span.contains(self.key.as_bytes()) {
+            return Ok(());
+        }
+        let commit_ts =
+            meta.last_commit_ts.max(CommitTimestamp { time: self.origin_ts, node: self.origin });
+        MergeContext { keyspace, value_type, at: WritePosition { commit_ts, ordinal: FOLDED } }
+            .fold(self, staged)
     }
 }
 

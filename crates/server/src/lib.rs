@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   main ─┬─ start:   settings (flags, variables, file) ─▶ start ─▶ a node, in latitude-node
+//!         ├─ salvage: a stopped store ─▶ a backup
 //!         ├─ demo, playground:  latitude-demo
 //!         └─ others:  latitude-cli
 //! ```
@@ -9,6 +10,7 @@
 //! The library exists for its tests; only the binary uses it.
 
 mod cgroup;
+mod salvage;
 mod settings;
 mod start;
 mod telemetry;
@@ -31,6 +33,9 @@ enum Command {
     Start(Box<StartFlags>),
     #[command(flatten)]
     Client(latitude_cli::Command),
+    /// Save the intact rows of a stopped or damaged store as a backup
+    #[command(after_help = salvage::EXAMPLES)]
+    Salvage(salvage::SalvageArgs),
     /// Run three regions on this machine, inject faults, and verify every write
     ///
     /// The demo imports data, measures latency at each level, cuts off a region, and kills a leader and the holder
@@ -70,6 +75,7 @@ pub fn main() -> ExitCode {
     };
     let format = match &command {
         Command::Client(command) => command.format(),
+        Command::Salvage(args) => args.output,
         _ => Format::Text,
     };
     // Neither is locked: a node logs to stderr from every thread.
@@ -78,6 +84,7 @@ pub fn main() -> ExitCode {
     let done = match command {
         Command::Start(flags) => run_start(*flags, &mut output),
         Command::Client(command) => run_client(command, &mut output),
+        Command::Salvage(args) => salvage::run(&args, &mut output),
         Command::Demo(args) => exit_of(latitude_demo::demo(&args)),
         Command::Playground => exit_of(latitude_demo::playground()),
         Command::Version => print_version(&mut output),

@@ -45,6 +45,8 @@ pub(crate) struct StartOptions {
     pub(crate) keeps_region: bool,
     /// The flag `--adversary`.
     pub(crate) adversary: bool,
+    /// The flag `--recover`.
+    pub(crate) recover: bool,
     /// For tests: added to the physical clock, in milliseconds.
     pub(crate) clock_skew_ms: i64,
     /// The names of the settings that a flag, a variable or the file has set.
@@ -92,6 +94,7 @@ pub(crate) fn load(
         settings,
         keeps_region,
         adversary: flags.adversary,
+        recover: flags.recover,
         clock_skew_ms: flags.clock_skew_ms.unwrap_or(0),
         explicit,
         warnings,

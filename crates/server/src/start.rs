@@ -2,7 +2,7 @@
 
 mod cpu;
 mod network;
-mod open_files;
+pub(crate) mod open_files;
 mod signals;
 
 use std::convert::Infallible;
@@ -77,7 +77,8 @@ pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
         Some(latitude_storage::Kind::Corrupt) => {
             return Some(
                 "the disk or a file on it is damaged. In a cluster of several nodes, move the store away and start the \
-                 node with an empty one, with --join and the same address: the other replicas restore its ranges",
+                 node with an empty one, with --join and the same address: the other replicas restore its ranges. If the \
+                 store has the last copy, `latitude salvage` saves its intact rows",
             );
         }
         _ => {}
@@ -163,7 +164,10 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         ..latitude_storage_rocksdb::Options::default()
     };
     let new_store = StoreId(rand::make_rng::<StdRng>().random());
-    let engine = RocksEngine::open_or_create(&settings.store, new_store, &store_options)?;
+    let engine = match options.recover {
+        true => RocksEngine::open(&settings.store, &store_options)?,
+        false => RocksEngine::open_or_create(&settings.store, new_store, &store_options)?,
+    };
     if engine.was_migrated() {
         tracing::info!("the store was migrated to a new format: older versions cannot open it");
     }
@@ -208,6 +212,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         thresholds: options.thresholds(),
         replace_after: settings.replace_after.0,
         adversary: options.adversary,
+        recover: options.recover,
     };
     let ports = Ports {
         clock: Arc::new(clock),

@@ -19,10 +19,11 @@ const IDENTITY: &str = "LATITUDE";
 /// The temporary name of the identity file. A crash may leave it behind.
 const IDENTITY_NEW: &str = "LATITUDE.new";
 const FIRST_LINE: &str = "Latitude store";
+const NEWER: &str = "written by a newer Latitude";
 /// A directory that file systems create on an empty volume.
 const LOST_AND_FOUND: &str = "lost+found";
-const DATABASE: &str = "db";
-const JOURNAL: &str = "journal";
+pub(crate) const DATABASE: &str = "db";
+pub(crate) const JOURNAL: &str = "journal";
 
 /// A store's directory, locked until this is dropped.
 pub(crate) struct Directory {
@@ -154,6 +155,18 @@ fn create_directory(path: &Path) -> io::Result<()> {
     File::open(parent.parent().unwrap_or(&parent))?.sync_all()
 }
 
+/// Locks a store whose identity file may be damaged or missing. The rows do not depend on that file.
+pub(crate) fn lock_for_salvage(path: &Path) -> Result<File> {
+    fs::read_dir(path).map_err(|error| io_error(path, "cannot be read", &error))?;
+    if !path.join(DATABASE).is_dir() {
+        return Err(no_store(path, "it has no directory `db`"));
+    }
+    match read_identity(path) {
+        Err(error) if error.message.contains(NEWER) => Err(error),
+        _ => lock(path),
+    }
+}
+
 fn lock(path: &Path) -> Result<File> {
     let cannot = |e: &io::Error| io_error(path, "cannot be opened", e);
     let handle = File::open(path).map_err(|e| cannot(&e))?;
@@ -215,7 +228,7 @@ fn parse_identity(text: &str) -> Result<StoreId, (Kind, String)> {
     let format: u32 =
         field(lines.next(), "format").and_then(|n| n.parse().ok()).ok_or_else(damaged)?;
     if format > FORMAT {
-        let why = format!("written by a newer Latitude (format {format}; this one knows {FORMAT})");
+        let why = format!("{NEWER} (format {format}; this one knows {FORMAT})");
         return Err((Kind::Format, why));
     }
     let store: StoreId =

@@ -13,6 +13,7 @@ mod packed;
 mod pointer;
 mod record;
 mod replay;
+mod salvage;
 mod segment;
 mod window;
 mod writer;
@@ -29,6 +30,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::pointer::{Pointer, Stored};
 pub(crate) use self::replay::replay;
+pub(crate) use self::salvage::{read_synced, salvage};
 pub(crate) use self::segment::{Segment, Segments};
 use self::window::Window;
 use self::writer::Writer;

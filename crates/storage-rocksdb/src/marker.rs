@@ -60,6 +60,15 @@ impl Marker {
         let path = directory.join(NAME);
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        Self::of(file)
+    }
+
+    /// Reads the marker's value without creating or changing its file.
+    pub(crate) fn read(directory: &Path) -> Option<u64> {
+        File::open(directory.join(NAME)).and_then(Self::of).ok()?.1
+    }
+
+    fn of(file: File) -> io::Result<(Self, Option<u64>)> {
         let slots = read_slot(&file, 0)?.max(read_slot(&file, 1)?);
         let next = slots.map_or(0, |(count, _)| count + 1);
         let trail = read_slot(&file, TRAIL)?.filter(|(count, _)| count + 2 >= next);

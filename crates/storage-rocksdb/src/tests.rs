@@ -9,6 +9,7 @@ mod mirror;
 mod packing;
 #[cfg(target_os = "linux")]
 mod power;
+mod salvage;
 mod space;
 mod suite;
 mod tiers;

@@ -29,6 +29,7 @@ pub mod conformance;
 mod engine;
 mod error;
 pub mod key;
+mod layered;
 pub mod memory;
 mod midpoint;
 mod offload;
@@ -39,5 +40,6 @@ pub use engine::{
     Damage, Done, Engine, Job, Lane, OnFailure, Rows, Scan, SetName, Staging, Tier, Usage, View,
 };
 pub use error::{Error, Kind, Result};
+pub use layered::Layered;
 pub use midpoint::middle_key;
 pub use offload::offload;

@@ -156,8 +156,15 @@ random_id! {
 pub struct ClusterIdentity {
     /// The cluster.
     pub id: ClusterId,
-    /// Starts at 1 and increases with each restore.
+    /// Starts at 1 and increases with each recovery.
     pub incarnation: u32,
+}
+
+impl ClusterIdentity {
+    /// Whether this is a later incarnation of the same cluster.
+    pub fn succeeds(self, earlier: Self) -> bool {
+        self.id == earlier.id && self.incarnation > earlier.incarnation
+    }
 }
 
 impl fmt::Display for ClusterIdentity {

@@ -359,6 +359,7 @@ impl Cluster {
                 thresholds: self.layout.thresholds,
                 replace_after: self.layout.replace_after,
                 adversary: self.layout.adversary,
+                recover: false,
             },
             host: Arc::clone(&host),
             disk: disk.clone(),

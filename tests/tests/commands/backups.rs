@@ -2,6 +2,7 @@
 
 mod bucket;
 mod history;
+mod salvage;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -68,6 +68,9 @@ pub struct RestoreArgs {
     /// Do not restore roles and users
     #[arg(long)]
     no_users: bool,
+    /// Restore only roles and users, such as after a recovery that has lost them
+    #[arg(long, conflicts_with_all = ["keyspace", "no_users", "at", "place", "no_expiry"])]
+    only_users: bool,
     #[command(flatten)]
     pub(super) output: OutputArgs,
     #[command(flatten)]
@@ -95,6 +98,9 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
     let (place, client) =
         (args.from.open(false)?, Context::of_command_line().client(&args.connect)?);
     let catalog = Catalog::read(&place).await?;
+    if args.only_users {
+        return restore_users(&catalog, &client, &args, output).await;
+    }
     let job = Job::of(&client, &args);
     // A restore that cannot work must fail before it changes the cluster.
     let begun = job.moment().await?;
@@ -127,6 +133,22 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
     job.end().await?;
     report(&plan, &restored, output)?;
     Ok(if restored.incomplete.is_empty() { Exit::Success } else { Exit::No })
+}
+
+async fn restore_users(
+    catalog: &Catalog,
+    client: &Client,
+    args: &RestoreArgs,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let plan = Plan::new(catalog, args, None).await?;
+    let Some((_, accounts)) = &plan.users else {
+        return Err(Failure::Usage("the backup has no users: it was made without --users".into()));
+    };
+    plan.check(client, &Job::of(client, args)).await?;
+    let kept_users = import_users(&client.admin(), accounts).await?;
+    report(&plan, &Restored { kept_users, ..Restored::default() }, output)?;
+    Ok(Exit::Success)
 }
 
 async fn prepare(plan: &Plan, job: &Job, client: &Client) -> Result<Vec<State>, Failure> {
@@ -206,7 +228,9 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
             "incomplete_keys": restored.incomplete,
         }))?);
     }
-    output.line(&format!("restored as of {moment}: {}", names.join(", ")))?;
+    if !names.is_empty() {
+        output.line(&format!("restored as of {moment}: {}", names.join(", ")))?;
+    }
     match users {
         Some((time, number)) => {
             output.line(&format!("restored {} as of {time}", count(number, "user")))?

@@ -95,8 +95,14 @@ impl WatchBuilder {
             if !cursor.token.is_empty() {
                 both.observe(&both.to_send(), &cursor.token, None);
             }
-            both.join(session).map_err(foreign)?;
-            cursor.token = both.to_send().token;
+            // A position from before a recovery has a foreign token. The node decides whether it can go on.
+            cursor.token = match both.join(session) {
+                Err(error) if error.reason == Reason::TokenForeign => {
+                    session.check().map(|()| session.to_send())?
+                }
+                joined => joined.map(|()| both.to_send())?,
+            }
+            .token;
         }
         Ok(Watch::start(self.keyspace, self.span?, cursor, initial))
     }

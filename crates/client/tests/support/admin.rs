@@ -141,6 +141,22 @@ impl Admin for FakeAdmin {
         Ok(Response::new(v1::Accounts::default()))
     }
 
+    async fn survey_store(
+        &self,
+        _: Request<v1::SurveyStoreRequest>,
+    ) -> Result<Response<v1::SurveyStoreReply>, Status> {
+        self.record("survey_store")?;
+        Ok(Response::new(v1::SurveyStoreReply::default()))
+    }
+
+    async fn apply_recovery(
+        &self,
+        _: Request<v1::ApplyRecoveryRequest>,
+    ) -> Result<Response<v1::ApplyRecoveryReply>, Status> {
+        self.record("apply_recovery")?;
+        Ok(Response::new(v1::ApplyRecoveryReply {}))
+    }
+
     async fn import_users(
         &self,
         _: Request<v1::Accounts>,

@@ -39,6 +39,13 @@ impl Default for Hints {
     }
 }
 
+/// Records that the keys of a range have no hints.
+pub(crate) fn stage_unhinted(meta: &RangeMeta, batch: &mut Batch) {
+    // The commit timestamp distinguishes the record from that of an earlier snapshot.
+    let row = wire::encode(&(meta.keyspace, &meta.span, meta.last_commit_ts.time));
+    batch.put(Column::Node, key::node::unhinted(meta.id, meta.epoch), row);
+}
+
 impl Hints {
     /// Reports that a hint for this time was written.
     pub fn written(&self, expires: Timestamp) {
@@ -62,9 +69,7 @@ impl Hints {
         meta: &RangeMeta,
         mut batch: Batch,
     ) -> io::Result<()> {
-        // The commit timestamp distinguishes the record from that of an earlier snapshot.
-        let row = wire::encode(&(meta.keyspace, &meta.span, meta.last_commit_ts.time));
-        batch.put(Column::Node, key::node::unhinted(meta.id, meta.epoch), row);
+        stage_unhinted(meta, &mut batch);
         let mut installed = self.installed.lock();
         *installed += 1;
         engine.write(batch).map_err(io::Error::other)

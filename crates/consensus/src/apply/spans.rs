@@ -109,9 +109,12 @@ pub(crate) fn holder(view: &dyn View, keys: &RangeMeta) -> io::Result<Option<Ran
 /// Records the keys of `before` outside of `kept` as gaps.
 pub(crate) fn stage_gaps(before: &RangeMeta, kept: &KeySpan, batch: &mut Batch) {
     for span in before.span.without(kept) {
-        let row = key::node::gap(before.keyspace, span.start());
-        batch.put(Column::Node, row, RangeMeta { span, ..before.clone() }.encode());
+        stage_gap(&RangeMeta { span, ..before.clone() }, batch);
     }
+}
+
+pub(crate) fn stage_gap(gap: &RangeMeta, batch: &mut Batch) {
+    batch.put(Column::Node, key::node::gap(gap.keyspace, gap.span.start()), gap.encode());
 }
 
 /// Removes the keys of a new base from the gaps.

@@ -24,46 +24,57 @@ pub(crate) async fn export_keyspaces(
     replicas: &Replicas,
 ) -> Result<v1::ExportKeyspacesReply, Error> {
     let directory = meta::newest_with_quorum(replicas).await?;
-    let exported = |record: &KeyspaceRecord| {
-        let status = keyspace_status(&replicas.cluster, record);
-        let all = KeySpan::all();
-        let ranges: Vec<_> = directory.ranges_in(record.id, &all).collect();
-        let step = ranges.len().div_ceil(SPLIT_RANGES_MAX).max(1);
-        let bounds = ranges.iter().step_by(step).skip(1);
-        let settings = v1::CreateKeyspaceRequest {
-            name: status.name,
-            r#type: status.r#type,
-            ranges: 0,
-            split_at: bounds.map(|range| Bytes::copy_from_slice(range.span.start())).collect(),
-            place: status.place,
-            log_only: status.log_only,
-            default_level: status.default_level,
-            value_len_max: status.value_len_max,
-            learners: status.learners,
-            prefer: status.prefer,
-            follow_readers: Some(status.follow_readers),
-            default_ttl_ms: status.default_ttl_ms,
-            group_separator: status.group_separator,
-            keep_deletes_ms: status.keep_deletes_ms,
-        };
-        v1::ExportedKeyspace { keyspace_id: record.id.0, settings: Some(settings) }
+    let exported = |record: &KeyspaceRecord| v1::ExportedKeyspace {
+        keyspace_id: record.id.0,
+        settings: Some(settings(&directory, record)),
     };
     let keyspaces = directory.keyspaces().map(|record| exported(record)).collect();
     Ok(v1::ExportKeyspacesReply { keyspaces })
 }
 
+/// The request that creates a keyspace like this one.
+pub(super) fn settings(
+    directory: &Directory,
+    record: &KeyspaceRecord,
+) -> v1::CreateKeyspaceRequest {
+    let status = keyspace_status(directory, record);
+    let all = KeySpan::all();
+    let ranges: Vec<_> = directory.ranges_in(record.id, &all).collect();
+    let step = ranges.len().div_ceil(SPLIT_RANGES_MAX).max(1);
+    let bounds = ranges.iter().step_by(step).skip(1);
+    v1::CreateKeyspaceRequest {
+        name: status.name,
+        r#type: status.r#type,
+        ranges: 0,
+        split_at: bounds.map(|range| Bytes::copy_from_slice(range.span.start())).collect(),
+        place: status.place,
+        log_only: status.log_only,
+        default_level: status.default_level,
+        value_len_max: status.value_len_max,
+        learners: status.learners,
+        prefer: status.prefer,
+        follow_readers: Some(status.follow_readers),
+        default_ttl_ms: status.default_ttl_ms,
+        group_separator: status.group_separator,
+        keep_deletes_ms: status.keep_deletes_ms,
+    }
+}
+
 pub(crate) async fn export_users(replicas: &Replicas) -> Result<v1::Accounts, Error> {
-    let directory = meta::newest_with_quorum(replicas).await?;
+    Ok(accounts(&*meta::newest_with_quorum(replicas).await?))
+}
+
+pub(super) fn accounts(directory: &Directory) -> v1::Accounts {
     let account = |user: &User| v1::Account {
         user: Some(user_to_wire(user)),
         password_hash: user.password.clone().unwrap_or_default(),
         token_hashes: user.tokens.iter().map(|hash| Bytes::copy_from_slice(hash)).collect(),
     };
     let users = directory.users();
-    Ok(v1::Accounts {
+    v1::Accounts {
         roles: users.roles().map(role_to_wire).collect(),
         users: users.users().map(account).collect(),
-    })
+    }
 }
 
 /// Creates the roles and users that do not exist. It checks all of them before it writes one.

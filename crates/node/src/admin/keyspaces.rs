@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use latitude_directory::{
-    Change, Counter, KeyspaceOptions, KeyspaceRecord, KeyspaceState, RangeRecord, RegionReplicas,
-    key as directory_key,
+    Change, Counter, Directory, KeyspaceOptions, KeyspaceRecord, KeyspaceState, RangeRecord,
+    RegionReplicas, key as directory_key,
 };
 use latitude_placement::{PerRegion, Policy, SPLIT_RANGES_MAX, place, split_points};
 use latitude_rpc::pb::v1;
@@ -206,13 +206,15 @@ pub(crate) fn list_keyspaces(cluster: &Cluster) -> Result<v1::ListKeyspacesReply
     Ok(v1::ListKeyspacesReply {
         keyspaces: directory
             .keyspaces()
-            .map(|keyspace| keyspace_status(cluster, keyspace))
+            .map(|keyspace| keyspace_status(&cluster.catalog.current(), keyspace))
             .collect(),
     })
 }
 
-pub(super) fn keyspace_status(cluster: &Cluster, record: &KeyspaceRecord) -> v1::KeyspaceStatus {
-    let directory = cluster.catalog.current();
+pub(super) fn keyspace_status(
+    directory: &Directory,
+    record: &KeyspaceRecord,
+) -> v1::KeyspaceStatus {
     let ranges = directory.ranges_in(record.id, &KeySpan::all()).count();
     let ms = |time: Option<Duration>| time.map_or(0, |time| time.as_millis() as u64);
     v1::KeyspaceStatus {

@@ -50,7 +50,7 @@ pub(crate) async fn set_node(
             Some(range) => {
                 return Err(invalid(format!(
                     "{range} has no quorum without {id}, so its replicas could not be replaced: start {id} again with its \
-                     disk, or another node that has the range; if the disks are lost, drop the keyspace first"
+                     disk, or another node that has the range; if the disks are lost, see `latitude recover --help`"
                 )));
             }
         },
@@ -73,8 +73,7 @@ fn with_remedy(error: Error) -> Error {
     let down: Vec<_> = missing.silent.iter().map(NodeId::to_string).collect();
     let message = format!(
         "no node can be forgotten or decommissioned, because the meta range has no quorum (down: {}). Restart \
-         these nodes with their stores. If the stores are lost, save the surviving rows with \
-         `latitude export --level eventual` and import them into a new cluster",
+         these nodes with their stores. If the stores are lost, see `latitude recover --help`",
         down.join(", ")
     );
     Error::new(Reason::NoQuorum, message)

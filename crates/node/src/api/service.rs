@@ -37,6 +37,7 @@ use crate::auth::access::Principal;
 use crate::cluster::Cluster;
 use crate::cluster::startup::AfterJoin;
 use crate::control::bootstrap::Bootstrap;
+use crate::control::recovery::Recovery;
 use crate::control::{Control, health};
 use crate::host::Host;
 use crate::host::tasks::spawn_detached;
@@ -52,6 +53,7 @@ pub(crate) struct Services {
     pub(crate) auth: Arc<Auth>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) recovery: Recovery,
     pub(crate) control: AfterJoin<Control>,
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) connections: Arc<Connections>,

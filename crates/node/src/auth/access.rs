@@ -82,6 +82,8 @@ const CALLS: &[(&str, Access)] = &[
     ("/latitude.v1.Admin/ExportUsers", Access::Admin),
     ("/latitude.v1.Admin/ImportUsers", Access::Admin),
     ("/latitude.v1.Admin/Audit", Access::Admin),
+    ("/latitude.v1.Admin/SurveyStore", Access::Admin),
+    ("/latitude.v1.Admin/ApplyRecovery", Access::Admin),
 ];
 
 impl Access {
@@ -245,8 +247,8 @@ fn has_users(directory: &Directory) -> bool {
 }
 
 fn users_not_loaded() -> Error {
-    let message = "the node has not loaded the users yet: retry, or try another node. In a new cluster, run \
-                   `latitude init` with root's certificate in --cert";
+    let message = "the node has not loaded the users yet: retry, or try another node. A node with --recover \
+                   loads none. In a new cluster, run `latitude init` with root's certificate in --cert";
     Error::new(Reason::NoLeader, message).retry_after(Duration::from_millis(100))
 }
 

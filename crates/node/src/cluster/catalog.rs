@@ -178,6 +178,18 @@ pub(crate) fn load_stored(
     Ok(Directory::of_meta(meta, nodes))
 }
 
+/// Adds the records that the node starts with to a batch. `meta` is the encoded record of the meta range.
+pub(crate) fn stage_stored<'a>(
+    meta: Vec<u8>,
+    nodes: impl IntoIterator<Item = &'a NodeRecord>,
+    batch: &mut Batch,
+) {
+    let nodes = nodes.into_iter().map(NodeRecord::encode).collect();
+    let stored =
+        postcard::to_stdvec(&StoredCluster { meta, nodes }).expect("our records serialize");
+    batch.put(Column::Node, key::node::cluster(), stored);
+}
+
 /// Persists the records of the meta range and the nodes whenever they change.
 pub(crate) async fn run_persistence(cluster: Arc<Cluster>) {
     let mut watch = cluster.catalog.watch();
@@ -187,15 +199,12 @@ pub(crate) async fn run_persistence(cluster: Arc<Cluster>) {
         if directory.version() > 0
             && let Some(meta) = directory.range(RangeId::META)
         {
-            let nodes = directory.nodes().map(NodeRecord::encode).collect();
-            let stored = postcard::to_stdvec(&StoredCluster { meta: meta.encode(), nodes });
-            let stored = stored.expect("our records serialize");
+            let mut stored = Batch::new();
+            stage_stored(meta.encode(), directory.nodes(), &mut stored);
             if last.as_ref() != Some(&stored) {
-                let mut batch = Batch::new();
-                batch.put(Column::Node, key::node::cluster(), stored.clone());
                 // The next sync makes this durable. If it is lost, the previous version serves nearly as
                 // well.
-                match cluster.host.engine.write(batch) {
+                match cluster.host.engine.write(stored.clone()) {
                     Ok(()) => last = Some(stored),
                     Err(error) => {
                         tracing::warn!(%error, "cannot persist the addresses of the cluster's nodes")

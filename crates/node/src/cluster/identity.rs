@@ -1,7 +1,7 @@
 //! The node's identity, as persisted in its store.
 
 use latitude_directory::{NodeRecord, RangeRecord};
-use latitude_storage::{Batch, Column, Engine, key};
+use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{ClusterIdentity, Error, NodeId, Reason, StoreId};
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ pub(crate) struct Identity {
     pub(crate) quarantine: Option<String>,
 }
 
-/// A node's membership in a cluster. It never changes.
+/// A node's membership in a cluster. Only a recovery changes it, before the node serves.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Membership {
     pub(crate) cluster: ClusterIdentity,
@@ -60,9 +60,17 @@ pub(crate) enum IdentityError {
 impl Identity {
     /// Loads the identity, or returns a fresh one for a new store.
     pub(crate) fn load(engine: &dyn Engine, store: StoreId) -> Result<Self, IdentityError> {
-        let Some(row) = engine.get(Column::Node, &key::node::ident())? else {
-            return Ok(Self { store, starts: 0, membership: None, plan: None, quarantine: None });
-        };
+        let fresh = Self { store, starts: 0, membership: None, plan: None, quarantine: None };
+        let identity = Self::read(engine)?.unwrap_or(fresh);
+        if identity.store != store {
+            return Err(IdentityError::OtherStore { recorded: identity.store, opened: store });
+        }
+        Ok(identity)
+    }
+
+    /// Reads the identity of any store. `None` if no node has started on it.
+    pub(crate) fn read(view: &dyn View) -> Result<Option<Self>, IdentityError> {
+        let Some(row) = view.get(Column::Node, &key::node::ident())? else { return Ok(None) };
         let damaged = |message: String| IdentityError::Damaged(message);
         let identity: Self = match &row[..] {
             [VERSION, rest @ ..] => {
@@ -75,10 +83,7 @@ impl Identity {
             }
             [] => return Err(damaged("it is empty".into())),
         };
-        if identity.store != store {
-            return Err(IdentityError::OtherStore { recorded: identity.store, opened: store });
-        }
-        Ok(identity)
+        Ok(Some(identity))
     }
 
     pub(crate) fn stage(&self, batch: &mut Batch) {

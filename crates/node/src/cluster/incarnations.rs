@@ -56,7 +56,7 @@ const STORE_REFUSED: &str = "store refused: ";
 /// The remedy for a store that is damaged as a whole. Its stream may have gaps, so the node cannot keep its id.
 pub(crate) const REPLACE_STORE: &str = "Stop the node, move its store away, and start it at the same address with an \
     empty store and --join. Keep the old store until `latitude admin status` reports healthy: it may hold the last \
-    copy of a range";
+    copy of a range. If no other node has its ranges, use `latitude salvage` or `latitude recover`";
 
 /// Separates the refusing peer from its reason.
 const REASON_SEPARATOR: &str = " reports: ";
@@ -408,6 +408,14 @@ impl Incarnations {
         self.inner.is_unconfirmed.store(false, Ordering::Relaxed);
         let mut batch = Batch::new();
         self.inner.history.stage_made_at(&mut batch);
+        batch
+    }
+
+    /// Confirms this store and forgets those of the peers, because a recovery accepts any copy of a store.
+    pub(crate) fn forget_all(&self) -> Batch {
+        self.inner.known.lock().clear();
+        let (mut batch, peers) = (self.confirm(), key::node::peers());
+        batch.delete_range(Column::Node, peers.start, peers.end);
         batch
     }
 

@@ -20,6 +20,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 pub(crate) enum StartupPhase {
     /// Opening the store.
     Opening,
+    /// Waiting for a recovery plan.
+    Recovering,
     /// Waiting until the clock may issue timestamps, with the reason.
     WaitingForClock(String),
     /// Looking for a cluster through the join list.
@@ -35,6 +37,10 @@ impl StartupPhase {
     pub(crate) fn why(&self) -> &str {
         match self {
             Self::Opening => "the node is starting: it is opening its store",
+            Self::Recovering => {
+                "the node was started with --recover, so it serves nothing: run `latitude recover plan` and \
+                 `latitude recover apply`, or restart it without that flag"
+            }
             Self::WaitingForClock(why) => why,
             Self::Joining => "the node is starting: it is looking for its cluster",
             Self::Founding => "the node is starting: it is creating a cluster",

@@ -48,13 +48,17 @@ impl Bootstrap {
             host: Arc::clone(&cluster.host),
             cluster: Arc::clone(cluster),
             kv: Arc::clone(kv),
-            membership: SetOnce::new_with(cluster.identity.lock().membership.clone()),
+            membership: SetOnce::new(),
             founding: tokio::sync::Mutex::default(),
         }
     }
 
     /// Starts to found or join a cluster, unless the store has one already. The clock has settled.
     pub(crate) fn start(self: &Arc<Self>) {
+        // Not earlier, because a recovery changes the membership.
+        if let Some(stored) = self.cluster.identity.lock().membership.clone() {
+            let _ = self.membership.set(stored);
+        }
         let is_member = self.membership.initialized();
         let has_plan = self.cluster.identity.lock().plan.is_some();
         let is_alone = self.host.config.join.is_empty();

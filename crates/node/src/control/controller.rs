@@ -253,14 +253,14 @@ impl ChangeState {
                 && self.answers.get(replica).is_some_and(|answer| !answer.exists)
         });
         steps.extend(missing.map(|(replica, _)| Step::SendSnapshot(*replica)));
-        // A damaged replica cannot leave, because it does not apply its seal. So it is rebuilt first.
-        let damaged = record.leaving().iter().filter(|old| {
-            record.replica_on(old.node) == Some(**old)
-                && configuration.learners.contains(*old)
-                && control.cluster.is_live(old.node)
-                && self.answers.get(*old).is_some_and(|answer| !answer.exists)
+        // A learner may lack its data. A recovery adds such learners, and a damaged one must be rebuilt before it can
+        // apply its seal and leave.
+        let empty = configuration.learners.iter().filter(|learner| {
+            record.replica_on(learner.node) == Some(**learner)
+                && control.cluster.is_live(learner.node)
+                && self.answers.get(*learner).is_some_and(|answer| !answer.exists)
         });
-        steps.extend(damaged.map(|replica| Step::SendSnapshot(*replica)));
+        steps.extend(empty.map(|replica| Step::SendSnapshot(*replica)));
         for step in steps {
             let clock = self.latest_clock(&control.host);
             let (configuration, answers) = (&configuration, &self.answers);

@@ -42,6 +42,8 @@ pub struct NodeConfig {
     pub replace_after: Duration,
     /// Whether to show the worst behaviour that each level allows, for testing applications.
     pub adversary: bool,
+    /// Whether the node waits for a recovery plan before it opens a replica.
+    pub recover: bool,
 }
 
 /// How a leader confirms its leadership for a strict read.

@@ -111,11 +111,21 @@ impl Watch {
         let level = Option::<Level>::from_wire(request.level)?.unwrap_or(keyspace.default_level);
         let since = if request.initial { Since::Start } else { Since::Now };
         let mut position = Position::new(cluster, keyspace.id, span.clone(), since);
+        let mut next = Unsent::default();
         if !request.position.is_empty() {
             position = resumed(&position, &request.position)?;
         }
+        // A recovery may have lost changes that the client has seen, so the watch begins again.
+        if position.cluster != cluster {
+            position = Position::new(cluster, keyspace.id, span.clone(), Since::Start);
+            next.events.push(values::reset(&span));
+        }
         let session = match &request.token[..] {
             [] => Token::new(cluster),
+            token if Token::decode(token).is_ok_and(|old| cluster.succeeds(old.cluster)) => {
+                next.has_new_token = true;
+                Token::new(cluster)
+            }
             token => Token::decode_for(token, cluster)?,
         };
         router::admit_session(kv, &session, Instant::now() + kv.host.config.limits.default_timeout)
@@ -133,7 +143,7 @@ impl Watch {
             catching_up: 1,
             complete_to: Timestamp::MAX,
             stalled: BTreeSet::new(),
-            next: Unsent::default(),
+            next,
             sent: Sent { at: Instant::now(), is_caught_up: false, whole_len: 0, appended_len: 0 },
         })
     }
@@ -317,7 +327,7 @@ impl Watch {
 /// Decodes a client's position, which must be for the same keys as `new`.
 fn resumed(new: &Position, bytes: &[u8]) -> Result<Position, Error> {
     let position = Position::decode(bytes)?;
-    let owner = if position.cluster != new.cluster {
+    let owner = if position.cluster != new.cluster && !new.cluster.succeeds(position.cluster) {
         "another cluster"
     } else if position.keyspace != new.keyspace {
         "another keyspace, or to one that was dropped"

@@ -88,7 +88,8 @@ impl Replicas {
 
 /// The version of the directory after a strict read at a node.
 async fn proved_version(replicas: &Replicas, node: NodeId) -> Result<u64, Reason> {
-    let request = pb::DirectoryRequest { version: u64::MAX, strict: true };
+    let cluster_incarnation = replicas.cluster.incarnation();
+    let request = pb::DirectoryRequest { version: u64::MAX, strict: true, cluster_incarnation };
     let reply = if replicas.cluster.node().is_ok_and(|own| own == node) {
         serve_directory(replicas, &request).await
     } else {
@@ -286,7 +287,8 @@ async fn fetch(cluster: &Cluster, node: NodeId) -> Option<Option<Directory>> {
     let membership = cluster.membership()?;
     let mut client = cluster.peers.client(node).ok()?;
     let version = cluster.catalog.current().version();
-    let request = pb::DirectoryRequest { version, strict: false };
+    let request =
+        pb::DirectoryRequest { version, strict: false, cluster_incarnation: cluster.incarnation() };
     let reply = timeout(POLL_TIMEOUT, client.directory(request)).await.ok()?.ok()?;
     let pb::DirectoryReply { version, directory } = reply.into_inner();
     let Some(directory) = directory else { return Some(None) };

@@ -71,6 +71,11 @@ impl StoredReplicas {
         Some(batch)
     }
 
+    /// The version of the newest directory that created or deleted a replica, if the store has recorded it.
+    pub(crate) fn version(&self) -> Option<u64> {
+        self.changed_by
+    }
+
     /// The stored replica of a range.
     pub(crate) fn of(&self, range: RangeId) -> Option<ReplicaId> {
         self.stored.get(&range).copied()

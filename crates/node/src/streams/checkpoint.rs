@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_storage::{Batch, Column, Engine, key};
+use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_streams::{Members, Report, Spans};
 use latitude_types::{
     CommitTimestamp, Error, KeyspaceId, NodeId, OriginTimestamps, RangeId, Timestamp,
@@ -355,6 +355,16 @@ impl State {
             None => Timestamp::ZERO,
         }
     }
+}
+
+/// The watermarks of a range's origins at the last checkpoint.
+pub(crate) fn persisted_watermarks(
+    view: &dyn View,
+    range: RangeId,
+) -> Result<Vec<(NodeId, Timestamp)>, String> {
+    let row =
+        view.get(Column::Node, &key::node::watermarks(range)).map_err(|error| error.to_string())?;
+    decode_watermarks(&row.unwrap_or_default())
 }
 
 fn origin_ts(row: &[u8]) -> Result<Timestamp, String> {

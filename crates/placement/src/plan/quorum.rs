@@ -42,16 +42,11 @@ pub(super) fn explain_lost_quorum(cluster: &Cluster, range: &Range) -> Option<St
             unreachable.push(node.to_string());
         }
     }
-    let (effect, last_resort) = match cluster.keyspaces[&range.keyspace].is_meta {
-        true => (
-            "no range can be repaired or moved",
-            "save the surviving rows with `latitude export --level eventual` and import them into a new cluster",
-        ),
-        false => (
-            "its replicas cannot change",
-            "save the surviving rows with `latitude export --level eventual`, then drop the keyspace and import them",
-        ),
+    let effect = match cluster.keyspaces[&range.keyspace].is_meta {
+        true => "no range can be repaired or moved",
+        false => "its replicas cannot change",
     };
+    let last_resort = "see `latitude recover --help`";
     let remedy = match unreachable.is_empty() {
         true => format!("Keep the stores, which hold the last copies, and {last_resort}"),
         false => format!(

@@ -1,4 +1,4 @@
-//! The flags of `latitude start`: one for each row of the table, and five that have no TOML key.
+//! The flags of `latitude start`: one for each row of the table, and six that have no TOML key.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -36,6 +36,10 @@ pub(crate) struct StartFlags {
     /// Delay replies, return stale values and drop some replies, as far as each level allows. For testing applications
     #[arg(long, env = "LATITUDE_ADVERSARY", value_parser = BoolishValueParser::new(), help_heading = "Node")]
     pub(super) adversary: bool,
+
+    /// Serve nothing, and wait for `latitude recover`. Only after most replicas of a range are lost for good
+    #[arg(long, env = "LATITUDE_RECOVER", value_parser = BoolishValueParser::new(), help_heading = "Node")]
+    pub(super) recover: bool,
 
     /// For tests: shift this node's physical clock by this many milliseconds
     #[arg(

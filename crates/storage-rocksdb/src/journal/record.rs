@@ -83,6 +83,67 @@ pub(super) fn decode(segment: &Bytes, offset: usize, chain: u64) -> Option<(Batc
     Some((decode_writes(writes, &before)?, checksum, len))
 }
 
+/// A damaged record whose successor is intact.
+pub(super) struct Skipped {
+    /// The offset after it.
+    pub(super) end: usize,
+    /// The checksum that its successor continues.
+    pub(super) checksum: u64,
+    /// The number of its writes, as far as their headers show.
+    pub(super) writes: u64,
+}
+
+/// Finds the end of the damaged record at an offset. The damage may be in its checksum, its length or its writes, but
+/// not in the checksum and elsewhere. `next` reads the following segment.
+pub(super) fn skip(
+    segment: &[u8],
+    offset: usize,
+    chain: u64,
+    next: impl Fn() -> Bytes,
+) -> Option<Skipped> {
+    let mut header = segment.get(offset..)?;
+    let (stored, len) = (header.try_get_u64().ok()?, header.try_get_u64().ok()?);
+    let body = offset + HEADER_LEN;
+    // The offsets after each of its writes, and of those that seem to follow.
+    let ends = || {
+        let after_write = |at: &usize| {
+            let mut lens = segment.get(at + 2..)?;
+            let len = u64::from(lens.try_get_u32().ok()?) + u64::from(lens.try_get_u32().ok()?);
+            (len <= lens.len() as u64).then(|| at + WRITE_HEADER_LEN + len as usize)
+        };
+        std::iter::successors(Some(body), after_write)
+    };
+    let skipped = |end, checksum| Skipped {
+        end,
+        checksum,
+        writes: ends().take_while(|at| *at < end).count() as u64,
+    };
+    if let Some(end) = usize::try_from(len)
+        .ok()
+        .and_then(|len| body.checked_add(len))
+        .filter(|end| *end <= segment.len())
+    {
+        let computed = xxh3_64_with_seed(&segment[offset + CHECKSUM_LEN..end], chain);
+        let checksums = [stored, computed].into_iter();
+        let here = checksums.clone().find(|checksum| follows(&segment[end..], *checksum));
+        if let Some(checksum) = here.or_else(|| checksums.clone().find(|of| follows(&next(), *of)))
+        {
+            return Some(skipped(end, checksum));
+        }
+    }
+    ends().find(|end| follows(&segment[*end..], stored)).map(|end| skipped(end, stored))
+}
+
+/// Whether the bytes begin with the successor of the record with the checksum `chain`.
+fn follows(bytes: &[u8], chain: u64) -> bool {
+    let mut header = bytes;
+    let (Ok(checksum), Ok(len)) = (header.try_get_u64(), header.try_get_u64()) else {
+        return false;
+    };
+    len <= header.len() as u64
+        && xxh3_64_with_seed(&bytes[CHECKSUM_LEN..HEADER_LEN + len as usize], chain) == checksum
+}
+
 fn decode_writes(mut writes: Bytes, before: &Bytes) -> Option<Batch> {
     let read = |offset: u64, len: u32| {
         let part = before.get(offset as usize..).and_then(|rest| rest.get(..len as usize));

@@ -146,6 +146,7 @@ fn health(status: &StatusReply) -> String {
     let Some(health) = &status.health else {
         let problem = match (status.not_serving.as_str(), status.node) {
             ("", 0) => "this node has not joined a cluster",
+            ("", _) if !status.quarantine.is_empty() => &status.quarantine,
             ("", _) => "this node has not read the cluster's list of ranges yet",
             (why, _) => why,
         };

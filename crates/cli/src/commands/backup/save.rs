@@ -173,8 +173,8 @@ fn report(saved: &Saved, output: &mut Output<'_>) -> Result<(), Failure> {
     }
     for name in &saved.recopied {
         output.note(&format!(
-            "unchanged keys of {name} were saved again, because the cluster has forgotten its deletes since the last \
-             run: see `latitude admin keyspace set --keep-deletes`"
+            "unchanged keys of {name} were saved again, because the cluster was recovered or has forgotten its deletes \
+             since the last run: see `latitude admin keyspace set --keep-deletes`"
         ))?;
     }
     if saved.has_restore {

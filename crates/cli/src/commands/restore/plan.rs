@@ -44,7 +44,9 @@ impl Plan {
             (None, Some(at)) => catalog.at(at).ok_or_else(|| no_moment(catalog, at))?,
             (None, None) => catalog.newest()?,
         };
-        let is_wanted = |name: &str| args.keyspace.as_ref().is_none_or(|wanted| wanted == name);
+        let is_wanted = |name: &str| {
+            !args.only_users && args.keyspace.as_ref().is_none_or(|wanted| wanted == name)
+        };
         let mut keyspaces = catalog.keyspaces(moment.manifest, is_wanted).await?;
         if let Some(name) = args.keyspace.as_ref().filter(|_| keyspaces.is_empty()) {
             return Err(no_keyspace(catalog, name, moment));

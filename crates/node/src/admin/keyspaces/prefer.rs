@@ -37,7 +37,7 @@ pub(crate) async fn set(
     prefer: String,
     follow_readers: Option<bool>,
 ) -> Result<v1::KeyspaceStatus, Error> {
-    let mut status = keyspace_status(&kv.cluster, record);
+    let mut status = keyspace_status(&kv.cluster.catalog.current(), record);
     if prefer == NONE {
         meta::delete(kv, &key::prefer(record.id)).await?;
         status.prefer.clear();

@@ -3,9 +3,10 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
+use latitude_recovery::StorePlan;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::admin_server::Admin;
-use latitude_types::RangeId;
+use latitude_types::{Error, RangeId, Reason};
 use tonic::{Request, Response, Status};
 
 use super::{Services, principal, status};
@@ -273,6 +274,29 @@ impl Admin for Services {
         let control = self.joined().await?;
         logged(request)?;
         admin::backup::export_users(&control.replicas).await.map(Response::new).map_err(status)
+    }
+
+    async fn survey_store(
+        &self,
+        _request: Request<v1::SurveyStoreRequest>,
+    ) -> Result<Response<v1::SurveyStoreReply>, Status> {
+        let survey = self.recovery.survey().await.map_err(status)?;
+        Ok(Response::new(v1::SurveyStoreReply { survey: survey.encode().into() }))
+    }
+
+    async fn apply_recovery(
+        &self,
+        request: Request<v1::ApplyRecoveryRequest>,
+    ) -> Result<Response<v1::ApplyRecoveryReply>, Status> {
+        let v1::ApplyRecoveryRequest { plan, check } = request.get_ref();
+        let plan = StorePlan::decode(plan).map_err(|error| {
+            status(Error::new(Reason::Malformed, format!("the plan cannot be read: {error}")))
+        })?;
+        if !check {
+            access_log::change(&principal(&request)?, &plan.cluster);
+        }
+        self.recovery.apply(plan, *check).await.map_err(status)?;
+        Ok(Response::new(v1::ApplyRecoveryReply {}))
     }
 
     async fn import_users(

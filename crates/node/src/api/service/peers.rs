@@ -1,5 +1,6 @@
 //! The gRPC service for other nodes.
 
+use std::cmp::Ordering;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -78,6 +79,7 @@ impl Peer for Services {
         &self,
         request: Request<pb::DirectoryRequest>,
     ) -> Result<Response<pb::DirectoryReply>, Status> {
+        check_incarnation(&self.cluster, request.get_ref().cluster_incarnation)?;
         let answer = catalog_sync::serve_directory(&self.replicas, &request.into_inner()).await;
         answer.map(Response::new).map_err(status)
     }
@@ -86,6 +88,7 @@ impl Peer for Services {
         &self,
         request: Request<pb::ForwardRequest>,
     ) -> Result<Response<pb::ForwardReply>, Status> {
+        check_incarnation(&self.cluster, request.get_ref().cluster_incarnation)?;
         let held = unsent(&request)?.hold(0);
         let command = v1::Command::decode(request.into_inner().command)
             .map_err(|error| status(Error::new(Reason::Malformed, error.to_string())))?;
@@ -103,13 +106,29 @@ impl Peer for Services {
     }
 }
 
+/// Refuses a peer from before or after a recovery. The two have different histories.
+fn check_incarnation(cluster: &Cluster, of_peer: u32) -> Result<(), Status> {
+    let message = match cluster.id().map(|own| of_peer.max(1).cmp(&own.incarnation)) {
+        None | Some(Ordering::Equal) => return Ok(()),
+        Some(Ordering::Less) => {
+            "the cluster was recovered, and the caller has not applied that plan"
+        }
+        Some(Ordering::Greater) => {
+            "the cluster was recovered, and this node has not applied that plan"
+        }
+    };
+    let message = format!(
+        "{message}: start a survivor with --recover, and run `latitude recover apply` again"
+    );
+    Err(status(Error::new(Reason::Unreachable, message)))
+}
+
 /// Validates a peer's greeting and returns its node id.
 fn check_greeting(cluster: &Cluster, greeting: &Greeting) -> Result<NodeId, Status> {
     let membership = cluster.membership().ok_or_else(|| status(cluster.not_joined()))?;
     let refuse = |message: String| Err(Status::permission_denied(message));
     let id = <[u8; 16]>::try_from(&greeting.cluster_id[..]).map(ClusterId).unwrap_or_default();
-    if (id, greeting.cluster_incarnation) != (membership.cluster.id, membership.cluster.incarnation)
-    {
+    if id != membership.cluster.id {
         return refuse(format!("this is cluster {}, not {id}", membership.cluster));
     }
     if greeting.to_node != membership.node.0 {
@@ -119,9 +138,13 @@ fn check_greeting(cluster: &Cluster, greeting: &Greeting) -> Result<NodeId, Stat
     let store = <[u8; 16]>::try_from(&greeting.store_id[..]).map(StoreId).unwrap_or_default();
     // A node id is bound to one store. A node with an erased or replaced disk must not reuse it.
     let directory = cluster.catalog.current();
-    if directory.is_gone(from) {
+    // A directory that is loaded from the store omits the nodes that are gone.
+    let was_lost = greeting.cluster_incarnation < membership.cluster.incarnation
+        && directory.node(from).is_none();
+    if directory.is_gone(from) || was_lost {
         return refuse(incarnations::has_left(from));
     }
+    check_incarnation(cluster, greeting.cluster_incarnation)?;
     if let Some(known) = directory.node(from)
         && known.store != store
     {

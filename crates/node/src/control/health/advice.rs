@@ -72,14 +72,11 @@ fn advice(found: &Findings) -> Vec<String> {
         None => {}
     }
     if !has_quorums {
-        let then = match can_change {
-            true => "drop the keyspace and import them",
-            false => "import them into a new cluster",
-        };
-        advice.push(format!(
-            "If most replicas of a range are lost, save the remaining rows with `latitude export --level eventual` \
-             first, then {then}."
-        ));
+        advice.push(
+            "If most replicas of a range are lost for good, restart the other nodes with --recover and run \
+             `latitude recover plan`, or restore a backup into a new cluster."
+                .into(),
+        );
     }
     advice.extend(found.quarantined.iter().map(|(node, why)| format!("{node}: {why}")));
     if !found.damaged.is_empty() && has_quorums {

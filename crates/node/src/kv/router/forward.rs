@@ -61,7 +61,10 @@ pub(super) async fn send_command(
         .peers
         .client(target)
         .map_err(|error| Error::new(Reason::Unreachable, error.to_string()))?;
-    let call = client.forward(peer::ForwardRequest { command: command.encode_to_vec().into() });
+    let call = client.forward(peer::ForwardRequest {
+        command: command.encode_to_vec().into(),
+        cluster_incarnation: cluster.incarnation(),
+    });
     let reply = match timeout_at(deadline.min(now + attempt_timeout), call).await {
         Ok(Ok(reply)) => reply.into_inner().reply,
         Ok(Err(status)) => {

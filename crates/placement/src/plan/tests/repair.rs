@@ -79,8 +79,8 @@ fn a_damaged_replica_stays_while_its_range_has_no_quorum() {
     cluster.range(1).damaged.insert(replica(3));
     cluster.node(2).health = Health::Unreachable;
     let why = "r1 repair the range has no quorum (n2 is unreachable, the replica on n3 is damaged), so its \
-               replicas cannot change. Restart n2 with the same store. If the stores are lost, save the surviving \
-               rows with `latitude export --level eventual`, then drop the keyspace and import them";
+               replicas cannot change. Restart n2 with the same store. If the stores are lost, see \
+               `latitude recover --help`";
     assert_eq!(cluster.plan(), [why]);
 }
 

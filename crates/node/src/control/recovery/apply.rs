@@ -1,0 +1,114 @@
+//! Turns a recovery plan into the writes to one store.
+//!
+//! It deletes no row of a key that has a copy here, and no local write. The rows of a removed replica become a gap,
+//! which a snapshot from the restarted range replaces.
+
+use std::io;
+
+use latitude_consensus::{Bases, LeaderToken, inspect, offline};
+use latitude_range::{Content, Staged, ValueRow};
+use latitude_recovery::{Restart, Source, StorePlan};
+use latitude_storage::{Batch, Column, View, key};
+use latitude_types::{Key, KeyspaceId, RangeId, WriteTime};
+
+use crate::cluster::catalog;
+use crate::replica::stored::{StoredReplicas, stage_replica};
+
+/// The store must be as it was surveyed.
+pub(super) fn stage(view: &dyn View, plan: &StorePlan) -> io::Result<Batch> {
+    let stored = StoredReplicas::load(view, plan.node).map_err(io::Error::other)?;
+    let restarted: Vec<_> = plan.restarts.iter().map(|restart| &restart.meta).collect();
+    let (mut staged, mut removals) = (Staged::new(view), Batch::new());
+    let mut leftovers = Bases::gaps(view)?;
+    delete(&mut removals, Column::Node, key::node::gaps());
+    for (range, replica) in stored.iter().filter(|(range, _)| !plan.kept.contains(range)) {
+        if plan.restarts.iter().any(|restart| restart.source == Source::Log(range)) {
+            let replayed = offline::replay(view, range, replica.generation, &mut staged)?;
+            leftovers.extend(replayed.split_off.into_iter().chain([replayed.meta]));
+        } else if let Ok((meta, _)) = Bases::read(view, range) {
+            leftovers.push(meta);
+        }
+        if !plan.restarts.iter().any(|of| of.meta.id == range && of.source == Source::Log(range)) {
+            delete(&mut removals, Column::Base, key::local::span_of(range));
+        }
+        delete(&mut removals, Column::Log, key::log::span_of_range(range));
+        for row in [key::node::replica, key::node::garbage, key::node::installing] {
+            removals.delete(Column::Node, row(range));
+        }
+    }
+    let mut additions = Batch::new();
+    for before in &leftovers {
+        match before.keyspace {
+            KeyspaceId::META if restarted.iter().any(|meta| meta.id == RangeId::META) => {}
+            KeyspaceId::META => {
+                delete(
+                    &mut removals,
+                    Column::Base,
+                    key::base::value_span(before.keyspace, &before.span),
+                );
+            }
+            _ => offline::stage_leftovers(before, &restarted, &mut additions),
+        }
+    }
+    for restart in &plan.restarts {
+        stage_restart(restart, &staged, &mut additions)?;
+        if restart.meta.id == RangeId::META {
+            stage_directory(restart, plan, &mut additions)?;
+        }
+    }
+    catalog::stage_stored(plan.meta_record.clone(), &plan.nodes, &mut additions);
+    let mut batch = staged.into_batch();
+    batch.append(removals);
+    batch.append(additions);
+    Ok(batch)
+}
+
+fn delete(batch: &mut Batch, column: Column, span: key::Span) {
+    batch.delete_range(column, span.start, span.end);
+}
+
+fn stage_restart(restart: &Restart, staged: &Staged<'_>, batch: &mut Batch) -> io::Result<()> {
+    let Restart { source, meta, at, learners } = restart;
+    match *source {
+        // A retried write must find its first result in the range that now has its key.
+        Source::Log(from) | Source::Base(from) if from != meta.id => {
+            for row in staged.scan(key::local::id_windows(from)) {
+                let (row_key, row) = row.map_err(io::Error::other)?;
+                if let Some((_, client)) = key::local::decode_id_window(&row_key) {
+                    batch.put(Column::Base, key::local::id_window(meta.id, client), row);
+                }
+            }
+        }
+        // An unreadable replica may have left rows.
+        Source::Empty => {
+            delete(batch, Column::Base, key::base::value_span(meta.keyspace, &meta.span))
+        }
+        Source::Log(_) | Source::Base(_) | Source::Gap => {}
+    }
+    let leader = LeaderToken { term: at.term, replica: at.leader };
+    offline::stage_restart(meta, inspect::EntryId { leader, index: at.index }, learners, batch);
+    stage_replica(meta.id, at.leader, batch);
+    Ok(())
+}
+
+fn stage_directory(meta: &Restart, plan: &StorePlan, batch: &mut Batch) -> io::Result<()> {
+    let commit_ts = meta.meta.last_commit_ts;
+    for (name, value) in &plan.meta_edits {
+        let row_key =
+            key::base::value_key(KeyspaceId::META, &Key::new(name).map_err(io::Error::other)?);
+        let Some(value) = value else {
+            batch.delete(Column::Base, row_key);
+            continue;
+        };
+        let row = ValueRow {
+            commit_ts,
+            ordinal: 0,
+            version: WriteTime::of_log_write(commit_ts, 0),
+            content: Content::Plain(value.clone().into()),
+            extensions: Vec::new(),
+            deps: Default::default(),
+        };
+        batch.put(Column::Base, row_key, row.encode());
+    }
+    Ok(())
+}

@@ -1,0 +1,158 @@
+//! A view with batches on top that exist only in memory. It shows what writes would do, and changes no store.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use crate::{Batch, Column, Result, Rows, Scan, View, Write};
+
+/// A view, as it would be after some batches.
+pub struct Layered<V> {
+    below: V,
+    columns: [Layer; Column::ALL.len()],
+}
+
+#[derive(Default)]
+struct Layer {
+    /// `None` is a deleted row.
+    rows: BTreeMap<Bytes, Option<Bytes>>,
+    /// Disjoint spans, by start, in which all rows of the view below are deleted.
+    deleted: BTreeMap<Bytes, Bytes>,
+}
+
+impl Layer {
+    fn delete_range(&mut self, mut start: Bytes, mut end: Bytes) {
+        self.rows.extract_if(start.clone()..end.clone(), |_, _| true).for_each(drop);
+        while let Some((from, to)) = self.deleted.range(..=end.clone()).next_back()
+            && *to >= start
+        {
+            let from = from.clone();
+            (start, end) = (start.min(from.clone()), end.max(to.clone()));
+            self.deleted.remove(&from);
+        }
+        self.deleted.insert(start, end);
+    }
+
+    fn hides(&self, key: &[u8]) -> bool {
+        let mut before = self.deleted.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        self.rows.contains_key(key) || before.next_back().is_some_and(|(_, end)| key < &end[..])
+    }
+}
+
+impl<V: View> Layered<V> {
+    /// Starts without batches.
+    pub fn new(below: V) -> Self {
+        Self { below, columns: Default::default() }
+    }
+
+    /// The view without the batches.
+    pub fn below(&self) -> &V {
+        &self.below
+    }
+
+    /// Adds a batch.
+    pub fn write(&mut self, batch: Batch) {
+        for write in batch {
+            match write {
+                Write::Put { column, key, value } => {
+                    self.columns[column as usize].rows.insert(key, Some(value));
+                }
+                Write::Delete { column, key } => {
+                    self.columns[column as usize].rows.insert(key, None);
+                }
+                Write::DeleteRange { column, start, end } => {
+                    self.columns[column as usize].delete_range(start, end);
+                }
+            }
+        }
+    }
+}
+
+impl<V: View> View for Layered<V> {
+    fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
+        let layer = &self.columns[column as usize];
+        match layer.hides(key) {
+            true => Ok(layer.rows.get(key).cloned().flatten()),
+            false => self.below.get(column, key),
+        }
+    }
+
+    fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
+        if scan.is_empty() {
+            return Box::new(std::iter::empty());
+        }
+        let (layer, reverse) = (&self.columns[column as usize], scan.reverse);
+        let end = scan.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let written = layer.rows.range::<[u8], _>((Bound::Included(&scan.start[..]), end));
+        let mut written = written.filter_map(|(key, row)| Some((key.clone(), row.clone()?)));
+        let mut written =
+            std::iter::from_fn(move || if reverse { written.next_back() } else { written.next() })
+                .peekable();
+        let is_shown =
+            move |row: &Result<(Bytes, Bytes)>| !row.as_ref().is_ok_and(|row| layer.hides(&row.0));
+        let mut below = self.below.scan(column, scan).filter(is_shown).peekable();
+        let mut has_failed = false;
+        Box::new(std::iter::from_fn(move || {
+            let is_written_first = match (written.peek(), below.peek()) {
+                _ if has_failed => return None,
+                (Some((key, _)), Some(Ok((other, _)))) => (key < other) != reverse,
+                (_, next) => next.is_none(),
+            };
+            let row = if is_written_first { written.next().map(Ok) } else { below.next() };
+            has_failed = matches!(row, Some(Err(_)));
+            row
+        }))
+    }
+}
+
+impl View for &dyn View {
+    fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
+        (**self).get(column, key)
+    }
+
+    fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
+        (**self).scan(column, scan)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::Engine;
+    use crate::memory::{MemoryDisk, MemoryEngine};
+
+    fn batch() -> impl Strategy<Value = Batch> {
+        proptest::collection::vec((0..4u8, 0..12u8, 0..12u8), 0..20).prop_map(|writes| {
+            let mut batch = Batch::new();
+            for (kind, a, b) in writes {
+                match kind {
+                    0 => batch.delete(Column::Base, vec![a]),
+                    1 => batch.delete_range(Column::Base, vec![a], vec![b]),
+                    _ => batch.put(Column::Base, vec![a], vec![b]),
+                }
+            }
+            batch
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn it_reads_like_a_store_that_has_the_batch(first in batch(), second in batch(), start in 0..12u8, end in 0..13u8) {
+            let engine = || MemoryEngine::open(&MemoryDisk::new()).unwrap();
+            let (below, expected) = (engine(), engine());
+            below.write(first.clone()).unwrap();
+            expected.write(first).unwrap();
+            expected.write(second.clone()).unwrap();
+            let mut layered = Layered::new(below);
+            layered.write(second);
+            prop_assert_eq!(layered.get(Column::Base, &[start]), expected.get(Column::Base, &[start]));
+            for scan in [Scan::all(), Scan::between([start], [end]), Scan::between([start], [end]).reversed()] {
+                let rows = |view: &dyn View| view.scan(Column::Base, scan.clone()).collect::<Vec<_>>();
+                prop_assert_eq!(rows(&layered), rows(&expected));
+            }
+        }
+    }
+}
