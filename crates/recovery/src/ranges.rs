@@ -40,6 +40,8 @@ struct Copy<'a> {
     meta: &'a RangeMeta,
     members: Option<&'a Members>,
     complete_to: Timestamp,
+    /// No log write to these keys is lost.
+    is_complete: bool,
 }
 
 /// The replicas and gaps of all surviving stores.
@@ -106,6 +108,7 @@ impl<'a> Survivors<'a> {
             meta: &latest.replayed,
             members: Some(&latest.members),
             complete_to: self.committed_to(),
+            is_complete: self.has_quorum(),
         }
     }
 
@@ -118,8 +121,13 @@ impl<'a> Survivors<'a> {
             meta: &other.base,
             members: Some(&other.members),
             complete_to: other.base.last_commit_ts.time,
+            is_complete: false,
         });
-        let split_off = latest.split_off.iter().map(move |meta| Copy { meta, ..copy });
+        // A child has committed nothing if a quorum of its parent has not applied the split.
+        let split_off = latest.split_off.iter().map(move |meta| {
+            let is_unborn = self.replicas.iter().all(|of| of.base.span.contains(meta.span.start()));
+            Copy { meta, is_complete: copy.is_complete && is_unborn, ..copy }
+        });
         bases.chain([copy]).chain(split_off)
     }
 }
@@ -151,6 +159,7 @@ impl<'a> Stores<'a> {
         recorded: impl Fn(RangeId) -> Option<&'r RangeRecord>,
         mut new_id: impl FnMut() -> RangeId,
     ) -> Vec<Recovered> {
+        let copies = self.copies(empty.keyspace);
         let mut ranges: Vec<_> = self.of_keyspace(empty.keyspace).collect();
         ranges.sort_by_key(|range| range.latest().base.span.start());
         let starts = ranges.iter().skip(1).map(|range| Some(range.latest().base.span.start()));
@@ -161,19 +170,28 @@ impl<'a> Stores<'a> {
             let whole = &range.latest().replayed.span;
             let span = KeySpan::new(whole.start(), next).and_then(|own| own.intersection(whole));
             let Some(span) = span else { continue };
+            // An unfinished recovery leaves gaps that are newer than the replicas of a store that it has not reached.
+            let is_newer = |of: &Copy<'_>| {
+                of.source == Source::Gap
+                    && of.meta.span.intersection(&span).is_some()
+                    && of.meta.last_commit_ts > range.latest().replayed.last_commit_ts
+            };
+            if copies.iter().any(is_newer) {
+                continue;
+            }
             uncovered.extend(covered_to.and_then(|end| KeySpan::new(&end, Some(span.start()))));
             covered_to = span.end().map(<[u8]>::to_vec);
             recovered.push(self.recover(range, span, recorded(range.latest().base.id)));
         }
         uncovered.extend(covered_to.and_then(|end| KeySpan::new(&end, None)));
 
-        let copies = self.copies(empty.keyspace);
         let nothing = Copy {
             node: self.surveys[0].node.id,
             source: Source::Empty,
             meta: empty,
             members: None,
             complete_to: Timestamp::ZERO,
+            is_complete: false,
         };
         while let Some(keys) = uncovered.pop() {
             let overlapping =
@@ -184,7 +202,7 @@ impl<'a> Stores<'a> {
             let meta = RangeMeta { id: new_id(), span, ..copy.meta.clone() };
             let leader = ReplicaId { node: copy.node, generation: FIRST_COPIED };
             let at = EntryId { term: 1, leader, index: 1 };
-            recovered.push(self.restart(*copy, meta, at, FIRST_COPIED, false));
+            recovered.push(self.restart(*copy, meta, at, FIRST_COPIED));
         }
         recovered.sort_by(|a, b| a.record.span.cmp(&b.record.span));
         recovered
@@ -202,6 +220,7 @@ impl<'a> Stores<'a> {
                 meta,
                 members: None,
                 complete_to: meta.last_commit_ts.time,
+                is_complete: false,
             })
         });
         gaps.chain(self.of_keyspace(keyspace).flat_map(Survivors::copies)).collect()
@@ -232,7 +251,7 @@ impl<'a> Stores<'a> {
         let generation =
             unused.chain(record.map(RangeRecord::next_generation)).fold(FIRST_COPIED, Ord::max);
         let at = EntryId { term, leader: latest.id, index };
-        self.restart(range.latest_copy(), meta, at, generation, range.has_quorum())
+        self.restart(range.latest_copy(), meta, at, generation)
     }
 
     /// Makes the replica `at.leader` the only voter. The other members get a new `generation`, so their old replicas
@@ -243,9 +262,9 @@ impl<'a> Stores<'a> {
         mut meta: RangeMeta,
         at: EntryId,
         generation: Generation,
-        has_quorum: bool,
     ) -> Recovered {
-        if !has_quorum && meta.id != RangeId::META {
+        let is_same_range = copy.source == Source::Log(meta.id);
+        if !(copy.is_complete && is_same_range) && meta.id != RangeId::META {
             meta.epoch = Epoch(meta.epoch.0.saturating_add(LOST_SPLITS_MAX));
             // A store may have local writes of an origin whose admission is lost, so that no leader would fold them.
             // It drops them if the range is newer than that admission.
@@ -257,8 +276,14 @@ impl<'a> Stores<'a> {
         for origin in meta.origins.iter_mut().filter(|origin| self.is_alive(origin.node)) {
             origin.state = OriginState::Active;
         }
+        let has_voted = |replica: &ReplicaId| {
+            let mut voters = copy.members.into_iter().flat_map(|of| of.voters.iter().flatten());
+            voters.any(|voter| voter.node == replica.node)
+        };
+        // Without origins the leader cannot tell that a learner is empty. The rebalancer adds such learners again.
+        let members = copy.members.into_iter().flat_map(Members::iter);
+        let members = members.filter(|of| !meta.log_only || has_voted(of)).map(|of| of.node);
         // Every origin stays a member. Survivors then keep their unfolded writes, and the leader seals the lost nodes.
-        let members = copy.members.into_iter().flat_map(Members::iter).map(|member| member.node);
         let origins = meta.origins.iter().map(|origin| origin.node);
         let others: BTreeSet<_> =
             members.filter(|node| self.is_alive(*node)).chain(origins).collect();
@@ -266,10 +291,6 @@ impl<'a> Stores<'a> {
         let others: Vec<_> = others.map(|node| ReplicaId { node, generation }).collect();
 
         // The record gives the surviving voters their votes back, once they have caught up.
-        let has_voted = |replica: &ReplicaId| {
-            let mut voters = copy.members.into_iter().flat_map(|of| of.voters.iter().flatten());
-            voters.any(|voter| voter.node == replica.node)
-        };
         let surviving = others.iter().copied().filter(|other| self.is_alive(other.node));
         let (voters, learners): (Vec<_>, _) = surviving.partition(has_voted);
         let record = RangeRecord {
@@ -287,7 +308,7 @@ impl<'a> Stores<'a> {
         Recovered {
             record: record.with_used(generation),
             restart: Some(Restart { source: copy.source, meta, at, learners: others }),
-            complete_to: (!has_quorum).then_some(copy.complete_to),
+            complete_to: (!copy.is_complete).then_some(copy.complete_to),
         }
     }
 }

@@ -283,6 +283,46 @@ fn an_old_parent_is_cut_at_a_living_child_and_keeps_the_keys_of_lost_ones() {
 }
 
 #[test]
+fn a_child_that_a_survivor_has_created_may_have_lost_writes() {
+    let parent = meta(2, span("", "m"), 11);
+    let splits = Replica {
+        tail: vec![entry(1, 11), entry(1, 12)],
+        replayed: parent.clone(),
+        split_off: vec![meta(3, span("m", ""), 11)],
+        ..whole(1, 10)
+    };
+    let (plan, _) =
+        planned(vec![survey(1, [splits]), survey(2, [replica(2, parent)])], &losing(&[3]));
+    let lost: Vec<_> = plan.preview.losses.iter().map(|loss| loss.span.clone()).collect();
+    assert_eq!(lost, [span("m", "")]);
+}
+
+#[test]
+fn the_gap_of_an_unfinished_recovery_wins_over_an_older_replica() {
+    let mut applied = survey(3, []);
+    applied.gaps = vec![meta(2, KeySpan::all(), 20)];
+    let planned = planned(vec![survey(1, [whole(1, 10)]), applied], &losing(&[2]));
+    assert_eq!(restarts(&planned), [(KeySpan::all(), 3, Source::Gap)]);
+}
+
+#[test]
+fn a_range_without_origins_restarts_without_its_learners() {
+    let members = Members { voters: vec![[id(1), id(3)].into()], learners: [id(2)].into() };
+    let log_only = RangeMeta { log_only: true, origins: Vec::new(), ..meta(2, KeySpan::all(), 10) };
+    let of = |node| Replica { members: members.clone(), ..replica(node, log_only.clone()) };
+    let (_, directory) = planned(vec![survey(1, [of(1)]), survey(2, [of(2)])], &losing(&[3]));
+    assert_eq!(directory.range(DATA).unwrap().learners, []);
+}
+
+#[test]
+fn a_range_restarts_after_the_admissions_that_stored_deltas_name() {
+    let admitted = CommitTimestamp { time: Timestamp(70), node: NodeId(2) };
+    let (plan, _) = planned(vec![Survey { admitted, ..survey(1, []) }], &losing(&[2, 3]));
+    let empty = plan.stores[0].restarts.iter().find(|restart| restart.source == Source::Empty);
+    assert_eq!(empty.unwrap().meta.last_commit_ts, admitted);
+}
+
+#[test]
 fn keys_without_a_replica_come_from_the_newest_older_copy_or_become_empty() {
     let mut first = survey(1, [of_five(replica(1, meta(2, span("", "c"), 30)))]);
     first.gaps = vec![meta(2, span("g", "k"), 20)];

@@ -36,7 +36,8 @@ async fn write(client: Client, writer: usize, writes: &Mutex<Vec<Write>>) {
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
             let unix_ms =
                 if level.writes_through_log() { version.value.time.unix_ms() } else { now };
-            writes.lock().unwrap().push(Write { key, level, node: version.receipt.node, unix_ms });
+            let node = version.receipt.expect("a reply has a receipt by default").node;
+            writes.lock().unwrap().push(Write { key, level, node, unix_ms });
         }
         sleep(Duration::from_millis(5)).await;
     }
