@@ -37,7 +37,7 @@ async fn write(client: Client, writer: usize, writes: &Mutex<Vec<Write>>) {
             let unix_ms =
                 if level.writes_through_log() { version.value.time.unix_ms() } else { now };
             let node = version.receipt.expect("a reply has a receipt by default").node;
-            writes.lock().unwrap().push(Write { key, level, node, unix_ms });
+            writes.lock().expect("no writer panics").push(Write { key, level, node, unix_ms });
         }
         sleep(Duration::from_millis(5)).await;
     }
@@ -92,7 +92,8 @@ async fn recovers(name: &str, nodes: usize, survivors: &[u32]) -> Result<()> {
         eventually("the load and the splits are under way", async || {
             // The watermarks of streams are persisted once a second.
             ensure!(
-                began.elapsed() > Duration::from_secs(3) && writes.lock().unwrap().len() > 1_000
+                began.elapsed() > Duration::from_secs(3)
+                    && writes.lock().expect("no writer panics").len() > 1_000
             );
             ensure!(site.fixture.ranges("keys").await?.len() > 5);
             Ok(())
