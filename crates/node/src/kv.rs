@@ -26,6 +26,7 @@ pub(crate) mod read;
 pub(crate) mod request;
 pub(crate) mod router;
 pub(crate) mod serve;
+mod sessions;
 pub(crate) mod values;
 pub(crate) mod watch;
 pub(crate) mod write;

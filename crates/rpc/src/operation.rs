@@ -65,6 +65,7 @@ impl Operation {
             Self::Lock(op) => ("lock", Write, op.key.len() + op.value.len()),
             Self::RenewLock(op) => ("renew_lock", Write, op.key.len()),
             Self::Unlock(op) => ("unlock", Write, op.key.len()),
+            Self::Join(op) => ("join", Get, op.tokens.iter().map(Bytes::len).sum()),
         };
         WireTraits { name, class, data_len }
     }

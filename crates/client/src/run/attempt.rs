@@ -83,6 +83,9 @@ impl Run<'_> {
         // other.
         let may_forward = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
         let command = v1::Command {
+            // This client merges tokens itself.
+            session_slot: 0,
+            slot_reset: false,
             tag: 0,
             keyspace: keyspace.to_string(),
             keyspace_id: route.keyspace.0,

@@ -284,7 +284,7 @@ impl State {
             Operation::Get(get) => self.range_of(&get.key),
             Operation::Put(put) => self.range_of(&put.key),
             Operation::GetMany(many) => self.range_of(&many.keys[0]),
-            Operation::Transact(_) => self.range_of(&Bytes::new()),
+            Operation::Transact(_) | Operation::Join(_) => self.range_of(&Bytes::new()),
             Operation::Lock(lock) => self.range_of(&lock.key),
             Operation::RenewLock(renew) => self.range_of(&renew.key),
             Operation::Unlock(unlock) => self.range_of(&unlock.key),

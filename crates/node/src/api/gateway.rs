@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use latitude_directory::KeyspaceRecord;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
@@ -91,6 +92,15 @@ impl Gateway {
         reply
     }
 
+    /// Merges the token of a reply into that of a session slot.
+    pub(crate) fn join_tokens(&self, slot: &Bytes, reply: &Bytes) -> Bytes {
+        self.kv
+            .get()
+            .ok()
+            .and_then(|kv| kv.join_tokens(slot, reply))
+            .unwrap_or_else(|| reply.clone())
+    }
+
     /// The number of admitted requests that have no reply yet.
     pub(crate) fn in_flight(&self) -> usize {
         let free = self.admission.available_permits() + self.lock_reserve.available_permits();
@@ -154,6 +164,9 @@ impl Gateway {
     ) -> Result<v1::Reply, Error> {
         let kv = self.kv.get()?;
         let _permit = self.admit(command)?;
+        if let Some(Wire::Join(join)) = &command.operation {
+            return Box::pin(kv.join_sessions(command, join, started)).await;
+        }
         let (keyspace, mut request) = match kv.parse(command, started).await {
             Err(error)
                 if error.reason == Reason::KeyspaceUnknown && takes_default_lock(command) =>

@@ -6,6 +6,7 @@ mod limits;
 mod middleware;
 mod operators;
 mod peers;
+mod slots;
 mod stream;
 mod watch;
 

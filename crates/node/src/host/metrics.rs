@@ -299,6 +299,7 @@ impl Metrics {
             Some(Answer::GetMany(_)) => ("get_many", "ok".to_string()),
             Some(Answer::Transact(_)) => ("transact", "ok".to_string()),
             Some(Answer::Lock(_)) => ("lock", "ok".to_string()),
+            Some(Answer::Join(_)) => ("join", "ok".to_string()),
             Some(Answer::Error(error)) => ("any", error.reason.clone()),
             None => ("any", "INTERNAL".to_string()),
         };

@@ -14,7 +14,7 @@ use prost::Message as _;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Services, holding, principal, status, stream, unsent, watch};
+use super::{Services, holding, principal, slots, status, stream, unsent, watch};
 use crate::admin::locate;
 use crate::api::backpressure::{Held, Unsent};
 use crate::api::gateway::Gateway;
@@ -115,6 +115,7 @@ impl Latitude for Services {
             version: env!("CARGO_PKG_VERSION").to_string(),
             not_serving: not_serving.unwrap_or_default(),
             feature_level: latitude_directory::LEVEL,
+            session_slots: slots::SLOT_MAX,
         }))
     }
 

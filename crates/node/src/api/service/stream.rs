@@ -17,11 +17,12 @@ use tonic::{Status, Streaming};
 
 use super::data::{HeldReply, execute, too_many_commands};
 use super::middleware::malformed;
+use super::slots::Slots;
 use crate::api::backpressure::{Held, Unsent};
 use crate::api::gateway::Gateway;
 use crate::auth::access::Principal;
 use crate::host::frames::gather::expects_more_replies;
-use crate::host::frames::take_frame_messages;
+use crate::host::frames::{error_reply, take_frame_messages};
 use crate::host::tasks::spawn_detached;
 
 /// The limit on a stream's commands that are running or have an unsent reply. Further commands stay in the
@@ -49,20 +50,39 @@ struct InFlight {
     replies_tx: mpsc::UnboundedSender<HeldReply>,
     /// Aborted when the stream ends.
     tasks: JoinSet<()>,
+    slots: Slots,
 }
 
 impl InFlight {
     fn new(gateway: Arc<Gateway>, principal: Principal) -> Self {
         let (replies_tx, replies_rx) = mpsc::unbounded_channel();
         let (inline, tasks) = (FuturesUnordered::new(), JoinSet::new());
-        Self { gateway, principal, inline, spawned: 0, replies_rx, replies_tx, tasks }
+        Self {
+            gateway,
+            principal,
+            inline,
+            spawned: 0,
+            replies_rx,
+            replies_tx,
+            tasks,
+            slots: Slots::default(),
+        }
     }
 
     fn len(&self) -> usize {
         self.inline.len() + self.spawned
     }
 
-    fn begin(&mut self, commands: Vec<(v1::Command, Held)>) {
+    fn begin(&mut self, mut commands: Vec<(v1::Command, Held)>) {
+        let mut errors = Vec::new();
+        let is_refused = |(command, _): &mut (v1::Command, Held)| {
+            self.slots.begin(command).map_err(|error| errors.push(error)).is_err()
+        };
+        let refused: Vec<_> = commands.extract_if(.., is_refused).collect();
+        for ((command, held), error) in refused.into_iter().zip(errors) {
+            let reply = v1::Reply { tag: command.tag, ..error_reply(&error) };
+            self.inline.push(std::future::ready((reply, held)).boxed());
+        }
         let mut commands = commands.into_iter();
         let room = TASK_COMMANDS.saturating_sub(self.inline.len());
         for (command, held) in commands.by_ref().take(room) {
@@ -89,15 +109,17 @@ impl InFlight {
 
     /// The next reply, or `None` if no command is in flight.
     async fn next(&mut self) -> Option<HeldReply> {
-        tokio::select! {
+        let (mut reply, held) = tokio::select! {
             biased;
-            Some(reply) = self.inline.next(), if !self.inline.is_empty() => Some(reply),
+            Some(reply) = self.inline.next(), if !self.inline.is_empty() => reply,
             Some(reply) = self.replies_rx.recv(), if self.spawned > 0 => {
                 self.spawned -= 1;
-                Some(reply)
+                reply
             }
-            else => None,
-        }
+            else => return None,
+        };
+        self.slots.finish(&mut reply, |slot, reply| self.gateway.join_tokens(slot, reply));
+        Some((reply, held))
     }
 }
 
