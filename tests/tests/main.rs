@@ -25,6 +25,7 @@ mod probes;
 mod ranges;
 mod released;
 mod rolling;
+mod sdks;
 mod settings;
 mod snapshots;
 mod starts;

@@ -5,6 +5,7 @@ mod hot_keys;
 mod limits;
 mod logins;
 mod restored;
+mod sdks;
 
 use std::io::{Seek, Write};
 use std::process::Command;

@@ -24,6 +24,7 @@ mod programs;
 mod progress;
 mod release;
 mod run;
+mod sdks;
 mod setup;
 mod shell;
 mod sim;
@@ -45,9 +46,9 @@ cargo xtask <verb>
                 run takes about five minutes on two cores; later runs return immediately.
                 Every verb that needs RocksDB runs setup first.
 
-  test          Run every check that a commit must pass: format, crate graph, shellcheck, lints
-                and all tests. Stops at the first failed step and changes no tracked file. CI runs
-                only this command.
+  test          Run every check that a commit must pass: format, crate graph, shellcheck, the
+                SDKs' linters, clippy and all tests. Stops at the first failed step and changes no
+                tracked file. CI runs only this command.
   fix           Apply automatic fixes: update docs/graph.txt, apply clippy's safe suggestions,
                 and format the code. Review the diff afterwards.
 

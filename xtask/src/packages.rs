@@ -35,7 +35,7 @@ pub(crate) fn ensure_tools(tools: &[(&str, &str)]) -> Result<()> {
 }
 
 /// Installs Debian packages. Without root or apt-get, it fails with the reason and the command to run.
-fn install(reason: &str, packages: &[&str]) -> Result<()> {
+pub(crate) fn install(reason: &str, packages: &[&str]) -> Result<()> {
     let names = packages.join(" ");
     if !(is_on_path("apt-get") && is_root()) {
         bail!(

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::cargo::{cargo, run};
-use crate::{graph, packages, programs, setup, shell};
+use crate::{graph, packages, programs, sdks, setup, shell};
 
 type Step = (&'static str, fn() -> Result<()>);
 
@@ -14,6 +14,7 @@ const STEPS: &[Step] = &[
     ("format", || run(&mut cargo(&["fmt", "--all", "--check"]))),
     ("graph", graph::check),
     ("shell", shell::check),
+    ("sdks", sdks::check),
     ("lints", || {
         let clippy = ["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"];
         run(&mut cargo(&clippy))

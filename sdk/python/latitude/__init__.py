@@ -1,0 +1,27 @@
+"""The client of the Latitude key-value database. `latitude.aio` has the same calls for asyncio."""
+
+from . import aio, ops
+from ._blocking import Client, Guard, Watch, connect
+from .aio import Options
+from .errors import LatitudeError, LockLostError, UnknownOutcomeError
+from .results import Entry, Event, Level, Receipt, Taken, Version, Written
+
+__all__ = [
+    "Client",
+    "Entry",
+    "Event",
+    "Guard",
+    "LatitudeError",
+    "Level",
+    "LockLostError",
+    "Options",
+    "Receipt",
+    "Taken",
+    "UnknownOutcomeError",
+    "Version",
+    "Watch",
+    "Written",
+    "aio",
+    "connect",
+    "ops",
+]

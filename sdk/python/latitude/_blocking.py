@@ -1,0 +1,173 @@
+"""The blocking client: the calls of `aio`, with waiters that block their thread."""
+
+import functools
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
+
+from . import aio
+from ._wait import ThreadWaiter, run
+from .results import Event
+
+P = ParamSpec("P")
+T = TypeVar("T")
+U = TypeVar("U")
+
+
+class _Handle:
+    _inner: Any
+
+
+def _then(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], convert: Callable[[T], U]
+) -> Callable[Concatenate[Any, P], U]:
+    @functools.wraps(method)
+    def call(self: _Handle, /, *args: P.args, **kwargs: P.kwargs) -> U:
+        return convert(run(method(self._inner, *args, **kwargs)))
+
+    return call
+
+
+def _blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+    return _then(method, lambda result: result)
+
+
+def _iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Callable[Concatenate[Any, P], Iterator[T]]:
+    async def step(items: AsyncIterator[T]) -> T | None:
+        return await anext(items, None)
+
+    @functools.wraps(method)
+    def call(self: _Handle, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
+        items = method(self._inner, *args, **kwargs)
+        while (item := run(step(items))) is not None:
+            yield item
+
+    return call
+
+
+class Watch(_Handle):
+    """The changes of some keys. It resumes after failures, at any node. Read it in one thread at a time."""
+
+    _inner: aio.Watch
+
+    def __init__(self, inner: aio.Watch) -> None:
+        self._inner = inner
+
+    next = _blocking(aio.Watch.next)
+
+    @property
+    def position(self) -> str:
+        """Resumes after the events that were returned, or shortly before. Store it once they are handled."""
+        return self._inner.position
+
+    @property
+    def stalled(self) -> bool:
+        """Whether the changes of some keys cannot be followed now."""
+        return self._inner.stalled
+
+    def close(self) -> None:
+        self._inner.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event:
+        if event := self.next():
+            return event
+        raise StopIteration
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Guard(_Handle):
+    """A lock that this process has taken. A `with` block raises `LockLostError` if the lock was lost during it."""
+
+    _inner: aio.Guard
+
+    def __init__(self, inner: aio.Guard) -> None:
+        self._inner = inner
+        self.fence = inner.fence
+        """It is higher for each new holder. Pass it to the protected resource, which rejects lower ones."""
+
+    release = _blocking(aio.Guard.release)
+
+    @property
+    def held(self) -> bool:
+        """Once it is False, it stays so. A forked child does not hold its parent's locks."""
+        return self._inner.held
+
+    def check(self) -> None:
+        """Raises `LockLostError` unless the lock is held."""
+        self._inner.check()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        run(self._inner.__aexit__(failure))
+
+
+class Client(_Handle):
+    """A keyspace and a session. Any number of threads may share it. The handles that it makes share its connection."""
+
+    _inner: aio.Client
+
+    def __init__(self, inner: aio.Client) -> None:
+        self._inner = inner
+
+    join = _blocking(aio.Client.join)
+    get = _blocking(aio.Client.get)
+    get_many = _blocking(aio.Client.get_many)
+    scan = _iterating(aio.Client.scan)
+    put = _blocking(aio.Client.put)
+    delete = _blocking(aio.Client.delete)
+    compare_and_set = _blocking(aio.Client.compare_and_set)
+    put_if_absent = _blocking(aio.Client.put_if_absent)
+    add = _blocking(aio.Client.add)
+    reset = _blocking(aio.Client.reset)
+    set_add = _blocking(aio.Client.set_add)
+    set_remove = _blocking(aio.Client.set_remove)
+    map_put = _blocking(aio.Client.map_put)
+    map_remove = _blocking(aio.Client.map_remove)
+    enable = _blocking(aio.Client.enable)
+    disable = _blocking(aio.Client.disable)
+    transact = _blocking(aio.Client.transact)
+    batch = _blocking(aio.Client.batch)
+    take = _blocking(aio.Client.take)
+    watch = _then(aio.Client.watch, Watch)
+    lock = _then(aio.Client.lock, Guard)
+    try_lock = _then(aio.Client.try_lock, lambda guard: Guard(guard) if guard else None)
+
+    def keyspace(self, name: str, **options: Unpack[aio.Options]) -> "Client":
+        """A handle to another keyspace in the same session. `options` become its defaults."""
+        return Client(self._inner.keyspace(name, **options))
+
+    def session(self, token: str | None = None) -> "Client":
+        """A handle with another session: a new one, or the one that `token` continues."""
+        return Client(self._inner.session(token))
+
+    @property
+    def token(self) -> str:
+        """The session as text. It covers all calls that have returned."""
+        return self._inner.token
+
+    def close(self) -> None:
+        """Closes the connection of this handle and of all that share it."""
+        self._inner.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def connect(url: str, *, token: str | None = None, timeout: float = 10) -> Client:
+    """Connects to `latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]`.
+
+    `token` is a login token. `timeout` is also the default of all calls.
+    """
+    return Client(run(aio.Client.open(url, token, timeout, ThreadWaiter)))

@@ -1,0 +1,179 @@
+"""One command, from its first attempt to its result."""
+
+import random
+from dataclasses import dataclass
+
+from ._link import Link, Session
+from ._nodes import Nodes
+from ._wait import Waiter, Waiters, now
+from .errors import LatitudeError, UnknownOutcomeError, is_temporary, unreachable
+from .v1 import latitude_pb2 as pb
+from .v1 import types_pb2 as types
+
+_COMMAND_BYTES_MAX = 16 << 20
+# The first attempt gets this long, and each one that runs out of time doubles it.
+_PATIENCE_SECONDS = 1.0
+# How long a client's own session may be blocked before it begins again.
+_BLOCKED_SECONDS_MAX = 30.0
+# Another node may serve these at once.
+_OF_THE_NODE = ("SHUTTING_DOWN", "REPLICA_BEHIND", "CLOCK_UNSYNCED", "TOKEN_FROM_FUTURE")
+_OF_THE_SESSION = ("REPLICA_BEHIND", "NOT_FOLDED")
+_READS = ("get", "get_many", "scan", "join")
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """What a handle passes to its calls."""
+
+    nodes: Nodes
+    session: Session
+    waiters: Waiters
+
+    async def sleep(self, seconds: float) -> None:
+        await self.waiters().wait(seconds)
+
+    async def execute(self, command: pb.Command, deadline: float) -> pb.Reply:
+        return await Call(self, command, deadline).result()
+
+    async def join(self, tokens: list[bytes], deadline: float) -> None:
+        """Merges tokens into the session. It also gives the client a clock above the session's."""
+        await self.execute(pb.Command(join=pb.Join(tokens=tokens)), deadline)
+        self.session.is_clocked = True
+
+
+class Call:
+    """Retries a command until the deadline. A write keeps its id, so it is applied at most once."""
+
+    def __init__(self, context: Context, command: pb.Command, deadline: float) -> None:
+        if command.ByteSize() > _COMMAND_BYTES_MAX:
+            raise LatitudeError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
+        self._context, self._deadline = context, deadline
+        self._frame = pb.CommandFrame(commands=[command])
+        self._command = self._frame.commands[0]
+        self._is_write = command.WhichOneof("operation") not in _READS
+        # A write needs a new id at a weaker level, so the client falls back, and not the node.
+        self._weaker = list(command.accept) if self._is_write else []
+        if self._weaker:
+            self._command.ClearField("accept")
+        self._ids = context.nodes.ids
+        self._patience = _PATIENCE_SECONDS
+        self._is_unknown = False
+        self._attempt: tuple[Link, int, Waiter[pb.Reply], float] | types.Error | None = None
+
+    async def send(self) -> None:
+        """Begins an attempt."""
+        context, command = self._context, self._command
+        nodes, session = context.nodes, context.session
+        link = nodes.usable_link() or await nodes.connect(context.waiters, self._deadline)
+        if isinstance(link, types.Error):
+            self._attempt = link
+            return
+        if self._is_write and not command.HasField("id"):
+            if not (session.is_clocked and self._ids.has_clock()):
+                await context.join([], self._deadline)
+            with nodes.lock:
+                self._ids.begin(command.id)
+        started, waiter = now(), context.waiters()
+        command.timeout_ms = max(int(min(self._patience, self._deadline - started) * 1000), 1)
+        tag = link.send(self._frame, session, waiter)
+        if tag is None:
+            why = "the connection has failed" if link.failure else "too many sessions have calls in flight"
+            self._attempt = unreachable(why, was_sent=False)
+        else:
+            self._attempt = (link, tag, waiter, started)
+
+    async def result(self) -> pb.Reply:
+        try:
+            return await self._retry()
+        except LatitudeError as error:
+            if self._is_unknown:
+                raise UnknownOutcomeError(error.reason, error.message) from None
+            raise
+        finally:
+            self.close()
+
+    def close(self) -> None:
+        """Gives up the attempt and the id."""
+        if isinstance(self._attempt, tuple):
+            self._attempt[0].abandon(self._attempt[1])
+        self._attempt = None
+        if self._command.HasField("id"):
+            with self._context.nodes.lock:
+                self._ids.end(self._command.id.sequence)
+            self._command.ClearField("id")
+
+    async def _retry(self) -> pb.Reply:
+        began, pause, session = now(), 0.01, self._context.session
+        last: types.Error | None = None
+        while True:
+            if self._attempt is None:
+                await self.send()
+            link, outcome = await self._receive()
+            if isinstance(outcome, pb.Reply):
+                if session.blocked_since is not None and self._command.level != types.LEVEL_EVENTUAL:
+                    session.blocked_since = None
+                return outcome
+            self._is_unknown |= self._is_write and outcome.outcome != types.OUTCOME_NOT_APPLIED
+            # The last attempt is short, so an earlier one tells more.
+            if last is None or now() < self._deadline - 0.1:
+                last = outcome
+            if self._resets_session(outcome) or self._falls_back(outcome):
+                continue
+            if not is_temporary(outcome):
+                raise LatitudeError(outcome.reason, outcome.message)
+            if link is not None and outcome.reason != "RATE_LIMITED":
+                # This node may be cut off from the others, or the command may need more time.
+                is_stuck = now() - max(began, link.opened) > 0.7 * self._patience
+                self._patience = min(self._patience * (2 if is_stuck else 1), 300)
+                if is_stuck or outcome.reason in _OF_THE_NODE:
+                    self._context.nodes.switch(link)
+            wait = max(outcome.retry_after_ms / 1000, pause) * random.uniform(1, 1.5)
+            pause = min(2 * pause, 0.25)
+            if now() + wait >= self._deadline:
+                raise LatitudeError(last.reason, last.message)
+            await self._context.sleep(wait)
+
+    async def _receive(self) -> tuple[Link | None, pb.Reply | types.Error]:
+        attempt = self._attempt
+        assert attempt is not None
+        if isinstance(attempt, types.Error):
+            self._attempt = None
+            return None, attempt
+        link, tag, waiter, started = attempt
+        # The node replies with the cause shortly before the attempt's own timeout.
+        silent_at = started + self._patience + 0.25
+        reply = await waiter.wait(min(silent_at, self._deadline + 0.05) - now())
+        self._attempt = None
+        if reply is not None:
+            return link, reply.error if reply.HasField("error") else reply
+        link.abandon(tag)
+        silence = unreachable(f"no reply in time from {link.connection.address}", was_sent=True)
+        # Calls with short timeouts add up, so that they also find a silent node.
+        if link.unanswered_since < link.heard:
+            link.unanswered_since = started
+        if link.heard <= link.unanswered_since < now() - self._patience:
+            link.fail(silence)
+        self._patience *= 2
+        return None, silence
+
+    def _resets_session(self, error: types.Error) -> bool:
+        session = self._context.session
+        if not session.resets or not self._command.token:
+            return False
+        if error.reason in _OF_THE_SESSION:
+            session.blocked_since = session.blocked_since or now()
+            if now() - session.blocked_since < _BLOCKED_SECONDS_MAX:
+                return False
+        elif error.reason not in ("TOKEN_FOREIGN", "TOKEN_INVALID") or self._command.join.tokens:
+            return False
+        with self._context.nodes.lock:
+            if session.token == self._command.token:
+                session.token, session.slot, session.blocked_since = b"", None, None
+        return now() < self._deadline
+
+    def _falls_back(self, error: types.Error) -> bool:
+        if not self._weaker or self._is_unknown or error.reason not in ("NO_QUORUM", "NO_LEADER"):
+            return False
+        self.close()
+        self._command.level = self._weaker.pop(0)
+        return True

@@ -1,0 +1,146 @@
+"""gRPC connections, each with the threads that use it.
+
+gRPC does not survive a fork while a thread is inside it. So all connections are closed before a fork, and their calls
+retry on new ones.
+"""
+
+import functools
+import os
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import grpc
+from google.protobuf import any_pb2, empty_pb2, unknown_fields
+from google.protobuf.message import DecodeError
+
+from . import _wait
+from ._url import Url
+from .errors import unreachable
+from .v1 import types_pb2 as types
+
+_OPTIONS = (
+    ("grpc.max_receive_message_length", 20 << 20),
+    # Otherwise connections to one address share a socket, with its flow control and its backoff.
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.enable_http_proxy", 0),
+)
+
+Outcome = bytes | types.Error
+
+_opening = threading.RLock()
+_open: set["Connection"] = set()
+_threads: set[threading.Thread] = set()
+
+
+class Connection:
+    def __init__(self, url: Url, address: str) -> None:
+        self.address = address
+        self._headers = url.headers
+        target = f"dns:///{address}"
+        with _opening:
+            _keep_grpc_running()
+            if url.tls is None:
+                self._channel = grpc.insecure_channel(target, _OPTIONS)
+            else:
+                self._channel = grpc.secure_channel(target, url.tls, _OPTIONS)
+            _open.add(self)
+
+    def unary(self, method: str, request: bytes, seconds: float, done: Callable[[Outcome], None]) -> None:
+        """Passes the reply or the failure to `done`."""
+
+        def call() -> None:
+            try:
+                invoke: Any = self._channel.unary_unary(f"/latitude.v1.{method}")
+                outcome = invoke(request, timeout=seconds, metadata=self._headers)
+            except (grpc.RpcError, ValueError) as error:
+                outcome = self._failure(error)
+            done(outcome)
+
+        _start(call)
+
+    def stream(self, method: str, request: bytes | Iterator[bytes], receive: Callable[[Outcome], None]) -> None:
+        """Passes each reply to `receive`, and at last a failure. While `receive` blocks, no reply is read."""
+
+        def call() -> None:
+            try:
+                kind = self._channel.unary_stream if isinstance(request, bytes) else self._channel.stream_stream
+                invoke: Any = kind(f"/latitude.v1.{method}")
+                for reply in invoke(request, metadata=self._headers):
+                    receive(reply)
+                failure = unreachable(f"{self.address} has ended the stream", was_sent=True)
+            except (grpc.RpcError, ValueError, DecodeError) as error:
+                failure = self._failure(error)
+            receive(failure)
+
+        _start(call)
+
+    @property
+    def is_closed(self) -> bool:
+        return self not in _open
+
+    def close(self) -> None:
+        """Ends the calls. It does not wait."""
+        with _opening:
+            if self in _open:
+                _open.remove(self)
+                _start(self._channel.close)
+
+    def _failure(self, error: Exception) -> types.Error:
+        if not isinstance(error, grpc.Call) or self.is_closed:
+            return unreachable(f"the connection to {self.address} was closed", was_sent=True)
+        for name, value in error.trailing_metadata() or ():
+            if name == "grpc-status-details-bin" and isinstance(value, bytes) and (found := _details(value)):
+                return found
+        return unreachable(f"{self.address}: {error.details()}", was_sent=True)
+
+
+@functools.cache
+def _keep_grpc_running() -> grpc.Channel:
+    """A channel that never connects. Without any, gRPC shuts down in a thread, and a child forked meanwhile hangs."""
+    return grpc.insecure_channel("unix:unused")
+
+
+def _details(status: bytes) -> types.Error | None:
+    """Finds the node's error in a `google.rpc.Status`, whose field 3 has the details."""
+    error = types.Error()
+    try:
+        fields: Any = unknown_fields.UnknownFieldSet(empty_pb2.Empty.FromString(status))
+        details = (any_pb2.Any.FromString(field.data) for field in fields if field.field_number == 3)
+        return error if any(detail.Unpack(error) for detail in details) else None
+    except (DecodeError, TypeError):
+        return None
+
+
+def _start(target: Callable[[], None]) -> None:
+    def run() -> None:
+        try:
+            target()
+        finally:
+            _threads.discard(thread)
+
+    thread = threading.Thread(target=run, name="latitude", daemon=True)
+    with _opening:
+        _threads.add(thread)
+        thread.start()
+
+
+def _before_fork() -> None:
+    _opening.acquire()
+    for connection in list(_open):
+        connection.close()
+    until = _wait.now() + 2
+    for thread in list(_threads):
+        thread.join(max(until - _wait.now(), 0))
+
+
+def _in_child() -> None:
+    global _opening
+    _opening = threading.RLock()
+    _threads.clear()
+    _keep_grpc_running.cache_clear()
+    _wait.after_fork()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_before_fork, after_in_parent=lambda: _opening.release(), after_in_child=_in_child)

@@ -1,0 +1,77 @@
+"""Locks. A thread renews each one, so that neither a busy caller nor a busy event loop lets it expire."""
+
+import dataclasses
+import os
+import threading
+from typing import Self
+
+from ._call import Context
+from ._wait import ThreadWaiter, now, run
+from .errors import LatitudeError, LockLostError
+from .v1 import latitude_pb2 as pb
+
+
+class Guard:
+    """A lock that this process has taken."""
+
+    def __init__(self, context: Context, take: pb.Command, result: pb.LockResult, sent: float) -> None:
+        self.fence = result.fence
+        """It is higher for each new holder. Pass it to the protected resource, which rejects lower ones."""
+        self._context, self._take, self._pid = context, take, os.getpid()
+        self._valid_until = sent + result.valid_ms / 1000
+        self._ended = threading.Event()
+        self._is_released = False
+        threading.Thread(target=self._renew, args=(sent,), name="latitude lock", daemon=True).start()
+
+    @property
+    def held(self) -> bool:
+        """Once it is False, it stays so. A forked child does not hold its parent's locks."""
+        if os.getpid() != self._pid:
+            return False
+        if now() >= self._valid_until:
+            self._ended.set()
+        return not self._ended.is_set()
+
+    def check(self) -> None:
+        """Raises `LockLostError` unless the lock is held."""
+        if not self.held:
+            raise LockLostError("LOCK_LOST", f"the lock {self._take.lock.key!r} is no longer held")
+
+    async def release(self) -> None:
+        """Frees the lock. If the cluster cannot be reached, the lock expires after its TTL."""
+        if self._is_released or os.getpid() != self._pid:
+            return
+        self._is_released = True
+        self._ended.set()
+        unlock = pb.Unlock(key=self._take.lock.key, fence=self.fence)
+        deadline = min(max(self._valid_until, now() + 1), now() + 10)
+        try:
+            await self._context.execute(pb.Command(keyspace=self._take.keyspace, unlock=unlock), deadline)
+        except LatitudeError:
+            return
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, failure: object, *_: object) -> None:
+        """Releases the lock. Raises `LockLostError` if it was lost during the block."""
+        try:
+            if failure is None and not self._is_released and os.getpid() == self._pid:
+                self.check()
+        finally:
+            await self.release()
+
+    def _renew(self, sent: float) -> None:
+        context, lock = dataclasses.replace(self._context, waiters=ThreadWaiter), self._take.lock
+        renew = pb.RenewLock(key=lock.key, fence=self.fence, ttl_ms=lock.ttl_ms)
+        command = pb.Command(keyspace=self._take.keyspace, renew_lock=renew)
+        while not self._ended.wait(sent + (self._valid_until - sent) / 3 - now()) and self.held:
+            sent = now()
+            try:
+                result = run(context.execute(command, self._valid_until)).lock
+            except LatitudeError:
+                continue
+            if not (result.applied and self.held):
+                self._ended.set()
+                return
+            self._valid_until = sent + result.valid_ms / 1000

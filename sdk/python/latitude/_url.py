@@ -1,0 +1,92 @@
+"""Connection URLs. No error quotes a URL, because any part of a malformed one may belong to the password."""
+
+import base64
+import os
+import re
+import ssl
+from dataclasses import dataclass, field
+from pathlib import Path
+from urllib.parse import unquote
+
+import grpc
+
+from .errors import invalid
+
+_PARAMETERS = ("level", "region", "ca", "cert", "key")
+_HOST = re.compile(r"(\[[0-9a-fA-F:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?")
+
+
+@dataclass(frozen=True)
+class Url:
+    """A parsed URL, completed from the environment."""
+
+    seeds: tuple[str, ...]
+    keyspace: str
+    level: str | None
+    region: str
+    tls: grpc.ChannelCredentials | None
+    headers: tuple[tuple[str, str], ...] = field(repr=False)
+
+
+def parse(text: str, token: str | None) -> Url:
+    rest = text.strip().removeprefix("latitude://")
+    if rest == text.strip():
+        raise invalid("write the URL like latitude://ada@eu1:7400,us1:7400/orders?level=causal")
+    rest, _, query = rest.partition("?")
+    authority, _, keyspace = rest.partition("/")
+    login, _, hosts = authority.rpartition("@")
+    user, _, password = login.partition(":")
+    if "@" in keyspace or (password and not user):
+        raise invalid("write USER:PASSWORD@ before the hosts, with %2F for `/` and %3F for `?`")
+    given: dict[str, str] = {}
+    for name, _, value in (parameter.partition("=") for parameter in query.split("&") if parameter):
+        if name not in _PARAMETERS:
+            raise invalid("the parameters of a URL are level, region, ca, cert and key")
+        if name in given or not value:
+            raise invalid(f"`{name}` needs exactly one value")
+        given[name] = unquote(value)
+    seeds = tuple(dict.fromkeys(_seed(host) for host in hosts.split(",")))
+    tls = _tls(*(given.get(name) or os.environ.get(f"LATITUDE_{name.upper()}") for name in ("ca", "cert", "key")))
+    header = _authorization(unquote(user), unquote(password), token)
+    if header and tls is None:
+        raise invalid("passwords and tokens are sent only over TLS: add ?ca=FILE to the URL")
+    headers = (("authorization", header),) if header else ()
+    return Url(seeds, unquote(keyspace.rstrip("/")), given.get("level"), given.get("region", ""), tls, headers)
+
+
+def _seed(host: str) -> str:
+    found = _HOST.fullmatch(host)
+    if found is None or not 0 < int(found[2] or 7400) < 65536:
+        raise invalid("write the hosts of the URL as HOST or HOST:PORT, separated by commas")
+    return f"{found[1]}:{found[2] or 7400}"
+
+
+def _authorization(user: str, password: str, token: str | None) -> str | None:
+    if user:
+        password = password or os.environ.get("LATITUDE_PASSWORD", "")
+        if not password:
+            raise invalid("the user has no password: set LATITUDE_PASSWORD")
+        return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+    token = (token or os.environ.get("LATITUDE_TOKEN", "")).strip()
+    if not (token.isascii() and token.isprintable()):
+        raise invalid("the login token contains invalid characters")
+    return f"Bearer {token}" if token else None
+
+
+def _tls(ca: str | None, cert: str | None, key: str | None) -> grpc.ChannelCredentials | None:
+    if not ca:
+        if cert:
+            raise invalid("`cert` needs `ca`, the CA certificate of the cluster")
+        return None
+    # gRPC reports a wrong file only as a failed connection.
+    check, files = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ca
+    try:
+        check.load_verify_locations(ca)
+        if not cert:
+            return grpc.ssl_channel_credentials(Path(ca).read_bytes())
+        key = key or str(Path(cert).with_suffix(".key"))
+        files = f"{cert} and {key}"
+        check.load_cert_chain(cert, key, password="")
+        return grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in (ca, key, cert)))
+    except OSError as error:
+        raise invalid(f"cannot load {files}: {error}") from None

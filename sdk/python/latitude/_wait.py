@@ -1,0 +1,122 @@
+"""Waiting, which is all that differs between the blocking client and the asyncio client.
+
+The logic is written once, as coroutines that await only a `Waiter`. A blocking waiter never suspends its coroutine, so
+`run` finishes it in one step.
+"""
+
+import asyncio
+import contextlib
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Coroutine
+from typing import Any, Generic, Protocol, TypeVar
+
+T = TypeVar("T")
+
+_BOOT_TIME: int | None = getattr(time, "CLOCK_BOOTTIME", None)
+
+
+def now() -> float:
+    """Monotonic seconds. Where possible they include the time that the machine sleeps."""
+    return time.monotonic() if _BOOT_TIME is None else time.clock_gettime(_BOOT_TIME)
+
+
+class Waiter(Protocol[T]):
+    """A value that any thread sets once."""
+
+    def set(self, value: T) -> None: ...
+
+    async def wait(self, seconds: float) -> T | None:
+        """The value, or None if it is not set in time."""
+
+
+Waiters = Callable[[], Waiter[Any]]
+
+
+class ThreadWaiter(Generic[T]):
+    def __init__(self) -> None:
+        self._value: T | None = None
+        self._unset = threading.Lock()
+        self._unset.acquire()
+
+    def set(self, value: T) -> None:
+        self._value = value
+        self._unset.release()
+
+    async def wait(self, seconds: float) -> T | None:
+        if self._value is None:
+            self._unset.acquire(timeout=min(max(seconds, 0), threading.TIMEOUT_MAX))
+        return self._value
+
+
+class _Wakeups(threading.local):
+    """The tasks to wake in this thread's event loop. The replies of a frame share one system call."""
+
+    def __init__(self) -> None:
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.due: deque[asyncio.Future[None]] = deque()
+
+
+_wakeups = _Wakeups()
+_wakeup_lock = threading.Lock()
+
+
+class TaskWaiter(Generic[T]):
+    def __init__(self) -> None:
+        self._value: T | None = None
+        self._sleeper: tuple[asyncio.Future[None], deque[asyncio.Future[None]]] | None = None
+
+    def set(self, value: T) -> None:
+        self._value = value
+        if sleeper := self._sleeper:
+            future, due = sleeper
+            with _wakeup_lock:
+                due.append(future)
+                is_first = len(due) == 1
+            if is_first:
+                with contextlib.suppress(RuntimeError):  # The loop is closed.
+                    future.get_loop().call_soon_threadsafe(_wake_all, due)
+
+    async def wait(self, seconds: float) -> T | None:
+        loop = asyncio.get_running_loop()
+        if _wakeups.loop is not loop:
+            _wakeups.loop, _wakeups.due = loop, deque()
+        future = loop.create_future()
+        self._sleeper = (future, _wakeups.due)
+        if self._value is None:
+            timer = loop.call_later(seconds, _wake, future)
+            try:
+                await future
+            finally:
+                timer.cancel()
+        return self._value
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+def _wake_all(due: deque[asyncio.Future[None]]) -> None:
+    with _wakeup_lock:
+        futures = list(due)
+        due.clear()
+    for future in futures:
+        _wake(future)
+
+
+def after_fork() -> None:
+    """Replaces the state that a thread of the parent may have held."""
+    global _wakeup_lock
+    _wakeup_lock, _wakeups.loop = threading.Lock(), None
+
+
+def run(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine that awaits only `ThreadWaiter`s."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    raise RuntimeError("a blocking call has suspended")

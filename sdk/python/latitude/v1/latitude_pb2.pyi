@@ -1,0 +1,686 @@
+from latitude.v1 import types_pb2 as _types_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+EVENT_KIND_DELETE: EventKind
+EVENT_KIND_EXPIRE: EventKind
+EVENT_KIND_PUT: EventKind
+EVENT_KIND_RESET: EventKind
+EVENT_KIND_UNSPECIFIED: EventKind
+
+class BatchReply(_message.Message):
+    __slots__ = ["replies"]
+    REPLIES_FIELD_NUMBER: _ClassVar[int]
+    replies: _containers.RepeatedCompositeFieldContainer[Reply]
+    def __init__(self, replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ...) -> None: ...
+
+class BatchRequest(_message.Message):
+    __slots__ = ["commands"]
+    COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    commands: _containers.RepeatedCompositeFieldContainer[Command]
+    def __init__(self, commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
+
+class Command(_message.Message):
+    __slots__ = ["accept", "ack_replicas", "compare_and_set", "counter_add", "counter_reset", "delete", "flag_disable", "flag_enable", "get", "get_many", "id", "join", "keyspace", "keyspace_id", "level", "lock", "map_put", "map_remove", "max_staleness_ms", "no_forward", "put", "range_epoch", "range_id", "receipt", "region", "renew_lock", "request_id", "scan", "session_slot", "set_add", "set_remove", "slot_reset", "tag", "timeout_ms", "token", "transact", "ttl_ms", "unlock"]
+    ACCEPT_FIELD_NUMBER: _ClassVar[int]
+    ACK_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    COMPARE_AND_SET_FIELD_NUMBER: _ClassVar[int]
+    COUNTER_ADD_FIELD_NUMBER: _ClassVar[int]
+    COUNTER_RESET_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    FLAG_DISABLE_FIELD_NUMBER: _ClassVar[int]
+    FLAG_ENABLE_FIELD_NUMBER: _ClassVar[int]
+    GET_FIELD_NUMBER: _ClassVar[int]
+    GET_MANY_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    JOIN_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    LOCK_FIELD_NUMBER: _ClassVar[int]
+    MAP_PUT_FIELD_NUMBER: _ClassVar[int]
+    MAP_REMOVE_FIELD_NUMBER: _ClassVar[int]
+    MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
+    NO_FORWARD_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    RANGE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    RANGE_ID_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    RENEW_LOCK_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    SCAN_FIELD_NUMBER: _ClassVar[int]
+    SESSION_SLOT_FIELD_NUMBER: _ClassVar[int]
+    SET_ADD_FIELD_NUMBER: _ClassVar[int]
+    SET_REMOVE_FIELD_NUMBER: _ClassVar[int]
+    SLOT_RESET_FIELD_NUMBER: _ClassVar[int]
+    TAG_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    TRANSACT_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    UNLOCK_FIELD_NUMBER: _ClassVar[int]
+    accept: _containers.RepeatedScalarFieldContainer[_types_pb2.Level]
+    ack_replicas: int
+    compare_and_set: CompareAndSet
+    counter_add: CounterAdd
+    counter_reset: CounterReset
+    delete: Delete
+    flag_disable: FlagDisable
+    flag_enable: FlagEnable
+    get: Get
+    get_many: GetMany
+    id: _types_pb2.OperationId
+    join: Join
+    keyspace: str
+    keyspace_id: int
+    level: _types_pb2.Level
+    lock: Lock
+    map_put: MapPut
+    map_remove: MapRemove
+    max_staleness_ms: int
+    no_forward: bool
+    put: Put
+    range_epoch: int
+    range_id: int
+    receipt: _types_pb2.ReceiptDetail
+    region: str
+    renew_lock: RenewLock
+    request_id: str
+    scan: Scan
+    session_slot: int
+    set_add: SetAdd
+    set_remove: SetRemove
+    slot_reset: bool
+    tag: int
+    timeout_ms: int
+    token: bytes
+    transact: Transact
+    ttl_ms: int
+    unlock: Unlock
+    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ...) -> None: ...
+
+class CommandFrame(_message.Message):
+    __slots__ = ["commands"]
+    COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    commands: _containers.RepeatedCompositeFieldContainer[Command]
+    def __init__(self, commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
+
+class CompareAndSet(_message.Message):
+    __slots__ = ["absent", "key", "new_value", "value", "version"]
+    ABSENT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NEW_VALUE_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    absent: bool
+    key: bytes
+    new_value: bytes
+    value: bytes
+    version: _types_pb2.Version
+    def __init__(self, key: _Optional[bytes] = ..., absent: bool = ..., value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., new_value: _Optional[bytes] = ...) -> None: ...
+
+class CompareAndSetResult(_message.Message):
+    __slots__ = ["applied", "version"]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    applied: bool
+    version: _types_pb2.Version
+    def __init__(self, applied: bool = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ...) -> None: ...
+
+class Condition(_message.Message):
+    __slots__ = ["changed", "exists", "key", "value", "version"]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    changed: int
+    exists: bool
+    key: bytes
+    value: bytes
+    version: _types_pb2.Version
+    def __init__(self, key: _Optional[bytes] = ..., exists: bool = ..., value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., changed: _Optional[int] = ...) -> None: ...
+
+class CounterAdd(_message.Message):
+    __slots__ = ["amount", "key", "least", "most"]
+    AMOUNT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    LEAST_FIELD_NUMBER: _ClassVar[int]
+    MOST_FIELD_NUMBER: _ClassVar[int]
+    amount: int
+    key: bytes
+    least: int
+    most: int
+    def __init__(self, key: _Optional[bytes] = ..., amount: _Optional[int] = ..., least: _Optional[int] = ..., most: _Optional[int] = ...) -> None: ...
+
+class CounterAddResult(_message.Message):
+    __slots__ = ["applied", "sum", "version"]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    SUM_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    applied: bool
+    sum: int
+    version: _types_pb2.Version
+    def __init__(self, applied: bool = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., sum: _Optional[int] = ...) -> None: ...
+
+class CounterReset(_message.Message):
+    __slots__ = ["key"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ...) -> None: ...
+
+class Delete(_message.Message):
+    __slots__ = ["context", "key"]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    context: bytes
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ..., context: _Optional[bytes] = ...) -> None: ...
+
+class Elements(_message.Message):
+    __slots__ = ["elements"]
+    ELEMENTS_FIELD_NUMBER: _ClassVar[int]
+    elements: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, elements: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class Event(_message.Message):
+    __slots__ = ["changed", "end", "expiry", "key", "kind", "merged", "typed", "value", "version"]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    MERGED_FIELD_NUMBER: _ClassVar[int]
+    TYPED_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    changed: int
+    end: bytes
+    expiry: Expiry
+    key: bytes
+    kind: EventKind
+    merged: bool
+    typed: TypedValue
+    value: bytes
+    version: _types_pb2.Version
+    def __init__(self, kind: _Optional[_Union[EventKind, str]] = ..., key: _Optional[bytes] = ..., end: _Optional[bytes] = ..., value: _Optional[bytes] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ..., changed: _Optional[int] = ..., merged: bool = ...) -> None: ...
+
+class Expiry(_message.Message):
+    __slots__ = ["at_unix_ms", "remaining_ms"]
+    AT_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
+    at_unix_ms: int
+    remaining_ms: int
+    def __init__(self, at_unix_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ...) -> None: ...
+
+class Field(_message.Message):
+    __slots__ = ["field", "value"]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    field: bytes
+    value: bytes
+    def __init__(self, field: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class Fields(_message.Message):
+    __slots__ = ["fields"]
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    fields: _containers.RepeatedCompositeFieldContainer[Field]
+    def __init__(self, fields: _Optional[_Iterable[_Union[Field, _Mapping]]] = ...) -> None: ...
+
+class FlagDisable(_message.Message):
+    __slots__ = ["key"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ...) -> None: ...
+
+class FlagEnable(_message.Message):
+    __slots__ = ["key"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ...) -> None: ...
+
+class Get(_message.Message):
+    __slots__ = ["key"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ...) -> None: ...
+
+class GetMany(_message.Message):
+    __slots__ = ["keys"]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    keys: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class GetManyResult(_message.Message):
+    __slots__ = ["results"]
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    results: _containers.RepeatedCompositeFieldContainer[GetResult]
+    def __init__(self, results: _Optional[_Iterable[_Union[GetResult, _Mapping]]] = ...) -> None: ...
+
+class GetResult(_message.Message):
+    __slots__ = ["changed", "expiry", "typed", "value", "version"]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    TYPED_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    changed: int
+    expiry: Expiry
+    typed: TypedValue
+    value: bytes
+    version: _types_pb2.Version
+    def __init__(self, value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ..., changed: _Optional[int] = ...) -> None: ...
+
+class HelloReply(_message.Message):
+    __slots__ = ["clock", "cluster_id", "cluster_incarnation", "feature_level", "node", "not_serving", "region", "session_slots", "version", "zone"]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    NOT_SERVING_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    SESSION_SLOTS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
+    clock: int
+    cluster_id: bytes
+    cluster_incarnation: int
+    feature_level: int
+    node: int
+    not_serving: str
+    region: str
+    session_slots: int
+    version: str
+    zone: str
+    def __init__(self, cluster_id: _Optional[bytes] = ..., cluster_incarnation: _Optional[int] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., clock: _Optional[int] = ..., version: _Optional[str] = ..., not_serving: _Optional[str] = ..., feature_level: _Optional[int] = ..., session_slots: _Optional[int] = ...) -> None: ...
+
+class HelloRequest(_message.Message):
+    __slots__ = ["region"]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    def __init__(self, region: _Optional[str] = ...) -> None: ...
+
+class Join(_message.Message):
+    __slots__ = ["tokens"]
+    TOKENS_FIELD_NUMBER: _ClassVar[int]
+    tokens: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, tokens: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class JoinResult(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class LocateReply(_message.Message):
+    __slots__ = ["default_level", "keyspace_id", "nodes", "ranges", "version"]
+    DEFAULT_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    RANGES_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    default_level: _types_pb2.Level
+    keyspace_id: int
+    nodes: _containers.RepeatedCompositeFieldContainer[NodeLocation]
+    ranges: _containers.RepeatedCompositeFieldContainer[RangeLocation]
+    version: int
+    def __init__(self, keyspace_id: _Optional[int] = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., ranges: _Optional[_Iterable[_Union[RangeLocation, _Mapping]]] = ..., nodes: _Optional[_Iterable[_Union[NodeLocation, _Mapping]]] = ..., version: _Optional[int] = ...) -> None: ...
+
+class LocateRequest(_message.Message):
+    __slots__ = ["end", "keyspace", "limit", "region", "start"]
+    END_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    end: bytes
+    keyspace: str
+    limit: int
+    region: str
+    start: bytes
+    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., region: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class Lock(_message.Message):
+    __slots__ = ["key", "ttl_ms", "value"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    ttl_ms: int
+    value: bytes
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+
+class LockResult(_message.Message):
+    __slots__ = ["applied", "fence", "valid_ms"]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
+    VALID_MS_FIELD_NUMBER: _ClassVar[int]
+    applied: bool
+    fence: int
+    valid_ms: int
+    def __init__(self, applied: bool = ..., fence: _Optional[int] = ..., valid_ms: _Optional[int] = ...) -> None: ...
+
+class MapPut(_message.Message):
+    __slots__ = ["field", "key", "value"]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    field: bytes
+    key: bytes
+    value: bytes
+    def __init__(self, key: _Optional[bytes] = ..., field: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class MapRemove(_message.Message):
+    __slots__ = ["field", "key"]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    field: bytes
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ..., field: _Optional[bytes] = ...) -> None: ...
+
+class NodeLocation(_message.Message):
+    __slots__ = ["address", "node", "region", "zone"]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
+    address: str
+    node: int
+    region: str
+    zone: str
+    def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
+
+class Put(_message.Message):
+    __slots__ = ["context", "key", "value"]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    context: bytes
+    key: bytes
+    value: bytes
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ...) -> None: ...
+
+class RangeLocation(_message.Message):
+    __slots__ = ["end", "epoch", "leader", "nodes", "range_id", "start"]
+    END_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    RANGE_ID_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    end: bytes
+    epoch: int
+    leader: int
+    nodes: _containers.RepeatedScalarFieldContainer[int]
+    range_id: int
+    start: bytes
+    def __init__(self, range_id: _Optional[int] = ..., epoch: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., nodes: _Optional[_Iterable[int]] = ..., leader: _Optional[int] = ...) -> None: ...
+
+class RenewLock(_message.Message):
+    __slots__ = ["fence", "key", "ttl_ms"]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    fence: int
+    key: bytes
+    ttl_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+
+class Reply(_message.Message):
+    __slots__ = ["clock", "compare_and_set", "counter_add", "error", "get", "get_many", "join", "lock", "receipt", "scan", "tag", "token", "transact", "write"]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
+    COMPARE_AND_SET_FIELD_NUMBER: _ClassVar[int]
+    COUNTER_ADD_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    GET_FIELD_NUMBER: _ClassVar[int]
+    GET_MANY_FIELD_NUMBER: _ClassVar[int]
+    JOIN_FIELD_NUMBER: _ClassVar[int]
+    LOCK_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    SCAN_FIELD_NUMBER: _ClassVar[int]
+    TAG_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    TRANSACT_FIELD_NUMBER: _ClassVar[int]
+    WRITE_FIELD_NUMBER: _ClassVar[int]
+    clock: int
+    compare_and_set: CompareAndSetResult
+    counter_add: CounterAddResult
+    error: _types_pb2.Error
+    get: GetResult
+    get_many: GetManyResult
+    join: JoinResult
+    lock: LockResult
+    receipt: _types_pb2.Receipt
+    scan: ScanResult
+    tag: int
+    token: bytes
+    transact: TransactResult
+    write: WriteResult
+    def __init__(self, tag: _Optional[int] = ..., clock: _Optional[int] = ..., token: _Optional[bytes] = ..., receipt: _Optional[_Union[_types_pb2.Receipt, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., write: _Optional[_Union[WriteResult, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetResult, _Mapping]] = ..., scan: _Optional[_Union[ScanResult, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAddResult, _Mapping]] = ..., get_many: _Optional[_Union[GetManyResult, _Mapping]] = ..., transact: _Optional[_Union[TransactResult, _Mapping]] = ..., lock: _Optional[_Union[LockResult, _Mapping]] = ..., join: _Optional[_Union[JoinResult, _Mapping]] = ..., error: _Optional[_Union[_types_pb2.Error, _Mapping]] = ...) -> None: ...
+
+class ReplyFrame(_message.Message):
+    __slots__ = ["replies"]
+    REPLIES_FIELD_NUMBER: _ClassVar[int]
+    replies: _containers.RepeatedCompositeFieldContainer[Reply]
+    def __init__(self, replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ...) -> None: ...
+
+class Row(_message.Message):
+    __slots__ = ["expiry", "key", "typed", "value", "version"]
+    EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TYPED_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    expiry: Expiry
+    key: bytes
+    typed: TypedValue
+    value: bytes
+    version: _types_pb2.Version
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ...) -> None: ...
+
+class Scan(_message.Message):
+    __slots__ = ["end", "keys_only", "limit", "max_bytes", "reverse", "start"]
+    END_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    end: bytes
+    keys_only: bool
+    limit: int
+    max_bytes: int
+    reverse: bool
+    start: bytes
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., max_bytes: _Optional[int] = ...) -> None: ...
+
+class ScanResult(_message.Message):
+    __slots__ = ["resume", "rows"]
+    RESUME_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    resume: bytes
+    rows: _containers.RepeatedCompositeFieldContainer[Row]
+    def __init__(self, rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., resume: _Optional[bytes] = ...) -> None: ...
+
+class SetAdd(_message.Message):
+    __slots__ = ["element", "key"]
+    ELEMENT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    element: bytes
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ..., element: _Optional[bytes] = ...) -> None: ...
+
+class SetRemove(_message.Message):
+    __slots__ = ["element", "key"]
+    ELEMENT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    element: bytes
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ..., element: _Optional[bytes] = ...) -> None: ...
+
+class Sibling(_message.Message):
+    __slots__ = ["value", "version"]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    value: bytes
+    version: _types_pb2.Version
+    def __init__(self, value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ...) -> None: ...
+
+class Siblings(_message.Message):
+    __slots__ = ["context", "siblings"]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    context: bytes
+    siblings: _containers.RepeatedCompositeFieldContainer[Sibling]
+    def __init__(self, siblings: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ..., context: _Optional[bytes] = ...) -> None: ...
+
+class Span(_message.Message):
+    __slots__ = ["end", "start"]
+    END_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    end: bytes
+    start: bytes
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
+
+class TakeReply(_message.Message):
+    __slots__ = ["allowed", "remaining", "reset_after_ms", "retry_after_ms"]
+    ALLOWED_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_FIELD_NUMBER: _ClassVar[int]
+    RESET_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    allowed: bool
+    remaining: int
+    reset_after_ms: int
+    retry_after_ms: int
+    def __init__(self, allowed: bool = ..., retry_after_ms: _Optional[int] = ..., remaining: _Optional[int] = ..., reset_after_ms: _Optional[int] = ...) -> None: ...
+
+class TakeRequest(_message.Message):
+    __slots__ = ["key", "keyspace", "rate", "tokens"]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    RATE_FIELD_NUMBER: _ClassVar[int]
+    TOKENS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    keyspace: str
+    rate: _types_pb2.Rate
+    tokens: int
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., rate: _Optional[_Union[_types_pb2.Rate, _Mapping]] = ..., tokens: _Optional[int] = ...) -> None: ...
+
+class Transact(_message.Message):
+    __slots__ = ["conditions", "writes"]
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    conditions: _containers.RepeatedCompositeFieldContainer[Condition]
+    writes: _containers.RepeatedCompositeFieldContainer[TransactWrite]
+    def __init__(self, conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., writes: _Optional[_Iterable[_Union[TransactWrite, _Mapping]]] = ...) -> None: ...
+
+class TransactResult(_message.Message):
+    __slots__ = ["applied", "failed_condition", "version"]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    FAILED_CONDITION_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    applied: bool
+    failed_condition: int
+    version: _types_pb2.Version
+    def __init__(self, applied: bool = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., failed_condition: _Optional[int] = ...) -> None: ...
+
+class TransactWrite(_message.Message):
+    __slots__ = ["counter_add", "counter_reset", "delete", "flag_disable", "flag_enable", "map_put", "map_remove", "put", "set_add", "set_remove", "ttl_ms"]
+    COUNTER_ADD_FIELD_NUMBER: _ClassVar[int]
+    COUNTER_RESET_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    FLAG_DISABLE_FIELD_NUMBER: _ClassVar[int]
+    FLAG_ENABLE_FIELD_NUMBER: _ClassVar[int]
+    MAP_PUT_FIELD_NUMBER: _ClassVar[int]
+    MAP_REMOVE_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    SET_ADD_FIELD_NUMBER: _ClassVar[int]
+    SET_REMOVE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    counter_add: CounterAdd
+    counter_reset: CounterReset
+    delete: Delete
+    flag_disable: FlagDisable
+    flag_enable: FlagEnable
+    map_put: MapPut
+    map_remove: MapRemove
+    put: Put
+    set_add: SetAdd
+    set_remove: SetRemove
+    ttl_ms: int
+    def __init__(self, ttl_ms: _Optional[int] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ...) -> None: ...
+
+class TypedValue(_message.Message):
+    __slots__ = ["counter", "flag", "map", "set", "siblings"]
+    COUNTER_FIELD_NUMBER: _ClassVar[int]
+    FLAG_FIELD_NUMBER: _ClassVar[int]
+    MAP_FIELD_NUMBER: _ClassVar[int]
+    SET_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    counter: int
+    flag: bool
+    map: Fields
+    set: Elements
+    siblings: Siblings
+    def __init__(self, counter: _Optional[int] = ..., set: _Optional[_Union[Elements, _Mapping]] = ..., map: _Optional[_Union[Fields, _Mapping]] = ..., flag: bool = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ...) -> None: ...
+
+class Unlock(_message.Message):
+    __slots__ = ["fence", "key"]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    fence: int
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[int] = ...) -> None: ...
+
+class WatchFrame(_message.Message):
+    __slots__ = ["caught_up", "complete_to", "events", "merged_to", "position", "position_continues", "stalled", "token"]
+    CAUGHT_UP_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_TO_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    MERGED_TO_FIELD_NUMBER: _ClassVar[int]
+    POSITION_CONTINUES_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    STALLED_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    caught_up: bool
+    complete_to: int
+    events: _containers.RepeatedCompositeFieldContainer[Event]
+    merged_to: int
+    position: bytes
+    position_continues: bool
+    stalled: _containers.RepeatedCompositeFieldContainer[Span]
+    token: bytes
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., position: _Optional[bytes] = ..., position_continues: bool = ..., token: _Optional[bytes] = ..., caught_up: bool = ..., stalled: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., complete_to: _Optional[int] = ..., merged_to: _Optional[int] = ...) -> None: ...
+
+class WatchRequest(_message.Message):
+    __slots__ = ["barrier", "end", "initial", "keyspace", "level", "position", "start", "token"]
+    BARRIER_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    INITIAL_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    barrier: bool
+    end: bytes
+    initial: bool
+    keyspace: str
+    level: _types_pb2.Level
+    position: bytes
+    start: bytes
+    token: bytes
+    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., position: _Optional[bytes] = ..., initial: bool = ..., barrier: bool = ..., token: _Optional[bytes] = ...) -> None: ...
+
+class WriteResult(_message.Message):
+    __slots__ = ["version"]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    version: _types_pb2.Version
+    def __init__(self, version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ...) -> None: ...
+
+class EventKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []

@@ -1,0 +1,161 @@
+"""Connects the Python SDK to the conformance suite. `tests/tests/sdks.rs` describes the protocol.
+
+Usage: adapter.py blocking|asyncio [FAULT] URL
+"""
+
+import asyncio
+import inspect
+import json
+import os
+import sys
+import threading
+
+import latitude
+from latitude import _call, _link, _nodes, ops
+
+mode, *faults, url = sys.argv[1:]
+sessions, watches, guards = {}, {}, {}
+printing = threading.Lock()
+
+
+def plant(fault):
+    """Breaks the SDK, so that the suite can show that it notices."""
+    if fault == "new-id":
+        send = _call.Call.send
+        _call.Call.send = lambda call: (call._command.ClearField("id"), send(call))[1]
+    elif fault == "drop-token":
+        finish = _link.Link._finish
+        _link.Link._finish = lambda link, tag, token: finish(link, tag, b"")
+    elif fault == "shared-id":
+        begin = _nodes.Nodes.begin_process
+
+        def keep_ids(nodes):
+            ids = getattr(nodes, "ids", None)
+            begin(nodes)
+            nodes.ids = ids or nodes.ids
+
+        _nodes.Nodes.begin_process = keep_ids
+
+
+async def done(result):
+    return await result if inspect.isawaitable(result) else result
+
+
+def version(of):
+    if of is None:
+        return None
+    if of.HasField("node"):
+        return [of.time, 1, of.node, of.sequence]
+    return [of.time, 0, int.from_bytes(of.client[:8]), int.from_bytes(of.client[8:]), of.sequence]
+
+
+def plain(result):
+    def fields(*names):
+        return {name: plain(getattr(result, name)) for name in names}
+
+    content = ("key", "value", "counter", "elements", "fields", "flag", "siblings")
+    match result:
+        case bytes():
+            return result.decode()
+        case list():
+            return [plain(item) for item in result]
+        case set():
+            return sorted(plain(item) for item in result)
+        case dict():
+            return {plain(name): plain(item) for name, item in result.items()}
+        case latitude.Version():
+            return version(result)
+        case latitude.Receipt():
+            return fields("level", "node", "region")
+        case latitude.Entry():
+            more = {"context": result.context.hex(), "expires": result.ttl is not None}
+            return fields(*content, "exists", "version", "receipt") | more
+        case latitude.Event():
+            return fields(*content, "kind")
+        case latitude.Written():
+            return fields("applied", "version", "sum", "failed_condition", "receipt")
+        case latitude.Taken():
+            return fields("allowed")
+        case latitude.LatitudeError():
+            return {"error": result.reason, "unknown": isinstance(result, latitude.UnknownOutcomeError)}
+    return result
+
+
+def in_child(args, options):
+    """Adds to a counter in a forked process, with the parent's client. Returns the exit code."""
+    pid = os.fork()
+    if pid == 0:
+        code = 1
+
+        async def add():
+            await done(sessions[None].keyspace(options.get("keyspace", "")).add(*args))
+
+        try:
+            asyncio.run(add())
+            code = 0
+        finally:
+            os._exit(code)
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+async def perform(op, args=(), session=None, name=None, **options):
+    if op == "connect":
+        sessions[None] = await done((latitude.aio if mode == "asyncio" else latitude).connect(url, **options))
+        return None
+    if op == "session":
+        sessions[session] = sessions[None].session(*args)
+        return None
+    if op == "fork":
+        return await asyncio.to_thread(in_child, args, options)
+    db = sessions[session]
+    if "keyspace" in options:
+        db = db.keyspace(options.pop("keyspace"))
+    if "context" in options:
+        options["context"] = bytes.fromhex(options["context"])
+    match op:
+        case "token":
+            return db.token
+        case "scan":
+            rows = db.scan(*args, **options)
+            return [row async for row in rows] if mode == "asyncio" else list(rows)
+        case "batch" | "transact":
+            args = [[getattr(ops, kind)(*rest) for kind, *rest in items] for items in args]
+        case "watch":
+            watches[name] = await done(db.watch(*args, **options))
+            return None
+        case "next":
+            return await done(watches[name].next(**options))
+        case "position":
+            return watches[name].position
+        case "lock" | "try_lock":
+            guards[name] = guard = await done(getattr(db, op)(*args, **options))
+            return guard and guard.fence
+        case "held":
+            return guards[name].held
+        case "release":
+            return await done(guards[name].release())
+    return await done(getattr(db, op)(*args, **options))
+
+
+async def answer(line):
+    request = json.loads(line)
+    number = request.pop("id")
+    try:
+        result = plain(await perform(**request))
+    except latitude.LatitudeError as error:
+        result = plain(error)
+    except Exception as error:
+        result = {"error": repr(error)}
+    with printing:
+        print(json.dumps({"id": number, "result": result}), flush=True)
+
+
+for fault in faults:
+    plant(fault)
+loop = asyncio.new_event_loop()
+threading.Thread(target=loop.run_forever, daemon=True).start()
+for line in sys.stdin:
+    if mode == "asyncio":
+        asyncio.run_coroutine_threadsafe(answer(line), loop)
+    else:
+        threading.Thread(target=asyncio.run, args=(answer(line),), daemon=True).start()

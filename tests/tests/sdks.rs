@@ -1,0 +1,124 @@
+//! The conformance suite of the SDKs in `sdk/`.
+//!
+//! Each SDK has an *adapter*: a program that takes a URL, and performs the calls on its stdin concurrently.
+//!
+//! ```text
+//!   {"id": 7, "op": "put", "args": ["k", "v"], "session": "anna", "keyspace": "carts", "level": "causal"}
+//!   {"id": 7, "result": {"applied": true, …}}    or    {"id": 7, "result": {"error": "NO_QUORUM", "unknown": false}}
+//! ```
+//!
+//! `op`, `args` and the other fields have the names of the Python SDK. `session` names a session that the operation
+//! `session` has made, and `name` names a watch or a lock. [`calls`] shows all operations.
+//!
+//! [`wire`] checks the rules of `docs/guide/grpc.md` against scripted nodes. The other modules use real nodes.
+
+mod calls;
+mod histories;
+mod python;
+mod slots;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Context, Result, ensure};
+use latitude_tests::fixture::TIMEOUT;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::Child;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+/// A client library.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Sdk {
+    PythonBlocking,
+    PythonAsyncio,
+}
+
+impl Sdk {
+    pub(crate) const ALL: [Self; 2] = [Self::PythonBlocking, Self::PythonAsyncio];
+
+    /// Starts the adapter. With a `fault`, the adapter breaks one rule of the SDK.
+    pub(crate) async fn start(self, url: &str, fault: Option<&str>) -> Result<Adapter> {
+        let mut command = match self {
+            Self::PythonBlocking => python::adapter("blocking").await?,
+            Self::PythonAsyncio => python::adapter("asyncio").await?,
+        };
+        command.args(fault).arg(url).stdin(Stdio::piped()).stdout(Stdio::piped());
+        Adapter::new(command.kill_on_drop(true).spawn()?)
+    }
+
+    async fn connect(self, url: &str) -> Result<Adapter> {
+        let adapter = self.start(url, None).await?;
+        adapter.expect(json!({"op": "connect", "timeout": 60}), json!(null)).await?;
+        Ok(adapter)
+    }
+}
+
+fn url(addresses: &[SocketAddr]) -> String {
+    let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+    format!("latitude://{}", addresses.join(","))
+}
+
+/// A running adapter.
+pub(crate) struct Adapter {
+    calls: mpsc::UnboundedSender<(Value, oneshot::Sender<Value>)>,
+    last_id: AtomicU64,
+    _process: Child,
+}
+
+impl Adapter {
+    fn new(mut process: Child) -> Result<Self> {
+        let (mut input, output) =
+            process.stdin.take().zip(process.stdout.take()).context("the adapter has pipes")?;
+        let (calls, mut queued) = mpsc::unbounded_channel::<(Value, oneshot::Sender<Value>)>();
+        let (mut lines, mut waiting) = (BufReader::new(output).lines(), BTreeMap::new());
+        tokio::spawn(async move {
+            loop {
+                tokio::select! {
+                    Some((call, caller)) = queued.recv() => {
+                        waiting.insert(call["id"].as_u64(), caller);
+                        input.write_all(format!("{call}\n").as_bytes()).await.ok()?;
+                    }
+                    line = lines.next_line() => {
+                        let mut reply: Value = serde_json::from_str(&line.ok()??).ok()?;
+                        drop(waiting.remove(&reply["id"].as_u64())?.send(reply["result"].take()));
+                    }
+                    else => return Some(()),
+                }
+            }
+        });
+        Ok(Self { calls, last_id: AtomicU64::new(0), _process: process })
+    }
+
+    /// Begins a call at once. The future has its result.
+    fn call(&self, mut call: Value) -> impl Future<Output = Result<Value>> + use<> {
+        call["id"] = self.last_id.fetch_add(1, Ordering::Relaxed).into();
+        let (caller, result) = oneshot::channel();
+        drop(self.calls.send((call, caller)));
+        async { timeout(2 * TIMEOUT, result).await?.context("the adapter has ended") }
+    }
+
+    /// Makes a call, whose result must have the expected fields.
+    pub(crate) async fn expect(&self, call: Value, expected: Value) -> Result<Value> {
+        let result = self.call(call.clone()).await?;
+        ensure!(has(&result, &expected), "{call} returned {result}, and not {expected}");
+        Ok(result)
+    }
+}
+
+fn has(found: &Value, expected: &Value) -> bool {
+    match (found, expected) {
+        (Value::Object(found), Value::Object(expected)) => {
+            found.contains_key("error") == expected.contains_key("error")
+                && expected.iter().all(|(name, of)| found.get(name).is_some_and(|at| has(at, of)))
+        }
+        (Value::Array(found), Value::Array(expected)) => {
+            found.len() == expected.len() && found.iter().zip(expected).all(|(a, b)| has(a, b))
+        }
+        _ => found == expected,
+    }
+}

@@ -1,0 +1,303 @@
+//! The rules for clients, checked against two nodes whose replies the test writes.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::command::Operation;
+use latitude_rpc::pb::v1::latitude_server::{Latitude, LatitudeServer};
+use serde_json::json;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::transport::server::{Server, TcpIncoming};
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::{Adapter, Sdk, has, url};
+
+const REGIONS: [&str; 2] = ["far", "near"];
+const CLOCK: u64 = 1 << 50;
+const SECOND: u64 = 1_000 << 22;
+
+/// A command that a node has received.
+struct Sent {
+    region: &'static str,
+    command: v1::Command,
+    replies: UnboundedSender<Result<v1::ReplyFrame, Status>>,
+}
+
+impl Sent {
+    fn reply(&self, clock: u64, token: &'static str, result: v1::reply::Result) {
+        let (tag, token, result) = (self.command.tag, token.into(), Some(result));
+        let reply = v1::Reply { tag, clock, token, result, receipt: None };
+        drop(self.replies.send(Ok(v1::ReplyFrame { replies: vec![reply] })));
+    }
+
+    fn succeed(&self, token: &'static str) {
+        let result = match self.command.operation {
+            Some(Operation::Join(_)) => v1::reply::Result::Join(v1::JoinResult {}),
+            _ => v1::reply::Result::Write(v1::WriteResult::default()),
+        };
+        self.reply(CLOCK, token, result);
+    }
+
+    fn fail(&self, code: Code, reason: &str, outcome: v1::Outcome) {
+        let (code, reason, outcome) = (code as i32, reason.into(), outcome as i32);
+        let error = v1::Error { code, reason, outcome, ..Default::default() };
+        self.reply(CLOCK, "", v1::reply::Result::Error(error));
+    }
+
+    fn id(&self) -> Result<v1::OperationId> {
+        self.command.id.clone().context("a write has an id")
+    }
+
+    /// The part of the id that identifies the write.
+    fn write(&self) -> Result<v1::OperationId> {
+        Ok(v1::OperationId { answered_below: 0, ..self.id()? })
+    }
+}
+
+struct Node {
+    region: &'static str,
+    sent: UnboundedSender<Sent>,
+}
+
+#[tonic::async_trait]
+impl Latitude for Node {
+    type StreamStream = BoxStream<'static, Result<v1::ReplyFrame, Status>>;
+    type WatchStream = BoxStream<'static, Result<v1::WatchFrame, Status>>;
+
+    async fn hello(
+        &self,
+        _: Request<v1::HelloRequest>,
+    ) -> Result<Response<v1::HelloReply>, Status> {
+        Ok(Response::new(v1::HelloReply {
+            cluster_id: vec![7; 16].into(),
+            region: self.region.into(),
+            clock: CLOCK,
+            session_slots: 1023,
+            ..Default::default()
+        }))
+    }
+
+    async fn stream(
+        &self,
+        request: Request<Streaming<v1::CommandFrame>>,
+    ) -> Result<Response<Self::StreamStream>, Status> {
+        let (mut incoming, (replies, mut ready)) = (request.into_inner(), unbounded_channel());
+        let (region, sent) = (self.region, self.sent.clone());
+        tokio::spawn(async move {
+            while let Ok(Some(frame)) = incoming.message().await {
+                for command in frame.commands {
+                    drop(sent.send(Sent { region, command, replies: replies.clone() }));
+                }
+            }
+        });
+        Ok(Response::new(futures::stream::poll_fn(move |cx| ready.poll_recv(cx)).boxed()))
+    }
+
+    async fn execute(&self, _: Request<v1::Command>) -> Result<Response<v1::Reply>, Status> {
+        Err(Status::unimplemented("clients use the stream"))
+    }
+
+    async fn batch(
+        &self,
+        _: Request<v1::BatchRequest>,
+    ) -> Result<Response<v1::BatchReply>, Status> {
+        Err(Status::unimplemented("clients use the stream"))
+    }
+
+    async fn watch(
+        &self,
+        _: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        Err(Status::unimplemented("real nodes test watches"))
+    }
+
+    async fn locate(
+        &self,
+        _: Request<v1::LocateRequest>,
+    ) -> Result<Response<v1::LocateReply>, Status> {
+        Err(Status::unimplemented("these clients do not route"))
+    }
+}
+
+/// A client, and the commands that its nodes receive.
+struct Scene {
+    adapter: Adapter,
+    sent: UnboundedReceiver<Sent>,
+    _nodes: JoinSet<Result<(), tonic::transport::Error>>,
+}
+
+impl Scene {
+    async fn start(sdk: Sdk, fault: Option<&str>) -> Result<Self> {
+        let ((sender, sent), mut nodes, mut addresses) =
+            (unbounded_channel(), JoinSet::new(), Vec::new());
+        for region in REGIONS {
+            let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into())?;
+            addresses.push(incoming.local_addr()?);
+            let node = LatitudeServer::new(Node { region, sent: sender.clone() });
+            nodes.spawn(Server::builder().add_service(node).serve_with_incoming(incoming));
+        }
+        let adapter = sdk.start(&format!("{}?region=near", url(&addresses)), fault).await?;
+        let connected = adapter.call(json!({"op": "connect", "timeout": 60}));
+        let mut scene = Self { adapter, sent, _nodes: nodes };
+        scene.next().await?.succeed("");
+        ensure!(connected.await?.is_null());
+        Ok(scene)
+    }
+
+    async fn next(&mut self) -> Result<Sent> {
+        let next = timeout(Duration::from_secs(30), self.sent.recv()).await;
+        next.ok().flatten().context("the client sends a command")
+    }
+
+    fn put(
+        &self,
+        session: Option<&str>,
+    ) -> impl Future<Output = Result<serde_json::Value>> + use<> {
+        self.adapter.call(json!({"op": "put", "args": ["k", "v"], "session": session}))
+    }
+}
+
+async fn a_write_keeps_its_id_at_every_node(mut scene: Scene) -> Result<()> {
+    let put = scene.put(None);
+    let first = scene.next().await?;
+    ensure!(first.region == "near", "the client prefers its region");
+    first.fail(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", v1::Outcome::Unknown);
+    let mut last = scene.next().await?;
+    for failure in ["broken", "silent", "stopping"] {
+        ensure!(last.write()? == first.write()?, "a retry has a new id");
+        match failure {
+            "broken" => drop(last.replies.send(Err(Status::unavailable("broken")))),
+            "stopping" => last.fail(Code::Unavailable, "SHUTTING_DOWN", v1::Outcome::NotApplied),
+            _ => {}
+        }
+        let mut next = scene.next().await?;
+        // A client that has just come may ask a node again.
+        while failure == "stopping" && next.region == last.region {
+            next.fail(Code::Unavailable, "SHUTTING_DOWN", v1::Outcome::NotApplied);
+            next = scene.next().await?;
+        }
+        ensure!(next.region != last.region, "the client stays with a {failure} node");
+        last = next;
+    }
+    ensure!(last.write()? == first.write()?, "a retry has a new id");
+    last.fail(Code::PermissionDenied, "PERMISSION_DENIED", v1::Outcome::NotApplied);
+    ensure!(put.await? == json!({"error": "PERMISSION_DENIED", "unknown": true}));
+    Ok(())
+}
+
+async fn a_level_is_weakened_only_if_listed_and_known_not_applied(mut scene: Scene) -> Result<()> {
+    let call = json!({"op": "put", "args": ["k", "v"], "level": "strict", "accept": ["causal"]});
+    for (outcome, level) in
+        [(v1::Outcome::NotApplied, v1::Level::Causal), (v1::Outcome::Unknown, v1::Level::Strict)]
+    {
+        let put = scene.adapter.call(call.clone());
+        let first = scene.next().await?;
+        first.fail(Code::Unavailable, "NO_QUORUM", outcome);
+        let second = scene.next().await?;
+        ensure!(second.command.level() == level);
+        ensure!((second.write()? == first.write()?) == (level == v1::Level::Strict));
+        second.succeed("");
+        ensure!(has(&put.await?, &json!({"applied": true})));
+    }
+    Ok(())
+}
+
+async fn a_session_carries_its_token_and_its_clock(mut scene: Scene) -> Result<()> {
+    let first_put = scene.put(None);
+    let first = scene.next().await?;
+    let second_put = scene.put(None);
+    let second = scene.next().await?;
+    let slots = [&first, &second].map(|of| (of.command.session_slot, of.command.slot_reset));
+    ensure!(slots[0].0 > 0 && slots == [(slots[0].0, true), (slots[0].0, false)], "{slots:?}");
+    ensure!(second.id()?.answered_below == first.id()?.sequence);
+    second.reply(CLOCK + 3_600 * SECOND, "b", v1::reply::Result::Write(Default::default()));
+    second_put.await?;
+    first.succeed("ba");
+    first_put.await?;
+    let put = scene.put(None);
+    let third = scene.next().await?;
+    ensure!(third.command.token == "ba", "the token is dropped");
+    ensure!(
+        third.id()?.birth > CLOCK + 3_600 * SECOND
+            && third.id()?.answered_below == third.id()?.sequence
+    );
+
+    // The client's own session begins again, and one from a cookie fails.
+    third.fail(Code::InvalidArgument, "TOKEN_FOREIGN", v1::Outcome::NotApplied);
+    let again = scene.next().await?;
+    ensure!(again.command.token.is_empty() && again.command.slot_reset);
+    again.succeed("c");
+    put.await?;
+    scene.adapter.call(json!({"op": "session", "session": "s", "args": ["Y29va2ll"]})).await?;
+    let put = scene.put(Some("s"));
+    let join = scene.next().await?;
+    ensure!(
+        matches!(join.command.operation, Some(Operation::Join(_)))
+            && join.command.token == "cookie"
+    );
+    join.reply(CLOCK + 7_200 * SECOND, "joined", v1::reply::Result::Join(v1::JoinResult {}));
+    let write = scene.next().await?;
+    ensure!(write.command.token == "joined" && write.id()?.birth > CLOCK + 7_200 * SECOND);
+    write.fail(Code::InvalidArgument, "TOKEN_FOREIGN", v1::Outcome::NotApplied);
+    ensure!(put.await? == json!({"error": "TOKEN_FOREIGN", "unknown": false}));
+    Ok(())
+}
+
+async fn a_forked_process_has_its_own_ids(mut scene: Scene) -> Result<()> {
+    let mut clients = Vec::new();
+    for op in ["add", "fork", "add"] {
+        let result = scene.adapter.call(json!({"op": op, "args": ["k", 1]}));
+        let add = scene.next().await?;
+        clients.push(add.id()?.client);
+        add.succeed("");
+        let result = result.await?;
+        ensure!(result == 0 || result["applied"] == true, "{result}");
+    }
+    ensure!(clients[0] == clients[2] && clients[0] != clients[1], "the processes share an id");
+    Ok(())
+}
+
+async fn a_large_reply_arrives(mut scene: Scene) -> Result<()> {
+    let get = scene.adapter.call(json!({"op": "get", "args": ["k"]}));
+    let (value, version) = (Some(vec![b'v'; 5 << 20].into()), Some(v1::Version::default()));
+    let found = v1::GetResult { value, version, ..Default::default() };
+    scene.next().await?.reply(CLOCK, "", v1::reply::Result::Get(found));
+    ensure!(get.await?["value"].as_str().map(str::len) == Some(5 << 20));
+    Ok(())
+}
+
+async fn check(sdk: Sdk, fault: Option<&str>) -> Result<()> {
+    a_forked_process_has_its_own_ids(Scene::start(sdk, fault).await?).await?;
+    a_session_carries_its_token_and_its_clock(Scene::start(sdk, fault).await?).await?;
+    a_write_keeps_its_id_at_every_node(Scene::start(sdk, fault).await?).await?;
+    a_level_is_weakened_only_if_listed_and_known_not_applied(Scene::start(sdk, fault).await?)
+        .await?;
+    a_large_reply_arrives(Scene::start(sdk, fault).await?).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_sdk_follows_the_rules() -> Result<()> {
+    for sdk in Sdk::ALL {
+        check(sdk, None).await.with_context(|| format!("{sdk:?}"))?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_suite_finds_planted_faults() -> Result<()> {
+    let faults = [
+        ("shared-id", "share an id"),
+        ("drop-token", "token is dropped"),
+        ("new-id", "has a new id"),
+    ];
+    for (fault, finding) in faults {
+        let error = check(Sdk::PythonBlocking, Some(fault)).await.err().context(fault)?;
+        ensure!(error.to_string().contains(finding), "{fault}: {error:#}");
+    }
+    Ok(())
+}
