@@ -133,7 +133,7 @@ mod tests {
             }
         }
         let (get, scan) = (OperationClass::Get, OperationClass::Scan);
-        assert_eq!(reads, [("get", get), ("scan", scan), ("get_many", scan)]);
+        assert_eq!(reads, [("get", get), ("scan", scan), ("get_many", scan), ("join", get)]);
     }
 
     #[test]
