@@ -1,4 +1,4 @@
-//! A plan: the changes to each store, and what they may lose.
+//! A plan: the changes to each store, and a preview of the writes that may be lost.
 
 use latitude_directory::NodeRecord;
 use latitude_range::RangeMeta;

@@ -81,7 +81,7 @@ impl<'a> Survivors<'a> {
         !voters.is_empty() && voters.iter().all(is_majority)
     }
 
-    /// Whether the range can go on as it is: it has a quorum, and no split or move is under way.
+    /// Whether the range needs no restart: it has a quorum, and no split or move is in progress.
     fn is_undisturbed(&self, record: &RangeRecord, is_alive: impl Fn(NodeId) -> bool) -> bool {
         let members = Members {
             voters: vec![record.voters.iter().copied().collect()],

@@ -17,7 +17,7 @@ pub(super) fn text(plan: &Plan) -> String {
     let mut lines =
         vec![format!("Survivors: {}. Lost: {lost}.", survivors.join(", ")), String::new()];
     if !losses.is_empty() {
-        lines.push("These keys may lose writes of any level. Nobody can list those writes.".into());
+        lines.push("These ranges may lose writes of any level. The survivors have no record of which keys were written.".into());
         lines
             .push(table(["KEYSPACE", "RANGE", "KEYS", "COPY", "MAY LOSE"], losses.iter().map(row)));
         lines.push(String::new());

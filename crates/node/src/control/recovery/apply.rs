@@ -1,7 +1,7 @@
 //! Turns a recovery plan into the writes to one store.
 //!
-//! It deletes no row of a key that has a copy here, and no local write. The rows of a removed replica become a gap,
-//! which a snapshot from the restarted range replaces.
+//! It deletes no local write. The rows of a removed replica stay as a gap until the restarted range sends a snapshot.
+//! Only the meta range and unreadable replicas lose their rows.
 
 use std::io;
 
