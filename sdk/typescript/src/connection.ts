@@ -1,0 +1,114 @@
+/** One gRPC connection. Its messages are bytes. */
+
+import { isIP } from "node:net";
+
+import { fromBinary } from "@bufbuild/protobuf";
+import { BinaryReader } from "@bufbuild/protobuf/wire";
+import { AnySchema, anyUnpack } from "@bufbuild/protobuf/wkt";
+import * as grpc from "@grpc/grpc-js";
+
+import { Failure } from "./failure.js";
+import { ErrorSchema } from "./generated/latitude/v1/types_pb.js";
+import type { Url } from "./url.js";
+
+const OPTIONS: grpc.ChannelOptions = {
+  "grpc.max_receive_message_length": 20 << 20,
+  // Otherwise connections to one address share a socket, with its flow control and its backoff.
+  "grpc.use_local_subchannel_pool": 1,
+  "grpc.enable_http_proxy": 0,
+  "grpc.enable_retries": 0,
+  "grpc.enable_channelz": 0,
+  "grpc.service_config_disable_resolution": 1,
+  // With the default of 64 KiB, a large value from another region takes so long that its node seems silent.
+  "grpc-node.flow_control_window": 4 << 20,
+};
+
+const toBuffer = (bytes: Uint8Array) => Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+const toBytes = (buffer: Buffer): Uint8Array => new Uint8Array(buffer.buffer, buffer.byteOffset, buffer.length);
+
+export class Connection {
+  readonly #client: grpc.Client;
+  readonly #metadata = new grpc.Metadata();
+  readonly #calls = new Set<{ cancel(): void }>();
+  #isClosed = false;
+
+  constructor(
+    { tls, authorization }: Url,
+    readonly address: string,
+  ) {
+    const host = address.replace(/^\[|\]?:\d+$/g, "");
+    // gRPC sends the host as the TLS server name, which must not be an IP address. `Tls` still verifies the host.
+    const name = tls && isIP(host) ? { "grpc.ssl_target_name_override": "latitude.invalid" } : {};
+    const credentials = tls?.credentials(host) ?? grpc.credentials.createInsecure();
+    this.#client = new grpc.Client(`dns:///${address}`, credentials, { ...OPTIONS, ...name });
+    if (authorization) this.#metadata.set("authorization", authorization);
+  }
+
+  unary(method: string, request: Uint8Array, timeoutMs: number): Promise<Uint8Array | Failure> {
+    if (this.#isClosed) return Promise.resolve(this.failure(undefined));
+    return new Promise((resolve) => {
+      const [path, options] = [`/latitude.v1.${method}`, { deadline: Date.now() + timeoutMs }];
+      const done = (error: unknown, reply?: Uint8Array) => resolve(reply ?? this.failure(error));
+      this.#track(this.#client.makeUnaryRequest(path, toBuffer, toBytes, request, this.#metadata, options, done));
+    });
+  }
+
+  commands(): grpc.ClientDuplexStream<Uint8Array, Uint8Array> {
+    const path = "/latitude.v1.Latitude/Stream";
+    return this.#track(this.#client.makeBidiStreamRequest(path, toBuffer, toBytes, this.#metadata));
+  }
+
+  /** Yields the frames of a watch, and at last a failure. */
+  async *watch(request: Uint8Array): AsyncGenerator<Uint8Array, Failure> {
+    const path = "/latitude.v1.Latitude/Watch";
+    try {
+      const call = this.#track(this.#client.makeServerStreamRequest(path, toBuffer, toBytes, request, this.#metadata));
+      for await (const frame of call) yield frame as Uint8Array;
+      return Failure.unanswered(`${this.address} has ended the stream`);
+    } catch (error) {
+      return this.failure(error);
+    }
+  }
+
+  /** Ends the calls. */
+  close(): void {
+    this.#isClosed = true;
+    this.#calls.forEach((call) => call.cancel());
+    this.#client.close();
+  }
+
+  /** Converts the error of a call on this connection. */
+  failure(error: unknown): Failure {
+    if (this.#isClosed) return Failure.unanswered(`the connection to ${this.address} was closed`);
+    const { metadata, details, message } = error as Partial<grpc.ServiceError>;
+    const [status] = metadata?.get("grpc-status-details-bin") ?? [];
+    const found = status instanceof Buffer ? findError(status) : undefined;
+    return found ?? Failure.unanswered(`${this.address}: ${details ?? message}`);
+  }
+
+  #track<C extends grpc.ClientUnaryCall>(call: C): C {
+    this.#calls.add(call);
+    call.on("status", () => this.#calls.delete(call));
+    // A cancelled stream emits an error, also when it has no reader any more.
+    call.on("error", () => {});
+    return call;
+  }
+}
+
+/** Finds the node's error in a `google.rpc.Status`, whose field 3 has the details. */
+function findError(status: Uint8Array): Failure | undefined {
+  try {
+    for (const reader = new BinaryReader(status); reader.pos < reader.len; ) {
+      const [field, type] = reader.tag();
+      if (field !== 3) {
+        reader.skip(type);
+        continue;
+      }
+      const error = anyUnpack(fromBinary(AnySchema, reader.bytes()), ErrorSchema);
+      if (error) return Failure.of(error);
+    }
+  } catch {
+    // Malformed details count as none.
+  }
+  return undefined;
+}

@@ -1,0 +1,36 @@
+/** Keys and values. */
+
+import { invalid } from "./errors.js";
+
+/** Bytes, or text that is encoded as UTF-8. */
+export type Data = Uint8Array | string;
+
+export const EMPTY: Uint8Array = new Uint8Array();
+
+export function encode(data: Data): Uint8Array {
+  if (typeof data === "string") return Buffer.from(data);
+  if (data instanceof Uint8Array) return data;
+  throw invalid(`keys and values must be strings or Uint8Arrays, not ${typeof data}`);
+}
+
+/** A copy of the bytes, for a call that needs them after the caller may have reused its buffer. */
+export function copy(data: Data): Uint8Array {
+  return new Uint8Array(encode(data));
+}
+
+/** Decodes a key or a value as UTF-8. */
+export function text(bytes: Uint8Array): string;
+export function text(bytes: Uint8Array | undefined): string | undefined;
+export function text(bytes: Uint8Array | undefined): string | undefined {
+  return bytes && Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString();
+}
+
+/** The keys that have the prefix and are also between the bounds. Without `end`, there is no upper bound. */
+export function span(prefix: Data, start: Data = EMPTY, end?: Data): { start: Uint8Array; end?: Uint8Array } {
+  const [first, from] = [copy(prefix), copy(start)];
+  const length = first.findLastIndex((byte) => byte < 0xff) + 1;
+  const ends: Uint8Array[] = [];
+  if (length) ends.push(first.slice(0, length).map((byte, at) => (at === length - 1 ? byte + 1 : byte)));
+  if (end !== undefined) ends.push(copy(end));
+  return { start: Buffer.compare(first, from) < 0 ? from : first, end: ends.sort((a, b) => Buffer.compare(a, b))[0] };
+}

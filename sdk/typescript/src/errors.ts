@@ -1,0 +1,41 @@
+/** The errors of calls. */
+
+export type Outcome = "notApplied" | "unknown";
+
+/** A call has failed. Unless it is an `UnknownOutcomeError`, it had no effect. */
+export class LatitudeError extends Error {
+  override name = "LatitudeError";
+  /** Such as "KEYSPACE_UNKNOWN". Test this, because messages can change. */
+  readonly reason: string;
+  readonly outcome: Outcome = "notApplied";
+
+  constructor(reason: string, message: string, options?: { cause?: unknown }) {
+    super(`${reason}: ${message}`, options);
+    this.reason = reason;
+  }
+}
+
+/** A write may have been applied, or may still be. Another call is another write, so read first. */
+export class UnknownOutcomeError extends LatitudeError {
+  override name = "UnknownOutcomeError";
+  override readonly outcome = "unknown";
+
+  /** `last` is the error that ended the retries. */
+  constructor(last: LatitudeError) {
+    super(last.reason, "", "cause" in last ? { cause: last.cause } : undefined);
+    this.message = `${last.message} (the write may have been applied)`;
+  }
+}
+
+/** A lock has expired or was removed, so another client may hold it. */
+export class LockLostError extends LatitudeError {
+  override name = "LockLostError";
+}
+
+export function invalid(message: string): LatitudeError {
+  return new LatitudeError("ARGUMENT_INVALID", message);
+}
+
+export function cancelled(signal: AbortSignal): LatitudeError {
+  return new LatitudeError("CANCELLED", "the call was aborted", { cause: signal.reason });
+}

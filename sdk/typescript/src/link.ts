@@ -1,0 +1,162 @@
+/** The command stream to one node, and the session slots on it. */
+
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { BinaryWriter, WireType } from "@bufbuild/protobuf/wire";
+
+import type { Connection } from "./connection.js";
+import { Failure } from "./failure.js";
+import * as pb from "./generated/latitude/v1/latitude_pb.js";
+import type { Level, OperationId } from "./generated/latitude/v1/types_pb.js";
+import type { Ids } from "./ids.js";
+import type { Session, Slot } from "./session.js";
+import { now } from "./wait.js";
+
+const FRAME_COMMANDS_MAX = 1024;
+const FRAME_BYTES = 1 << 20;
+const SLOTS_MAX = 1023;
+
+/** A command, as the fields that its attempts share and those that may change. */
+export interface Attempt {
+  /** An encoded `Command`. */
+  body: Uint8Array;
+  id: OperationId | undefined;
+  level: Level;
+  timeoutMs: number;
+}
+
+export interface Sent {
+  tag: bigint;
+  outcome: Promise<pb.Reply | Failure>;
+}
+
+interface Pending {
+  resolve: (outcome: pb.Reply | Failure) => void;
+  session: Session;
+  slot: Slot;
+}
+
+/** Sends the commands of one turn of the event loop in one frame. */
+export class Link {
+  readonly opened = now();
+  readonly region: string;
+  hasFailed = false;
+  readonly #ids: Ids;
+  readonly #stream: ReturnType<Connection["commands"]>;
+  readonly #pending = new Map<bigint, Pending>();
+  readonly #freeSlots: number[];
+  #frame = new BinaryWriter();
+  #frameCommands = 0;
+  #frameBytes = 0;
+  #lastTag = 0n;
+  #heard: number | undefined;
+  /** When the first command was sent that timed out after the last frame. */
+  #unansweredSince = -Infinity;
+
+  constructor(
+    readonly connection: Connection,
+    hello: pb.HelloReply,
+    ids: Ids,
+  ) {
+    this.region = hello.region;
+    this.#ids = ids;
+    const length = Math.min(hello.sessionSlots, SLOTS_MAX);
+    this.#freeSlots = Array.from({ length }, (_, index) => length - index);
+    this.#stream = connection.commands();
+    this.#stream.on("data", (frame: Uint8Array) => this.#receive(frame));
+    this.#stream.on("error", (error) => this.#break(connection.failure(error)));
+    this.#stream.on("end", () => this.#break(Failure.unanswered(`${connection.address} has ended the stream`)));
+  }
+
+  send({ body, id, level, timeoutMs }: Attempt, session: Session): Sent | Failure {
+    if (this.hasFailed) return Failure.unsent("the connection has failed");
+    const held = session.slot?.link === this ? session.slot : undefined;
+    const sessionSlot = held?.number ?? this.#freeSlots.pop();
+    if (!sessionSlot) return Failure.unsent("too many sessions have calls in flight");
+    const slot = (session.slot = held ?? { link: this, number: sessionSlot, commands: 0 });
+    slot.commands++;
+    const tag = ++this.#lastTag;
+    const fields = { tag, id, level, timeoutMs, token: session.token, sessionSlot, slotReset: !held };
+    this.#append(body, toBinary(pb.CommandSchema, create(pb.CommandSchema, fields)));
+    return { tag, outcome: new Promise((resolve) => this.#pending.set(tag, { resolve, session, slot })) };
+  }
+
+  /** Ignores the reply to a command. */
+  abandon(tag: bigint): void {
+    this.#finish(tag);
+  }
+
+  /** Notes that a command has timed out. Short timeouts add up, so that they also find a silent node. */
+  timedOut(sent: number, patienceMs: number): Failure {
+    const silence = Failure.unanswered(`no reply in time from ${this.connection.address}`);
+    const heard = this.#heard ?? this.opened;
+    if (this.#unansweredSince < heard) this.#unansweredSince = sent;
+    if (heard <= this.#unansweredSince && this.#unansweredSince < now() - patienceMs) this.#fail(silence);
+    return silence;
+  }
+
+  leave(): void {
+    this.#fail(Failure.unanswered(`the client has left ${this.connection.address}`));
+  }
+
+  #append(body: Uint8Array, rest: Uint8Array): void {
+    const length = body.length + rest.length;
+    if (this.#frameCommands === FRAME_COMMANDS_MAX || this.#frameBytes + length > FRAME_BYTES) this.#flush();
+    if (this.#frameCommands++ === 0) setImmediate(() => this.#flush());
+    this.#frameBytes += length;
+    // Protobuf messages merge when they are concatenated.
+    const field = pb.CommandFrameSchema.field.commands.number;
+    this.#frame.tag(field, WireType.LengthDelimited).uint32(length).raw(body).raw(rest);
+  }
+
+  #flush(): void {
+    if (this.#frameCommands && !this.hasFailed) this.#stream.write(this.#frame.finish());
+    this.#frame = new BinaryWriter();
+    this.#frameCommands = this.#frameBytes = 0;
+  }
+
+  #receive(frame: Uint8Array): void {
+    let replies;
+    try {
+      replies = fromBinary(pb.ReplyFrameSchema, frame).replies;
+    } catch {
+      return this.#fail(Failure.unanswered(`${this.connection.address} has sent a malformed reply`));
+    }
+    this.#heard = now();
+    this.#ids.observe(replies.reduce((highest, { clock }) => (clock > highest ? clock : highest), 0n));
+    for (const reply of replies) {
+      const outcome = reply.result.case === "error" ? Failure.of(reply.result.value) : reply;
+      this.#finish(reply.tag, reply.token)?.resolve(outcome);
+    }
+  }
+
+  #finish(tag: bigint, token?: Uint8Array): Pending | undefined {
+    const pending = this.#pending.get(tag);
+    if (!pending) return undefined;
+    this.#pending.delete(tag);
+    const { session, slot } = pending;
+    slot.commands--;
+    if (session.slot === slot) {
+      // The node has merged the slot's earlier tokens into this one.
+      if (token?.length) session.token = token;
+      if (!slot.commands) session.slot = undefined;
+    }
+    if (!slot.commands) this.#freeSlots.push(slot.number);
+    return pending;
+  }
+
+  #break(failure: Failure): void {
+    // The error is about the stream, so the node may have executed any command on it. Only a login is checked
+    // before the first one.
+    const isLogin = ["UNAUTHENTICATED", "RATE_LIMITED"].includes(failure.reason) && this.#heard === undefined;
+    if (!isLogin) failure.mayHaveApplied = true;
+    this.#fail(failure);
+  }
+
+  /** Ends the stream. The commands in flight get this failure. */
+  #fail(failure: Failure): void {
+    if (this.hasFailed) return;
+    this.hasFailed = true;
+    for (const tag of this.#pending.keys()) this.#finish(tag)?.resolve(failure);
+    this.connection.close();
+  }
+}

@@ -1,0 +1,96 @@
+/** The options of calls. Times are in milliseconds. */
+
+import type { Data } from "./data.js";
+
+export type Level = "strict" | "sequential" | "causal" | "eventual";
+
+/** The options that a handle can have as defaults. */
+export interface Defaults {
+  level?: Level;
+  /** Weaker levels to fall back to. Without it, no call is weakened. */
+  accept?: readonly Level[];
+  /** For all attempts together. */
+  timeoutMs?: number;
+  maxStalenessMs?: number;
+  ackReplicas?: number;
+  fullReceipt?: boolean;
+}
+
+/** The options of any read or write. */
+export interface Options extends Defaults {
+  /** Ends the call with CANCELLED. A write that was already sent then has an unknown outcome. */
+  signal?: AbortSignal;
+}
+
+export type Limits = Pick<Options, "timeoutMs" | "signal">;
+
+export interface ConnectOptions {
+  /** A login token. */
+  token?: string;
+  /** For connecting, and the default of all calls. 10 s if absent. */
+  timeoutMs?: number;
+  /** Aborts only the connecting. */
+  signal?: AbortSignal;
+}
+
+export interface Expiring {
+  /** The key expires this long after the write. */
+  ttlMs?: number;
+}
+
+export interface Replacing {
+  /** The `context` of the entry whose siblings the write replaces. */
+  context?: Uint8Array;
+}
+
+/** The bounds of a counter's new sum, both inclusive. */
+export interface Bounds {
+  least?: bigint;
+  most?: bigint;
+}
+
+/** The keys from `start` and before `end`. */
+export interface Span {
+  start?: Data;
+  end?: Data;
+}
+
+export interface ScanOptions extends Options, Span {
+  reverse?: boolean;
+  keysOnly?: boolean;
+  limit?: number;
+}
+
+export interface WatchOptions extends Span {
+  level?: Level;
+  /** Reports the existing keys first, and then an event of the kind "caughtUp". */
+  initial?: boolean;
+  /** Resumes after the `position` of another watch of the same keys. */
+  position?: string;
+  /** Ends the watch with CANCELLED. */
+  signal?: AbortSignal;
+}
+
+/** `timeoutMs` limits each try. `signal` ends the wait, and has no effect once the lock is held. */
+export interface TryLockOptions extends Limits {
+  /** 10 s if absent. */
+  ttlMs?: number;
+  /** The value of the lock's key while it is held. */
+  value?: Data;
+  /** `locks` if absent, whatever the keyspace of the handle is. */
+  keyspace?: string;
+}
+
+export interface LockOptions extends TryLockOptions {
+  /** How long to wait for another holder. Forever if absent. */
+  waitMs?: number;
+}
+
+export interface TakeOptions extends Limits {
+  /** 1 s if absent. */
+  perMs?: number;
+  /** The size of the bucket. `count` if absent. */
+  burst?: number;
+  /** How many to take. 1 if absent. */
+  tokens?: number;
+}

@@ -1,0 +1,42 @@
+/** The state of a session, and its token as text. */
+
+import { EMPTY } from "./data.js";
+import { LatitudeError } from "./errors.js";
+
+const TOKEN_CHARACTERS_MAX = 128 << 10;
+
+/** A slot that a session has taken on a link. It is free again when the session has no command in flight. */
+export interface Slot {
+  readonly link: object;
+  readonly number: number;
+  commands: number;
+}
+
+export class Session {
+  /** Whether the client's clock is known to be above all that the session has seen. */
+  isClocked: boolean;
+  blockedSince: number | undefined;
+  slot: Slot | undefined;
+
+  constructor(
+    /** A client's own session begins again if no node can serve it. */
+    readonly resets: boolean,
+    public token = EMPTY,
+  ) {
+    this.isClocked = token.length === 0;
+  }
+
+  reset(): void {
+    this.token = EMPTY;
+    this.slot = this.blockedSince = undefined;
+  }
+}
+
+export function decodeToken(text: string): Uint8Array {
+  const trimmed = text.trim();
+  // Node's decoder skips invalid characters.
+  if (text.length > TOKEN_CHARACTERS_MAX || trimmed.length % 4 || !/^[A-Za-z0-9+/]*={0,2}$/.test(trimmed)) {
+    throw new LatitudeError("TOKEN_INVALID", "the session token is damaged: begin a new session");
+  }
+  return Buffer.from(trimmed, "base64");
+}

@@ -1,0 +1,59 @@
+/** Clocks, and waits that end at a timeout or an abort. Times are in milliseconds. */
+
+import { cancelled } from "./errors.js";
+
+const TIMER_MS_MAX = 2 ** 31 - 1;
+
+/** The monotonic clock. It may stop while the machine sleeps. */
+export function now(): number {
+  return performance.now();
+}
+
+/** A point in time on both clocks, because only the wall clock counts the time that the machine sleeps. */
+export class Moment {
+  readonly monotonic = now();
+  readonly #wall = Date.now();
+
+  /** An upper bound on the time since then. */
+  get age(): number {
+    return Math.max(now() - this.monotonic, Date.now() - this.#wall);
+  }
+}
+
+// Calls that share a signal share one listener, because Node warns of more than ten.
+const listeners = new WeakMap<AbortSignal, Set<() => void>>();
+
+/** Calls `listener` when the signal aborts, unless the returned function was called before. */
+export function onAbort(signal: AbortSignal, listener: () => void): () => void {
+  const all = listeners.get(signal) ?? new Set();
+  if (!listeners.has(signal)) {
+    listeners.set(signal, all);
+    signal.addEventListener("abort", () => all.forEach((each) => each()), { once: true });
+  }
+  all.add(listener);
+  return () => all.delete(listener);
+}
+
+/** The result of the promise, or undefined after `ms`. Rejects with CANCELLED when the signal aborts. */
+export function within<T>(promise: Promise<T>, ms: number, signal?: AbortSignal): Promise<T | undefined> {
+  return new Promise((resolve, reject) => {
+    const ending = <V>(settle: (value: V) => void, value: V) => {
+      clearTimeout(timer);
+      forget?.();
+      settle(value);
+    };
+    // Timers run before I/O. After a blocked event loop, replies that have arrived must win.
+    const expire = () => setImmediate(() => ending(resolve, undefined));
+    const timer = ms === Infinity ? undefined : setTimeout(expire, Math.min(Math.max(Math.ceil(ms), 0), TIMER_MS_MAX));
+    const forget = signal && onAbort(signal, () => ending(reject, cancelled(signal)));
+    if (signal?.aborted) ending(reject, cancelled(signal));
+    promise.then(
+      (value) => ending(resolve, value),
+      (error) => ending(reject, error),
+    );
+  });
+}
+
+export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  await within(new Promise(() => {}), ms, signal);
+}

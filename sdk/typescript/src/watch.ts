@@ -1,0 +1,224 @@
+/** Watches. Each has its own connection, so that unread events cannot hold up commands. */
+
+import { fromBinary } from "@bufbuild/protobuf";
+
+import { serialize } from "./arguments.js";
+import { type Context, OF_THE_TOKEN } from "./call.js";
+import { Connection } from "./connection.js";
+import { EMPTY } from "./data.js";
+import { cancelled, LatitudeError } from "./errors.js";
+import { Failure } from "./failure.js";
+import * as pb from "./generated/latitude/v1/latitude_pb.js";
+import type { Link } from "./link.js";
+import type { WatchOptions } from "./options.js";
+import { decodePosition, encodePosition, type Position } from "./position.js";
+import { caughtUp, events, type WatchEvent } from "./results.js";
+import { now, onAbort, sleep, within } from "./wait.js";
+
+// A node sends a frame at least once a second.
+const SILENCE_MS = 4000;
+// How long a watch stays with a node that cannot reach some of its keys.
+const STALLED_MS = 5000;
+
+type Request = Pick<pb.WatchRequest, "keyspace" | "start" | "end" | "level" | "initial">;
+
+/** The changes of some keys. It resumes after failures, at any node. Leaving a `for await` loop closes it. */
+export class Watch implements AsyncIterable<WatchEvent> {
+  readonly #context: Context;
+  readonly #request: Request;
+  readonly #timeoutMs: number;
+  /** Without initial content or a position, a watch may miss writes until it has caught up. */
+  readonly #beginsNow: boolean;
+  readonly #closing = new AbortController();
+  readonly #forgetSignals: (() => void)[];
+  readonly #startTimer: NodeJS.Timeout;
+  /** Wakes the callers and the reader of frames when the state has changed. */
+  readonly #waiters = new Set<() => void>();
+  /** The events that were not returned yet, the next one last. */
+  #events: WatchEvent[] = [];
+  #received: Position;
+  #returned: Position;
+  #owesCaughtUp: boolean;
+  #isReady = false;
+  #isStalled = false;
+  #failure = Failure.unsent("no reply in time");
+  #error: Error | undefined;
+
+  /** @internal */
+  constructor(context: Context, request: Request, timeoutMs: number, { position, signal }: WatchOptions) {
+    this.#context = context;
+    this.#request = request;
+    this.#timeoutMs = timeoutMs;
+    this.#owesCaughtUp = request.initial;
+    this.#received = position ? decodePosition(position) : { token: context.session.token, marks: EMPTY };
+    this.#returned = this.#received;
+    this.#beginsNow = !request.initial && !this.#received.marks.length;
+    this.#startTimer = setTimeout(() => this.#end(this.#failure.toError()), Math.min(timeoutMs, 2 ** 31 - 1));
+    this.#forgetSignals = [onAbort(context.nodes.closed, () => this.close())];
+    if (signal) this.#forgetSignals.push(onAbort(signal, () => this.#end(cancelled(signal))));
+    if (signal?.aborted) this.#end(cancelled(signal));
+    this.#run(!position).catch((error: Error) => this.#end(error));
+  }
+
+  /** Resumes after the events that were returned, or shortly before. Store it once they are handled. */
+  get position(): string {
+    return encodePosition(this.#returned);
+  }
+
+  /** Whether the changes of some keys cannot be followed now. */
+  get stalled(): boolean {
+    return this.#isStalled;
+  }
+
+  /** Resolves once later writes are certain to be reported. */
+  async ready(): Promise<this> {
+    await this.#until(() => this.#isReady);
+    if (!this.#isReady) throw this.#error ?? cancelled(this.#closing.signal);
+    return this;
+  }
+
+  /** The next event. Undefined if there is none within `timeoutMs`, or the watch is closed. */
+  async receive(timeoutMs = Infinity): Promise<WatchEvent | undefined> {
+    const deadline = now() + timeoutMs;
+    do await this.#until(() => this.#events.length > 0, deadline);
+    while (!this.#events.length && !this.#closing.signal.aborted && now() < deadline);
+    if (this.#error) throw this.#error;
+    const event = this.#events.pop();
+    if (event && !this.#events.length) {
+      this.#returned = this.#received;
+      this.#wake();
+    }
+    return event;
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<WatchEvent, void> {
+    try {
+      for (let event; (event = await this.receive()); ) yield event;
+    } finally {
+      this.close();
+    }
+  }
+
+  close(): void {
+    this.#end(undefined);
+  }
+
+  #end(error: Error | undefined): void {
+    if (this.#closing.signal.aborted) return;
+    this.#error = error;
+    this.#events = [];
+    clearTimeout(this.#startTimer);
+    this.#forgetSignals.forEach((forget) => forget());
+    this.#closing.abort();
+    this.#wake();
+  }
+
+  #wake(): void {
+    this.#waiters.forEach((wake) => wake());
+  }
+
+  /** Waits for the condition, the deadline or the end of the watch. */
+  async #until(condition: () => boolean, deadline = Infinity): Promise<void> {
+    for (let hasTime = true; hasTime && !condition() && !this.#closing.signal.aborted; hasTime = now() < deadline) {
+      let wake = () => {};
+      const woken = new Promise<void>((resolve) => this.#waiters.add((wake = resolve)));
+      await within(woken, deadline - now());
+      this.#waiters.delete(wake);
+    }
+  }
+
+  /** Reads frames until it fails for good. Closing the watch makes it fail. */
+  async #run(isNew: boolean): Promise<never> {
+    const { nodes, session } = this.#context;
+    const { signal } = this.#closing;
+    if (isNew) {
+      // Replaces a token that the cluster no longer accepts.
+      await this.#join([]);
+      this.#returned = this.#received = { token: session.token, marks: EMPTY };
+    }
+    for (;;) {
+      const link = await nodes.connect(now() + this.#timeoutMs, signal);
+      const failure = (this.#failure = link instanceof Failure ? link : await this.#follow(link));
+      const { token, marks } = this.#received;
+      this.#isStalled = true;
+      if (failure.reason === "TOKEN_FOREIGN" && token.length && marks.length) {
+        // The cluster was recovered. The node answers the old position with a reset.
+        this.#received = { token: EMPTY, marks };
+      } else if (!failure.isTemporary) {
+        throw failure.toError();
+      }
+      await sleep(Math.max(failure.retryAfterMs, 100), signal);
+    }
+  }
+
+  /** Makes one call of `Watch`. It reads a frame only after the events of the last one were returned. */
+  async #follow(link: Link): Promise<Failure> {
+    const { nodes } = this.#context;
+    const { address } = link.connection;
+    const { token, marks: position } = this.#received;
+    const request = serialize(pb.WatchRequestSchema, { ...this.#request, token, position });
+    const connection = new Connection(nodes.url, address);
+    try {
+      const frames = connection.watch(request);
+      for (let flowed = now(); ; ) {
+        const next = await within(frames.next(), SILENCE_MS, this.#closing.signal);
+        const outcome = next?.value ?? Failure.unsent(`${address} sends no frames`);
+        if (outcome instanceof Failure) {
+          if (outcome.isTemporary) nodes.switchFrom(link);
+          return outcome;
+        }
+        const frame = fromBinary(pb.WatchFrameSchema, outcome);
+        const failure = await this.#cover(frame);
+        if (failure) return failure;
+        this.#accept(frame);
+        if (!this.#isStalled) flowed = now();
+        const hasGivenUp = now() - flowed > STALLED_MS;
+        await this.#until(() => !this.#events.length || !this.#isReady);
+        if (hasGivenUp) {
+          nodes.switchFrom(link);
+          return Failure.unsent(`${address} cannot reach some of the keys`);
+        }
+      }
+    } finally {
+      connection.close();
+    }
+  }
+
+  /** Adds a frame to the session, because a read after an event must not be older than that event. */
+  async #cover(frame: pb.WatchFrame): Promise<Failure | undefined> {
+    const token = frame.token.length ? frame.token : this.#received.token;
+    try {
+      if (frame.events.length && token.length) await this.#join([token]);
+      return undefined;
+    } catch (error) {
+      if (!(error instanceof LatitudeError)) throw error;
+      // Resets the client's own session, and fails for any other.
+      if (OF_THE_TOKEN.includes(error.reason)) await this.#join([]);
+      // The events come again, and the next call reports what is wrong.
+      return Failure.unsent(error.message);
+    }
+  }
+
+  #join(tokens: Uint8Array[]): Promise<void> {
+    return this.#context.join(tokens, now() + this.#timeoutMs, this.#closing.signal);
+  }
+
+  #accept(frame: pb.WatchFrame): void {
+    if (this.#closing.signal.aborted) return;
+    let { token, marks } = this.#received;
+    this.#isReady ||= frame.caughtUp || !this.#beginsNow;
+    if (this.#isReady) clearTimeout(this.#startTimer);
+    if (frame.position.length) marks = Buffer.concat([frame.positionContinues ? marks : EMPTY, frame.position]);
+    if (frame.token.length) token = frame.token;
+    this.#received = { token, marks };
+    const fresh = events(frame);
+    if (frame.caughtUp && this.#owesCaughtUp) {
+      this.#owesCaughtUp = false;
+      fresh.push(caughtUp());
+    }
+    this.#events = fresh.reverse().concat(this.#events);
+    if (!this.#events.length) this.#returned = this.#received;
+    this.#isStalled = frame.stalled.length > 0;
+    this.#wake();
+  }
+}

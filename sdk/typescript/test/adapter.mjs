@@ -1,0 +1,115 @@
+// Connects the TypeScript SDK to the conformance suite. `tests/tests/sdks.rs` describes the protocol.
+//
+// Usage: node adapter.mjs URL
+
+import { Buffer } from "node:buffer";
+import process from "node:process";
+import { createInterface } from "node:readline";
+
+import { connect, LatitudeError, ops, text, UnknownOutcomeError } from "latitude";
+
+const SECONDS = ["ttl", "timeout", "wait", "max_staleness"];
+const [sessions, watches, guards] = [new Map(), new Map(), new Map()];
+
+const camelCase = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+
+/** Parses JSON. Integers that a number cannot hold become bigints. */
+function parse(line) {
+  const marked = line.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, (token) =>
+    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `{"$bigint":"${token}"}` : token,
+  );
+  return JSON.parse(marked, (_, value) => (value?.$bigint ? BigInt(value.$bigint) : value));
+}
+
+function stringify(value) {
+  if (typeof value === "bigint") return String(value);
+  if (value instanceof Uint8Array) return JSON.stringify(text(value));
+  if (Array.isArray(value)) return `[${value.map(stringify)}]`;
+  if (typeof value !== "object" || value === null) return JSON.stringify(value ?? null);
+  return `{${Object.entries(value).map(([name, item]) => `${JSON.stringify(name)}:${stringify(item)}`)}}`;
+}
+
+function toOption([name, value]) {
+  if (SECONDS.includes(name)) return [`${camelCase(name)}Ms`, value * 1000];
+  if (name === "least" || name === "most") return [name, BigInt(value)];
+  return [camelCase(name), name === "context" ? Buffer.from(value, "hex") : value];
+}
+
+function toArguments(op, args) {
+  return op === "add" ? [args[0], BigInt(args[1])] : args.map((arg) => arg ?? undefined);
+}
+
+function version({ time, writer, sequence }) {
+  if (writer.case === "node") return [time, 1, writer.value, sequence];
+  const client = Buffer.concat([writer.value ?? Buffer.of()], 16);
+  return [time, 0, client.readBigUInt64BE(0), client.readBigUInt64BE(8), sequence];
+}
+
+/** A result with the field names of the Python SDK. */
+function plain(result) {
+  if (result instanceof LatitudeError) return { error: result.reason, unknown: result instanceof UnknownOutcomeError };
+  if (result instanceof Error) return { error: result.stack };
+  if (Array.isArray(result)) return result.map(plain);
+  if (typeof result !== "object") return result;
+  const { kind, fields, context, receipt, ttlMs, sum, failedCondition } = result;
+  return {
+    ...result,
+    kind: kind === "caughtUp" ? "caught_up" : kind,
+    fields: fields && Object.fromEntries(fields.map(([field, value]) => [text(field), value])),
+    context: Buffer.from(context ?? []).toString("hex"),
+    expires: ttlMs !== undefined,
+    version: result.version && version(result.version),
+    receipt: receipt && { level: receipt.level, node: receipt.node, region: receipt.region },
+    sum,
+    failed_condition: failedCondition,
+  };
+}
+
+async function perform({ op, args = [], session = null, name, keyspace, ...rest }) {
+  const options = Object.fromEntries(Object.entries(rest).filter(([, value]) => value !== null).map(toOption));
+  if (op === "connect") return void sessions.set(null, await connect(process.argv[2], options));
+  if (op === "session") return void sessions.set(session, sessions.get(null).session(...args));
+  const db = keyspace === undefined ? sessions.get(session) : sessions.get(session).keyspace(keyspace);
+  switch (op) {
+    case "token":
+      return db.token;
+    case "join":
+      return db.join(args, options);
+    case "scan": {
+      const rows = [];
+      for await (const row of db.scan(args[0], options)) rows.push(row);
+      return rows;
+    }
+    case "batch":
+    case "transact": {
+      const build = ([kind, ...values]) => ops[camelCase(kind)](...toArguments(kind, values));
+      return db[op](...args.map((items) => items.map(build)), options);
+    }
+    case "take":
+      return db.take(args[0], args[1], { perMs: (args[2] ?? 1) * 1000, ...options });
+    case "watch":
+      return void watches.set(name, await db.watch(args[0], options).ready());
+    case "next":
+      return watches.get(name).receive(options.timeoutMs);
+    case "position":
+      return watches.get(name).position;
+    case "lock":
+    case "try_lock":
+      guards.set(name, await db[camelCase(op)](args[0], options));
+      return guards.get(name)?.fence;
+    case "held":
+      return guards.get(name).held;
+    case "release":
+      return guards.get(name).release();
+    default:
+      return db[camelCase(op)](...toArguments(op, args), options);
+  }
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const { id, ...request } = parse(line);
+  perform(request)
+    .catch((error) => error)
+    .then((result) => process.stdout.write(`${stringify({ id, result: plain(result) })}\n`));
+}
+sessions.get(null)?.close();
