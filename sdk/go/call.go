@@ -1,0 +1,216 @@
+package latitude
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+const (
+	commandBytesMax = 16 << 20
+	// The first attempt gets this long, and each one that runs out of time doubles it.
+	patienceFirst = time.Second
+	patienceMax   = 5 * time.Minute
+	pauseMax      = 250 * time.Millisecond
+	// How long a client's own session may be blocked before it begins again.
+	blockedMax = 30 * time.Second
+)
+
+// A call is one command, from its first attempt to its result.
+type call struct {
+	*Client
+	command  *pb.Command
+	deadline time.Time
+	patience time.Duration
+	isWrite  bool
+	// The levels that a write may still fall back to.
+	weaker []pb.Level
+	// Whether an attempt of a write may have been applied.
+	isUnknown bool
+}
+
+// execute retries a command until the deadline, and modifies it. A write keeps its id, so it is
+// applied at most once.
+func (c *Client) execute(ctx context.Context, command *pb.Command, deadline time.Time) (*pb.Reply, error) {
+	if proto.Size(command) > commandBytesMax {
+		return nil, newError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
+	}
+	call := call{Client: c, command: command, deadline: deadline, patience: patienceFirst}
+	switch command.Operation.(type) {
+	case *pb.Command_Get, *pb.Command_GetMany, *pb.Command_Scan, *pb.Command_Join:
+	default:
+		// A write needs a new id at a weaker level, so the client falls back, and not the node.
+		call.isWrite, call.weaker, command.Accept = true, command.Accept, nil
+	}
+	reply, err := call.retry(ctx)
+	call.endID()
+	if err != nil && call.isUnknown {
+		var failed *Error
+		errors.As(err, &failed)
+		failed.Outcome = Unknown
+	}
+	return reply, err
+}
+
+func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
+	began, pause := time.Now(), 10*time.Millisecond
+	var last *pb.Error
+	for ctx.Err() == nil && time.Now().Before(c.deadline) {
+		if err := c.beginID(ctx); err != nil {
+			return nil, err
+		}
+		reply, from, failure := c.attempt(ctx)
+		if failure == nil {
+			c.unblockSession()
+			return reply, nil
+		}
+		c.isUnknown = c.isUnknown || c.isWrite && failure.Outcome != pb.Outcome_OUTCOME_NOT_APPLIED
+		// The last attempt is short, so an earlier one tells more.
+		if last == nil || time.Until(c.deadline) > 100*time.Millisecond {
+			last = failure
+		}
+		if c.resetsSession(failure) || c.fallsBack(failure) {
+			continue
+		}
+		if !isTemporary(failure) {
+			return nil, rejected(failure)
+		}
+		if from != nil && failure.Reason != "RATE_LIMITED" {
+			c.judgeNode(from, failure, began)
+		}
+		wait := max(fromMillis(failure.RetryAfterMs), pause)
+		wait += rand.N(wait / 2)
+		pause = min(2*pause, pauseMax)
+		if wait >= time.Until(c.deadline) || !sleep(ctx, wait) {
+			break
+		}
+	}
+	return nil, gaveUp(ctx, last)
+}
+
+// attempt sends the command once. It returns the link too, unless the command was not sent or
+// timed out.
+func (c *call) attempt(ctx context.Context) (*pb.Reply, *link, *pb.Error) {
+	l, failure := c.nodes.connect(ctx, c.deadline)
+	if failure != nil {
+		return nil, nil, failure
+	}
+	sent := time.Now()
+	left := c.deadline.Sub(sent)
+	c.command.TimeoutMs = uint32(max(min(c.patience, left).Milliseconds(), 1))
+	a, failure := l.send(c.command, c.session)
+	if failure != nil {
+		return nil, nil, failure
+	}
+	// The node replies with the cause shortly before the attempt's own timeout.
+	silence := time.NewTimer(min(c.patience+200*time.Millisecond, left) + 50*time.Millisecond)
+	defer silence.Stop()
+	var reply *pb.Reply
+	select {
+	case reply = <-a.reply:
+	case <-silence.C:
+		reply = l.abandon(a)
+	case <-ctx.Done():
+		reply = l.abandon(a)
+	}
+	if reply == nil {
+		l.noteSilence(sent, c.patience)
+		c.patience = min(2*c.patience, patienceMax)
+		return nil, nil, unanswered("no reply in time from %s", l.conn.address)
+	}
+	return reply, l, reply.GetError()
+}
+
+// judgeNode leaves the node if another one may serve the command sooner.
+func (c *call) judgeNode(l *link, failure *pb.Error, began time.Time) {
+	// This node may be cut off from the others, or the command may need more time.
+	if min(time.Since(began), time.Since(l.opened)) > c.patience*7/10 {
+		c.patience = min(2*c.patience, patienceMax)
+		c.nodes.avoid(l)
+		return
+	}
+	switch failure.Reason {
+	case "SHUTTING_DOWN", "REPLICA_BEHIND", "CLOCK_UNSYNCED", "TOKEN_FROM_FUTURE":
+		c.nodes.avoid(l)
+	}
+}
+
+// beginID gives a write its id, unless it has one.
+func (c *call) beginID(ctx context.Context) error {
+	if !c.isWrite || c.command.Id != nil {
+		return nil
+	}
+	c.nodes.mu.Lock()
+	if c.session.needsClock || !c.nodes.ids.hasClock() {
+		c.nodes.mu.Unlock()
+		if err := c.join(ctx, c.deadline); err != nil {
+			return err
+		}
+		c.nodes.mu.Lock()
+	}
+	c.command.Id = c.nodes.ids.begin()
+	c.nodes.mu.Unlock()
+	return nil
+}
+
+func (c *call) endID() {
+	if c.command.Id != nil {
+		c.nodes.mu.Lock()
+		defer c.nodes.mu.Unlock()
+		c.nodes.ids.end(c.command.Id)
+		c.command.Id = nil
+	}
+}
+
+func (c *call) fallsBack(failure *pb.Error) bool {
+	if len(c.weaker) == 0 || c.isUnknown || failure.Reason != "NO_QUORUM" && failure.Reason != "NO_LEADER" {
+		return false
+	}
+	c.endID()
+	c.command.Level, c.weaker = c.weaker[0], c.weaker[1:]
+	return true
+}
+
+// resetsSession begins the client's own session again if no node can serve it.
+func (c *call) resetsSession(failure *pb.Error) bool {
+	s := c.session
+	if !s.resets || len(c.command.Token) == 0 {
+		return false
+	}
+	c.nodes.mu.Lock()
+	defer c.nodes.mu.Unlock()
+	switch failure.Reason {
+	case "REPLICA_BEHIND", "NOT_FOLDED":
+		if s.blockedSince.IsZero() {
+			s.blockedSince = time.Now()
+		}
+		if time.Since(s.blockedSince) < blockedMax {
+			return false
+		}
+	case "TOKEN_FOREIGN", "TOKEN_INVALID":
+		if len(c.command.GetJoin().GetTokens()) > 0 {
+			return false
+		}
+	default:
+		return false
+	}
+	if bytes.Equal(s.token, c.command.Token) {
+		s.token, s.slot, s.blockedSince = nil, nil, time.Time{}
+	}
+	return true
+}
+
+// unblockSession notes a success, unless the command did not have to wait for the session's writes.
+func (c *call) unblockSession() {
+	if c.session.resets && c.command.Level != pb.Level_LEVEL_EVENTUAL && c.command.GetJoin() == nil {
+		c.nodes.mu.Lock()
+		defer c.nodes.mu.Unlock()
+		c.session.blockedSince = time.Time{}
+	}
+}

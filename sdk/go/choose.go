@@ -1,0 +1,102 @@
+package latitude
+
+import (
+	"bytes"
+	"context"
+	"strings"
+	"time"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+const (
+	helloTimeout = 5 * time.Second
+	// How long a usable node waits for the reply of a better one.
+	choiceTimeout = 500 * time.Millisecond
+)
+
+// A candidate is a usable node with its greeting, or else a failure.
+type candidate struct {
+	conn    *connection
+	hello   *pb.HelloReply
+	failure *pb.Error
+}
+
+func (c candidate) discard() {
+	if c.conn != nil {
+		go c.conn.Close()
+	}
+}
+
+// choose greets all seeds. It prefers another node than the last one, then the client's region,
+// then the first reply. known is the greeting of an earlier node, or nil.
+func choose(ctx context.Context, t *target, last string, known *pb.HelloReply) candidate {
+	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
+	defer cancel()
+	candidates := make(chan candidate)
+	for _, address := range t.seeds {
+		go func() { candidates <- greet(ctx, t, address, known) }()
+	}
+	penalty := func(c candidate) (sum int) {
+		if c.conn.address == last {
+			sum += 2
+		}
+		if !t.isHome(c.hello.Region) {
+			sum++
+		}
+		return sum
+	}
+	var best, refused candidate
+	var messages []string
+	for range t.seeds {
+		switch c := <-candidates; {
+		case c.failure != nil:
+			messages = append(messages, c.failure.Message)
+			if c.failure.Reason == "UNAUTHENTICATED" {
+				refused = c
+			}
+		case best.conn == nil || penalty(c) < penalty(best):
+			best.discard()
+			if best = c; penalty(best) == 0 {
+				cancel()
+			}
+			defer time.AfterFunc(choiceTimeout, cancel).Stop()
+		default:
+			c.discard()
+		}
+	}
+	switch {
+	case best.conn != nil:
+		return best
+	case refused.failure != nil:
+		return refused
+	}
+	return candidate{failure: unsent("%s", strings.Join(messages, "; "))}
+}
+
+func greet(ctx context.Context, t *target, address string, known *pb.HelloReply) candidate {
+	conn, failure := dial(t, address)
+	if failure != nil {
+		return candidate{failure: failure}
+	}
+	hello, err := pb.NewLatitudeClient(conn).Hello(conn.login(ctx), &pb.HelloRequest{Region: t.region})
+	switch {
+	case err != nil:
+		failure = conn.failure(err)
+		failure.Outcome = pb.Outcome_OUTCOME_NOT_APPLIED
+	case hello.NotServing != "":
+		failure = unsent("%s: %s", address, hello.NotServing)
+	case len(hello.ClusterId) == 0:
+		failure = unsent("%s belongs to no cluster yet: run `latitude init`", address)
+	case hello.SessionSlots == 0:
+		failure = unsent("%s has version %s, which is too old for this client: upgrade it", address, hello.Version)
+	case known != nil && !bytes.Equal(hello.ClusterId, known.ClusterId):
+		failure = unsent("%s belongs to another cluster than the node that this client has used before", address)
+	case hello.ClusterIncarnation < known.GetClusterIncarnation():
+		failure = unsent("%s has missed a recovery of the cluster", address)
+	default:
+		return candidate{conn: conn, hello: hello}
+	}
+	go conn.Close()
+	return candidate{failure: failure}
+}

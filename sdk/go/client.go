@@ -1,0 +1,109 @@
+// Package latitude is the client of the Latitude key-value database.
+//
+// A call retries until its timeout, at any node of the URL, and a write is applied at most once.
+// A call that fails had no effect, unless its error matches [ErrUnknownOutcome].
+package latitude
+
+import (
+	"cmp"
+	"context"
+	"time"
+	"unicode/utf8"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+// A Client is a handle to a keyspace in a session. It is safe for concurrent use. The handles that
+// it makes share its connection.
+type Client struct {
+	nodes    *nodes
+	session  *session
+	keyspace string
+	defaults *options
+	// An error in the arguments of Keyspace, which all calls return.
+	err error
+}
+
+// Connect connects to a cluster. ctx limits only this call. The URL has the form
+//
+//	latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]
+//
+// It takes [LoginToken], and the defaults of all calls.
+func Connect(ctx context.Context, url string, opts ...Option) (*Client, error) {
+	defaults, err := options{timeout: 10 * time.Second}.with(opts, callOptions|connectOptions)
+	if err != nil {
+		return nil, err
+	}
+	t, err := parseURL(url, defaults.loginToken)
+	if err != nil {
+		return nil, err
+	}
+	if t.level != "" {
+		level, err := t.level.number()
+		if err != nil {
+			return nil, err
+		}
+		defaults.level = cmp.Or(defaults.level, level)
+	}
+	c := &Client{nodes: newNodes(t), session: &session{resets: true}, keyspace: t.keyspace, defaults: defaults}
+	if err := c.Join(ctx); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// Close closes the connection of this handle and of all that share it, and ends their watches.
+// Release locks first, or they stay taken until they expire. It always returns nil.
+func (c *Client) Close() error {
+	c.nodes.close()
+	return nil
+}
+
+// Keyspace returns a handle to another keyspace in the same session. opts become its defaults.
+func (c *Client) Keyspace(name string, opts ...Option) *Client {
+	handle := *c
+	defaults, err := c.defaults.with(opts, callOptions)
+	if !utf8.ValidString(name) {
+		err = invalid("the name of a keyspace must be UTF-8")
+	}
+	handle.keyspace, handle.defaults, handle.err = name, defaults, cmp.Or(c.err, err)
+	return &handle
+}
+
+// options checks the handle, and adds the options of a call to its defaults.
+func (c *Client) options(opts []Option, allowed optionKind) (*options, error) {
+	if c.session.damaged != "" {
+		return nil, damagedToken()
+	}
+	if c.err != nil {
+		return nil, c.err
+	}
+	return c.defaults.with(opts, allowed)
+}
+
+// run executes an operation in the handle's keyspace.
+func (c *Client) run(ctx context.Context, op Op) (*pb.Reply, error) {
+	if err := op.check(); err != nil {
+		return nil, err
+	}
+	o, err := c.options(op.opts, callOptions|op.takes)
+	if err != nil {
+		return nil, err
+	}
+	return c.runWith(ctx, op.build(o), o)
+}
+
+func (c *Client) runWith(ctx context.Context, command *pb.Command, o *options) (*pb.Reply, error) {
+	command.Keyspace, command.Region = c.keyspace, c.nodes.target.region
+	command.Level, command.Accept, command.TtlMs = o.level, o.accept, o.ttl
+	command.MaxStalenessMs, command.AckReplicas, command.Receipt = o.maxStaleness, o.ackReplicas, o.receipt
+	if command.GetCompareAndSet() != nil || command.GetTransact() != nil || o.given&boundOptions != 0 {
+		// Conditions need the log, so they ignore a weaker default of the handle.
+		command.Accept = nil
+		if o.given&levelOption == 0 {
+			command.Level = pb.Level_LEVEL_STRICT
+		}
+	}
+	return c.execute(ctx, command, deadlineOf(ctx, o.timeout))
+}

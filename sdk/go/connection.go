@@ -1,0 +1,68 @@
+package latitude
+
+import (
+	"context"
+	"io"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+const (
+	replyBytesMax = 20 << 20
+	// A fixed flow-control window saves the pings with which gRPC would estimate one.
+	windowBytes = 4 << 20
+)
+
+// A connection is a gRPC connection to one node.
+type connection struct {
+	*grpc.ClientConn
+	address string
+	headers metadata.MD
+}
+
+// dial does not wait: the first call connects.
+func dial(t *target, address string) (*connection, *pb.Error) {
+	security := insecure.NewCredentials()
+	if t.tls != nil {
+		security = credentials.NewTLS(t.tls.config())
+	}
+	conn, err := grpc.NewClient("passthrough:///"+address,
+		grpc.WithTransportCredentials(security),
+		grpc.WithNoProxy(),
+		grpc.WithInitialWindowSize(windowBytes),
+		grpc.WithInitialConnWindowSize(windowBytes),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(replyBytesMax)))
+	if err != nil {
+		return nil, unsent("%s: %v", address, err)
+	}
+	headers := metadata.MD{}
+	if t.authorization != "" {
+		headers.Set("authorization", t.authorization)
+	}
+	return &connection{conn, address, headers}, nil
+}
+
+// login replaces the gRPC headers of ctx with the client's own.
+func (c *connection) login(ctx context.Context) context.Context {
+	return metadata.NewOutgoingContext(ctx, c.headers)
+}
+
+// failure returns the node's details of a gRPC error, or else UNREACHABLE.
+func (c *connection) failure(err error) *pb.Error {
+	if err == io.EOF {
+		return unanswered("%s has ended the stream", c.address)
+	}
+	found := status.Convert(err)
+	for _, detail := range found.Details() {
+		if failure, ok := detail.(*pb.Error); ok {
+			return failure
+		}
+	}
+	return unanswered("%s: %s", c.address, found.Message())
+}

@@ -1,0 +1,121 @@
+package latitude
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"google.golang.org/grpc/codes"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+// ErrUnknownOutcome matches the error of a write that may have been applied, or may still be.
+// Another call is another write, so read first.
+var ErrUnknownOutcome = errors.New("the write may have been applied")
+
+// A Reason is the stable cause of an [Error]. It is also a target for [errors.Is]:
+//
+//	errors.Is(err, latitude.Reason("KEYSPACE_UNKNOWN"))
+type Reason string
+
+func (r Reason) Error() string { return string(r) }
+
+const (
+	// ErrClosed means that the client or the watcher is closed.
+	ErrClosed Reason = "CLIENT_CLOSED"
+	// ErrLockHeld means that [Client.TryLock] found the lock taken.
+	ErrLockHeld Reason = "LOCK_HELD"
+	// ErrLockLost means that a lock has expired or was removed, so another client may hold it.
+	ErrLockLost Reason = "LOCK_LOST"
+)
+
+// An Outcome is the effect of a call that has failed.
+type Outcome string
+
+const (
+	// NotApplied means that the call had no effect.
+	NotApplied Outcome = "NOT_APPLIED"
+	// Unknown means that the write may have been applied, or may still be.
+	Unknown Outcome = "UNKNOWN"
+)
+
+// Error is the type of all errors of this package. If the call was cancelled or ran out of time,
+// the error also matches [context.Canceled] or [context.DeadlineExceeded].
+type Error struct {
+	Reason  Reason
+	Outcome Outcome
+	// Message is for people, and can change.
+	Message string
+	cause   error
+}
+
+func (e *Error) Error() string {
+	text := fmt.Sprintf("latitude: %s: %s", e.Reason, e.Message)
+	if e.Outcome == Unknown {
+		return fmt.Sprintf("%s (%s)", text, ErrUnknownOutcome)
+	}
+	return text
+}
+
+// Is matches the error's [Reason], and [ErrUnknownOutcome] if the outcome is unknown.
+func (e *Error) Is(target error) bool {
+	return target == e.Reason || target == ErrUnknownOutcome && e.Outcome == Unknown
+}
+
+// Unwrap returns the error of the context, if that has ended the call.
+func (e *Error) Unwrap() error { return e.cause }
+
+func newError(reason Reason, format string, args ...any) *Error {
+	return &Error{Reason: reason, Outcome: NotApplied, Message: fmt.Sprintf(format, args...)}
+}
+
+func invalid(format string, args ...any) *Error {
+	return newError("ARGUMENT_INVALID", format, args...)
+}
+
+// rejected is the error for a failure that no retry can correct.
+func rejected(failure *pb.Error) *Error {
+	return newError(Reason(failure.Reason), "%s", failure.Message)
+}
+
+// gaveUp is the error of a call that was cancelled or has no time left. last may be nil.
+func gaveUp(ctx context.Context, last *pb.Error) *Error {
+	if ctx.Err() == context.Canceled {
+		err := newError("CANCELLED", "%v", context.Cause(ctx))
+		err.cause = context.Canceled
+		return err
+	}
+	err := newError("DEADLINE_EXCEEDED", "the deadline has passed")
+	if last != nil {
+		err = rejected(last)
+	}
+	err.cause = context.DeadlineExceeded
+	return err
+}
+
+// unsent is the failure of an attempt that has not reached a node.
+func unsent(format string, args ...any) *pb.Error {
+	failure := unanswered(format, args...)
+	failure.Outcome = pb.Outcome_OUTCOME_NOT_APPLIED
+	return failure
+}
+
+// unanswered is the failure of an attempt that a node may have received.
+func unanswered(format string, args ...any) *pb.Error {
+	return &pb.Error{
+		Code:    int32(codes.Unavailable),
+		Reason:  "UNREACHABLE",
+		Message: fmt.Sprintf(format, args...),
+		Outcome: pb.Outcome_OUTCOME_UNKNOWN,
+	}
+}
+
+func isTemporary(failure *pb.Error) bool {
+	switch codes.Code(failure.Code) {
+	case codes.Unavailable, codes.Aborted, codes.ResourceExhausted, codes.DeadlineExceeded:
+		return true
+	}
+	// Another node may accept a token that is ahead of this one's clock.
+	return failure.Reason == "TOKEN_FROM_FUTURE"
+}

@@ -1,0 +1,171 @@
+package latitude
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+const (
+	// A node sends a frame at least once a second.
+	watchSilenceMax = 4 * time.Second
+	// How long a watch stays with a node that cannot reach some of its keys.
+	watchStallMax = 5 * time.Second
+)
+
+// A feedFrame is a frame of a watch, with the positions around it.
+type feedFrame struct {
+	*pb.WatchFrame
+	before, after position
+}
+
+// A feed receives the frames of a watch, and resumes after failures. It has its own connection, so
+// that unread events cannot hold up commands.
+type feed struct {
+	client  *Client
+	request *pb.WatchRequest
+	timeout time.Duration
+	at      position
+
+	frames chan feedFrame
+	// The final error. It is set before frames is closed.
+	err       error
+	isStalled atomic.Bool
+	// Why the feed is not receiving frames, or nil.
+	failure atomic.Pointer[pb.Error]
+}
+
+// startFeed starts a feed that runs until ctx ends.
+func startFeed(ctx context.Context, c *Client, request *pb.WatchRequest, from position, timeout time.Duration) *feed {
+	f := &feed{client: c, request: request, timeout: timeout, at: from, frames: make(chan feedFrame)}
+	go func() {
+		defer close(f.frames)
+		if f.err = f.run(ctx); ctx.Err() != nil {
+			f.err = newError(ErrClosed, "the watcher or its client is closed")
+		}
+	}()
+	return f
+}
+
+func (f *feed) next(ctx context.Context) (feedFrame, error) {
+	select {
+	case frame, ok := <-f.frames:
+		if !ok {
+			return frame, f.err
+		}
+		return frame, nil
+	case <-ctx.Done():
+		return feedFrame{}, gaveUp(ctx, f.failure.Load())
+	}
+}
+
+func (f *feed) run(ctx context.Context) error {
+	for {
+		failure := f.follow(ctx)
+		f.failure.Store(failure)
+		f.isStalled.Store(true)
+		if failure.Reason == "TOKEN_FOREIGN" && len(f.at.token) > 0 && len(f.at.marks) > 0 {
+			// The cluster was recovered. The node answers the old position with a reset.
+			f.at.token = nil
+			// Resets the client's own session, and fails for any other.
+			if err := f.client.join(ctx, deadlineOf(ctx, f.timeout)); errors.Is(err, Reason("TOKEN_FOREIGN")) {
+				return err
+			}
+		} else if !isTemporary(failure) {
+			return rejected(failure)
+		}
+		if !sleep(ctx, max(fromMillis(failure.RetryAfterMs), 100*time.Millisecond)) {
+			return ctx.Err()
+		}
+	}
+}
+
+// follow passes on the frames of one call of Watch, until that fails.
+func (f *feed) follow(ctx context.Context) *pb.Error {
+	nodes := f.client.nodes
+	l, failure := nodes.connect(ctx, deadlineOf(ctx, f.timeout))
+	if failure != nil {
+		return failure
+	}
+	conn, failure := dial(nodes.target, l.conn.address)
+	if failure != nil {
+		return failure
+	}
+	defer func() { go conn.Close() }()
+	call, cancel := context.WithCancel(conn.login(ctx))
+	defer cancel()
+	silence := time.AfterFunc(watchSilenceMax, cancel)
+	defer silence.Stop()
+
+	f.request.Token, f.request.Position = f.at.token, f.at.marks
+	stream, err := pb.NewLatitudeClient(conn).Watch(call, f.request)
+	for flowed := time.Now(); err == nil; silence.Reset(watchSilenceMax) {
+		var frame *pb.WatchFrame
+		if frame, err = stream.Recv(); err != nil {
+			break
+		}
+		silence.Stop()
+		if failure := f.pass(ctx, frame); failure != nil {
+			return failure
+		}
+		if len(frame.Stalled) == 0 {
+			flowed = time.Now()
+		} else if time.Since(flowed) > watchStallMax {
+			nodes.avoid(l)
+			return unsent("%s cannot reach some of the keys", conn.address)
+		}
+	}
+	if failure = conn.failure(err); call.Err() != nil {
+		failure = unsent("%s sends no frames", conn.address)
+	}
+	if isTemporary(failure) && ctx.Err() == nil {
+		nodes.avoid(l)
+	}
+	return failure
+}
+
+// pass hands a frame to the watcher, and advances the position.
+func (f *feed) pass(ctx context.Context, frame *pb.WatchFrame) *pb.Error {
+	after := f.at
+	if frame.PositionContinues {
+		after.marks = append(after.marks, frame.Position...)
+	} else if len(frame.Position) > 0 {
+		after.marks = frame.Position
+	}
+	if len(frame.Token) > 0 {
+		after.token = frame.Token
+	}
+	// A read after an event must not be older than that event.
+	if len(frame.Events) > 0 && len(after.token) > 0 {
+		if failure := f.joinSession(ctx, after.token); failure != nil {
+			return failure
+		}
+	}
+	f.failure.Store(nil)
+	f.isStalled.Store(len(frame.Stalled) > 0)
+	select {
+	case f.frames <- feedFrame{frame, f.at, after}:
+		f.at = after
+		return nil
+	case <-ctx.Done():
+		return unsent("the watcher is closed")
+	}
+}
+
+// joinSession merges a token into the session. After a temporary failure, the events come again.
+func (f *feed) joinSession(ctx context.Context, token []byte) *pb.Error {
+	var failed *Error
+	if !errors.As(f.client.join(ctx, deadlineOf(ctx, f.timeout), token), &failed) {
+		return nil
+	}
+	if failed.Reason == "TOKEN_FOREIGN" || failed.Reason == "TOKEN_INVALID" {
+		// Resets the client's own session, and fails for any other.
+		if errors.Is(f.client.join(ctx, deadlineOf(ctx, f.timeout)), failed.Reason) {
+			return &pb.Error{Reason: string(failed.Reason), Message: failed.Message}
+		}
+	}
+	return unsent("%s", failed.Message)
+}

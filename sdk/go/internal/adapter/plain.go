@@ -1,0 +1,97 @@
+package main
+
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"maps"
+
+	latitude "latitude.invalid/sdk"
+)
+
+type object = map[string]any
+
+// A transaction is the only write whose result can name a failed condition.
+type transaction latitude.Written
+
+// plain returns a result in the form that the protocol has for it.
+func plain(result any) any {
+	switch r := result.(type) {
+	case error:
+		var failed *latitude.Error
+		if !errors.As(r, &failed) {
+			return object{"error": r.Error()}
+		}
+		return object{"error": failed.Reason, "unknown": errors.Is(r, latitude.ErrUnknownOutcome)}
+	case []byte:
+		return orNull(string(r), r != nil)
+	case []latitude.Entry:
+		return plainEach(r)
+	case []latitude.Result:
+		return plainEach(r)
+	case latitude.Result:
+		if r.Err != nil {
+			return plain(r.Err)
+		} else if r.Entry.Key != "" {
+			return plain(r.Entry)
+		}
+		return plain(r.Written)
+	case latitude.Entry:
+		return withState(r.State, object{
+			"key": r.Key, "exists": r.Found, "version": plain(r.Version), "receipt": plain(r.Receipt),
+			"context": hex.EncodeToString(r.Context), "expires": r.Expires,
+		})
+	case latitude.Event:
+		return withState(r.State, object{"key": r.Key, "kind": r.Kind})
+	case latitude.Written:
+		return object{
+			"applied": r.Applied, "version": plain(r.Version), "sum": orNull(r.Sum, r.HasSum),
+			"failed_condition": nil, "receipt": plain(r.Receipt),
+		}
+	case transaction:
+		fields := plain(latitude.Written(r)).(object)
+		fields["failed_condition"] = orNull(r.FailedCondition, !r.Applied)
+		return fields
+	case latitude.Version:
+		if r.Client != [16]byte{} {
+			return []uint64{r.Time, 0, binary.BigEndian.Uint64(r.Client[:8]), binary.BigEndian.Uint64(r.Client[8:]), r.Sequence}
+		}
+		return orNull([]uint64{r.Time, 1, uint64(r.Node), r.Sequence}, r != latitude.Version{})
+	case latitude.Receipt:
+		return object{"level": r.Level, "node": r.Node, "region": r.Region}
+	case latitude.Taken:
+		return object{"allowed": r.Allowed}
+	}
+	return result
+}
+
+func withState(state latitude.State, result object) object {
+	fields := object{}
+	for name, value := range state.Fields {
+		fields[name] = string(value)
+	}
+	siblings := []string{}
+	for _, sibling := range state.Siblings {
+		siblings = append(siblings, string(sibling))
+	}
+	maps.Copy(result, object{
+		"value": plain(state.Value), "counter": state.Counter, "elements": plainEach(state.Elements),
+		"fields": fields, "flag": state.Flag, "siblings": siblings,
+	})
+	return result
+}
+
+func plainEach[T any](items []T) []any {
+	all := make([]any, len(items))
+	for i, item := range items {
+		all[i] = plain(item)
+	}
+	return all
+}
+
+func orNull(value any, isSet bool) any {
+	if isSet {
+		return value
+	}
+	return nil
+}

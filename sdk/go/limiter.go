@@ -1,0 +1,73 @@
+package latitude
+
+import (
+	"context"
+	"time"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+const takeAttemptTimeout = 2 * time.Second
+
+// Taken is the decision of a rate limit.
+type Taken struct {
+	Allowed bool
+	// Remaining is the approximate number of tokens left.
+	Remaining uint64
+	// RetryAfter is the time to wait after a refusal, and ResetAfter the time until the bucket is full.
+	RetryAfter, ResetAfter time.Duration
+}
+
+// Take takes tokens from a cluster-wide bucket that gains count of them in each period. A refusal
+// is not an error. An attempt that got no reply may also have used tokens. It takes [Burst],
+// [Tokens] and [Timeout].
+func (c *Client) Take(ctx context.Context, key string, count uint64, period time.Duration, opts ...Option) (Taken, error) {
+	o, err := c.options(opts, timeoutOption|takeOptions)
+	if err != nil {
+		return Taken{}, err
+	}
+	if err := positive("the period", period); err != nil {
+		return Taken{}, err
+	}
+	rate := &pb.Rate{Count: count, PeriodMs: uint32(min(toMillis(period), 1<<32-1)), Burst: o.burst}
+	request := &pb.TakeRequest{Keyspace: c.keyspace, Key: []byte(key), Rate: rate, Tokens: o.tokens}
+	ctx, cancel := context.WithTimeout(ctx, o.timeout)
+	defer cancel()
+	deadline, _ := ctx.Deadline()
+	for {
+		reply, failure := c.takeOnce(ctx, request, deadline)
+		if failure == nil {
+			return Taken{reply.Allowed, reply.Remaining, fromMillis(reply.RetryAfterMs), fromMillis(reply.ResetAfterMs)}, nil
+		}
+		if !isTemporary(failure) {
+			return Taken{}, rejected(failure)
+		}
+		pause := max(fromMillis(failure.RetryAfterMs), 50*time.Millisecond)
+		if pause >= time.Until(deadline) || !sleep(ctx, pause) {
+			return Taken{}, gaveUp(ctx, failure)
+		}
+	}
+}
+
+func (c *Client) takeOnce(ctx context.Context, request *pb.TakeRequest, deadline time.Time) (*pb.TakeReply, *pb.Error) {
+	l, failure := c.nodes.connect(ctx, deadline)
+	if failure != nil {
+		return nil, failure
+	}
+	attempt, cancel := context.WithTimeout(l.conn.login(ctx), takeAttemptTimeout)
+	defer cancel()
+	sent := time.Now()
+	reply, err := pb.NewLimiterClient(l.conn).Take(attempt, request)
+	if err == nil {
+		l.noteReply()
+		return reply, nil
+	}
+	failure = l.conn.failure(err)
+	if ctx.Err() != nil || time.Until(deadline) < 10*time.Millisecond {
+		// One short timeout is no reason to leave the node.
+		l.noteSilence(sent, takeAttemptTimeout)
+	} else if failure.Reason == "UNREACHABLE" || failure.Reason == "SHUTTING_DOWN" {
+		l.leave()
+	}
+	return nil, failure
+}

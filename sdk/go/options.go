@@ -1,0 +1,270 @@
+package latitude
+
+import (
+	"slices"
+	"time"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+// An Option modifies a call. A call fails with the reason ARGUMENT_INVALID if it gets an option
+// that it does not take.
+//
+// All reads and writes take a [Level], [Accept], [Timeout], [MaxStaleness], [AckReplicas] and
+// [FullReceipt]. [Connect] and [Client.Keyspace] take the same options as defaults.
+type Option interface {
+	describe() (name string, kind optionKind)
+	apply(*options) error
+}
+
+// An optionKind is a bit for the options that the same calls take.
+type optionKind uint
+
+const (
+	levelOption optionKind = 1 << iota
+	timeoutOption
+	commandOptions
+	connectOptions
+	ttlOption
+	siblingsOption
+	boundOptions
+	spanOptions
+	scanOptions
+	watchOptions
+	lockOptions
+	takeOptions
+
+	callOptions = levelOption | timeoutOption | commandOptions
+)
+
+type options struct {
+	// The kinds that the call itself was given, without the defaults of its handle.
+	given optionKind
+
+	level        pb.Level
+	accept       []pb.Level
+	timeout      time.Duration
+	maxStaleness *uint32
+	ackReplicas  uint32
+	receipt      pb.ReceiptDetail
+	loginToken   string
+
+	ttl         *uint64
+	siblings    []byte
+	least, most *int64
+
+	start                      string
+	end                        *string
+	limit                      *int
+	reverse, keysOnly, initial bool
+	position                   string
+
+	lockValue     []byte
+	lockKeyspace  string
+	burst, tokens uint64
+}
+
+// with returns a copy of o with more options, which must be of the allowed kinds.
+func (o options) with(more []Option, allowed optionKind) (*options, error) {
+	o.given = 0
+	for _, option := range more {
+		name, kind := option.describe()
+		if kind&allowed == 0 {
+			return &o, invalid("this call does not take the option %s", name)
+		}
+		if err := option.apply(&o); err != nil {
+			return &o, err
+		}
+		o.given |= kind
+	}
+	return &o, nil
+}
+
+type option struct {
+	name string
+	kind optionKind
+	set  func(*options)
+	err  error
+}
+
+func (p option) describe() (string, optionKind) { return p.name, p.kind }
+
+func (p option) apply(o *options) error {
+	if p.err == nil {
+		p.set(o)
+	}
+	return p.err
+}
+
+func positive(name string, duration time.Duration) error {
+	if duration <= 0 {
+		return invalid("%s must be positive, not %v", name, duration)
+	}
+	return nil
+}
+
+// A Level is a consistency level, and an [Option]. Without one, a call has the default level of its
+// keyspace. Conditional writes are strict unless the call itself names a level.
+type Level string
+
+// The levels, from the strongest to the weakest.
+const (
+	Strict     Level = "strict"
+	Sequential Level = "sequential"
+	Causal     Level = "causal"
+	Eventual   Level = "eventual"
+)
+
+// The levels, by their numbers in the protocol.
+var levels = []Level{"", Strict, Sequential, Causal, Eventual}
+
+func (l Level) number() (pb.Level, error) {
+	if at := slices.Index(levels, l); at > 0 {
+		return pb.Level(at), nil
+	}
+	return 0, invalid("the levels are strict, sequential, causal and eventual")
+}
+
+func (Level) describe() (string, optionKind) { return "Level", levelOption }
+
+func (l Level) apply(o *options) (err error) {
+	o.level, err = l.number()
+	return err
+}
+
+// Accept lists weaker levels to fall back to, in order. Without it, no call is weakened.
+func Accept(weaker ...Level) Option {
+	numbers := make([]pb.Level, len(weaker))
+	var err error
+	for i := 0; i < len(weaker) && err == nil; i++ {
+		numbers[i], err = weaker[i].number()
+	}
+	return option{"Accept", commandOptions, func(o *options) { o.accept = numbers }, err}
+}
+
+// Timeout limits all attempts of a call together. The default is 10 s. An earlier deadline of the
+// context also applies.
+func Timeout(limit time.Duration) Option {
+	return option{"Timeout", timeoutOption, func(o *options) { o.timeout = limit }, positive("Timeout", limit)}
+}
+
+// MaxStaleness bounds the age of the state that a read returns.
+func MaxStaleness(bound time.Duration) Option {
+	millis := uint32(min(toMillis(bound), 1<<32-1))
+	set := func(o *options) { o.maxStaleness = &millis }
+	return option{"MaxStaleness", commandOptions, set, positive("MaxStaleness", bound)}
+}
+
+// AckReplicas sets the number of replicas that must persist a write before it returns.
+func AckReplicas(count uint32) Option {
+	return option{"AckReplicas", commandOptions, func(o *options) { o.ackReplicas = count }, nil}
+}
+
+// FullReceipt requests all fields of [Receipt.Raw].
+func FullReceipt() Option {
+	return option{"FullReceipt", commandOptions, func(o *options) { o.receipt = pb.ReceiptDetail_RECEIPT_DETAIL_FULL }, nil}
+}
+
+// LoginToken makes [Connect] log in with a token.
+func LoginToken(token string) Option {
+	return option{"LoginToken", connectOptions, func(o *options) { o.loginToken = token }, nil}
+}
+
+// TTL makes the key expire this long after a write.
+func TTL(ttl time.Duration) Option {
+	millis := toMillis(ttl)
+	return option{"TTL", ttlOption, func(o *options) { o.ttl = &millis }, positive("TTL", ttl)}
+}
+
+// Replacing makes a put or a delete replace the siblings of a read. Pass its [State.Context].
+func Replacing(context []byte) Option {
+	return option{"Replacing", siblingsOption, func(o *options) { o.siblings = context }, nil}
+}
+
+// AtLeast makes an add conditional: the new sum must not be below the bound.
+func AtLeast(bound int64) Option {
+	return option{"AtLeast", boundOptions, func(o *options) { o.least = &bound }, nil}
+}
+
+// AtMost makes an add conditional: the new sum must not be above the bound.
+func AtMost(bound int64) Option {
+	return option{"AtMost", boundOptions, func(o *options) { o.most = &bound }, nil}
+}
+
+// Start omits the keys before this one from a scan or a watch.
+func Start(key string) Option {
+	return option{"Start", spanOptions, func(o *options) { o.start = key }, nil}
+}
+
+// End omits this key and all later ones from a scan or a watch.
+func End(key string) Option {
+	return option{"End", spanOptions, func(o *options) { o.end = &key }, nil}
+}
+
+// Limit ends a scan after this many keys.
+func Limit(count int) Option {
+	return option{"Limit", scanOptions, func(o *options) { o.limit = &count }, nil}
+}
+
+// Reverse scans in descending order.
+func Reverse() Option {
+	return option{"Reverse", scanOptions, func(o *options) { o.reverse = true }, nil}
+}
+
+// KeysOnly omits the values from a scan.
+func KeysOnly() Option {
+	return option{"KeysOnly", scanOptions, func(o *options) { o.keysOnly = true }, nil}
+}
+
+// Initial makes a watch report the existing keys first, and then [EventCaughtUp].
+func Initial() Option {
+	return option{"Initial", watchOptions, func(o *options) { o.initial = true }, nil}
+}
+
+// Resume continues a watch of the same keys from a position, unless that is empty. The other
+// options must be those of that watch.
+func Resume(position string) Option {
+	return option{"Resume", watchOptions, func(o *options) { o.position = position }, nil}
+}
+
+// LockValue sets the value of a lock's key while it is held, such as the holder's address.
+func LockValue(value []byte) Option {
+	value = slices.Clone(value)
+	return option{"LockValue", lockOptions, func(o *options) { o.lockValue = value }, nil}
+}
+
+// LockKeyspace takes a lock in another log-only keyspace than "locks".
+func LockKeyspace(name string) Option {
+	return option{"LockKeyspace", lockOptions, func(o *options) { o.lockKeyspace = name }, nil}
+}
+
+// Burst sets the capacity of the bucket of [Client.Take]. The default is its count.
+func Burst(tokens uint64) Option {
+	return option{"Burst", takeOptions, func(o *options) { o.burst = tokens }, nil}
+}
+
+// Tokens sets the number of tokens for [Client.Take]. The default is 1.
+func Tokens(count uint64) Option {
+	return option{"Tokens", takeOptions, func(o *options) { o.tokens = count }, nil}
+}
+
+// span returns the keys with the prefix that are also between Start and End. A nil end is no bound.
+func (o *options) span(prefix string) (start, end []byte) {
+	for i := len(prefix) - 1; i >= 0 && end == nil; i-- {
+		if prefix[i] != 0xff {
+			end = append([]byte(prefix[:i]), prefix[i]+1)
+		}
+	}
+	if o.end != nil && (end == nil || *o.end < string(end)) {
+		end = present([]byte(*o.end))
+	}
+	return []byte(max(prefix, o.start)), end
+}
+
+// present keeps an empty value from becoming an absent field.
+func present(value []byte) []byte {
+	if value == nil {
+		return []byte{}
+	}
+	return value
+}

@@ -1,0 +1,148 @@
+package latitude
+
+import (
+	"time"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+// A Version identifies the write of a value. Versions can be compared with ==.
+type Version struct {
+	// Time is a hybrid logical timestamp. The higher one wins.
+	Time uint64
+	// Node is set for a strict or sequential write, and Client for a causal or eventual one.
+	Node     uint32
+	Client   [16]byte
+	Sequence uint64
+}
+
+// A Receipt reports how a call was served.
+type Receipt struct {
+	// Level is weaker than requested only if [Accept] listed it.
+	Level  Level
+	Node   uint32
+	Region string
+	// Raw has all fields. Most of them need [FullReceipt].
+	Raw *pb.Receipt
+}
+
+// A State is the content of a key. The type of its keyspace decides which field has it.
+type State struct {
+	// Found is true if the key exists.
+	Found   bool
+	Version Version
+	// Expires is true if the key expires. TTL is the time until then.
+	Expires bool
+	TTL     time.Duration
+
+	// Value is the value of a register.
+	Value   []byte
+	Counter int64
+	// Elements are those of a set, in order.
+	Elements []string
+	Fields   map[string][]byte
+	Flag     bool
+	// Siblings are the values that were written concurrently. Pass Context to [Replacing].
+	Siblings [][]byte
+	Context  []byte
+}
+
+// An Entry is a key that was read.
+type Entry struct {
+	Key string
+	State
+	Receipt Receipt
+	changed uint64
+}
+
+// Written is the result of a write.
+type Written struct {
+	// Applied is false if a condition or a bound did not hold.
+	Applied bool
+	// Version is the new version. After a compare-and-set that was not applied, it is the current one.
+	Version Version
+	// Sum is the counter after a strict or sequential add. HasSum is false after any other write.
+	Sum    int64
+	HasSum bool
+	// FailedCondition is the index of the first condition that did not hold, if a transaction was
+	// not applied.
+	FailedCondition int
+	Receipt         Receipt
+}
+
+// stored is a message with the state of a key.
+type stored interface {
+	GetValue() []byte
+	GetVersion() *pb.Version
+	GetTyped() *pb.TypedValue
+	GetExpiry() *pb.Expiry
+}
+
+func stateOf(raw stored, found bool) State {
+	typed, expiry := raw.GetTyped(), raw.GetExpiry()
+	state := State{
+		Found: found, Version: versionOf(raw.GetVersion()),
+		Expires: expiry != nil, TTL: fromMillis(expiry.GetRemainingMs()),
+		Counter: typed.GetCounter(), Flag: typed.GetFlag(), Context: typed.GetSiblings().GetContext(),
+	}
+	if found && typed == nil {
+		state.Value = present(raw.GetValue())
+	}
+	for _, element := range typed.GetSet().GetElements() {
+		state.Elements = append(state.Elements, string(element))
+	}
+	if fields := typed.GetMap(); fields != nil {
+		state.Fields = make(map[string][]byte, len(fields.Fields))
+		for _, field := range fields.Fields {
+			state.Fields[string(field.Field)] = field.Value
+		}
+	}
+	for _, sibling := range typed.GetSiblings().GetSiblings() {
+		state.Siblings = append(state.Siblings, sibling.Value)
+	}
+	return state
+}
+
+func entryOf(key string, raw stored, reply *pb.Reply) Entry {
+	return Entry{Key: key, State: stateOf(raw, raw.GetVersion() != nil), Receipt: receiptOf(reply.Receipt)}
+}
+
+func writtenOf(reply *pb.Reply) Written {
+	var w Written
+	switch result := reply.Result.(type) {
+	case *pb.Reply_Write:
+		w = Written{Applied: true, Version: versionOf(result.Write.Version)}
+	case *pb.Reply_CompareAndSet:
+		w = Written{Applied: result.CompareAndSet.Applied, Version: versionOf(result.CompareAndSet.Version)}
+	case *pb.Reply_CounterAdd:
+		add := result.CounterAdd
+		w = Written{Applied: add.Applied, Version: versionOf(add.Version), Sum: add.GetSum(), HasSum: add.Sum != nil}
+	case *pb.Reply_Transact:
+		all := result.Transact
+		w = Written{Applied: all.Applied, Version: versionOf(all.Version), FailedCondition: int(all.FailedCondition)}
+	}
+	w.Receipt = receiptOf(reply.Receipt)
+	return w
+}
+
+func receiptOf(raw *pb.Receipt) Receipt {
+	receipt := Receipt{Node: raw.GetNode(), Region: raw.GetRegion(), Raw: raw}
+	if number := int(raw.GetLevelGiven()); number > 0 && number < len(levels) {
+		receipt.Level = levels[number]
+	}
+	return receipt
+}
+
+func versionOf(raw *pb.Version) Version {
+	version := Version{Time: raw.GetTime(), Node: raw.GetNode(), Sequence: raw.GetSequence()}
+	copy(version.Client[:], raw.GetClient())
+	return version
+}
+
+func (v Version) raw() *pb.Version {
+	raw := &pb.Version{Time: v.Time, Sequence: v.Sequence, Writer: &pb.Version_Node{Node: v.Node}}
+	if v.Client != [16]byte{} {
+		raw.Writer = &pb.Version_Client{Client: v.Client[:]}
+	}
+	return raw
+}

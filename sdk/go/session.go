@@ -1,0 +1,92 @@
+package latitude
+
+import (
+	"context"
+	"encoding/base64"
+	"strings"
+	"time"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+const tokenCharactersMax = 128 << 10
+
+// A session is the state behind a token. The client's mutex guards the fields that change.
+type session struct {
+	// A client's own session begins again if no node can serve it.
+	resets bool
+	// The text that the session was made from, if that is not a token. All its calls fail.
+	damaged string
+
+	token []byte
+	// True until the client's clock is known to be above all that the session has seen.
+	needsClock   bool
+	blockedSince time.Time
+	slot         *slot
+}
+
+// Session returns a handle with another session: the one that token continues, or a new one if
+// token is empty. If the token is damaged, all calls fail with the reason TOKEN_INVALID.
+func (c *Client) Session(token string) *Client {
+	handle := *c
+	if decoded, err := decodeToken(token); err != nil {
+		handle.session = &session{damaged: token}
+	} else {
+		handle.session = &session{token: decoded, needsClock: len(decoded) > 0}
+	}
+	return &handle
+}
+
+// Token returns the session as text. It covers all calls that have returned.
+func (c *Client) Token() string {
+	if c.session.damaged != "" {
+		return c.session.damaged
+	}
+	return base64.StdEncoding.EncodeToString(c.rawToken())
+}
+
+// Join makes this session see all that up to 16 other sessions have seen.
+func (c *Client) Join(ctx context.Context, tokens ...string) error {
+	o, err := c.options(nil, 0)
+	if err != nil {
+		return err
+	}
+	decoded := make([][]byte, len(tokens))
+	for i, token := range tokens {
+		if decoded[i], err = decodeToken(token); err != nil {
+			return err
+		}
+	}
+	return c.join(ctx, deadlineOf(ctx, o.timeout), decoded...)
+}
+
+// join merges tokens into the session. It also gives the client a clock above the session's.
+func (c *Client) join(ctx context.Context, deadline time.Time, tokens ...[]byte) error {
+	command := &pb.Command{Operation: &pb.Command_Join{Join: &pb.Join{Tokens: tokens}}}
+	if _, err := c.execute(ctx, command, deadline); err != nil {
+		return err
+	}
+	c.nodes.mu.Lock()
+	defer c.nodes.mu.Unlock()
+	c.session.needsClock = false
+	return nil
+}
+
+func (c *Client) rawToken() []byte {
+	c.nodes.mu.Lock()
+	defer c.nodes.mu.Unlock()
+	return c.session.token
+}
+
+func decodeToken(text string) ([]byte, error) {
+	if len(text) <= tokenCharactersMax {
+		if token, err := base64.StdEncoding.DecodeString(strings.TrimSpace(text)); err == nil {
+			return token, nil
+		}
+	}
+	return nil, damagedToken()
+}
+
+func damagedToken() error {
+	return newError("TOKEN_INVALID", "the session token is damaged: begin a new session")
+}
