@@ -30,7 +30,7 @@ export class Nodes {
   readonly ids = new Ids();
   readonly #closing = new AbortController();
   /** Aborts when the client is closed. */
-  readonly closed = this.#closing.signal;
+  readonly closed: AbortSignal = this.#closing.signal;
   #link: Link | undefined;
   #cluster: pb.HelloReply | undefined;
   #search: Promise<Link | Failure> | undefined;
