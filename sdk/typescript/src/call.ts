@@ -23,7 +23,7 @@ const BLOCKED_MS_MAX = 30_000;
 const OF_THE_NODE = ["SHUTTING_DOWN", "REPLICA_BEHIND", "CLOCK_UNSYNCED", "TOKEN_FROM_FUTURE"];
 const OF_THE_SESSION = ["REPLICA_BEHIND", "NOT_FOLDED"];
 export const OF_THE_TOKEN = ["TOKEN_FOREIGN", "TOKEN_INVALID"];
-const READS = ["get", "getMany", "scan", "join"];
+const READS = ["get", "getMany", "scan", "query", "join"];
 
 export type Command = Exclude<MessageInitShape<typeof pb.CommandSchema>, pb.Command>;
 

@@ -1,5 +1,6 @@
 /** The client and its calls. */
 
+import { addPage, type Aggregate } from "./aggregate.js";
 import { level, milliseconds, natural } from "./arguments.js";
 import { type Command, Context } from "./call.js";
 import { copy, type Data, encode, span, text } from "./data.js";
@@ -10,8 +11,22 @@ import { take, takeRequest } from "./limiter.js";
 import { Guard } from "./lock.js";
 import { Nodes } from "./nodes.js";
 import * as ops from "./ops.js";
-import type { Bounds, ConnectOptions, Defaults, Expiring, Limits, Options, Replacing } from "./options.js";
-import type { LockOptions, ScanOptions, TakeOptions, TryLockOptions, WatchOptions } from "./options.js";
+import type {
+  AggregateOptions,
+  Bounds,
+  ConnectOptions,
+  Defaults,
+  Expiring,
+  Filter,
+  Limits,
+  LockOptions,
+  Options,
+  Replacing,
+  ScanOptions,
+  TakeOptions,
+  TryLockOptions,
+  WatchOptions,
+} from "./options.js";
 import { type Entry, entry, resultOf, type Taken, type Version, type Written, written } from "./results.js";
 import { decodeToken, Session } from "./session.js";
 import { parse } from "./url.js";
@@ -22,6 +37,7 @@ const TIMEOUT_MS = 10_000;
 // The commands of a batch that are in flight together.
 const BATCH_WINDOW = 256;
 const SCAN_PAGE = 1000;
+const TOP_MAX = 1000;
 
 /** The URL is `latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]`. */
 export async function connect(url: string, { token, timeoutMs, signal }: ConnectOptions = {}): Promise<Client> {
@@ -92,17 +108,63 @@ export class Client {
 
   /** The keys with a prefix. Each page is a read of its own. */
   async *scan(prefix: Data = "", options: ScanOptions = {}): AsyncGenerator<Entry, void> {
-    const { reverse, keysOnly } = options;
+    const { reverse, keysOnly, where = [] } = options;
+    const filter = [where].flat();
     let { start, end } = span(prefix, options.start, options.end);
     let left = options.limit === undefined ? Infinity : natural(options.limit, "limit");
     while (left > 0 && (!end || Buffer.compare(start, end) < 0)) {
-      const value = { start, end, reverse, keysOnly, limit: Math.min(left, SCAN_PAGE) };
-      const reply = await this.#execute({ operation: { case: "scan", value } }, options);
+      const scan = { start, end, reverse, keysOnly, limit: Math.min(left, SCAN_PAGE) };
+      const reply = await this.#execute(
+        { operation: filter.length ? { case: "query", value: { scan, filter } } : { case: "scan", value: scan } },
+        options,
+      );
       const { rows, resume } = resultOf(reply, "scan");
       for (const row of rows) yield entry(row.key, row, reply);
       if (!resume) return;
       [start, end] = reverse ? [start, resume] : [resume, end];
       left -= rows.length;
+    }
+  }
+
+  /** The number of keys with a prefix that match `where`. */
+  async count(prefix: Data = "", options: Options & Filter = {}): Promise<number> {
+    return (await this.aggregate(prefix, options)).count;
+  }
+
+  /** Aggregates on the nodes. Each page is a read of its own. */
+  async aggregate(prefix: Data = "", options: AggregateOptions = {}): Promise<Aggregate> {
+    const { where = [], sum, min, max, top = 0, topBy } = options;
+    if (natural(top, "top") > TOP_MAX) throw invalid(`\`top\` must be at most ${TOP_MAX}`);
+    const value = { scan: span(prefix), filter: [where].flat(), reduce: { sum, min, max, top, topBy } };
+    const total: Aggregate = { count: 0, skipped: 0, sum: 0n, min: undefined, max: undefined, top: [] };
+    for (;;) {
+      const page = resultOf(await this.#execute({ operation: { case: "query", value } }, options), "scan");
+      addPage(total, page, top);
+      if (!page.resume) return total;
+      value.scan.start = page.resume;
+    }
+  }
+
+  /**
+   * Replaces a value with the result of `change`, and returns that. Undefined stands for a key that does not exist.
+   * It reads and writes at level strict, and calls `change` again after a concurrent write.
+   */
+  async update(
+    key: Data,
+    change: (old: Uint8Array | undefined) => Data | undefined | Promise<Data | undefined>,
+    { ttlMs, timeoutMs, signal }: Limits & Expiring = {},
+  ): Promise<Uint8Array | undefined> {
+    const options = { level: "strict", accept: [], ttlMs, timeoutMs, signal } as const;
+    const deadline = this.#deadline(options);
+    for (let pauseMs = 2; ; pauseMs = Math.min(2 * pauseMs, 100)) {
+      const old = await this.get(key, options);
+      const next = await change(old.value);
+      const { applied } = await this.compareAndSet(old.key, old.version, next, options);
+      if (applied) return next === undefined ? undefined : copy(next);
+      if (now() >= deadline) {
+        throw new LatitudeError("DEADLINE_EXCEEDED", "other writes changed the key during every attempt");
+      }
+      await sleep((pauseMs * (1 + Math.random())) / 2, signal);
     }
   }
 

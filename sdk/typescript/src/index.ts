@@ -1,5 +1,6 @@
 /** The client of the Latitude key-value database. */
 
+export type { Aggregate, Numeric } from "./aggregate.js";
 export { Client, connect } from "./client.js";
 export { type Data, text } from "./data.js";
 export { LatitudeError, LockLostError, type Outcome, UnknownOutcomeError } from "./errors.js";

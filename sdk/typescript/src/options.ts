@@ -55,7 +55,22 @@ export interface Span {
   end?: Data;
 }
 
-export interface ScanOptions extends Options, Span {
+export interface Filter {
+  /** Comparisons that must all hold, such as "/total>100". Nodes evaluate them. */
+  where?: string | readonly string[];
+}
+
+/** A field is a JSON pointer, or "" for the whole value. */
+export interface AggregateOptions extends Options, Filter {
+  sum?: string;
+  min?: string;
+  max?: string;
+  /** The number of keys to rank, at most 1000. */
+  top?: number;
+  topBy?: string;
+}
+
+export interface ScanOptions extends Options, Span, Filter {
   reverse?: boolean;
   keysOnly?: boolean;
   limit?: number;

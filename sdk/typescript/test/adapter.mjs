@@ -50,7 +50,7 @@ function plain(result) {
   if (result instanceof LatitudeError) return { error: result.reason, unknown: result instanceof UnknownOutcomeError };
   if (result instanceof Error) return { error: result.stack };
   if (Array.isArray(result)) return result.map(plain);
-  if (typeof result !== "object") return result;
+  if (typeof result !== "object" || result instanceof Uint8Array) return result;
   const { kind, fields, context, receipt, ttlMs, sum, failedCondition } = result;
   return {
     ...result,
@@ -80,6 +80,11 @@ async function perform({ op, args = [], session = null, name, keyspace, ...rest 
       for await (const row of db.scan(args[0], options)) rows.push(row);
       return rows;
     }
+    case "count":
+    case "aggregate":
+      return db[op](args[0], options);
+    case "update":
+      return db.update(args[0], (old) => (args[1] === null ? undefined : (text(old) ?? "") + args[1]), options);
     case "batch":
     case "transact": {
       const build = ([kind, ...values]) => ops[camelCase(kind)](...toArguments(kind, values));

@@ -1,0 +1,36 @@
+/** Merges the aggregates of a query's pages. */
+
+import { copy } from "./data.js";
+import type * as pb from "./generated/latitude/v1/latitude_pb.js";
+
+/** An integer is a bigint, so that it is exact. Any other value is a number. */
+export type Numeric = bigint | number;
+
+/** The aggregate of the rows that match a filter. */
+export interface Aggregate {
+  count: number;
+  /** The rows that lack a field of the filter, or that match it but lack a number to aggregate. */
+  skipped: number;
+  sum: Numeric;
+  min: Numeric | undefined;
+  max: Numeric | undefined;
+  /** Highest first. */
+  top: [key: Uint8Array, value: Numeric][];
+}
+
+function numeric(number: pb.Number | undefined): Numeric {
+  return number?.kind.case === "integer" ? BigInt(number.kind.value) : (number?.kind.value ?? 0n);
+}
+
+export function addPage(total: Aggregate, { aggregate: page, skipped }: pb.ScanResult, top: number): void {
+  total.skipped += Number(skipped);
+  if (!page) return;
+  const [sum, min, max] = [numeric(page.sum), numeric(page.min), numeric(page.max)];
+  total.count += Number(page.count);
+  total.sum =
+    typeof sum === "bigint" && typeof total.sum === "bigint" ? total.sum + sum : Number(total.sum) + Number(sum);
+  if (page.min && (total.min === undefined || min < total.min)) total.min = min;
+  if (page.max && (total.max === undefined || max > total.max)) total.max = max;
+  for (const { key, number } of page.top) total.top.push([copy(key), numeric(number)]);
+  total.top.sort(([keyA, a], [keyB, b]) => (a > b ? -1 : a < b ? 1 : Buffer.compare(keyA, keyB))).splice(top);
+}
