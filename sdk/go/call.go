@@ -43,7 +43,7 @@ func (c *Client) execute(ctx context.Context, command *pb.Command, deadline time
 	}
 	call := call{Client: c, command: command, deadline: deadline, patience: patienceFirst}
 	switch command.Operation.(type) {
-	case *pb.Command_Get, *pb.Command_GetMany, *pb.Command_Scan, *pb.Command_Join:
+	case *pb.Command_Get, *pb.Command_GetMany, *pb.Command_Scan, *pb.Command_Query, *pb.Command_Join:
 	default:
 		// A write needs a new id at a weaker level, so the client falls back, and not the node.
 		call.isWrite, call.weaker, command.Accept = true, command.Accept, nil

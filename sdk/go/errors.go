@@ -40,7 +40,7 @@ const (
 	Unknown Outcome = "UNKNOWN"
 )
 
-// Error is the type of all errors of this package. If the call was cancelled or ran out of time,
+// Error is the type of the errors of all calls. If the call was cancelled or ran out of time,
 // the error also matches [context.Canceled] or [context.DeadlineExceeded].
 type Error struct {
 	Reason  Reason

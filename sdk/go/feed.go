@@ -101,6 +101,7 @@ func (f *feed) follow(ctx context.Context) *pb.Error {
 	defer silence.Stop()
 
 	f.request.Token, f.request.Position = f.at.token, f.at.marks
+	f.request.Initial = f.request.Initial && len(f.at.marks) == 0
 	stream, err := pb.NewLatitudeClient(conn).Watch(call, f.request)
 	for flowed := time.Now(); err == nil; silence.Reset(watchSilenceMax) {
 		var frame *pb.WatchFrame

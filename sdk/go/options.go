@@ -30,6 +30,8 @@ const (
 	boundOptions
 	spanOptions
 	scanOptions
+	filterOption
+	reduceOptions
 	watchOptions
 	lockOptions
 	takeOptions
@@ -58,6 +60,11 @@ type options struct {
 	limit                      *int
 	reverse, keysOnly, initial bool
 	position                   string
+
+	filter        []string
+	sum, min, max *string
+	top           int
+	topBy         string
 
 	lockValue     []byte
 	lockKeyspace  string
@@ -191,12 +198,12 @@ func AtMost(bound int64) Option {
 	return option{"AtMost", boundOptions, func(o *options) { o.most = &bound }, nil}
 }
 
-// Start omits the keys before this one from a scan or a watch.
+// Start omits the keys before this one from a scan, an aggregate or a watch.
 func Start(key string) Option {
 	return option{"Start", spanOptions, func(o *options) { o.start = key }, nil}
 }
 
-// End omits this key and all later ones from a scan or a watch.
+// End omits this key and all later ones from a scan, an aggregate or a watch.
 func End(key string) Option {
 	return option{"End", spanOptions, func(o *options) { o.end = &key }, nil}
 }
@@ -221,8 +228,7 @@ func Initial() Option {
 	return option{"Initial", watchOptions, func(o *options) { o.initial = true }, nil}
 }
 
-// Resume continues a watch of the same keys from a position, unless that is empty. The other
-// options must be those of that watch.
+// Resume continues a watch of the same keys from a position, unless that is empty.
 func Resume(position string) Option {
 	return option{"Resume", watchOptions, func(o *options) { o.position = position }, nil}
 }

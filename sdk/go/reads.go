@@ -45,10 +45,10 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...Option) ([]
 }
 
 // Scan yields the keys with a prefix in order, and ends after an error. Each page is a read of its
-// own. It takes [Start], [End], [Limit], [Reverse] and [KeysOnly].
+// own. It takes [Where], [Start], [End], [Limit], [Reverse] and [KeysOnly].
 func (c *Client) Scan(ctx context.Context, prefix string, opts ...Option) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		o, err := c.options(opts, callOptions|spanOptions|scanOptions)
+		o, err := c.options(opts, callOptions|spanOptions|scanOptions|filterOption)
 		if err != nil {
 			yield(Entry{}, err)
 			return
@@ -61,7 +61,11 @@ func (c *Client) Scan(ctx context.Context, prefix string, opts ...Option) iter.S
 		scan.Start, scan.End = o.span(prefix)
 		for left > 0 && (scan.End == nil || bytes.Compare(scan.Start, scan.End) < 0) {
 			scan.Limit = uint32(min(left, scanPageRows))
-			reply, err := c.runWith(ctx, &pb.Command{Operation: &pb.Command_Scan{Scan: scan}}, o)
+			command := &pb.Command{Operation: &pb.Command_Scan{Scan: scan}}
+			if len(o.filter) > 0 {
+				command.Operation = &pb.Command_Query{Query: &pb.Query{Scan: scan, Filter: o.filter}}
+			}
+			reply, err := c.runWith(ctx, command, o)
 			if err != nil {
 				yield(Entry{}, err)
 				return

@@ -99,7 +99,9 @@ func (c *Client) OpenWatch(ctx context.Context, prefix string, opts ...Option) (
 	if err != nil {
 		return nil, err
 	}
-	request := &pb.WatchRequest{Keyspace: c.keyspace, Level: o.level, Initial: o.initial}
+	// A position without marks is from a watch that had not passed the first frame of its initial
+	// content.
+	request := &pb.WatchRequest{Keyspace: c.keyspace, Level: o.level, Initial: o.initial || o.position != ""}
 	request.Start, request.End = o.span(prefix)
 	life, stop := context.WithCancel(c.nodes.ctx)
 	w := &Watcher{
@@ -113,7 +115,7 @@ func (c *Client) OpenWatch(ctx context.Context, prefix string, opts ...Option) (
 			return nil, err
 		}
 		w.accept(frame)
-		if frame.CaughtUp || o.initial || len(from.marks) > 0 {
+		if frame.CaughtUp || o.initial || o.position != "" {
 			return w, nil
 		}
 	}

@@ -111,6 +111,18 @@ func call(ctx context.Context, db *latitude.Client, r request) (any, error) {
 			entries = append(entries, entry)
 		}
 		return entries, nil
+	case "count":
+		return db.Count(ctx, args.text(0), opts...)
+	case "aggregate":
+		return db.Aggregate(ctx, args.text(0), opts...)
+	case "update":
+		// It appends a suffix, or deletes the key if that is null.
+		return db.Update(ctx, args.text(0), func(old []byte) ([]byte, error) {
+			if args.at(1) == nil {
+				return nil, latitude.ErrDelete
+			}
+			return []byte(string(old) + args.text(1)), nil
+		}, opts...)
 	case "put":
 		return db.Put(ctx, args.text(0), args.bytes(1), opts...)
 	case "delete":

@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/binary"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"maps"
 
@@ -59,6 +60,18 @@ func plain(result any) any {
 		return orNull([]uint64{r.Time, 1, uint64(r.Node), r.Sequence}, r != latitude.Version{})
 	case latitude.Receipt:
 		return object{"level": r.Level, "node": r.Node, "region": r.Region}
+	case latitude.Aggregate:
+		return object{
+			"count": r.Count, "skipped": r.Skipped, "sum": plain(&r.Sum), "min": plain(r.Min), "max": plain(r.Max),
+			"top": plainEach(r.Top),
+		}
+	case latitude.Ranked:
+		return []any{r.Key, plain(&r.Number)}
+	case *latitude.Number:
+		if r == nil {
+			return nil
+		}
+		return json.Number(r.String())
 	case latitude.Taken:
 		return object{"allowed": r.Allowed}
 	}

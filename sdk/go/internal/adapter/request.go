@@ -27,7 +27,10 @@ func (r request) options() []latitude.Option {
 	var opts []latitude.Option
 	for name, value := range r {
 		switch name {
-		case "id", "op", "args", "session", "name", "keyspace", "wait", "per":
+		case "id", "op", "args", "session", "name", "keyspace", "wait", "per", "top_by":
+			continue
+		case "top":
+			opts = append(opts, latitude.Top(int(integer(value)), r.text("top_by")))
 			continue
 		case "ttl":
 			if r["op"] == "lock" || r["op"] == "try_lock" {
@@ -75,6 +78,17 @@ func option(name string, value any) latitude.Option {
 		return latitude.Reverse()
 	case "keys_only":
 		return latitude.KeysOnly()
+	case "where":
+		if one, ok := value.(string); ok {
+			return latitude.Where(one)
+		}
+		return latitude.Where(each(value, text)...)
+	case "sum":
+		return latitude.Sum(value.(string))
+	case "min":
+		return latitude.Min(value.(string))
+	case "max":
+		return latitude.Max(value.(string))
 	case "initial":
 		return latitude.Initial()
 	case "position":

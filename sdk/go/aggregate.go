@@ -1,0 +1,116 @@
+package latitude
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+const topMax = 1000
+
+// An Aggregate summarizes the rows that match a filter.
+type Aggregate struct {
+	Count uint64
+	// Skipped counts the rows that lack a field of the filter, or that match it but lack a number
+	// to aggregate.
+	Skipped uint64
+	Sum     Number
+	// Min and Max are nil if they were not requested, or if no row matches.
+	Min, Max *Number
+	// Top has the highest number first. Equal numbers are in key order.
+	Top []Ranked
+}
+
+// Ranked is a key with its number.
+type Ranked struct {
+	Key    string
+	Number Number
+}
+
+// Where adds comparisons that must all hold, such as "/total>100", to a scan or an aggregate. Nodes
+// evaluate them. A field is a JSON pointer, or empty for the whole value.
+func Where(comparisons ...string) Option {
+	return option{"Where", filterOption, func(o *options) { o.filter = slices.Concat(o.filter, comparisons) }, nil}
+}
+
+// Sum requests the sum of a field from [Client.Aggregate].
+func Sum(field string) Option {
+	return option{"Sum", reduceOptions, func(o *options) { o.sum = &field }, nil}
+}
+
+// Min requests the minimum of a field from [Client.Aggregate].
+func Min(field string) Option {
+	return option{"Min", reduceOptions, func(o *options) { o.min = &field }, nil}
+}
+
+// Max requests the maximum of a field from [Client.Aggregate].
+func Max(field string) Option {
+	return option{"Max", reduceOptions, func(o *options) { o.max = &field }, nil}
+}
+
+// Top requests up to 1000 keys with the highest numbers in a field from [Client.Aggregate].
+func Top(count int, field string) Option {
+	var err error
+	if count < 0 || count > topMax {
+		err = invalid("the count of Top must be from 0 to %d", topMax)
+	}
+	return option{"Top", reduceOptions, func(o *options) { o.top, o.topBy = count, field }, err}
+}
+
+// Count returns the number of keys with a prefix. It takes [Where], [Start] and [End].
+func (c *Client) Count(ctx context.Context, prefix string, opts ...Option) (uint64, error) {
+	total, err := c.aggregate(ctx, prefix, opts, 0)
+	return total.Count, err
+}
+
+// Aggregate summarizes the keys with a prefix on the nodes. Each page is a read of its own. It takes
+// [Sum], [Min], [Max], [Top], [Where], [Start] and [End].
+func (c *Client) Aggregate(ctx context.Context, prefix string, opts ...Option) (Aggregate, error) {
+	return c.aggregate(ctx, prefix, opts, reduceOptions)
+}
+
+func (c *Client) aggregate(ctx context.Context, prefix string, opts []Option, takes optionKind) (Aggregate, error) {
+	o, err := c.options(opts, callOptions|spanOptions|filterOption|takes)
+	if err != nil {
+		return Aggregate{}, err
+	}
+	scan, total := &pb.Scan{}, Aggregate{Sum: numberOf(nil)}
+	scan.Start, scan.End = o.span(prefix)
+	reduce := &pb.Reduction{Sum: o.sum, Min: o.min, Max: o.max, Top: uint32(o.top), TopBy: o.topBy}
+	query := &pb.Command_Query{Query: &pb.Query{Scan: scan, Filter: o.filter, Reduce: reduce}}
+	for scan.End == nil || bytes.Compare(scan.Start, scan.End) < 0 {
+		reply, err := c.runWith(ctx, &pb.Command{Operation: query}, o)
+		if failed := (*Error)(nil); errors.As(err, &failed) {
+			failed.Message = fmt.Sprintf("the keys from %q cannot be read: %s", scan.Start, failed.Message)
+			return Aggregate{}, err
+		}
+		total.add(reply.GetScan(), o.top)
+		if scan.Start = reply.GetScan().GetResume(); scan.Start == nil {
+			break
+		}
+	}
+	return total, nil
+}
+
+func (a *Aggregate) add(page *pb.ScanResult, top int) {
+	part := page.GetAggregate()
+	a.Count += part.GetCount()
+	a.Skipped += page.GetSkipped()
+	a.Sum = a.Sum.plus(numberOf(part.GetSum()))
+	if least := numberOf(part.GetMin()); part.GetMin() != nil && (a.Min == nil || least.compare(*a.Min) < 0) {
+		a.Min = &least
+	}
+	if most := numberOf(part.GetMax()); part.GetMax() != nil && (a.Max == nil || most.compare(*a.Max) > 0) {
+		a.Max = &most
+	}
+	for _, ranked := range part.GetTop() {
+		a.Top = append(a.Top, Ranked{string(ranked.Key), numberOf(ranked.Number)})
+	}
+	slices.SortFunc(a.Top, func(x, y Ranked) int { return cmp.Or(y.Number.compare(x.Number), cmp.Compare(x.Key, y.Key)) })
+	a.Top = a.Top[:min(top, len(a.Top))]
+}
