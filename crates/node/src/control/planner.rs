@@ -31,6 +31,8 @@ use crate::host::Host;
 use crate::kv::{Kv, meta};
 
 pub(crate) const PLAN_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval while ranges lack replicas. Only a few changes start in each round.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// An unreachable node is lost after this time if another store has taken its address. A shorter
 /// `replace_after` overrides it.
 const LOST_AFTER: Duration = Duration::from_secs(30);
@@ -43,8 +45,10 @@ pub(crate) async fn run(control: Arc<Control>) {
     let mut departures = Departures::default();
     // The time of the last load reports, and the number of ranges then: a split makes their sizes wrong.
     let mut collected: Option<(Instant, usize)> = None;
+    let mut repairs_until = Instant::now();
     loop {
-        sleep(PLAN_INTERVAL.min(window)).await;
+        let interval = if Instant::now() < repairs_until { REPAIR_INTERVAL } else { PLAN_INTERVAL };
+        sleep(interval.min(window)).await;
         let leads = control.replicas.get(RangeId::META).is_some_and(|meta| meta.leads());
         if !leads || control.host.is_draining() {
             continue;
@@ -68,6 +72,9 @@ pub(crate) async fn run(control: Arc<Control>) {
         for proposal in next.into_iter().filter(|one| may_begin(&control.host, &directory, one)) {
             let Some(record) = directory.range(proposal.range) else { continue };
             let (range, reason) = (proposal.range, proposal.reason);
+            if matches!(reason, plan::Reason::Repair | plan::Reason::Policy) {
+                repairs_until = Instant::now() + PLAN_INTERVAL;
+            }
             if let Err(error) = begin(&control.kv, &directory, record, proposal).await {
                 tracing::debug!(%range, %reason, %error, "cannot start a replica change");
             }
