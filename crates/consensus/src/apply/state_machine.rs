@@ -40,6 +40,8 @@ use crate::wire;
 /// The limits of one apply batch: the number of entries, and the bytes of their payloads.
 const BATCH_ENTRIES_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 4 << 20;
+/// With an injected delay: an entry that follows the last one within this time was already waiting.
+const BACKLOG_GAP: std::time::Duration = std::time::Duration::from_millis(5);
 
 /// The applied position of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -81,6 +83,8 @@ pub(crate) struct StateMachine {
     garbage: Garbage,
     /// The last row that this state machine wrote for `garbage`.
     garbage_row: Option<GarbageRow>,
+    /// With an injected delay: when the last batch was applied.
+    last_delayed: Option<tokio::time::Instant>,
     id: RangeId,
     replica: ReplicaId,
     applied: Option<LogId>,
@@ -146,6 +150,7 @@ impl StateMachine {
                 range.last_commit_ts(),
             ),
             garbage_row: None,
+            last_delayed: None,
             engine,
             recent: FoldCache::new(&store.snapshots.recent),
             folded_up_to: range.last_commit_ts().time,
@@ -437,7 +442,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let first = first?;
             let delay = self.store.snapshots.apply_delay(self.id);
             // Never delay an entry that a proposer on this node waits for.
-            if first.1.is_none() && !delay.is_zero() {
+            // The entries that have queued up during a delay get none of their own, or the lag would keep growing.
+            let is_backlog = || self.last_delayed.is_some_and(|at| at.elapsed() < BACKLOG_GAP);
+            if first.1.is_none() && !delay.is_zero() && !is_backlog() {
                 tokio::time::sleep(delay).await;
             }
             let mut ended = ends_batch(&first)?;
@@ -453,6 +460,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 group.push(next);
             }
             self.apply_without_stalling(group)?;
+            self.last_delayed = (!delay.is_zero()).then(tokio::time::Instant::now);
         }
         Ok(())
     }
