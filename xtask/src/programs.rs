@@ -155,6 +155,8 @@ fn command(program: &Program, low_priority: bool) -> Command {
     if std::env::var_os(PROPTEST_SEED.0).is_none() {
         command.env(PROPTEST_SEED.0, PROPTEST_SEED.1);
     }
+    // The backtrace of an error pushes its message out of a shortened log. Panics keep theirs.
+    command.env("RUST_LIB_BACKTRACE", "0");
     command
 }
 
