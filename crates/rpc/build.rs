@@ -19,6 +19,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".latitude.v1.CommandFrame", "crate::Commands")
         .extern_path(".latitude.v1.BatchRequest", "crate::Commands")
         .extern_path(".latitude.v1.GetMany", "crate::keys::GetMany")
+        .extern_path(".latitude.v1.Join", "crate::keys::Join")
+        .extern_path(".latitude.v1.Query", "crate::keys::Query")
         .extern_path(".latitude.v1.Transact", "crate::keys::Transact")
         .compile_fds(descriptors)?;
     Ok(())

@@ -1,6 +1,7 @@
 //! Runs commands as processes, against real nodes.
 
 mod backups;
+mod consumers;
 mod expiry;
 mod init;
 mod locks;

@@ -26,6 +26,7 @@ mod ranges;
 mod released;
 mod rolling;
 mod sdks;
+mod serving;
 mod settings;
 mod snapshots;
 mod starts;

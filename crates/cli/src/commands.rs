@@ -5,10 +5,13 @@
 
 mod add;
 pub(crate) mod admin;
+mod aggregate;
 mod backup;
 mod bench;
 mod cas;
 mod certs;
+mod consume;
+mod consumer;
 mod delete;
 mod elect;
 mod export;
@@ -30,6 +33,7 @@ mod shell;
 mod top;
 mod ttl;
 mod txn;
+mod update;
 mod watch;
 
 use std::future::Future;
@@ -134,6 +138,15 @@ pub enum ClusterCommand {
     /// Read a span of keys in order
     #[command(after_help = scan::EXAMPLES)]
     Scan(scan::ScanArgs),
+    /// Replace a value with the output of a command, safely against concurrent writes
+    #[command(after_help = update::EXAMPLES)]
+    Update(Box<update::UpdateArgs>),
+    /// Count the keys of a prefix
+    #[command(after_help = aggregate::COUNT_EXAMPLES)]
+    Count(aggregate::CountArgs),
+    /// Compute the sum, minimum, maximum or top keys of a prefix
+    #[command(after_help = aggregate::EXAMPLES)]
+    Aggregate(Box<aggregate::AggregateArgs>),
     /// Print the time until a key expires
     #[command(after_help = ttl::EXAMPLES)]
     Ttl(ttl::TtlArgs),
@@ -143,6 +156,12 @@ pub enum ClusterCommand {
     /// Print the changes of keys as they happen
     #[command(after_help = watch::EXAMPLES, mut_arg("cert_key", import::rename_tls_key))]
     Watch(watch::WatchArgs),
+    /// Hand each change of a prefix to a command or a webhook, at least once
+    #[command(after_help = consume::EXAMPLES)]
+    Consume(Box<consume::ConsumeArgs>),
+    /// Inspect consumers, retry their dead letters, or drop them
+    #[command(after_help = consumer::EXAMPLES)]
+    Consumer(consumer::ConsumerArgs),
     /// Hold a lock, and run a command under it
     #[command(after_help = lock::EXAMPLES)]
     Lock(lock::LockArgs),
@@ -181,12 +200,20 @@ pub enum ClusterCommand {
 impl ClusterCommand {
     /// Whether the command only reads keys.
     pub(crate) fn reads(&self) -> bool {
-        matches!(self, Self::Get(_) | Self::Scan(_) | Self::Ttl(_) | Self::Export(_))
+        matches!(
+            self,
+            Self::Get(_)
+                | Self::Scan(_)
+                | Self::Count(_)
+                | Self::Aggregate(_)
+                | Self::Ttl(_)
+                | Self::Export(_)
+        )
     }
 
     /// Whether the command can run without end. Such a command handles Ctrl-C itself.
     pub(crate) fn runs_until_stopped(&self) -> bool {
-        matches!(self, Self::Watch(_) | Self::Lock(_) | Self::Elect(_))
+        matches!(self, Self::Watch(_) | Self::Consume(_) | Self::Lock(_) | Self::Elect(_))
     }
 
     /// The output format for results and errors.
@@ -197,6 +224,11 @@ impl ClusterCommand {
             Self::Delete(args) => args.data.output.output,
             Self::Cas(args) => args.data.output.output,
             Self::Scan(args) => args.data.output.output,
+            Self::Update(args) => args.data.output.output,
+            Self::Count(args) => args.data.output.output,
+            Self::Aggregate(args) => args.rows.data.output.output,
+            Self::Consume(args) => args.output.output,
+            Self::Consumer(args) => args.output.output,
             Self::Ttl(args) => args.data.output.output,
             Self::Txn(args) => args.data.output.output,
             Self::Watch(args) => args.output.output,
@@ -296,6 +328,11 @@ async fn dispatch(
         ClusterCommand::Delete(args) => delete::run(args, context, output).await,
         ClusterCommand::Cas(args) => cas::run(args, context, output).await,
         ClusterCommand::Scan(args) => scan::run(args, context, output).await,
+        ClusterCommand::Update(args) => Box::pin(update::run(*args, context, output)).await,
+        ClusterCommand::Count(args) => Box::pin(aggregate::count(args, context, output)).await,
+        ClusterCommand::Aggregate(args) => Box::pin(aggregate::run(*args, context, output)).await,
+        ClusterCommand::Consume(args) => Box::pin(consume::run(*args, context, output)).await,
+        ClusterCommand::Consumer(args) => Box::pin(consumer::run(args, context, output)).await,
         ClusterCommand::Ttl(args) => ttl::run(args, context, output).await,
         ClusterCommand::Txn(args) => txn::run(*args, context, output).await,
         ClusterCommand::Watch(args) => Box::pin(watch::run(args, context, output)).await,

@@ -33,8 +33,9 @@ Exit codes:
   1  A negative result: `get` did not find a key, a condition of `cas` or `txn` or the bounds of `add`
      did not hold, `lock` or `elect` gave up waiting, `limit take` found too few tokens,
      `admin audit` found replicas that differ, `admin status` found the cluster unhealthy,
-     `admin node can-stop` found the node needed, `backup verify` or `list` found damage, or
-     `restore` could write only a part of a key.
+     `admin node can-stop` found the node needed, `backup verify` or `list` found damage,
+     `update` did not find its key, `--partial` left out keys, `consumer list` found a consumer
+     without progress, or `restore` could write only a part of a key.
   2  The command or request is invalid, or the cluster's state does not allow it. Fix the cause
      before you retry.
   3  Temporarily unavailable: no node or quorum replied in time, or a node is overloaded. A write
@@ -44,6 +45,7 @@ Exit codes:
   5  An internal error, or a failure of this machine. See the message.
   125  `lock` or `elect` lost its lock, and stopped its command.
 
+`update` exits with the code of its command if that fails.
 Otherwise `lock` and `elect` exit with the code of their command: 128 plus the signal if it was
 killed, 126 if it cannot be run, and 127 if it was not found.
 

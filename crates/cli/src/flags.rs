@@ -1,6 +1,7 @@
 //! Flags that several commands share.
 
 pub(crate) mod data;
+pub(crate) mod filter;
 pub(crate) mod place;
 pub(crate) mod receipt;
 pub(crate) mod session;

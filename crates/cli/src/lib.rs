@@ -29,6 +29,7 @@ pub mod input;
 mod message;
 mod output;
 mod password;
+mod program;
 mod rows;
 mod session_file;
 mod signals;

@@ -9,7 +9,7 @@ use latitude_types::{Error, Reason, Result, WriteTime};
 
 use crate::operation::Operation;
 use crate::receipt::Receipt;
-use crate::typed::{AddOutcome, Held};
+use crate::typed::{AddOutcome, Held, TypedValue};
 
 /// The result of an operation, with details of how it was served.
 #[derive(Debug, Clone, PartialEq)]
@@ -19,7 +19,7 @@ pub struct Answer<T> {
     /// How the request was served. `None` with [`ReceiptDetail::None`](crate::ReceiptDetail::None).
     pub receipt: Option<Receipt>,
     /// The opaque session token of the reply; for a scan, of the last reply. A [`Session`] merges it
-    /// automatically. Empty if the request had neither a session nor a receipt.
+    /// automatically. Empty if the request had neither a session nor a receipt, or hit a cache.
     ///
     /// [`Session`]: crate::Session
     pub token: Bytes,
@@ -135,6 +135,16 @@ impl Outcome {
             },
         };
         parsed.ok_or_else(|| unexpected_reply(operation.name(), operation.is_write()))
+    }
+
+    /// The result of a get that has found this.
+    pub(crate) fn of_held(held: Held) -> Self {
+        match held {
+            Held { value: TypedValue::Register(bytes), version } => {
+                Self::Got(bytes.zip(version).map(|(bytes, version)| Value { bytes, version }))
+            }
+            typed => Self::GotTyped(typed),
+        }
     }
 
     fn of_get(result: v1::GetResult) -> Option<Self> {

@@ -24,7 +24,7 @@ use crate::link::Link;
 use crate::lock;
 use crate::race::race;
 use crate::routes::Routes;
-use crate::run::attempt_timeout;
+use crate::run::{Budget, attempt_timeout};
 use crate::session::Session;
 use crate::transport::{Transport, may_hold_password};
 
@@ -71,6 +71,7 @@ impl Client {
             net: Arc::new(Tcp),
             credentials: None,
             random_seed: None,
+            hedged_reads: true,
         }
     }
 
@@ -260,6 +261,7 @@ pub struct Builder {
     net: Arc<dyn Net>,
     credentials: Option<Credentials>,
     random_seed: Option<u64>,
+    hedged_reads: bool,
 }
 
 impl Builder {
@@ -284,6 +286,13 @@ impl Builder {
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Turns hedged reads on or off. They are on by default: a read below level strict also goes to a second
+    /// replica once it has taken three times as long as usual. That adds at most 5 % of requests.
+    #[must_use]
+    pub fn hedged_reads(self, on: bool) -> Self {
+        Self { hedged_reads: on, ..self }
     }
 
     /// Encrypts connections with TLS, and presents the client certificate if `tls` has one.
@@ -342,6 +351,7 @@ impl Builder {
             },
             ids,
             is_simulated: self.random_seed.is_some(),
+            hedges: self.hedged_reads.then(Budget::default),
             rng: Mutex::new(rng),
             routes: Mutex::default(),
             links: Mutex::default(),
@@ -372,6 +382,8 @@ pub(crate) struct Inner {
     pub(crate) ids: Arc<Ids>,
     /// Whether the client must read no clock but Tokio's.
     pub(crate) is_simulated: bool,
+    /// `None` if reads are not hedged.
+    pub(crate) hedges: Option<Budget>,
     rng: Mutex<SmallRng>,
     pub(crate) routes: Mutex<Routes>,
     /// By address. Lock order: routes before links.

@@ -76,6 +76,8 @@ pub struct EntryPage {
     pub entries: Vec<Entry>,
     /// The scan for the next page, or `None` if the scan is complete. The next page may be empty.
     pub next: Option<Scan>,
+    /// The number of rows that lack a field of the scan's [filter](Scan::filter).
+    pub skipped: u64,
 }
 
 impl Entry {
@@ -94,6 +96,35 @@ impl Entry {
                 EntryValue::Register(bytes) => bytes.len(),
                 EntryValue::Typed(typed) => typed.size(),
             }
+    }
+
+    /// A copy that does not keep the memory of the message that it came in.
+    pub(crate) fn detached(mut self) -> Self {
+        let copy = |bytes: &mut Bytes| *bytes = Bytes::copy_from_slice(bytes);
+        copy(&mut self.key);
+        match &mut self.value {
+            EntryValue::Register(bytes) => copy(bytes),
+            EntryValue::Typed(TypedValue::Set(elements)) => elements.iter_mut().for_each(copy),
+            EntryValue::Typed(TypedValue::Map(fields)) => {
+                fields.iter_mut().flat_map(|(field, value)| [field, value]).for_each(copy);
+            }
+            EntryValue::Typed(TypedValue::Siblings(siblings)) => {
+                copy(&mut siblings.context);
+                siblings.values.iter_mut().for_each(|sibling| copy(&mut sibling.value));
+            }
+            EntryValue::Typed(
+                TypedValue::Register(_) | TypedValue::Counter(_) | TypedValue::Flag(_),
+            ) => {}
+        }
+        self
+    }
+
+    pub(crate) fn into_row(self) -> Row {
+        let (value, typed) = match self.value {
+            EntryValue::Register(bytes) => (bytes, None),
+            EntryValue::Typed(typed) => (Bytes::new(), Some(typed)),
+        };
+        Row { key: self.key, value, typed, version: self.version }
     }
 
     pub(crate) fn of_row(row: Row, expiry: Option<v1::Expiry>) -> Result<Self> {
@@ -174,6 +205,9 @@ impl Keyspace {
     /// sum of 0.
     pub async fn get_state(&self, key: impl AsRef<[u8]>) -> Result<Answer<KeyState>> {
         let key = checked_key(key)?;
+        if let Some(hit) = self.get_cached(&key) {
+            return Ok(hit);
+        }
         let get = |_: &_| Wire::Get(v1::Get { key: key.clone() });
         self.send(&Call::read("get", self, &key, &get)).await?.try_map(|result| match result {
             Some(v1::reply::Result::Get(result)) => KeyState::from_wire(result),
@@ -183,8 +217,11 @@ impl Keyspace {
 
     /// Like [`Keyspace::scan`], but also returns the expiry of each key.
     pub async fn scan_entries(&self, scan: Scan) -> Result<Answer<EntryPage>> {
+        if let Some(hit) = scan.read_cached(self) {
+            return Ok(hit.map(|(entries, next)| EntryPage { entries, next, skipped: 0 }));
+        }
         let answer = scan::run(self, scan, Entry::of_row).await?;
-        Ok(answer.map(|(entries, next)| EntryPage { entries, next }))
+        Ok(answer.map(|(entries, next, skipped)| EntryPage { entries, next, skipped }))
     }
 
     /// Reads 1 to 128 keys of any ranges, and returns one result for each key, in the same order.

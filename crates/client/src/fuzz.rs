@@ -113,7 +113,7 @@ fn continuations_of_scans() {
     };
     let result = |resume: &'static str| {
         let resume = Some(resume.into());
-        v1::ScanResult { rows: vec![row.clone()], resume }.encode_to_vec()
+        v1::ScanResult { rows: vec![row.clone()], resume, ..Default::default() }.encode_to_vec()
     };
     let whole = v1::Scan { start: "b".into(), end: Some("m".into()), ..v1::Scan::default() };
     let forward = Scan::span("b", "t");

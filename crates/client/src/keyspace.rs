@@ -10,8 +10,9 @@ use latitude_types::{Error, KeyspaceId, Level, Reason, Result, WriteTime};
 use tokio::time::Instant;
 
 use crate::answer::{Answer, CasOutcome, Outcome, Value, unexpected_reply};
+use crate::cache::Cache;
 use crate::client::Client;
-use crate::entry::ttl_ms;
+use crate::entry::{Entry, ttl_ms};
 use crate::operation::{Expected, Operation};
 use crate::receipt::{Receipt, ReceiptDetail};
 use crate::run::Call;
@@ -54,6 +55,7 @@ pub(crate) struct Options {
     pub(crate) pin: Option<Arc<OnceLock<KeyspaceId>>>,
     /// `None`: the keyspace's default TTL, if it has one.
     ttl: Option<Duration>,
+    pub(crate) cache: Option<Arc<Cache>>,
 }
 
 impl Options {
@@ -89,6 +91,7 @@ impl Keyspace {
             ack_replicas: 0,
             pin: None,
             ttl: None,
+            cache: None,
         };
         Self { client, name: name.into(), options }
     }
@@ -219,6 +222,16 @@ impl Keyspace {
         self
     }
 
+    pub(crate) fn with_cache(mut self, cache: Option<Arc<Cache>>) -> Self {
+        self.options.cache = cache;
+        self
+    }
+
+    pub(crate) fn without_max_staleness(mut self) -> Self {
+        self.options.staleness_max = None;
+        self
+    }
+
     /// A handle with the same options for another keyspace.
     pub(crate) fn renamed(self, name: &str) -> Self {
         Self { name: name.into(), ..self }
@@ -288,8 +301,14 @@ impl Keyspace {
     /// of the last read, and the guarantees that hold for the whole page. If the keyspace is dropped during a
     /// scan or between its pages, the scan fails.
     pub async fn scan(&self, scan: Scan) -> Result<Answer<Page>> {
+        if let Some(hit) = scan.read_cached(self) {
+            return Ok(hit.map(|(entries, next)| Page {
+                rows: entries.into_iter().map(Entry::into_row).collect(),
+                next,
+            }));
+        }
         let answer = scan::run(self, scan, |row, _| Ok(row)).await?;
-        Ok(answer.map(|(rows, next)| Page { rows, next }))
+        Ok(answer.map(|(rows, next, _)| Page { rows, next }))
     }
 
     /// Runs independent operations concurrently, and returns their results in the same order.
@@ -312,6 +331,11 @@ impl Keyspace {
     }
 
     pub(crate) async fn operate(&self, operation: &Operation) -> Result<Answer<Outcome>> {
+        if let Operation::Get { .. } = operation
+            && let Some(hit) = self.get_cached(operation.key()?)
+        {
+            return Ok(hit.map(|state| Outcome::of_held(state.held)));
+        }
         let wire = operation.to_wire();
         let wire = |_: &_| wire.clone();
         let call = Call {

@@ -52,9 +52,12 @@
 //! 2015).
 
 mod admin;
+mod aggregate;
 mod answer;
+mod cache;
 mod client;
 mod connection;
+mod consumer;
 mod entry;
 mod feature;
 #[cfg(test)]
@@ -76,12 +79,16 @@ mod session;
 mod transaction;
 mod transport;
 mod typed;
+mod update;
 mod url;
 mod watch;
 
 pub use admin::Admin;
+pub use aggregate::{Missing, Reduce};
 pub use answer::{Answer, CasOutcome, Outcome, Value};
+pub use cache::CacheStats;
 pub use client::{Builder, Client, Cluster};
+pub use consumer::{Batch, Consumer, ConsumerStatus, Consumers, DeadLetter, HandlerError};
 pub use entry::{Entry, EntryPage, EntryValue, Expiry, KeyState};
 pub use keyspace::Keyspace;
 pub use latitude_rpc::Credentials;
@@ -90,8 +97,8 @@ pub use latitude_rpc::net::{Net, Tcp};
 pub use latitude_rpc::pb::v1 as wire;
 pub use latitude_tls::{FileError, Tls};
 pub use latitude_types::{
-    Allowance, ClientId, ClusterIdentity, Error, Kind, Level, NodeId, RangeId, Rate, Reason,
-    Result, Timestamp, WriteTime,
+    Aggregate, Allowance, ClientId, ClusterIdentity, Error, Kind, Level, NodeId, Number, RangeId,
+    Rate, Reason, Result, Timestamp, WriteTime,
 };
 pub use locks::{Guard, Leader, Observer};
 pub use operation::{Expected, Operation};

@@ -43,6 +43,7 @@ use crate::connection::Connection;
 use crate::feature::{self, VERSIONS_LEVEL};
 use crate::ids::Ids;
 use crate::lock;
+use crate::run::Pace;
 use crate::transport::{Channel, OPEN_TIMEOUT, Transport};
 
 /// The maximum number of commands in a frame.
@@ -77,6 +78,7 @@ pub(crate) struct Link {
     shared: Arc<Shared>,
     /// The process that runs the event loop and owns the sockets.
     process: u32,
+    pub(crate) pace: Pace,
 }
 
 /// Whether an address leads to a given node.
@@ -127,7 +129,7 @@ impl Link {
         });
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(run(Arc::clone(&shared), queue, SmallRng::seed_from_u64(seed)));
-        Ok(Self { jobs, shared, process: std::process::id() })
+        Ok(Self { jobs, shared, process: std::process::id(), pace: Pace::default() })
     }
 
     /// The address that the link connects to.
@@ -174,6 +176,11 @@ impl Link {
     /// The smallest recent round trip, if any was measured.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         lock(&self.shared.round_trips).iter().min().copied()
+    }
+
+    /// The number of frames and probe replies so far.
+    pub(crate) fn frames_received(&self) -> u64 {
+        self.shared.frames_received.load(Ordering::Relaxed)
     }
 
     /// Whether the node was recently unresponsive or unreachable. Callers should try other nodes first.

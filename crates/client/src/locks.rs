@@ -132,7 +132,7 @@ impl Keyspace {
 }
 
 /// Whether a new request may succeed later.
-fn is_transient(error: &Error) -> bool {
+pub(crate) fn is_transient(error: &Error) -> bool {
     error.is_retryable()
         || error.kind() == Kind::Deadline
         || matches!(error.reason, Reason::IdExpired | Reason::IdRetired | Reason::KeyspaceChanged)

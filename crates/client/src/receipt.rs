@@ -154,6 +154,16 @@ pub struct Receipt {
 }
 
 impl Receipt {
+    /// Whether a [near cache](crate::Keyspace::cached) served the read. The receipt then names no node or range.
+    pub fn is_cached(&self) -> bool {
+        self.node == NodeId(0)
+    }
+
+    pub(crate) fn of_cache(keyspace: KeyspaceId, level: Option<Level>) -> Self {
+        let empty = Self::from_wire(v1::Receipt::default()).expect("an empty receipt is valid");
+        Self { keyspace, level_given: level, ..empty }
+    }
+
     /// Merges the receipt of a scan's next part into this one. The node and log position come from the last
     /// part. The guarantees are those that hold for all parts.
     pub(crate) fn with_part(self, last: Self) -> Self {
@@ -248,6 +258,9 @@ impl fmt::Display for Receipt {
         match self.level_given {
             Some(level) => write!(f, "{level}")?,
             None => f.write_str("level not named")?,
+        }
+        if self.is_cached() {
+            return f.write_str(" by the cache");
         }
         f.write_str(" by ")?;
         if let Some(role) = self.role {

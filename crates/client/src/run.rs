@@ -15,13 +15,14 @@
 //! An operation that needs the leader goes to the leader. Any other goes to the nearest replica: the client's
 //! own region first, then by round-trip time. A replica that lags or does not reply gets only a share of the
 //! remaining time, and then the next nearest is tried. Each round tries every replica once, including the
-//! leader.
+//! leader. The first attempt of such a read may be [hedged](hedge).
 //!
 //! Invariant: once any attempt of a write may have taken effect, the operation's error has the outcome
 //! `Unknown`.
 
 mod attempt;
 mod failure;
+mod hedge;
 mod replica_choice;
 mod retry;
 mod unrouted;
@@ -38,6 +39,7 @@ use latitude_types::{Error, KeyspaceId, Kind, Level, NodeId, Reason, Result};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
+pub(crate) use self::hedge::{Budget, Pace};
 use crate::client::Inner;
 use crate::ids::Ticket;
 use crate::keyspace::Keyspace;

@@ -1,16 +1,20 @@
 //! Scans, which read rows in key order across ranges.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::command::Operation as Wire;
 use latitude_types::{Error, KeySpan, KeyspaceId, Level, Reason, Result, WriteTime};
 use tokio::time::Instant;
 
 use crate::answer::{Answer, unexpected_reply};
+use crate::entry::Entry;
 use crate::keyspace::{Keyspace, receipt};
 use crate::receipt::{Receipt, ReceiptDetail};
 use crate::routes::{Route, Target};
-use crate::run::Call;
+use crate::run::{Call, Served};
 use crate::session::Session;
 use crate::typed::TypedValue;
 
@@ -28,6 +32,7 @@ pub struct Scan {
     page_bytes: usize,
     reverse: bool,
     keys_only: bool,
+    filter: Vec<String>,
     origin: Origin,
 }
 
@@ -70,6 +75,7 @@ impl Scan {
             page_bytes: usize::MAX,
             reverse: false,
             keys_only: false,
+            filter: Vec::new(),
             origin: Origin::default(),
         }
     }
@@ -101,6 +107,103 @@ impl Scan {
         Self { keys_only: true, ..self }
     }
 
+    /// Keeps only the rows for which a comparison holds, such as `/total>100`. Up to eight calls add up. Nodes
+    /// evaluate them, and reject an invalid one with [`Reason::ArgumentInvalid`].
+    ///
+    /// A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>` and `>=`, and a constant. The field is a JSON
+    /// pointer into a register or a map, or empty for the whole value. The constant is a JSON number, string,
+    /// boolean or null, and otherwise plain text.
+    ///
+    /// The handle's timeout then applies to each request, because a page may need many.
+    #[must_use]
+    pub fn filter(mut self, comparison: impl Into<String>) -> Self {
+        self.filter.push(comparison.into());
+        self
+    }
+
+    pub(crate) fn bounds(&self) -> (Bytes, Option<Bytes>) {
+        (self.start.clone(), self.end.clone())
+    }
+
+    fn key_span(&self) -> Result<KeySpan> {
+        let span = KeySpan::new(&self.start, self.end.as_deref());
+        span.ok_or_else(|| empty_span(&self.start, self.end.as_deref().unwrap_or_default()))
+    }
+
+    pub(crate) async fn first_route(&self, keyspace: &Keyspace) -> Result<Arc<Route>> {
+        let (target, deadline) =
+            (Target::At(self.start.clone()), keyspace.deadline(Instant::now()));
+        keyspace.client().inner.locate(keyspace.name(), &target, 0, deadline).await
+    }
+
+    /// Divides the keys into a forward scan for each range. After a failed lookup, the last scan has all the rest.
+    pub(crate) async fn by_range(self, keyspace: &Keyspace) -> Result<Vec<Self>> {
+        self.key_span()?;
+        let (mut pieces, mut rest) = (Vec::new(), Self { reverse: false, ..self });
+        while let Ok(route) = rest.first_route(keyspace).await
+            && let Some(end) =
+                route.end.clone().filter(|end| rest.end.as_ref().is_none_or(|last| end < last))
+        {
+            pieces.push(Self { end: Some(end.clone()), ..rest.clone() });
+            rest.start = end;
+        }
+        pieces.push(rest);
+        Ok(pieces)
+    }
+
+    /// Reads the next page from the handle's cache. `None` is a miss.
+    pub(crate) fn read_cached(
+        &self,
+        keyspace: &Keyspace,
+    ) -> Option<Answer<(Vec<Entry>, Option<Self>)>> {
+        if keyspace.options().cache.is_none()
+            || self.reverse
+            || self.keys_only
+            || !self.filter.is_empty()
+        {
+            return None;
+        }
+        let hit = keyspace.scan_cached(&self.key_span().ok()?, self.limit.saturating_add(1))?;
+        Some(hit.map(|mut entries| {
+            let next = entries.split_off(self.limit.min(entries.len())).pop();
+            (entries, next.map(|first| Self { start: first.key, ..self.clone() }))
+        }))
+    }
+
+    /// Requests up to `rows` rows, or their aggregate, from the range that holds the next ones.
+    pub(crate) async fn read_part(
+        &self,
+        keyspace: &Keyspace,
+        rows: usize,
+        reduce: Option<&v1::Reduction>,
+        started: Instant,
+    ) -> Result<(Served, v1::ScanResult)> {
+        let is_query = reduce.is_some() || !self.filter.is_empty();
+        let operation = |route: &Route| match self.part(route, rows) {
+            scan if is_query => Wire::Query(v1::Query {
+                scan: Some(scan),
+                filter: self.filter.clone(),
+                reduce: reduce.cloned(),
+            }),
+            scan => Wire::Scan(scan),
+        };
+        let call =
+            Call { target: self.target(), ..Call::read("scan", keyspace, &self.start, &operation) };
+        let served = keyspace.client().inner.run(&call, started, keyspace.deadline(started)).await;
+        let mut served = served.map_err(|error| match error.reason {
+            // An older node does not know the operation.
+            Reason::Malformed if is_query => Error::new(
+                Reason::NotEnabled,
+                "a node runs a version without filters and aggregates: upgrade all nodes of the cluster",
+            ),
+            _ => error,
+        })?;
+        match served.reply.result.take() {
+            Some(v1::reply::Result::Scan(page)) if page.rows.len() <= rows => Ok((served, page)),
+            _ => Err(unexpected_reply("scan", false)),
+        }
+    }
+
     /// The range that holds the next rows.
     pub(crate) fn target(&self) -> Target {
         if self.reverse {
@@ -111,7 +214,7 @@ impl Scan {
     }
 
     /// The part of the scan that a range holds.
-    fn part(&self, route: &Route, rows: usize) -> v1::Scan {
+    pub(crate) fn part(&self, route: &Route, rows: usize) -> v1::Scan {
         let end = match (&self.end, &route.end) {
             (Some(a), Some(b)) => Some(a.min(b).clone()),
             (a, b) => a.clone().or_else(|| b.clone()),
@@ -123,6 +226,7 @@ impl Scan {
             reverse: self.reverse,
             keys_only: self.keys_only,
             max_bytes: 0,
+            report_folded: false,
         }
     }
 
@@ -199,15 +303,13 @@ pub(crate) fn empty_span(start: &[u8], end: &[u8]) -> Error {
 }
 
 /// Reads range after range until the page is full or the span ends. One deadline applies to the whole page.
-/// Returns the converted rows, and the scan for the next page.
+/// Returns the converted rows, the scan for the next page, and the number of rows that its filter has skipped.
 pub(crate) async fn run<T>(
     keyspace: &Keyspace,
     scan: Scan,
     convert: impl Fn(Row, Option<v1::Expiry>) -> Result<T>,
-) -> Result<Answer<(Vec<T>, Option<Scan>)>> {
-    let client = &keyspace.client().inner;
+) -> Result<Answer<(Vec<T>, Option<Scan>, u64)>> {
     let started = Instant::now();
-    let deadline = keyspace.deadline(started);
     let pinned = match &scan.origin.0 {
         Some((name, id)) if name == keyspace.name() => keyspace.clone().pinned_to(*id),
         _ => keyspace.clone().pinned(),
@@ -224,39 +326,22 @@ pub(crate) async fn run<T>(
         false => keyspace.clone(),
     };
     let is_requested = !own_session || keyspace.options().receipt != ReceiptDetail::None;
-    if KeySpan::new(&scan.start, scan.end.as_deref()).is_none() {
-        return Err(empty_span(&scan.start, &scan.end.unwrap_or_default()));
-    }
+    scan.key_span()?;
     let (limit, page_bytes) = (scan.limit, scan.page_bytes);
     let mut rows: Vec<T> = Vec::new();
     let mut bytes = 0usize;
-    let mut attempts = 0;
+    let (mut attempts, mut skipped) = (0, 0);
     let mut so_far: Option<Receipt> = None;
     let mut rest = scan;
     loop {
         let wanted = limit - rows.len();
-        let call = Call {
-            name: "scan",
-            keyspace: &of_parts,
-            target: rest.target(),
-            write: false,
-            conditional: false,
-            ttl_ms: None,
-            creates_keyspace: false,
-            unsettled: None,
-            operation: &|route| v1::command::Operation::Scan(rest.part(route, wanted)),
-        };
-        let served = client.run(&call, started, deadline).await?;
+        let began = if rest.filter.is_empty() { started } else { Instant::now() };
+        let (served, result) = rest.read_part(&of_parts, wanted, None, began).await?;
+        skipped += result.skipped;
         attempts += served.attempts;
         let level = keyspace.options().level.or(served.route.default_level);
         if own_session && level.is_some_and(|level| may_be_local(&level)) {
             of_parts = keyspace.clone();
-        }
-        let Some(v1::reply::Result::Scan(result)) = served.reply.result else {
-            return Err(unexpected_reply("scan", false));
-        };
-        if result.rows.len() > wanted {
-            return Err(unexpected_reply("scan", false));
         }
         so_far = match (so_far, receipt(served.reply.receipt)) {
             (Some(so_far), Some(part)) => Some(so_far.with_part(part)),
@@ -275,7 +360,7 @@ pub(crate) async fn run<T>(
             let origin = Origin(Some((keyspace.name().to_owned(), served.route.keyspace)));
             let next = next.map(|next| Scan { origin, ..next });
             return Ok(Answer {
-                value: (rows, next),
+                value: (rows, next, skipped),
                 receipt: so_far.filter(|_| is_requested),
                 token: if is_requested { served.reply.token } else { Bytes::new() },
                 attempts,

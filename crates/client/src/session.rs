@@ -236,6 +236,20 @@ impl Session {
         lock(&self.state).known.as_ref().map_or(Timestamp::ZERO, |known| known.clock())
     }
 
+    pub(crate) fn known(&self) -> Option<Arc<Token>> {
+        lock(&self.state).known.clone()
+    }
+
+    /// Records a read from a cache, of data that the token covers. An eventual read only advances the clock.
+    pub(crate) fn observe_cached(&self, token: &Token, level: Level) -> Result<()> {
+        if level != Level::Eventual {
+            return lock(&self.state).join(token);
+        }
+        let mut clock = Token::new(token.cluster);
+        clock.observe_clock(token.clock());
+        lock(&self.state).join(&clock)
+    }
+
     /// Merges the token of the reply to a command that was sent with `sent`. `served` is the command's range
     /// and level, if it succeeded.
     pub(crate) fn observe(&self, sent: &Sent, token: &[u8], served: Option<Scope>) {

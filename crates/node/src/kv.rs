@@ -21,6 +21,7 @@ pub(crate) mod meters;
 mod moment;
 pub(crate) mod own_writes;
 pub(crate) mod probe;
+mod query;
 pub(crate) mod quorum;
 pub(crate) mod read;
 pub(crate) mod request;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 use latitude_consistency::Token;
 use latitude_types::Timestamp;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use self::expiry::Expirer;
 use self::meters::Meters;
@@ -58,6 +60,8 @@ pub(crate) struct Kv {
     own_ids: Arc<Mutex<OwnIds>>,
     expirer: Arc<Expirer>,
     delta_signals: Arc<DeltaSignals>,
+    /// One permit for each page of a query that may be processed at a time.
+    queries: Arc<Semaphore>,
 }
 
 impl Kv {
@@ -70,6 +74,7 @@ impl Kv {
             meters: Arc::default(),
             expirer: Arc::default(),
             delta_signals: Arc::default(),
+            queries: query::permits(),
             own_ids: Arc::new(Mutex::new(OwnIds::new(&mut replicas.host.random.lock()))),
         }
     }

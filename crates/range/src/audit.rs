@@ -278,9 +278,9 @@ mod tests {
             let audited = (1..).zip(checksums.iter().map(content)).collect();
             differing::<u32>(&audited).into_iter().collect::<Vec<_>>()
         };
-        assert_eq!(of(&[]), []);
-        assert_eq!(of(&[7]), []);
-        assert_eq!(of(&[7, 7, 7]), []);
+        assert_eq!(of(&[]), [0; 0]);
+        assert_eq!(of(&[7]), [0; 0]);
+        assert_eq!(of(&[7, 7, 7]), [0; 0]);
         assert_eq!(of(&[7, 8, 7]), [2]);
         assert_eq!(of(&[7, 8, 7, 9, 7]), [2, 4]);
         assert_eq!(of(&[7, 8]), [1, 2], "a tie");

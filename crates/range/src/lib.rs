@@ -38,6 +38,7 @@ mod merge;
 mod meta;
 mod overlay;
 mod position;
+mod query;
 mod range;
 mod reader;
 mod row;
@@ -67,6 +68,7 @@ pub use latitude_crdt::{
 pub use meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
 pub use overlay::{Overlay, Unfolded, VisibleDeltas};
 pub use position::{Position, Since};
+pub use query::{Query, Reduction};
 pub use range::{Applied, ApplyError, Range, Refusal, Reply, WriteResult};
 pub use reader::{Page, Reader, ScanRequest, ScanRow};
 pub use row::{FOLDED, ValueRow};

@@ -59,6 +59,12 @@ impl VisibleDeltas {
         unfolded
     }
 
+    /// The origin timestamp of the oldest delta that a base with these origins has not folded.
+    pub(crate) fn oldest_unfolded(&self, origins: &[Origin]) -> Option<Timestamp> {
+        let unfolded = self.0.values().flatten().filter(|delta| !is_folded(delta, origins));
+        unfolded.map(|delta| delta.origin_ts).min()
+    }
+
     /// Counts the deltas of one key.
     pub(crate) fn count_unfolded(&self, key: &Key, origins: &[Origin], into: &mut Unfolded) {
         for delta in self.of_key(key).iter().filter(|delta| !is_folded(delta, origins)) {

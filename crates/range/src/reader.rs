@@ -6,7 +6,8 @@ use bytes::Bytes;
 use latitude_crdt::{Content, Ids, Value, ValueType};
 use latitude_storage::{Column, Scan, View, key};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Key, KeySpan, OperationId, RangeId, Timestamp, WriteTime,
+    CommitTimestamp, Dependencies, Key, KeySpan, OperationId, OriginTimestamps, RangeId, Timestamp,
+    WriteTime,
 };
 
 use crate::expiry::Lifetime;
@@ -130,6 +131,18 @@ impl<'a> Reader<'a> {
     /// timestamp.
     pub fn unfolded(&self) -> Unfolded {
         self.visible.unfolded(&self.meta.origins)
+    }
+
+    /// The time up to which the base has all local writes of the keys whose deltas this reader merges. The deltas
+    /// must be complete up to `visible_to`, and the snapshot must have every admission of an origin up to `closed`.
+    pub fn folded_to(&self, visible_to: &OriginTimestamps, closed: Timestamp) -> Timestamp {
+        let watermarks = self.meta.origins.iter().filter_map(|origin| {
+            let known = visible_to.of(origin.node).max(origin.folded);
+            (known < origin.capped(Timestamp::MAX)).then_some(known)
+        });
+        let oldest = self.visible.oldest_unfolded(&self.meta.origins);
+        let before_oldest = oldest.map(|oldest| Timestamp(oldest.0.saturating_sub(1)));
+        watermarks.chain(before_oldest).fold(closed.max(self.meta.last_commit_ts.time), Ord::min)
     }
 
     /// The key's row: `None` if it was never written; a row without a value if it was deleted. The

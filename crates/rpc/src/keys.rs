@@ -1,31 +1,82 @@
-//! The operations on several keys, with a limit on their number.
+//! The operations with a list of keys, tokens or comparisons, and a limit on its length.
 //!
 //! Like [commands](crate::Commands), keys and conditions take two bytes on the wire and far more in memory. So
 //! they are counted while they are decoded.
 
 use prost::DecodeError;
 use prost::bytes::{Buf, BufMut, Bytes};
-use prost::encoding::{DecodeContext, WireType, bytes, message, skip_field};
+use prost::encoding::{DecodeContext, WireType, bytes, message, skip_field, string};
 
-use crate::pb::v1::{Condition, TransactWrite};
+use crate::pb::v1::{Condition, Reduction, Scan, TransactWrite};
 
 /// The maximum number of keys in a [`GetMany`], and of conditions and writes together in a [`Transact`].
 pub const KEYS_MAX: usize = 128;
 
-/// The message `GetMany`.
+/// Defines a message whose only field, number 1, is a list of bytes.
+macro_rules! list_of_bytes {
+    ($name:ident, $field:ident) => {
+        #[doc = concat!("The message `", stringify!($name), "`.")]
+        #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+        pub struct $name {
+            /// Decoding stops after [`KEYS_MAX`] + 1 of them, and the receiver then rejects the command.
+            pub $field: Vec<Bytes>,
+        }
+
+        impl prost::Message for $name {
+            fn encode_raw(&self, buf: &mut impl BufMut) {
+                bytes::encode_repeated(1, &self.$field, buf);
+            }
+
+            fn merge_field(
+                &mut self,
+                tag: u32,
+                wire_type: WireType,
+                buf: &mut impl Buf,
+                ctx: DecodeContext,
+            ) -> Result<(), DecodeError> {
+                if tag == 1 && self.$field.len() <= KEYS_MAX {
+                    bytes::merge_repeated(wire_type, &mut self.$field, buf, ctx)
+                } else {
+                    skip_field(wire_type, tag, buf, ctx)
+                }
+            }
+
+            fn encoded_len(&self) -> usize {
+                bytes::encoded_len_repeated(1, &self.$field)
+            }
+
+            fn clear(&mut self) {
+                self.$field.clear();
+            }
+        }
+    };
+}
+
+list_of_bytes!(GetMany, keys);
+list_of_bytes!(Join, tokens);
+
+/// The message `Query`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub struct GetMany {
-    /// The keys. Decoding stops after [`KEYS_MAX`] + 1 of them, and the receiver then rejects the command.
-    pub keys: Vec<Bytes>,
+pub struct Query {
+    /// The keys to read.
+    pub scan: Option<Scan>,
+    /// The comparisons. Decoding stops after [`KEYS_MAX`] + 1 of them, and the receiver then rejects the command.
+    pub filter: Vec<String>,
+    /// The fields to aggregate.
+    pub reduce: Option<Reduction>,
 }
 
-impl GetMany {
-    const KEYS: u32 = 1;
+impl Query {
+    const SCAN: u32 = 1;
+    const FILTER: u32 = 2;
+    const REDUCE: u32 = 3;
 }
 
-impl prost::Message for GetMany {
+impl prost::Message for Query {
     fn encode_raw(&self, buf: &mut impl BufMut) {
-        bytes::encode_repeated(Self::KEYS, &self.keys, buf);
+        message::encode_repeated(Self::SCAN, self.scan.as_slice(), buf);
+        string::encode_repeated(Self::FILTER, &self.filter, buf);
+        message::encode_repeated(Self::REDUCE, self.reduce.as_slice(), buf);
     }
 
     fn merge_field(
@@ -35,19 +86,26 @@ impl prost::Message for GetMany {
         buf: &mut impl Buf,
         ctx: DecodeContext,
     ) -> Result<(), DecodeError> {
-        if tag == Self::KEYS && self.keys.len() <= KEYS_MAX {
-            bytes::merge_repeated(wire_type, &mut self.keys, buf, ctx)
-        } else {
-            skip_field(wire_type, tag, buf, ctx)
+        match tag {
+            Self::SCAN => message::merge(wire_type, self.scan.get_or_insert_default(), buf, ctx),
+            Self::FILTER if self.filter.len() <= KEYS_MAX => {
+                string::merge_repeated(wire_type, &mut self.filter, buf, ctx)
+            }
+            Self::REDUCE => {
+                message::merge(wire_type, self.reduce.get_or_insert_default(), buf, ctx)
+            }
+            _ => skip_field(wire_type, tag, buf, ctx),
         }
     }
 
     fn encoded_len(&self) -> usize {
-        bytes::encoded_len_repeated(Self::KEYS, &self.keys)
+        message::encoded_len_repeated(Self::SCAN, self.scan.as_slice())
+            + string::encoded_len_repeated(Self::FILTER, &self.filter)
+            + message::encoded_len_repeated(Self::REDUCE, self.reduce.as_slice())
     }
 
     fn clear(&mut self) {
-        self.keys.clear();
+        *self = Self::default();
     }
 }
 
@@ -146,6 +204,7 @@ mod tests {
         // Empty values of the fields 1 and 2, in turn.
         let bytes = [0x0a, 0x00, 0x12, 0x00].repeat(1 << 16);
         assert_eq!(GetMany::decode(&bytes[..]).unwrap().keys.len(), KEYS_MAX + 1);
+        assert_eq!(Query::decode(&bytes[..]).unwrap().filter.len(), KEYS_MAX + 1);
         let Transact { conditions, writes } = Transact::decode(&bytes[..]).unwrap();
         assert_eq!(conditions.len() + writes.len(), KEYS_MAX + 1);
     }

@@ -9,6 +9,7 @@
 //! This crate has the generated messages, their conversions to domain values, and the network abstraction. It
 //! does not know how a command is executed or stored.
 
+mod aggregate;
 mod commands;
 mod convert;
 mod credentials;
@@ -42,7 +43,7 @@ pub mod pb {
         tonic::include_proto!("latitude.v1");
 
         pub use crate::commands::{Commands as BatchRequest, Commands as CommandFrame};
-        pub use crate::keys::{GetMany, Transact};
+        pub use crate::keys::{GetMany, Join, Query, Transact};
     }
 
     /// `latitude.peer.v1`: the protocol between nodes.

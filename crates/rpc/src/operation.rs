@@ -65,6 +65,7 @@ impl Operation {
             Self::Lock(op) => ("lock", Write, op.key.len() + op.value.len()),
             Self::RenewLock(op) => ("renew_lock", Write, op.key.len()),
             Self::Unlock(op) => ("unlock", Write, op.key.len()),
+            Self::Query(op) => ("query", Scan, op.encoded_len()),
             Self::Join(op) => ("join", Get, op.tokens.iter().map(Bytes::len).sum()),
         };
         WireTraits { name, class, data_len }
@@ -133,7 +134,10 @@ mod tests {
             }
         }
         let (get, scan) = (OperationClass::Get, OperationClass::Scan);
-        assert_eq!(reads, [("get", get), ("scan", scan), ("get_many", scan), ("join", get)]);
+        assert_eq!(
+            reads,
+            [("get", get), ("scan", scan), ("get_many", scan), ("join", get), ("query", scan)]
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //!
 //! Nothing here depends on a component's messages, configuration or implementation, does I/O, or reads a clock.
 
+mod aggregate;
 mod dependencies;
 mod error;
 mod id;
@@ -17,6 +18,7 @@ mod operation_id;
 mod rate;
 mod time;
 
+pub use aggregate::{Aggregate, Number};
 pub use dependencies::{Dependencies, EXACT_RANGES_MAX, OriginTimestamps};
 pub use error::{Error, Kind, LeaderHint, MissingQuorum, Outcome, Reason, Result};
 pub use id::{

@@ -4,9 +4,10 @@ from . import aio, ops
 from ._blocking import Client, Guard, Watch, connect
 from .aio import Options
 from .errors import LatitudeError, LockLostError, UnknownOutcomeError
-from .results import Entry, Event, Level, Receipt, Taken, Version, Written
+from .results import Aggregate, Entry, Event, Level, Receipt, Taken, Version, Written
 
 __all__ = [
+    "Aggregate",
     "Client",
     "Entry",
     "Event",

@@ -18,7 +18,7 @@ _BLOCKED_SECONDS_MAX = 30.0
 # Another node may serve these at once.
 _OF_THE_NODE = ("SHUTTING_DOWN", "REPLICA_BEHIND", "CLOCK_UNSYNCED", "TOKEN_FROM_FUTURE")
 _OF_THE_SESSION = ("REPLICA_BEHIND", "NOT_FOLDED")
-_READS = ("get", "get_many", "scan", "join")
+_READS = ("get", "get_many", "scan", "query", "join")
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,12 @@ class Call:
                 await self.send()
             link, outcome = await self._receive()
             if isinstance(outcome, pb.Reply):
-                if session.blocked_since is not None and self._command.level != types.LEVEL_EVENTUAL:
+                # Neither a join nor an eventual call waits for the session.
+                if (
+                    session.blocked_since
+                    and self._command.level != types.LEVEL_EVENTUAL
+                    and not outcome.HasField("join")
+                ):
                     session.blocked_since = None
                 return outcome
             self._is_unknown |= self._is_write and outcome.outcome != types.OUTCOME_NOT_APPLIED

@@ -71,7 +71,8 @@ class Link:
             command.token, command.session_slot, command.slot_reset = session.token, slot.number, is_new
             self._pending[tag] = (waiter, session, slot)
             self._unsent.append(frame.SerializeToString())
-            self._has_commands.notify()
+            if len(self._unsent) == 1:
+                self._has_commands.notify()
             return tag
 
     def abandon(self, tag: int) -> None:

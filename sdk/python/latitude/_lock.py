@@ -6,6 +6,7 @@ import threading
 from typing import Self
 
 from ._call import Context
+from ._link import Session
 from ._wait import ThreadWaiter, now, run
 from .errors import LatitudeError, LockLostError
 from .v1 import latitude_pb2 as pb
@@ -62,7 +63,9 @@ class Guard:
             await self.release()
 
     def _renew(self, sent: float) -> None:
-        context, lock = dataclasses.replace(self._context, waiters=ThreadWaiter), self._take.lock
+        # A renewal must not wait for the writes of the caller's session.
+        context = dataclasses.replace(self._context, session=Session(resets=True), waiters=ThreadWaiter)
+        lock = self._take.lock
         renew = pb.RenewLock(key=lock.key, fence=self.fence, ttl_ms=lock.ttl_ms)
         command = pb.Command(keyspace=self._take.keyspace, renew_lock=renew)
         while not self._ended.wait(sent + (self._valid_until - sent) / 3 - now()) and self.held:

@@ -6,10 +6,11 @@ The logic is written once, as coroutines that await only a `Waiter`. A blocking 
 
 import asyncio
 import contextlib
+import functools
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Generic, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -17,9 +18,10 @@ T = TypeVar("T")
 _BOOT_TIME: int | None = getattr(time, "CLOCK_BOOTTIME", None)
 
 
-def now() -> float:
-    """Monotonic seconds. Where possible they include the time that the machine sleeps."""
-    return time.monotonic() if _BOOT_TIME is None else time.clock_gettime(_BOOT_TIME)
+# Monotonic seconds. Where possible they include the time that the machine sleeps.
+now: Callable[[], float] = time.monotonic if _BOOT_TIME is None else functools.partial(time.clock_gettime, _BOOT_TIME)
+# The wait for a first attempt ends at a multiple of this time, so that calls share timers.
+_TICK_SECONDS = 0.02
 
 
 class Waiter(Protocol[T]):
@@ -56,6 +58,8 @@ class _Wakeups(threading.local):
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.due: deque[asyncio.Future[None]] = deque()
+        # The last tick that has a timer, and its sleepers.
+        self.tick: tuple[int, set[asyncio.Future[None]]] = (0, set())
 
 
 _wakeups = _Wakeups()
@@ -81,15 +85,26 @@ class TaskWaiter(Generic[T]):
     async def wait(self, seconds: float) -> T | None:
         loop = asyncio.get_running_loop()
         if _wakeups.loop is not loop:
-            _wakeups.loop, _wakeups.due = loop, deque()
+            _wakeups.loop, _wakeups.due, _wakeups.tick = loop, deque(), (0, set())
         future = loop.create_future()
         self._sleeper = (future, _wakeups.due)
-        if self._value is None:
-            timer = loop.call_later(seconds, _wake, future)
-            try:
-                await future
-            finally:
-                timer.cancel()
+        if self._value is not None:
+            return self._value
+        # A timer for each call would cost as much as the rest of the call.
+        if 1 <= seconds < 2:
+            tick, (last, sleepers) = int((loop.time() + seconds) / _TICK_SECONDS) + 1, _wakeups.tick
+            if tick != last:
+                _wakeups.tick = (_, sleepers) = (tick, set())
+                loop.call_at(tick * _TICK_SECONDS, _wake_each, sleepers)
+            sleepers.add(future)
+            await future
+            sleepers.discard(future)
+            return self._value
+        timer = loop.call_later(seconds, _wake, future)
+        try:
+            await future
+        finally:
+            timer.cancel()
         return self._value
 
 
@@ -98,12 +113,16 @@ def _wake(future: asyncio.Future[None]) -> None:
         future.set_result(None)
 
 
+def _wake_each(futures: Iterable[asyncio.Future[None]]) -> None:
+    for future in futures:
+        _wake(future)
+
+
 def _wake_all(due: deque[asyncio.Future[None]]) -> None:
     with _wakeup_lock:
         futures = list(due)
         due.clear()
-    for future in futures:
-        _wake(future)
+    _wake_each(futures)
 
 
 def after_fork() -> None:

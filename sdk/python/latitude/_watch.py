@@ -68,6 +68,8 @@ class Watch:
         self._frame: pb.WatchFrame | None = None
         self._failure = unreachable("no reply in time", was_sent=False)
         self._owes_caught_up = request.initial
+        # A position without marks is from before the end of the first initial content.
+        request.initial |= bool(position)
         self._is_closed = False
         self.stalled = False
         """Whether the changes of some keys cannot be followed now."""

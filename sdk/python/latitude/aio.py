@@ -7,7 +7,7 @@ import base64
 import copy
 import dataclasses
 import random
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Self, TypedDict, Unpack
 
 from . import _url, ops
@@ -17,9 +17,9 @@ from ._lock import Guard
 from ._nodes import Nodes
 from ._wait import TaskWaiter, Waiters, now
 from ._watch import Watch
-from .errors import LatitudeError, invalid, is_temporary, unreachable
+from .errors import LatitudeError, invalid, is_temporary
 from .ops import Data, encode, milliseconds
-from .results import Entry, Level, Receipt, Taken, Version, Written, written
+from .results import Aggregate, Entry, Level, Receipt, Taken, Version, Written, add_page, written
 from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
 
@@ -131,19 +131,80 @@ class Client:
         reverse: bool = False,
         keys_only: bool = False,
         limit: int | None = None,
+        where: str | Sequence[str] = (),
         **options: Unpack[Options],
     ) -> AsyncIterator[Entry]:
-        """The keys with a prefix, from `start` and before `end`. Each page is a read of its own."""
+        """The keys with a prefix, from `start` and before `end`. Each page is a read of its own.
+
+        `where` has comparisons that must all hold, such as "/total>100". Nodes evaluate them.
+        """
         first, last = _span(prefix, start, end)
         while (limit is None or limit > 0) and (last is None or first < last):
             scan = pb.Scan(start=first, end=last, reverse=reverse, keys_only=keys_only, limit=min(limit or 1000, 1000))
-            reply = await self._execute(pb.Command(scan=scan), options)
+            command = pb.Command(query=pb.Query(scan=scan, filter=_listed(where))) if where else pb.Command(scan=scan)
+            reply = await self._execute(command, options)
             for row in reply.scan.rows:
                 yield Entry(row.key, row, Receipt(reply.receipt))
             if not reply.scan.HasField("resume"):
                 return
             first, last = (first, reply.scan.resume) if reverse else (reply.scan.resume, last)
             limit = None if limit is None else limit - len(reply.scan.rows)
+
+    async def count(self, prefix: Data = b"", *, where: str | Sequence[str] = (), **options: Unpack[Options]) -> int:
+        """The number of keys with a prefix that match `where`."""
+        return (await self.aggregate(prefix, where=where, **options)).count
+
+    async def aggregate(
+        self,
+        prefix: Data = b"",
+        *,
+        where: str | Sequence[str] = (),
+        sum: str | None = None,
+        min: str | None = None,
+        max: str | None = None,
+        top: int = 0,
+        top_by: str = "",
+        **options: Unpack[Options],
+    ) -> Aggregate:
+        """Aggregates on the nodes, page by page. A field is a JSON pointer, or "" for the whole value."""
+        if not 0 <= top <= 1000:
+            raise invalid("`top` must be from 0 to 1000")
+        (first, last), total = _span(prefix, b"", None), Aggregate()
+        reduce = pb.Reduction(sum=sum, min=min, max=max, top=top, top_by=top_by)
+        while True:
+            query = pb.Query(scan=pb.Scan(start=first, end=last), filter=_listed(where), reduce=reduce)
+            try:
+                page = (await self._execute(pb.Command(query=query), options)).scan
+            except LatitudeError as error:
+                raise LatitudeError(error.reason, f"the keys from {first!r} cannot be read: {error.message}") from None
+            add_page(total, page, top)
+            if not page.HasField("resume"):
+                return total
+            first = page.resume
+
+    async def update(
+        self,
+        key: Data,
+        change: Callable[[bytes | None], Data | None],
+        *,
+        ttl: float | None = None,
+        timeout: float | None = None,
+    ) -> bytes | None:
+        """Replaces a value with the result of `change`, and returns that. None stands for a key that does not exist.
+
+        It reads and writes at level strict, and calls `change` again after a concurrent write.
+        """
+        options = Options(level="strict", accept=(), timeout=self._options["timeout"] if timeout is None else timeout)
+        deadline, pause = self._deadline(options), 0.002
+        while True:
+            old = await self.get(key, **options)
+            new = change(old.value)
+            if (await self.compare_and_set(key, old.version, new, ttl=ttl, **options)).applied:
+                return None if new is None else encode(new)
+            if now() >= deadline:
+                raise LatitudeError("DEADLINE_EXCEEDED", "other writes changed the key during every attempt")
+            await self._context.sleep(pause * random.uniform(0.5, 1))
+            pause = min(2 * pause, 0.1)
 
     async def put(
         self, key: Data, value: Data, *, ttl: float | None = None, context: bytes = b"", **options: Unpack[Options]
@@ -288,7 +349,9 @@ class Client:
             if not isinstance(link, types.Error):
                 waiter = self._context.waiters()
                 link.connection.unary("Limiter/Take", request.SerializeToString(), 2, waiter.set)
-                found = await waiter.wait(deadline - now()) or unreachable("no reply in time", was_sent=True)
+                found = await waiter.wait(deadline - now())
+                if found is None:
+                    raise LatitudeError("UNREACHABLE", f"no reply in time from {link.connection.address}")
                 if not isinstance(found, types.Error):
                     reply = pb.TakeReply.FromString(found)
                     times = reply.retry_after_ms / 1000, reply.reset_after_ms / 1000
@@ -311,8 +374,9 @@ class Client:
             raise TypeError(f"unknown options: {', '.join(given.keys() - Options.__optional_keys__)}")
         command.keyspace, command.region = self._keyspace, self._context.nodes.url.region
         # Conditions need the log, so they ignore a weaker default of the handle.
-        is_conditional = command.WhichOneof("operation") in ("compare_and_set", "transact") or (
-            command.counter_add.HasField("least") or command.counter_add.HasField("most")
+        kind = command.WhichOneof("operation")
+        is_conditional = kind in ("compare_and_set", "transact") or (
+            kind == "counter_add" and (command.counter_add.HasField("least") or command.counter_add.HasField("most"))
         )
         command.level = _level(given.get("level", "strict") if is_conditional else options.get("level"))
         if "accept" in options and not is_conditional:
@@ -355,6 +419,10 @@ class Client:
             for sent in calls:
                 if isinstance(sent, Call):
                     sent.close()
+
+
+def _listed(where: str | Sequence[str]) -> Sequence[str]:
+    return [where] if isinstance(where, str) else where
 
 
 def _level(name: str | None) -> types.Level:

@@ -1,5 +1,6 @@
 """The results of calls."""
 
+import dataclasses
 from dataclasses import dataclass
 from typing import Literal, cast
 
@@ -135,6 +136,36 @@ class Taken:
     remaining: int
     retry_after: float
     reset_after: float
+
+
+@dataclass(slots=True)
+class Aggregate:
+    """The aggregate of the rows that match a filter. Integers are exact."""
+
+    count: int = 0
+    skipped: int = 0
+    """The rows that lack a field of the filter, or that match it but lack a number to aggregate."""
+    sum: int | float = 0
+    min: int | float | None = None
+    max: int | float | None = None
+    top: list[tuple[bytes, int | float]] = dataclasses.field(default_factory=list)
+    """Keys with their numbers, highest first."""
+
+
+def add_page(total: Aggregate, page: pb.ScanResult, top: int) -> None:
+    def number(of: pb.Number) -> int | float:
+        return int(of.integer) if of.HasField("integer") else of.real
+
+    part = page.aggregate
+    total.count += part.count
+    total.skipped += page.skipped
+    total.sum += number(part.sum)
+    if part.HasField("min"):
+        total.min = number(part.min) if total.min is None else min(total.min, number(part.min))
+    if part.HasField("max"):
+        total.max = number(part.max) if total.max is None else max(total.max, number(part.max))
+    ranked = total.top + [(of.key, number(of.number)) for of in part.top]
+    total.top = sorted(ranked, key=lambda of: (-of[1], of[0]))[:top]
 
 
 def written(reply: pb.Reply) -> Written:

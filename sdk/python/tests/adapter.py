@@ -57,7 +57,7 @@ def plain(result):
     match result:
         case bytes():
             return result.decode()
-        case list():
+        case list() | tuple():
             return [plain(item) for item in result]
         case set():
             return sorted(plain(item) for item in result)
@@ -74,6 +74,8 @@ def plain(result):
             return fields(*content, "kind")
         case latitude.Written():
             return fields("applied", "version", "sum", "failed_condition", "receipt")
+        case latitude.Aggregate():
+            return fields("count", "skipped", "sum", "min", "max", "top")
         case latitude.Taken():
             return fields("allowed")
         case latitude.LatitudeError():
@@ -118,6 +120,9 @@ async def perform(op, args=(), session=None, name=None, **options):
         case "scan":
             rows = db.scan(*args, **options)
             return [row async for row in rows] if mode == "asyncio" else list(rows)
+        case "update":
+            key, suffix = args
+            args = [key, lambda old: None if suffix is None else (old or b"") + suffix.encode()]
         case "batch" | "transact":
             args = [[getattr(ops, kind)(*rest) for kind, *rest in items] for items in args]
         case "watch":

@@ -87,7 +87,8 @@ class Call {
       for (;;) {
         const outcome = await this.#attempt();
         if (!(outcome instanceof Failure)) {
-          if (this.#level !== Level.EVENTUAL) this.context.session.blockedSince = undefined;
+          // Neither a join nor an eventual call waits for the session.
+          if (this.#level !== Level.EVENTUAL && outcome.result.case !== "join") this.context.session.blockedSince = undefined;
           return outcome;
         }
         this.#isUnknown ||= this.#isWrite && outcome.mayHaveApplied;

@@ -30,7 +30,8 @@ export async function take(nodes: Nodes, request: Uint8Array, deadline: number, 
   const attempt = async (link: Link) => {
     if (signal?.aborted) throw cancelled(signal);
     const reply = link.connection.unary("Limiter/Take", request, ATTEMPT_MS);
-    const outcome = (await within(reply, deadline - now(), signal)) ?? Failure.unanswered("no reply in time");
+    const outcome = await within(reply, deadline - now(), signal);
+    if (!outcome) return Failure.unanswered("no reply in time");
     if (outcome instanceof Failure && ["UNREACHABLE", "SHUTTING_DOWN"].includes(outcome.reason)) link.leave();
     return outcome;
   };

@@ -1,12 +1,13 @@
 /** Locks, which a timer renews. */
 
 import { milliseconds } from "./arguments.js";
-import type { Command, Context } from "./call.js";
+import { type Command, Context } from "./call.js";
 import { copy, type Data, encode, text } from "./data.js";
 import { LatitudeError, LockLostError } from "./errors.js";
 import type { LockResult } from "./generated/latitude/v1/latitude_pb.js";
 import type { TryLockOptions } from "./options.js";
 import { resultOf } from "./results.js";
+import { Session } from "./session.js";
 import { Moment, now, onAbort, sleep } from "./wait.js";
 
 // Timers do not count the time that the machine sleeps, so a guard looks at the clocks at least this often.
@@ -106,6 +107,8 @@ export class Guard {
   }
 
   async #renew(): Promise<void> {
+    // A renewal must not wait for the writes of the caller's session.
+    const renewals = new Context(this.#context.nodes, new Session(true));
     const { keyspace, key, ttlMs } = this.#lock;
     const command: Command = { keyspace, operation: { case: "renewLock", value: { key, fence: this.fence, ttlMs } } };
     for (let sent = this.#sent; ; ) {
@@ -113,7 +116,7 @@ export class Guard {
       await sleep((this.#leftMs + sent.age) / 3 - sent.age, this.signal);
       if (!this.held) return;
       sent = new Moment();
-      const result = await this.#try(command, this.#leftMs, this.signal);
+      const result = await this.#try(renewals, command, this.#leftMs, this.signal);
       if (!result) continue;
       if (!result.applied || !this.held) return;
       this.#sent = sent;
@@ -125,12 +128,12 @@ export class Guard {
     this.#end();
     const { keyspace, key } = this.#lock;
     const command: Command = { keyspace, operation: { case: "unlock", value: { key, fence: this.fence } } };
-    await this.#try(command, Math.min(Math.max(this.#leftMs, 1000), 10_000));
+    await this.#try(this.#context, command, Math.min(Math.max(this.#leftMs, 1000), 10_000));
   }
 
-  async #try(command: Command, timeoutMs: number, signal?: AbortSignal): Promise<LockResult | undefined> {
+  async #try(context: Context, command: Command, timeoutMs: number, signal?: AbortSignal): Promise<LockResult | undefined> {
     try {
-      return resultOf(await this.#context.execute(command, now() + timeoutMs, signal), "lock");
+      return resultOf(await context.execute(command, now() + timeoutMs, signal), "lock");
     } catch (error) {
       if (error instanceof LatitudeError) return undefined;
       throw error;

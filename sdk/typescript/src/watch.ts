@@ -47,12 +47,13 @@ export class Watch implements AsyncIterable<WatchEvent> {
   /** @internal */
   constructor(context: Context, request: Request, timeoutMs: number, { position, signal }: WatchOptions) {
     this.#context = context;
-    this.#request = request;
+    // A position without marks is from before the end of the first initial content.
+    this.#request = { ...request, initial: request.initial || Boolean(position) };
     this.#timeoutMs = timeoutMs;
     this.#owesCaughtUp = request.initial;
     this.#received = position ? decodePosition(position) : { token: context.session.token, marks: EMPTY };
     this.#returned = this.#received;
-    this.#beginsNow = !request.initial && !this.#received.marks.length;
+    this.#beginsNow = !this.#request.initial;
     this.#startTimer = setTimeout(() => this.#end(this.#failure.toError()), Math.min(timeoutMs, 2 ** 31 - 1));
     this.#forgetSignals = [onAbort(context.nodes.closed, () => this.close())];
     if (signal) this.#forgetSignals.push(onAbort(signal, () => this.#end(cancelled(signal))));

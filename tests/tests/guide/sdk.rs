@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use latitude_client::{
-    Client, Credentials, Event, Expected, FileError, Keyspace, Level, Operation, Proof, Reason,
-    ReceiptDetail, Result, Scan, Session, Tls, Transaction,
+    Batch, Client, Credentials, Error, Event, Expected, FileError, Keyspace, Level, Number,
+    Operation, Proof, Reason, ReceiptDetail, Reduce, Result, Scan, Session, Tls, Transaction,
 };
 use latitude_tests::fixture::turn;
 
@@ -61,6 +61,10 @@ async fn the_examples_run() -> anyhow::Result<()> {
     locks(&client).await?;
     elections(&client).await?;
     watches(&client).await?;
+    updates(zones.clone()).await?;
+    aggregates(&zones).await?;
+    consumers(&zones).await?;
+    near_cache(zones).await?;
     errors(&client).await?;
 
     for command in WITH_TLS {
@@ -83,6 +87,55 @@ async fn connect(address: &str) -> Result<(Client, Keyspace)> {
     assert_eq!(berlin.bytes, "UTC+1");
     assert_eq!(berlin.version, written.value);
     Ok((client, zones))
+}
+
+async fn updates(zones: Keyspace) -> Result<()> {
+    zones.update("log", |old| Some([old.unwrap_or_default(), b"a line\n"].concat().into())).await?;
+
+    /// Accepts only offsets from UTC.
+    struct Zones(Keyspace);
+
+    impl Zones {
+        async fn put(&self, city: &str, zone: &str) -> Result<()> {
+            if !zone.starts_with("UTC") {
+                return Err(Error::new(Reason::ArgumentInvalid, "a zone begins with UTC"));
+            }
+            self.0.put(format!("zone/{city}"), zone.to_owned()).await.map(drop)
+        }
+    }
+
+    assert!(Zones(zones).put("lima", "Peru").await.is_err());
+    Ok(())
+}
+
+async fn aggregates(shop: &Keyspace) -> Result<()> {
+    shop.put("bill/1", r#"{"paid": false, "total": 120}"#).await?;
+    let unpaid = Scan::prefix("bill/").filter("/paid=false");
+    let due = shop.aggregate(unpaid, Reduce::count().sum("/total")).await?.value;
+    assert_eq!((due.count, due.sum), (1, Number::Integer(120)));
+    Ok(())
+}
+
+async fn consumers(shop: &Keyspace) -> Result<()> {
+    let remind = async |batch: Batch| {
+        for event in batch.events {
+            if let Event::Put { entry, .. } = event {
+                shop.put([&b"reminder/"[..], &entry.key].concat(), "due").await?;
+            }
+        }
+        Ok(())
+    };
+    let consumer = shop.consumer("reminders", "bill/").initial().until_idle();
+    consumer.run(remind, std::future::pending()).await?;
+    assert!(shop.get("reminder/bill/1").await?.value.is_some());
+    Ok(())
+}
+
+async fn near_cache(settings: Keyspace) -> Result<()> {
+    let flags = settings.with_level(Level::Causal).cached("flags/").await?;
+    flags.put("flags/dark", "on").await?;
+    assert!(flags.get("flags/dark").await?.value.is_some());
+    Ok(())
 }
 
 async fn levels(zones: &Keyspace) -> Result<()> {

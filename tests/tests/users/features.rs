@@ -31,6 +31,7 @@ async fn locks_watches_and_several_keys_obey_rights_and_limits() -> Result<()> {
     let fence = only_an_allowed_lock_creates_the_keyspace(&it, &ada).await?;
     a_watch_ends_with_its_right(&it, &ada, &root).await?;
     a_watch_waits_for_bandwidth(&it, &ada, &root).await?;
+    a_query_needs_its_span_and_pays_for_the_rows_that_it_reads(&it, &ada).await?;
     keys_use_up_the_rate_and_renewals_pass(&it, &ada, fence).await?;
     it.fixture.passed();
     Ok(())
@@ -104,6 +105,27 @@ async fn a_watch_waits_for_bandwidth(it: &Secured, ada: &Node, root: &Node) -> R
     .await?;
     it.root("admin user set ada --bandwidth none", "")?;
     watch.until(has_event).await.map(drop)
+}
+
+async fn a_query_needs_its_span_and_pays_for_the_rows_that_it_reads(
+    it: &Secured,
+    ada: &Node,
+) -> Result<()> {
+    let count = async |end: &'static str| {
+        let scan = v1::Scan { start: "k".into(), end: Some(end.into()), ..Default::default() };
+        let query =
+            v1::Query { scan: Some(scan), filter: Vec::new(), reduce: Some(Default::default()) };
+        execute(ada, "default", v1::command::Operation::Query(query)).await
+    };
+    ensure_refused("a wider span", count("m").await, PermissionDenied)?;
+    count("l").await?;
+    // The key `k` has 40,000 bytes. Without them, the limit would allow more counts than the test makes.
+    it.root("admin user set ada --bandwidth 200000/600m", "")?;
+    eventually("the bandwidth is used up", async || {
+        ensure_refused("a count", count("l").await, RateLimited)
+    })
+    .await?;
+    it.root("admin user set ada --bandwidth none", "").map(drop)
 }
 
 async fn keys_use_up_the_rate_and_renewals_pass(

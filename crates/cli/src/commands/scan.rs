@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keyspace, span_of};
+use crate::flags::filter::{FilterFlags, note_skipped};
 use crate::flags::receipt::ReceiptArg;
 use crate::flags::session::{CommandSession, FreshnessFlags, fresh};
 use crate::output::entry::{entry_json, entry_line, with_expiry};
@@ -21,6 +22,7 @@ scan stops at --limit, prints a note on stderr.
 Examples:
   latitude scan --limit 20
   latitude scan --prefix user/ --keys-only
+  latitude scan --prefix orders/ --where '/total>100'
   latitude scan --start a --end n --reverse
   latitude scan --all --output json --keyspace users > users.jsonl";
 
@@ -52,6 +54,8 @@ pub struct ScanArgs {
     #[arg(long)]
     show_ttl: bool,
     #[command(flatten)]
+    filter: FilterFlags,
+    #[command(flatten)]
     freshness: FreshnessFlags,
     #[command(flatten)]
     pub(super) data: DataArgs,
@@ -73,6 +77,7 @@ pub(super) async fn run(
     let mut next = Some(span(&args)?);
     // The number of rows still to read.
     let mut left = if args.all { u64::MAX } else { args.limit };
+    let mut skipped = 0;
     while let Some(scan) = next.take().filter(|_| left > 0) {
         let answer = keyspace
             .scan_entries(scan.limit(left.min(PAGE_ROWS) as usize).page_bytes(PAGE_BYTES))
@@ -84,8 +89,10 @@ pub(super) async fn run(
         print_page_receipt(&answer, args.data.receipt, output)?;
         saved?;
         left = left.saturating_sub(answer.value.entries.len() as u64);
+        skipped += answer.value.skipped;
         next = answer.value.next;
     }
+    note_skipped(skipped, output)?;
     if next.is_some() {
         output.note("more keys may follow: raise --limit, or use --all")?;
     }
@@ -102,7 +109,7 @@ fn span(args: &ScanArgs) -> Result<Scan, Failure> {
     if args.keys_only {
         scan = scan.keys_only();
     }
-    Ok(scan)
+    Ok(args.filter.on(scan))
 }
 
 fn print_entry(entry: &Entry, args: &ScanArgs, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -118,7 +125,7 @@ fn print_entry(entry: &Entry, args: &ScanArgs, output: &mut Output<'_>) -> Resul
 }
 
 /// Prints a page's receipt on stderr, also as JSON, because it belongs to no single row.
-fn print_page_receipt<T>(
+pub(super) fn print_page_receipt<T>(
     answer: &Answer<T>,
     receipt: ReceiptArg,
     output: &mut Output<'_>,

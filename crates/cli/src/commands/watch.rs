@@ -1,6 +1,6 @@
 //! `latitude watch`: prints the changes of keys.
 
-mod event;
+pub(super) mod event;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -17,6 +17,7 @@ use super::guard::{Guard, Term};
 use super::stopwatch::Stopwatch;
 use super::{LOCKS, RETRY_PAUSE, is_transient};
 use crate::answer::unexpected_reply;
+use crate::consumer::CONSUMERS;
 use crate::entry::{checked_key, ttl_ms};
 use crate::keyspace::Keyspace;
 use crate::run::{Call, Unsettled};
@@ -147,7 +148,7 @@ impl Claim {
             Wire::Lock(v1::Lock { key: self.key.clone(), value: self.value.clone(), ttl_ms })
         };
         let call = Call {
-            creates_keyspace: keyspace.name() == LOCKS,
+            creates_keyspace: [LOCKS, CONSUMERS].contains(&keyspace.name()),
             unsettled: Some(unsettled),
             ..Call::log_write("lock", &keyspace, &self.key, &lock)
         };

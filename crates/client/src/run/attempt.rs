@@ -82,7 +82,8 @@ impl Run<'_> {
         // After trying all replicas, the client lets them forward the command: they may be able to reach each
         // other.
         let may_forward = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
-        let command = v1::Command {
+        self.attempts += 1;
+        let command = || v1::Command {
             // This client merges tokens itself.
             session_slot: 0,
             slot_reset: false,
@@ -94,7 +95,7 @@ impl Run<'_> {
             level: options.level.map_or(v1::Level::Unspecified as i32, |level| level.to_wire()),
             accept: accept.iter().map(ToWire::to_wire).collect(),
             id: self.ticket.as_ref().map(Ticket::to_wire),
-            token,
+            token: token.clone(),
             timeout_ms: time.as_millis().clamp(1, u128::from(u32::MAX)) as u32,
             receipt: receipt.to_wire(),
             max_staleness_ms: options.staleness_max.filter(|_| read).map(whole_ms),
@@ -105,12 +106,15 @@ impl Run<'_> {
             operation: Some((self.call.operation)(&route)),
             ttl_ms: self.call.ttl_ms,
         };
-        self.attempts += 1;
         if self.unknown {
             Mark::RetriedUnknown.hit();
         }
         let place = Place::Node { node: next.node, route: Arc::clone(&route) };
-        let mut reply = match link.send(command, for_node, timeout, self.deadline).await {
+        let sent = match for_node.filter(|_| self.may_hedge(&route)) {
+            Some(node) => self.send_hedged(command, (node, &link), &route, timeout).await,
+            None => link.send(command(), for_node, timeout, self.deadline).await,
+        };
+        let mut reply = match sent {
             Ok(reply) => reply,
             Err(error) => return Err((error, place)),
         };

@@ -18,6 +18,8 @@ const FAR: Duration = Duration::from_millis(100);
 pub(crate) struct Distance {
     /// Recently unresponsive or unreachable.
     pub(crate) suspect: bool,
+    /// Silent since it lost to a hedge. It matters only for reads that any replica can serve.
+    pub(crate) lagging: bool,
     /// Outside the client's region.
     pub(crate) elsewhere: bool,
     /// Measured or assumed.
@@ -69,7 +71,7 @@ impl Run<'_> {
             return Next { node, forward: false };
         }
         let nearest = self.untried(route).min_by_key(|node| {
-            let distance = self.client.distance(*node);
+            let distance = self.rank(*node);
             (distance.suspect, !leads(*node), distance)
         });
         let node = nearest.expect("a route has replicas");
@@ -77,18 +79,25 @@ impl Run<'_> {
             leader.is_some_and(|leader| leader != node && self.client.is_shadowed(leader));
         Next { node, forward }
     }
+
+    /// The distance of a node for this operation. A hedge does not move writes to another node.
+    pub(super) fn rank(&self, node: NodeId) -> Distance {
+        let distance = self.client.distance(node);
+        Distance { lagging: distance.lagging && !self.call.write, ..distance }
+    }
 }
 
 impl Inner {
     pub(crate) fn distance(&self, node: NodeId) -> Distance {
         let routes = lock(&self.routes);
         let Some(place) = routes.place(node) else {
-            return Distance { suspect: true, elsewhere: true, round_trip: FAR };
+            return Distance { suspect: true, lagging: false, elsewhere: true, round_trip: FAR };
         };
         let elsewhere = place.region != self.region;
         let link = self.link_if_started(&place.address);
         let measured = link.as_ref().and_then(|link| link.round_trip());
         Distance {
+            lagging: link.as_ref().is_some_and(|link| link.is_lagging()),
             suspect: link.is_some_and(|link| {
                 link.is_suspect() || link.node().is_some_and(|found| found != node)
             }),

@@ -7,7 +7,7 @@ use latitude_types::{Error, Kind, NodeId, Reason};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::{Next, Place, Run, STARTUP_GRACE, Step};
+use super::{Budget, Next, Place, Run, STARTUP_GRACE, Step};
 use crate::lock;
 use crate::routes::Route;
 
@@ -149,6 +149,7 @@ impl Run<'_> {
                 Step::Wait(error.retry_after)
             }
             Kind::Exhausted => {
+                self.client.hedges.iter().for_each(Budget::forfeit);
                 let left = self.deadline.saturating_duration_since(Instant::now());
                 match error.retry_after {
                     // No retry fits before the deadline, so return the server's error immediately.

@@ -66,8 +66,17 @@ pub enum Event {
 }
 
 impl Event {
+    /// The key and the time of its change. `None` for a reset.
+    pub(crate) fn id(&self) -> Option<(&Bytes, Timestamp)> {
+        match self {
+            Self::Put { entry, .. } => Some((&entry.key, entry.changed)),
+            Self::Delete { key, changed, .. } => Some((key, *changed)),
+            Self::Reset { .. } => None,
+        }
+    }
+
     /// The approximate memory that the event holds, in bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         size_of::<Self>()
             + match self {
                 Self::Put { entry, .. } => entry.size(),

@@ -284,7 +284,9 @@ impl State {
             Operation::Get(get) => self.range_of(&get.key),
             Operation::Put(put) => self.range_of(&put.key),
             Operation::GetMany(many) => self.range_of(&many.keys[0]),
-            Operation::Transact(_) | Operation::Join(_) => self.range_of(&Bytes::new()),
+            Operation::Transact(_) | Operation::Join(_) | Operation::Query(_) => {
+                self.range_of(&Bytes::new())
+            }
             Operation::Lock(lock) => self.range_of(&lock.key),
             Operation::RenewLock(renew) => self.range_of(&renew.key),
             Operation::Unlock(unlock) => self.range_of(&unlock.key),
@@ -408,7 +410,7 @@ impl State {
             (all, resume)
         };
         let rows = rows.into_iter().take(limit).collect();
-        v1::reply::Result::Scan(v1::ScanResult { rows, resume })
+        v1::reply::Result::Scan(v1::ScanResult { rows, resume, ..Default::default() })
     }
 }
 

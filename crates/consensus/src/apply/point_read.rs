@@ -120,9 +120,9 @@ enum Source<'a> {
 }
 
 impl Base<'_> {
-    /// Returns the current base, whose reads may wait for the disk.
-    pub fn with_disk(self) -> Self {
-        Self { source: Source::Snapshot(self.engine.snapshot()), ..self }
+    /// Returns the current base, whose reads use this tier.
+    pub fn in_tier(self, tier: Tier) -> Self {
+        Self { source: Source::Snapshot(self.engine.snapshot_in(tier)), ..self }
     }
 
     /// Returns a reader of the base.

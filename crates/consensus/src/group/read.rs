@@ -76,7 +76,7 @@ impl Group {
     }
 
     /// The range's current base. With a `key`, the caller may read only that key. A register then usually
-    /// costs one read of the store and no snapshot. Its reads use only the cache: see [`Base::with_disk`].
+    /// costs one read of the store and no snapshot. Its reads use only the cache: see [`Base::in_tier`].
     pub fn base(&self, key: Option<&Key>) -> Base<'_> {
         self.published.base(&*self.network.store.engine, self.range, key)
     }

@@ -33,7 +33,6 @@ use crate::cluster::startup::AfterJoin;
 use crate::host::Host;
 use crate::host::frames::error_reply;
 use crate::host::metrics::CommandLabels;
-use crate::kv::lookup::LOCKS;
 use crate::kv::request::{Request, keyspace_of};
 use crate::kv::serve::give_up_at;
 use crate::kv::{Kv, router};
@@ -49,7 +48,7 @@ pub(crate) struct Gateway {
     /// One permit for each request in flight.
     admission: Semaphore,
     lock_reserve: Semaphore,
-    /// Locked while this node creates the keyspace `locks`.
+    /// Locked while this node creates a keyspace for locks.
     creating_locks: Arc<Mutex<()>>,
     /// Cancelled when the node begins to drain.
     draining: CancellationToken,
@@ -168,11 +167,9 @@ impl Gateway {
             return Box::pin(kv.join_sessions(command, join, started)).await;
         }
         let (keyspace, mut request) = match kv.parse(command, started).await {
-            Err(error)
-                if error.reason == Reason::KeyspaceUnknown && takes_default_lock(command) =>
-            {
+            Err(error) if error.reason == Reason::KeyspaceUnknown => {
                 // Boxed, so that this rare path does not enlarge the future of every command.
-                Box::pin(self.parse_first_lock(principal, command, started)).await?
+                Box::pin(self.parse_first_lock(principal, command, started, error)).await?
             }
             parsed => parsed?,
         };
@@ -181,18 +178,22 @@ impl Gateway {
         kv.execute(command, &mut request, &keyspace, started).await
     }
 
-    /// Creates the keyspace `locks` for a lock that is valid and allowed, and parses the command again.
+    /// Creates the keyspace of a lock that is valid and allowed, and parses the command again. Returns `unknown`
+    /// for any other command or keyspace.
     async fn parse_first_lock(
         &self,
         principal: &Principal,
         command: &v1::Command,
         started: Instant,
+        unknown: Error,
     ) -> Result<(Arc<KeyspaceRecord>, Request), Error> {
-        let (kv, keyspace) = (self.kv.get()?, locks::record());
+        let is_lock = matches!(command.operation, Some(Wire::Lock(_))) && command.keyspace_id == 0;
+        let keyspace = locks::record(keyspace_of(command)).filter(|_| is_lock).ok_or(unknown)?;
+        let kv = self.kv.get()?;
         let request = router::parse(&kv.cluster, command.clone(), &keyspace, started)?;
         authorize(&self.auth, principal, &request, &keyspace.name)?;
         let deadline = give_up_at(&kv.cluster, request.deadline, started);
-        locks::create(kv, &self.creating_locks, deadline).await?;
+        locks::create(kv, keyspace, &self.creating_locks, deadline).await?;
         kv.parse(command, started).await
     }
 
@@ -218,13 +219,6 @@ impl Gateway {
 /// Whether a command renews or releases a lock. Other load must not delay these, or locks would expire.
 fn keeps_or_frees_lock(command: &v1::Command) -> bool {
     matches!(command.operation, Some(Wire::RenewLock(_) | Wire::Unlock(_)))
-}
-
-/// Whether a command takes a lock in the keyspace that is created at its first use.
-fn takes_default_lock(command: &v1::Command) -> bool {
-    matches!(command.operation, Some(Wire::Lock(_)))
-        && keyspace_of(command) == LOCKS
-        && command.keyspace_id == 0
 }
 
 fn stopping() -> Error {

@@ -66,7 +66,8 @@ impl Quota {
     /// Counts the bytes of a result.
     pub(crate) fn charge(&self, auth: &Arc<Auth>, reply: &v1::Reply) {
         if let Some(result) = &reply.result {
-            self.charge_bytes(auth, result.encoded_len());
+            let read = if let v1::reply::Result::Scan(page) = result { page.bytes_read } else { 0 };
+            self.charge_bytes(auth, result.encoded_len().max(read as usize));
         }
     }
 

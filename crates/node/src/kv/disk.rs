@@ -20,10 +20,12 @@ impl Serving<'_> {
         &self,
         read: impl Fn(&Serving<'_>, Tier) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        match read(self, Tier::Cache) {
-            // A miss is an internal error. The second attempt reproduces any other one.
-            Err(error) if error.reason == Reason::Internal => {}
-            result => return result,
+        if self.query().is_none() {
+            match read(self, Tier::Cache) {
+                // A miss is an internal error. The second attempt reproduces any other one.
+                Err(error) if error.reason == Reason::Internal => {}
+                result => return result,
+            }
         }
         // Boxed, so that the future of a cached read stays small.
         Box::pin(self.read_from_disk(read)).await
@@ -35,13 +37,20 @@ impl Serving<'_> {
     ) -> Result<T, Error> {
         let (kv, handle, request) = (self.kv.clone(), self.handle.clone(), self.request.clone());
         let (started, give_up) = (self.started, self.give_up_at());
+        let tier = if self.query().is_some() { Tier::Bulk } else { Tier::Disk };
         let job = move || {
             let serving = Serving { kv: &kv, handle: &handle, request: &request, started };
             // A queue behind a slow disk must not fill with reads that no client waits for.
-            (Instant::now() < give_up).then(|| read(&serving, Tier::Disk))
+            (Instant::now() < give_up).then(|| read(&serving, tier))
         };
-        let result = timeout_at(give_up, offload(&*self.kv.host.engine, Lane::Foreground, job));
-        result.await.ok().flatten().unwrap_or_else(|| {
+        let result = match tier {
+            Tier::Bulk => self.in_background(job).await?,
+            _ => timeout_at(give_up, offload(&*self.kv.host.engine, Lane::Foreground, job))
+                .await
+                .ok()
+                .flatten(),
+        };
+        result.unwrap_or_else(|| {
             let message = "the deadline passed during a read from this node's disk: retry, or use a longer timeout";
             Err(Error::new(Reason::DeadlineExceeded, message))
         })
@@ -54,6 +63,6 @@ impl Serving<'_> {
             Operation::GetMany { .. } | Operation::Scan(_) => None,
         };
         let base = self.handle.group.base(key);
-        if tier == Tier::Cache { base } else { base.with_disk() }
+        if tier == Tier::Cache { base } else { base.in_tier(tier) }
     }
 }

@@ -84,3 +84,5 @@ pub(crate) async fn refresh_until(replicas: &Replicas, until: Instant) -> bool {
 pub(crate) const DEFAULT: &str = "default";
 /// The default keyspace of locks. It is created at its first use.
 pub(crate) const LOCKS: &str = "locks";
+/// The keyspace in which consumers keep their locks and positions.
+pub(crate) const CONSUMERS: &str = "consumers";

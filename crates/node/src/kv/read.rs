@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::host::clock::Clock;
 use crate::kv::request::{Operation, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::kv::{expiry, quorum, values};
+use crate::kv::{expiry, query, quorum, values};
 
 /// The guarantees of a read, for its receipt and its session.
 #[derive(Clone)]
@@ -33,6 +33,8 @@ pub(crate) struct ReadEvidence {
     pub(crate) covers_session: bool,
     /// For a causal scan: the visible watermarks of the range's origins before the read.
     pub(crate) visible_to: OriginTimestamps,
+    /// For a causal scan with `report_folded`: the closed timestamp that the replica had reached before the read.
+    pub(crate) reached: Option<Timestamp>,
 }
 
 impl ReadEvidence {
@@ -46,6 +48,7 @@ impl ReadEvidence {
             session_effect: SessionEffect::InLog,
             covers_session: true,
             visible_to: OriginTimestamps::default(),
+            reached: None,
         }
     }
 }
@@ -160,8 +163,9 @@ impl Serving<'_> {
                 (v1::reply::Result::Get(result), reader.unfolded())
             }
             Operation::Scan(scan) => {
-                let (page, unfolded) = read_scan(reader, scan, &self.kv.host.clock, &mut observed)
-                    .map_err(internal)?;
+                let (mut page, unfolded) =
+                    read_scan(reader, scan, &self.kv.host.clock, &mut observed)
+                        .map_err(internal)?;
                 // These rows may depend on writes in other ranges, which this replica cannot check. For this
                 // range, use the watermarks from the time of the read, not the current ones.
                 let was_visible = |origin: &Origin| {
@@ -170,6 +174,11 @@ impl Serving<'_> {
                 };
                 receipt.not_closed = evidence.session_effect == SessionEffect::Causal
                     && (page.resume.is_some() || !meta.origins.iter().all(was_visible));
+                if let Some(closed) = evidence.reached
+                    && scan.span.without(&meta.span).next().is_none()
+                {
+                    page.folded_to = reader.folded_to(&evidence.visible_to, closed).0;
+                }
                 (v1::reply::Result::Scan(page), unfolded)
             }
             Operation::GetMany { .. } | Operation::Write { .. } => {
@@ -289,13 +298,12 @@ fn read_scan(
     clock: &Clock,
     observed: &mut Observed,
 ) -> Result<(v1::ScanResult, Unfolded), ApplyError> {
-    let page = reader.scan(&ScanRequest {
-        span: scan.span.clone(),
-        reverse: scan.reverse,
-        limit: scan.limit,
-        bytes_max: scan.bytes_max,
-        keys_only: scan.keys_only,
-    })?;
+    let (limit, bytes_max, keys_only) = match scan.query {
+        Some(_) => (query::PAGE_ROWS, scan.bytes_max.min(query::PAGE_BYTES), false),
+        None => (scan.limit, scan.bytes_max, scan.keys_only),
+    };
+    let (span, reverse) = (scan.span.clone(), scan.reverse);
+    let page = reader.scan(&ScanRequest { span, reverse, limit, bytes_max, keys_only })?;
     observed.deps.join(&page.deps);
     observed.stamps = observed.stamps.max(page.commit_ts);
     observed.hidden = page.hidden;
@@ -321,5 +329,8 @@ fn read_scan(
         expiry: row.expires.map(|at| values::expiry(at, clock.estimate())),
         ..values::row(row.key, row.value, row.version)
     });
-    Ok((v1::ScanResult { rows: rows.collect(), resume }, page.unfolded))
+    Ok((
+        v1::ScanResult { rows: rows.collect(), resume, ..v1::ScanResult::default() },
+        page.unfolded,
+    ))
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use latitude_consistency as levels;
 use latitude_consistency::{Plan, Token};
 use latitude_directory::KeyspaceRecord;
-use latitude_range::{Extension, Op, Transaction, ValueType};
+use latitude_range::{Extension, Op, Query, Reduction, Transaction, ValueType};
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, KEYS_MAX};
 use latitude_types::{
@@ -66,6 +66,9 @@ pub(crate) struct Scan {
     pub(crate) bytes_max: usize,
     pub(crate) reverse: bool,
     pub(crate) keys_only: bool,
+    pub(crate) report_folded: bool,
+    /// With a query, `limit` and `keys_only` apply to its result, and not to the rows that are read.
+    pub(crate) query: Option<Arc<Query>>,
 }
 
 /// A write's id, and the sequence number below which the client has received all replies.
@@ -356,6 +359,22 @@ pub(crate) fn timeout_of(command: &v1::Command, default: Duration) -> Duration {
     }
 }
 
+fn parse_scan(scan: &v1::Scan, query: Option<Arc<Query>>) -> Result<Operation, Error> {
+    let limited = |asked: u32, (most, default): (usize, usize)| match asked as usize {
+        0 => default,
+        asked => asked.min(most),
+    };
+    Ok(Operation::Scan(Scan {
+        span: KeySpan::from_wire((&scan.start, scan.end.as_ref()))?,
+        limit: limited(scan.limit, SCAN_ROWS),
+        bytes_max: limited(scan.max_bytes, SCAN_BYTES),
+        reverse: scan.reverse,
+        keys_only: scan.keys_only,
+        report_folded: scan.report_folded,
+        query,
+    }))
+}
+
 fn parse_operation(command: &v1::Command, keyspace: &KeyspaceRecord) -> Result<Operation, Error> {
     use v1::command::Operation as Wire;
     match &command.operation {
@@ -364,18 +383,14 @@ fn parse_operation(command: &v1::Command, keyspace: &KeyspaceRecord) -> Result<O
             "the command has no operation: set one, such as get, put or delete",
         )),
         Some(Wire::Get(get)) => Ok(Operation::Get { key: Key::from_wire(&get.key)? }),
-        Some(Wire::Scan(scan)) => {
-            let limited = |asked: u32, (most, default): (usize, usize)| match asked as usize {
-                0 => default,
-                asked => asked.min(most),
-            };
-            Ok(Operation::Scan(Scan {
-                span: KeySpan::from_wire((&scan.start, scan.end.as_ref()))?,
-                limit: limited(scan.limit, SCAN_ROWS),
-                bytes_max: limited(scan.max_bytes, SCAN_BYTES),
-                reverse: scan.reverse,
-                keys_only: scan.keys_only,
-            }))
+        Some(Wire::Scan(scan)) => parse_scan(scan, None),
+        Some(Wire::Query(query)) => {
+            let reduction =
+                query.reduce.clone().map(|v1::Reduction { sum, min, max, top, top_by }| {
+                    Reduction { sum, min, max, top: (top > 0).then_some((top_by, top as usize)) }
+                });
+            let parsed = Query::new(&query.filter, reduction)?;
+            parse_scan(&query.scan.clone().unwrap_or_default(), Some(Arc::new(parsed)))
         }
         Some(Wire::GetMany(many)) => match many.keys.len() {
             0 => {

@@ -61,6 +61,11 @@ pub(crate) async fn serve(
         Route::CausalRead => serving.causal_read().await,
         Route::EventualRead => serving.eventual_read().await,
     };
+    let served = match served {
+        // Boxed, so that the futures of other requests stay small.
+        Ok(answer) if serving.query().is_some() => Box::pin(serving.apply_query(answer)).await,
+        served => served,
+    };
     if let Err(error) = &served
         && error.reason == Reason::ReplicaQuarantined
     {

@@ -12,6 +12,20 @@ EVENT_KIND_PUT: EventKind
 EVENT_KIND_RESET: EventKind
 EVENT_KIND_UNSPECIFIED: EventKind
 
+class Aggregate(_message.Message):
+    __slots__ = ["count", "max", "min", "sum", "top"]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    MAX_FIELD_NUMBER: _ClassVar[int]
+    MIN_FIELD_NUMBER: _ClassVar[int]
+    SUM_FIELD_NUMBER: _ClassVar[int]
+    TOP_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    max: Number
+    min: Number
+    sum: Number
+    top: _containers.RepeatedCompositeFieldContainer[Ranked]
+    def __init__(self, count: _Optional[int] = ..., sum: _Optional[_Union[Number, _Mapping]] = ..., min: _Optional[_Union[Number, _Mapping]] = ..., max: _Optional[_Union[Number, _Mapping]] = ..., top: _Optional[_Iterable[_Union[Ranked, _Mapping]]] = ...) -> None: ...
+
 class BatchReply(_message.Message):
     __slots__ = ["replies"]
     REPLIES_FIELD_NUMBER: _ClassVar[int]
@@ -25,7 +39,7 @@ class BatchRequest(_message.Message):
     def __init__(self, commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ["accept", "ack_replicas", "compare_and_set", "counter_add", "counter_reset", "delete", "flag_disable", "flag_enable", "get", "get_many", "id", "join", "keyspace", "keyspace_id", "level", "lock", "map_put", "map_remove", "max_staleness_ms", "no_forward", "put", "range_epoch", "range_id", "receipt", "region", "renew_lock", "request_id", "scan", "session_slot", "set_add", "set_remove", "slot_reset", "tag", "timeout_ms", "token", "transact", "ttl_ms", "unlock"]
+    __slots__ = ["accept", "ack_replicas", "compare_and_set", "counter_add", "counter_reset", "delete", "flag_disable", "flag_enable", "get", "get_many", "id", "join", "keyspace", "keyspace_id", "level", "lock", "map_put", "map_remove", "max_staleness_ms", "no_forward", "put", "query", "range_epoch", "range_id", "receipt", "region", "renew_lock", "request_id", "scan", "session_slot", "set_add", "set_remove", "slot_reset", "tag", "timeout_ms", "token", "transact", "ttl_ms", "unlock"]
     ACCEPT_FIELD_NUMBER: _ClassVar[int]
     ACK_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     COMPARE_AND_SET_FIELD_NUMBER: _ClassVar[int]
@@ -47,6 +61,7 @@ class Command(_message.Message):
     MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
     NO_FORWARD_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
+    QUERY_FIELD_NUMBER: _ClassVar[int]
     RANGE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     RANGE_ID_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
@@ -85,6 +100,7 @@ class Command(_message.Message):
     max_staleness_ms: int
     no_forward: bool
     put: Put
+    query: Query
     range_epoch: int
     range_id: int
     receipt: _types_pb2.ReceiptDetail
@@ -102,7 +118,7 @@ class Command(_message.Message):
     transact: Transact
     ttl_ms: int
     unlock: Unlock
-    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ...) -> None: ...
+    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ...) -> None: ...
 
 class CommandFrame(_message.Message):
     __slots__ = ["commands"]
@@ -394,6 +410,14 @@ class NodeLocation(_message.Message):
     zone: str
     def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
 
+class Number(_message.Message):
+    __slots__ = ["integer", "real"]
+    INTEGER_FIELD_NUMBER: _ClassVar[int]
+    REAL_FIELD_NUMBER: _ClassVar[int]
+    integer: str
+    real: float
+    def __init__(self, integer: _Optional[str] = ..., real: _Optional[float] = ...) -> None: ...
+
 class Put(_message.Message):
     __slots__ = ["context", "key", "value"]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
@@ -403,6 +427,16 @@ class Put(_message.Message):
     key: bytes
     value: bytes
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ...) -> None: ...
+
+class Query(_message.Message):
+    __slots__ = ["filter", "reduce", "scan"]
+    FILTER_FIELD_NUMBER: _ClassVar[int]
+    REDUCE_FIELD_NUMBER: _ClassVar[int]
+    SCAN_FIELD_NUMBER: _ClassVar[int]
+    filter: _containers.RepeatedScalarFieldContainer[str]
+    reduce: Reduction
+    scan: Scan
+    def __init__(self, scan: _Optional[_Union[Scan, _Mapping]] = ..., filter: _Optional[_Iterable[str]] = ..., reduce: _Optional[_Union[Reduction, _Mapping]] = ...) -> None: ...
 
 class RangeLocation(_message.Message):
     __slots__ = ["end", "epoch", "leader", "nodes", "range_id", "start"]
@@ -419,6 +453,28 @@ class RangeLocation(_message.Message):
     range_id: int
     start: bytes
     def __init__(self, range_id: _Optional[int] = ..., epoch: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., nodes: _Optional[_Iterable[int]] = ..., leader: _Optional[int] = ...) -> None: ...
+
+class Ranked(_message.Message):
+    __slots__ = ["key", "number"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    number: Number
+    def __init__(self, key: _Optional[bytes] = ..., number: _Optional[_Union[Number, _Mapping]] = ...) -> None: ...
+
+class Reduction(_message.Message):
+    __slots__ = ["max", "min", "sum", "top", "top_by"]
+    MAX_FIELD_NUMBER: _ClassVar[int]
+    MIN_FIELD_NUMBER: _ClassVar[int]
+    SUM_FIELD_NUMBER: _ClassVar[int]
+    TOP_BY_FIELD_NUMBER: _ClassVar[int]
+    TOP_FIELD_NUMBER: _ClassVar[int]
+    max: str
+    min: str
+    sum: str
+    top: int
+    top_by: str
+    def __init__(self, sum: _Optional[str] = ..., min: _Optional[str] = ..., max: _Optional[str] = ..., top: _Optional[int] = ..., top_by: _Optional[str] = ...) -> None: ...
 
 class RenewLock(_message.Message):
     __slots__ = ["fence", "key", "ttl_ms"]
@@ -483,28 +539,38 @@ class Row(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ...) -> None: ...
 
 class Scan(_message.Message):
-    __slots__ = ["end", "keys_only", "limit", "max_bytes", "reverse", "start"]
+    __slots__ = ["end", "keys_only", "limit", "max_bytes", "report_folded", "reverse", "start"]
     END_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REPORT_FOLDED_FIELD_NUMBER: _ClassVar[int]
     REVERSE_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     end: bytes
     keys_only: bool
     limit: int
     max_bytes: int
+    report_folded: bool
     reverse: bool
     start: bytes
-    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., max_bytes: _Optional[int] = ...) -> None: ...
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., max_bytes: _Optional[int] = ..., report_folded: bool = ...) -> None: ...
 
 class ScanResult(_message.Message):
-    __slots__ = ["resume", "rows"]
+    __slots__ = ["aggregate", "bytes_read", "folded_to", "resume", "rows", "skipped"]
+    AGGREGATE_FIELD_NUMBER: _ClassVar[int]
+    BYTES_READ_FIELD_NUMBER: _ClassVar[int]
+    FOLDED_TO_FIELD_NUMBER: _ClassVar[int]
     RESUME_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    aggregate: Aggregate
+    bytes_read: int
+    folded_to: int
     resume: bytes
     rows: _containers.RepeatedCompositeFieldContainer[Row]
-    def __init__(self, rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., resume: _Optional[bytes] = ...) -> None: ...
+    skipped: int
+    def __init__(self, rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., resume: _Optional[bytes] = ..., aggregate: _Optional[_Union[Aggregate, _Mapping]] = ..., skipped: _Optional[int] = ..., bytes_read: _Optional[int] = ..., folded_to: _Optional[int] = ...) -> None: ...
 
 class SetAdd(_message.Message):
     __slots__ = ["element", "key"]

@@ -27,7 +27,7 @@ pub(super) fn event_line(form: KeyForm, event: &Event, show_ttl: bool) -> Result
     })
 }
 
-pub(super) fn event_json(form: KeyForm, event: &Event) -> Result<Json, Failure> {
+pub(crate) fn event_json(form: KeyForm, event: &Event) -> Result<Json, Failure> {
     let mut object = Map::new();
     let (changed, merged) = match event {
         Event::Put { entry, merged, .. } => {

@@ -1,4 +1,4 @@
-//! Creates the keyspace `locks` at its first use, because applications lack the right `admin`.
+//! Creates the keyspaces `locks` and `consumers` at their first lock, because applications lack the right `admin`.
 
 use std::sync::Arc;
 
@@ -11,15 +11,21 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{COMMAND_TIMEOUT, VALUE_LEN, create_keyspace};
 use crate::host::tasks::spawn_detached;
-use crate::kv::lookup::LOCKS;
+use crate::kv::lookup::{CONSUMERS, LOCKS};
 use crate::kv::probe::wait_until_served;
 use crate::kv::{Kv, features, meta};
 
-/// The settings that the keyspace will have. A lock is checked against them before anything is created.
-pub(crate) fn record() -> KeyspaceRecord {
-    KeyspaceRecord {
+/// The settings that a keyspace will have, if its first lock creates it. A lock is checked against them before
+/// anything is created.
+pub(crate) fn record(name: &str) -> Option<KeyspaceRecord> {
+    let group_separator = match name {
+        LOCKS => Vec::new(),
+        CONSUMERS => b"/".into(),
+        _ => return None,
+    };
+    Some(KeyspaceRecord {
         id: KeyspaceId(u32::MAX),
-        name: LOCKS.into(),
+        name: name.into(),
         state: KeyspaceState::Active,
         ranges: Vec::new(),
         place: Vec::new(),
@@ -28,22 +34,24 @@ pub(crate) fn record() -> KeyspaceRecord {
         default_level: Level::Strict,
         log_only: true,
         value_len_max: VALUE_LEN.0,
-        options: KeyspaceOptions::default(),
-    }
+        options: KeyspaceOptions { group_separator, ..KeyspaceOptions::default() },
+    })
 }
 
 /// Creates the keyspace unless it exists. `turn` lets one of this node's requests do that at a time.
 pub(crate) async fn create(
     kv: &Arc<Kv>,
+    keyspace: KeyspaceRecord,
     turn: &Arc<Mutex<()>>,
     deadline: Instant,
 ) -> Result<(), Error> {
+    let name = keyspace.name.clone();
     let created = async {
         let (turn, kv) = (Arc::clone(turn).lock_owned().await, Arc::clone(kv));
         // In a task, so that clients with short timeouts do not start the creation again and again.
         let task = spawn_detached("keyspace for locks", async move {
             let _turn = turn;
-            create_unless_known(&kv).await
+            create_unless_known(&kv, keyspace).await
         });
         task.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
     };
@@ -54,22 +62,24 @@ pub(crate) async fn create(
     created.map_err(|error| Error {
         outcome: Outcome::NotApplied,
         message: format!(
-            "the keyspace {LOCKS:?} is not ready for its first lock: {}",
+            "the keyspace {name:?} is not ready for its first lock: {}",
             error.message
         ),
         ..error
     })
 }
 
-async fn create_unless_known(kv: &Kv) -> Result<(), Error> {
-    if kv.cluster.catalog.current().keyspace(LOCKS, None).is_ok() {
+async fn create_unless_known(kv: &Kv, keyspace: KeyspaceRecord) -> Result<(), Error> {
+    let name = &*keyspace.name;
+    if kv.cluster.catalog.current().keyspace(name, None).is_ok() {
         return Ok(());
     }
     let deadline = Instant::now() + COMMAND_TIMEOUT;
     meta::check_quorum(&kv.cluster)?;
     features::enable(kv, deadline).await?;
     let request = v1::CreateKeyspaceRequest {
-        name: LOCKS.into(),
+        name: name.into(),
+        group_separator: keyspace.options.group_separator.into(),
         r#type: v1::ValueType::Register as i32,
         default_level: v1::Level::Strict as i32,
         log_only: true,
@@ -77,12 +87,12 @@ async fn create_unless_known(kv: &Kv) -> Result<(), Error> {
     };
     match create_keyspace(kv, request).await {
         Ok(_) => {
-            tracing::info!("created the keyspace {LOCKS:?} for the first lock");
+            tracing::info!("created the keyspace {name:?} for the first lock");
             Ok(())
         }
         // Another node was faster.
         Err(error) if error.reason == Reason::KeyspaceExists => {
-            wait_until_served(kv, LOCKS, deadline).await
+            wait_until_served(kv, name, deadline).await
         }
         Err(error) => Err(error),
     }

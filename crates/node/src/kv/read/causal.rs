@@ -15,7 +15,7 @@ use latitude_consistency::Token;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::Reader;
 use latitude_rpc::pb::v1;
-use latitude_types::{Dependencies, Error, NodeId, OriginTimestamps, Reason};
+use latitude_types::{Dependencies, Error, NodeId, OriginTimestamps, Reason, Timestamp};
 use tokio::time::{Instant, timeout_at};
 
 use crate::kv::quorum;
@@ -70,6 +70,9 @@ impl Serving<'_> {
         }
         let span = self.request.span();
         let here = &self.kv.streams;
+        let reports_folded =
+            matches!(&self.request.operation, Operation::Scan(scan) if scan.report_folded);
+        let reached = reports_folded.then(|| self.reached_and_refresh());
         let visible_to = match self.request.operation {
             Operation::Scan(_) => here.readable(self.handle.id()),
             Operation::Get { .. } | Operation::GetMany { .. } | Operation::Write { .. } => {
@@ -78,8 +81,24 @@ impl Serving<'_> {
         };
         let shown = here.causal_deltas(self.handle.id(), &span);
         let session_effect = SessionEffect::Causal;
-        self.answer_with(shown, age, ReadEvidence { session_effect, visible_to, ..by_watermarks() })
-            .await
+        self.answer_with(
+            shown,
+            age,
+            ReadEvidence { session_effect, visible_to, reached, ..by_watermarks() },
+        )
+        .await
+    }
+
+    /// Returns the replica's closed timestamp. Requests a newer one and newer watermarks for the next read.
+    fn reached_and_refresh(&self) -> Timestamp {
+        let Self { kv, handle, .. } = self;
+        let closed = handle.closed_timestamps.reached(handle.group.applied_position().0);
+        closed.iter().for_each(|closed| handle.group.rely_on_closed(closed.time));
+        handle.closed_timestamps.nudge();
+        for origin in kv.streams.origins_of(handle.id()) {
+            kv.streams.nudge(&kv.cluster, origin);
+        }
+        closed.map_or(Timestamp::ZERO, |closed| closed.time)
     }
 
     /// Waits until all dependencies of the session, in all ranges, are readable on this node.

@@ -96,7 +96,12 @@ pub(super) fn parse_op(
         Wire::Unlock(unlock) => {
             (&unlock.key, Op::Lock(LockOp::Release { fence: Timestamp(unlock.fence) }), &none)
         }
-        Wire::Get(_) | Wire::GetMany(_) | Wire::Scan(_) | Wire::Transact(_) | Wire::Join(_) => {
+        Wire::Get(_)
+        | Wire::GetMany(_)
+        | Wire::Scan(_)
+        | Wire::Query(_)
+        | Wire::Transact(_)
+        | Wire::Join(_) => {
             return Err(Error::new(Reason::Internal, "the operation is not a write of one key"));
         }
     };

@@ -1,0 +1,174 @@
+//! `latitude consume`: hands the changes of a prefix to a command or a webhook.
+
+mod address;
+mod webhook;
+
+use std::cell::RefCell;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args, ValueEnum};
+use latitude_client::{Batch, HandlerError};
+use serde_json::json;
+
+use self::webhook::Webhook;
+use super::watch::event::event_json;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::{ConnectArgs, OutputArgs};
+use crate::output::Output;
+use crate::output::human::count;
+use crate::output::value::KeyForm;
+use crate::program::{Program, feed};
+use crate::signals::StopSignals;
+use crate::text;
+
+pub(super) const EXAMPLES: &str = "\
+Delivers the newest state of each key at least once, in order for that key. The handler gets up to 100 events as JSON \
+lines, on the stdin of a command or in the body of a POST, and has 30 s for them. The position is stored in the \
+cluster under NAME. Further runners of that name wait as standbys.
+
+  exit code 0, HTTP 2xx              the events are handled
+  exit code 65, HTTP 400, 413, 422   an event is at fault: it is singled out, and becomes a dead letter
+  anything else                      the batch is retried forever, after 1 to 60 s
+
+`latitude consumer` shows progress and dead letters.
+
+Examples:
+  latitude consume welcome users/ -- ./send-mail.sh
+  latitude consume search items/ --from-start --post https://search.internal/hook --secret-file key
+  latitude consume archive orders/ --until-idle -- tee -a orders.jsonl";
+
+/// The exit code with which a command rejects its events: `EX_DATAERR` of sysexits.h.
+const REJECTED: i32 = 65;
+
+/// The arguments of `latitude consume`.
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("handler").required(true).args(["command", "post"]))]
+#[command(
+    override_usage = "latitude consume [OPTIONS] <NAME> <PREFIX> <--post <URL>|-- <COMMAND>...>"
+)]
+pub struct ConsumeArgs {
+    /// The name of the consumer: letters, digits and -_.
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Follow the keys with this prefix; '' means all keys
+    #[arg(value_name = "PREFIX")]
+    prefix: String,
+    /// The command to run for each batch, and its arguments. It runs without a shell
+    #[arg(value_name = "COMMAND", last = true)]
+    command: Vec<OsString>,
+    /// Send each batch to this URL. It must be https, or http on a loopback address
+    #[arg(long, value_name = "URL")]
+    post: Option<String>,
+    /// Sign each request with the secret in this file (HMAC-SHA-256)
+    #[arg(long, value_name = "FILE", conflicts_with = "command")]
+    secret_file: Option<PathBuf>,
+    /// Allow http to an address that is not loopback
+    #[arg(long, conflicts_with = "command")]
+    allow_http: bool,
+    /// Begin a new consumer with the existing keys [default: with the next change]
+    #[arg(long)]
+    from_start: bool,
+    /// Exit when all changes up to now are handled
+    #[arg(long)]
+    until_idle: bool,
+    /// The action after a pause that was longer than the keyspace keeps deletions
+    #[arg(long, value_name = "ACTION", default_value = "stop")]
+    on_reset: OnReset,
+    /// Read and send keys as hexadecimal
+    #[arg(long)]
+    hex: bool,
+    /// The keyspace to follow
+    #[arg(long, short, value_name = "NAME", env = "LATITUDE_KEYSPACE", default_value = "default")]
+    keyspace: String,
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+enum OnReset {
+    /// Exit with an error, because deletions may be lost
+    Stop,
+    /// Send a `reset` event, and then the existing keys
+    Rescan,
+}
+
+enum Handler {
+    Program(Program),
+    Webhook(Webhook),
+}
+
+pub(super) async fn run(
+    args: ConsumeArgs,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let handler = match &args.post {
+        Some(url) => {
+            Handler::Webhook(Webhook::new(url, args.allow_http, args.secret_file.as_deref())?)
+        }
+        None => Handler::Program(Program::find(args.command)?),
+    };
+    let keyspace = context.client(&args.connect)?.keyspace(&args.keyspace);
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let mut consumer = keyspace.consumer(&args.name, text::bytes(&args.prefix, args.hex)?);
+    consumer = consumer.label(format!("{}:{}", host.trim(), std::process::id()));
+    if args.from_start {
+        consumer = consumer.initial();
+    }
+    if args.until_idle {
+        consumer = consumer.until_idle();
+    }
+    if args.on_reset == OnReset::Rescan {
+        consumer = consumer.rescan_on_reset();
+    }
+    let (form, output) =
+        (if args.hex { KeyForm::Hex } else { KeyForm::Text }, RefCell::new(output));
+    let (handler, name, output) = (&handler, &*args.name, &output);
+    let handle = |batch: Batch| async move {
+        let handled = handler.handle(name, &batch, form).await;
+        let events = count(batch.events.len() as u64, "event");
+        let note = match &handled {
+            Ok(()) => return handled,
+            Err(HandlerError::Failed(why)) => {
+                format!("the handler failed on {events}, which will be retried: {why}")
+            }
+            Err(HandlerError::Rejected(why)) => format!("the handler rejected {events}: {why}"),
+        };
+        // The events matter more than a closed stderr.
+        let _ = output.borrow_mut().note(&note);
+        handled
+    };
+    let mut signals = StopSignals::listen(context)?;
+    consumer.run(handle, async { _ = signals.next().await }).await?;
+    Ok(Exit::Success)
+}
+
+impl Handler {
+    async fn handle(&self, name: &str, batch: &Batch, form: KeyForm) -> Result<(), HandlerError> {
+        let mut lines = String::new();
+        for event in &batch.events {
+            let mut object =
+                event_json(form, event).map_err(|error| HandlerError::Failed(error.to_string()))?;
+            object["fence"] = json!(batch.fence.to_string());
+            lines += &format!("{object}\n");
+        }
+        let mut command = match self {
+            Self::Webhook(webhook) => return webhook.post(name, lines).await,
+            Self::Program(program) => program.command(),
+        };
+        command.env("LATITUDE_CONSUMER", name).env("LATITUDE_FENCE", batch.fence.to_string());
+        match feed(&mut command, lines.as_bytes(), 0).await {
+            Ok((status, _)) if status.success() => Ok(()),
+            Ok((status, _)) if status.code() == Some(REJECTED) => {
+                Err(HandlerError::Rejected(status.to_string()))
+            }
+            Ok((status, _)) => Err(HandlerError::Failed(status.to_string())),
+            Err(error) => Err(HandlerError::Failed(format!("the command cannot be run: {error}"))),
+        }
+    }
+}

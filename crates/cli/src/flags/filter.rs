@@ -1,0 +1,30 @@
+//! The flag `--where` of scans and aggregates.
+
+use clap::Args;
+use latitude_client::Scan;
+
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::output::human::count;
+
+/// The comparisons that rows must satisfy.
+#[derive(Args, Debug)]
+pub(crate) struct FilterFlags {
+    /// Keep only rows for which this holds, like /status=open or '/total>100'; up to 8 times. A comparison is a
+    /// JSON pointer (or nothing, for the whole value), one of = != < <= > >=, and a constant
+    #[arg(long = "where", value_name = "COMPARISON")]
+    comparisons: Vec<String>,
+}
+
+impl FilterFlags {
+    pub(crate) fn on(&self, scan: Scan) -> Scan {
+        self.comparisons.iter().fold(scan, Scan::filter)
+    }
+}
+
+pub(crate) fn note_skipped(rows: u64, output: &mut Output<'_>) -> Result<(), Failure> {
+    if rows > 0 {
+        output.note(&format!("skipped {} without the field", count(rows, "row")))?;
+    }
+    Ok(())
+}

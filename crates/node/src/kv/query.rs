@@ -1,0 +1,115 @@
+//! Applies a filter or an aggregate to one page of a scan.
+//!
+//! The page is read like that of any scan, so it has the same guarantees. Both steps run on the engine's background
+//! threads, and few at a time, so that they do not delay gets.
+
+use std::sync::Arc;
+
+use latitude_range::{Query, Value};
+use latitude_rpc::ToWire;
+use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::typed_value::Value as Typed;
+use latitude_storage::{Lane, offload};
+use latitude_types::{Aggregate, Error, Level, Reason};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::timeout_at;
+
+use crate::kv::request::{Operation, Scan};
+use crate::kv::serve::{Answer, Serving};
+
+/// The most rows and bytes that one page reads, whatever it returns.
+pub(super) const PAGE_ROWS: usize = 2048;
+pub(super) const PAGE_BYTES: usize = 1 << 20;
+
+/// One permit for every two threads of the runtime.
+pub(super) fn permits() -> Arc<Semaphore> {
+    let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+    Arc::new(Semaphore::new((threads / 2).max(1)))
+}
+
+impl Serving<'_> {
+    /// The request's scan and its query, if it has one.
+    pub(super) fn query(&self) -> Option<(&Scan, &Arc<Query>)> {
+        let Operation::Scan(scan) = &self.request.operation else { return None };
+        Some((scan, scan.query.as_ref()?))
+    }
+
+    /// Runs a step of a query when it is its turn.
+    pub(super) async fn in_background<T: Send + 'static>(
+        &self,
+        step: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let done = async {
+            let permit = Arc::clone(&self.kv.queries).acquire_owned().await;
+            let job = move || {
+                let _permit = permit;
+                step()
+            };
+            offload(&*self.kv.host.engine, Lane::Background, job).await
+        };
+        timeout_at(self.give_up_at(), done).await.map_err(|_| {
+            let message = "the deadline passed while the query waited for others: retry, or use a longer timeout";
+            Error::new(Reason::DeadlineExceeded, message)
+        })
+    }
+
+    /// Replaces the rows of the answer with the result of the request's query.
+    pub(super) async fn apply_query(&self, mut answer: Answer) -> Result<Answer, Error> {
+        let (Some((scan, query)), v1::reply::Result::Scan(page)) =
+            (self.query(), &mut answer.result)
+        else {
+            return Ok(answer);
+        };
+        let (read, query, limit, reverse) =
+            (std::mem::take(page), Arc::clone(query), scan.limit, scan.reverse);
+        let keys_only = scan.keys_only;
+        *page = self.in_background(move || evaluate(read, &query, limit, reverse)).await?;
+        for row in page.rows.iter_mut().filter(|_| keys_only) {
+            (row.value, row.typed) = Default::default();
+        }
+        answer.receipt.not_closed |=
+            self.request.plan.level == Level::Causal && page.resume.is_some();
+        Ok(answer)
+    }
+}
+
+fn evaluate(
+    mut page: v1::ScanResult,
+    query: &Query,
+    limit: usize,
+    reverse: bool,
+) -> v1::ScanResult {
+    let (read, mut aggregate) = (std::mem::take(&mut page.rows), Aggregate::default());
+    page.bytes_read = read.iter().map(|row| prost::Message::encoded_len(row) as u64).sum();
+    for row in read {
+        if let Some(last) = page.rows.last().filter(|_| page.rows.len() == limit) {
+            page.resume = Some(if reverse {
+                last.key.clone()
+            } else {
+                [&last.key[..], &[0]].concat().into()
+            });
+            break;
+        }
+        if query.visit(&row.key, &value_of(&row), &mut aggregate) && !query.aggregates() {
+            page.rows.push(row);
+        }
+    }
+    query.finish(&mut aggregate);
+    page.skipped = aggregate.skipped;
+    page.aggregate = query.aggregates().then(|| aggregate.to_wire());
+    page
+}
+
+fn value_of(row: &v1::Row) -> Value {
+    match row.typed.as_ref().and_then(|typed| typed.value.as_ref()) {
+        None => Value::Register(Some(row.value.clone())),
+        Some(Typed::Counter(sum)) => Value::Counter(Some(*sum)),
+        Some(Typed::Flag(on)) => Value::Flag(*on),
+        Some(Typed::Map(map)) => {
+            Value::Map(map.fields.iter().map(|of| (of.field.clone(), of.value.clone())).collect())
+        }
+        // These types have no fields.
+        Some(Typed::Set(_) | Typed::Siblings(_)) => Value::Register(None),
+    }
+}

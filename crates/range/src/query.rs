@@ -1,0 +1,349 @@
+//! Filters and aggregates over the values of a page.
+//!
+//! A *field* is empty for the whole value, or a JSON pointer. In a map, the pointer's first part names a field of
+//! the map. A *comparison* is a field, an operator and a constant, such as `/total>100`.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::cmp::Ordering;
+
+use latitude_crdt::Value;
+use latitude_types::{Aggregate, Error, Number, Reason};
+use serde_json::Value as Json;
+
+const COMPARISONS_MAX: usize = 8;
+/// The longest comparison or field, in bytes.
+const TEXT_LEN_MAX: usize = 4096;
+const TOP_MAX: usize = 1000;
+
+/// Each operator with the orderings that satisfy it. Longer ones come first.
+const OPERATORS: [(&str, &[Ordering]); 6] = [
+    ("!=", &[Ordering::Less, Ordering::Greater]),
+    ("<=", &[Ordering::Less, Ordering::Equal]),
+    (">=", &[Ordering::Greater, Ordering::Equal]),
+    ("=", &[Ordering::Equal]),
+    ("<", &[Ordering::Less]),
+    (">", &[Ordering::Greater]),
+];
+
+/// Comparisons that must all hold, and the fields to aggregate.
+#[derive(Clone, Debug)]
+pub struct Query {
+    filter: Vec<Comparison>,
+    reduction: Option<Reduction>,
+}
+
+/// The fields to aggregate. Rows are always counted.
+#[derive(Clone, Debug, Default)]
+pub struct Reduction {
+    /// The field to add up.
+    pub sum: Option<String>,
+    /// The field whose minimum is wanted.
+    pub min: Option<String>,
+    /// The field whose maximum is wanted.
+    pub max: Option<String>,
+    /// The field to rank keys by, and how many keys to keep.
+    pub top: Option<(String, usize)>,
+}
+
+#[derive(Clone, Debug)]
+struct Comparison {
+    field: String,
+    accepts: &'static [Ordering],
+    constant: Scalar<'static>,
+}
+
+#[derive(Clone, Debug)]
+enum Scalar<'a> {
+    Null,
+    Flag(bool),
+    Number(Number),
+    Text(Cow<'a, [u8]>),
+}
+
+impl Query {
+    /// Parses the comparisons, and checks the limits.
+    pub fn new(filter: &[String], reduction: Option<Reduction>) -> Result<Self, Error> {
+        if filter.len() > COMPARISONS_MAX {
+            return Err(invalid(format!("a filter has at most {COMPARISONS_MAX} comparisons")));
+        }
+        if let Some(Reduction { sum, min, max, top }) = &reduction {
+            if top.as_ref().is_some_and(|(_, keys)| *keys > TOP_MAX) {
+                return Err(invalid(format!("an aggregate ranks at most {TOP_MAX} keys")));
+            }
+            let fields = [sum, min, max].into_iter().flatten();
+            fields.chain(top.as_ref().map(|(by, _)| by)).try_for_each(|it| check_field(it))?;
+        }
+        let filter = filter.iter().map(|text| Comparison::parse(text)).collect::<Result<_, _>>()?;
+        Ok(Self { filter, reduction })
+    }
+
+    /// Whether the result is an aggregate, and not rows.
+    pub fn aggregates(&self) -> bool {
+        self.reduction.is_some()
+    }
+
+    /// Adds a row to the aggregate, and returns whether it was counted. Call [`Query::finish`] after the last.
+    pub fn visit(&self, key: &[u8], value: &Value, aggregate: &mut Aggregate) -> bool {
+        let row = Row { value, json: OnceCell::new() };
+        let mut matches = true;
+        for comparison in &self.filter {
+            let Some(found) = row.field(&comparison.field) else {
+                aggregate.skipped += 1;
+                return false;
+            };
+            matches &= comparison.holds(&found);
+        }
+        match matches.then(|| self.reduce(key, &row)) {
+            Some(Some(one)) => {
+                aggregate.merge(one);
+                return true;
+            }
+            Some(None) => aggregate.skipped += 1,
+            None => {}
+        }
+        false
+    }
+
+    /// Completes the aggregate of a page.
+    pub fn finish(&self, aggregate: &mut Aggregate) {
+        let top = self.reduction.as_ref().and_then(|reduction| reduction.top.as_ref());
+        aggregate.keep_top(top.map_or(0, |(_, keys)| *keys));
+    }
+
+    /// The aggregate of one row. `None` if it lacks a number.
+    fn reduce(&self, key: &[u8], row: &Row<'_>) -> Option<Aggregate> {
+        let mut one = Aggregate::default();
+        one.count = 1;
+        let Some(Reduction { sum, min, max, top }) = &self.reduction else { return Some(one) };
+        let number = |field: Option<&String>| match field.map(|field| row.field(field)) {
+            None => Some(None),
+            Some(Some(Scalar::Number(number))) => Some(Some(number)),
+            Some(_) => None,
+        };
+        one.sum = number(sum.as_ref())?.unwrap_or_default();
+        (one.min, one.max) = (number(min.as_ref())?, number(max.as_ref())?);
+        one.top.extend(number(top.as_ref().map(|(by, _)| by))?.map(|rank| (key.to_vec(), rank)));
+        Some(one)
+    }
+}
+
+impl Comparison {
+    /// The first operator ends the field, so a constant can be any text.
+    fn parse(text: &str) -> Result<Self, Error> {
+        if text.len() > TEXT_LEN_MAX {
+            return Err(invalid(format!("a comparison has at most {TEXT_LEN_MAX} bytes")));
+        }
+        let (field, rest) = text.split_at(text.find(['=', '!', '<', '>']).unwrap_or(text.len()));
+        let operator = OPERATORS.iter().find_map(|(name, accepts)| {
+            Some((*accepts, rest.strip_prefix(name).filter(|rest| !rest.starts_with('='))?))
+        });
+        let (accepts, constant) = operator.ok_or_else(|| {
+            invalid(format!(
+                "the comparison {text:?} has no valid operator: write a field, one of = != < <= > >=, and a \
+                 constant, such as /total>100"
+            ))
+        })?;
+        let field = field.trim();
+        check_field(field)?;
+        let constant = Scalar::parse(constant.trim().as_bytes()).into_owned();
+        Ok(Self { field: field.to_owned(), accepts, constant })
+    }
+
+    fn holds(&self, found: &Scalar<'_>) -> bool {
+        let ordering = match (found, &self.constant) {
+            (Scalar::Null, Scalar::Null) => Ordering::Equal,
+            (Scalar::Flag(a), Scalar::Flag(b)) => a.cmp(b),
+            (Scalar::Number(a), Scalar::Number(b)) => a.compare(*b),
+            (Scalar::Text(a), Scalar::Text(b)) => a.cmp(b),
+            // Values of different types are unequal, and have no order.
+            _ => return self.accepts == [Ordering::Less, Ordering::Greater],
+        };
+        self.accepts.contains(&ordering)
+    }
+}
+
+impl<'a> Scalar<'a> {
+    /// Reads a JSON number, string, boolean or null. Anything else is text.
+    fn parse(bytes: &'a [u8]) -> Self {
+        let is_nested = matches!(bytes.trim_ascii_start().first(), Some(b'{' | b'['));
+        let json = if is_nested { None } else { serde_json::from_slice(bytes).ok() };
+        let scalar = json.as_ref().and_then(Scalar::of_json).map(Scalar::into_owned);
+        scalar.unwrap_or(Self::Text(bytes.into()))
+    }
+
+    fn of_json(json: &'a Json) -> Option<Self> {
+        Some(match json {
+            Json::Null => Self::Null,
+            Json::Bool(flag) => Self::Flag(*flag),
+            Json::Number(number) => Self::Number(match number.as_i128() {
+                Some(integer) => Number::Integer(integer),
+                None => Number::Real(number.as_f64()?),
+            }),
+            Json::String(text) => Self::Text(text.as_bytes().into()),
+            Json::Array(_) | Json::Object(_) => return None,
+        })
+    }
+
+    fn into_owned(self) -> Scalar<'static> {
+        match self {
+            Self::Null => Scalar::Null,
+            Self::Flag(flag) => Scalar::Flag(flag),
+            Self::Number(number) => Scalar::Number(number),
+            Self::Text(text) => Scalar::Text(text.into_owned().into()),
+        }
+    }
+}
+
+/// A value. A register is parsed as JSON at most once.
+struct Row<'a> {
+    value: &'a Value,
+    json: OnceCell<Option<Json>>,
+}
+
+impl Row<'_> {
+    fn field(&self, field: &str) -> Option<Scalar<'_>> {
+        match (self.value, field) {
+            (Value::Register(Some(bytes)), "") => Some(Scalar::parse(bytes)),
+            (Value::Register(Some(bytes)), pointer) => {
+                let json = self.json.get_or_init(|| serde_json::from_slice(bytes).ok());
+                Scalar::of_json(json.as_ref()?.pointer(pointer)?)
+            }
+            (Value::Counter(Some(sum)), "") => Some(Scalar::Number(Number::Integer((*sum).into()))),
+            (Value::Flag(flag), "") => Some(Scalar::Flag(*flag)),
+            (Value::Map(fields), pointer) => {
+                let path = pointer.strip_prefix('/')?;
+                let (name, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
+                let name = name.replace("~1", "/").replace("~0", "~");
+                let (_, bytes) = fields.iter().find(|(field, _)| field == name.as_bytes())?;
+                if rest.is_empty() {
+                    return Some(Scalar::parse(bytes));
+                }
+                let json: Json = serde_json::from_slice(bytes).ok()?;
+                Scalar::of_json(json.pointer(rest)?).map(Scalar::into_owned)
+            }
+            _ => None,
+        }
+    }
+}
+
+fn check_field(field: &str) -> Result<(), Error> {
+    if field.len() > TEXT_LEN_MAX {
+        return Err(invalid(format!("a field has at most {TEXT_LEN_MAX} bytes")));
+    }
+    let is_escaped = field.split('~').skip(1).all(|rest| rest.starts_with(['0', '1']));
+    if field.is_empty() || field.starts_with('/') && is_escaped {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "the field {field:?} is not a JSON pointer: begin it with /, and write ~ as ~0. Leave it empty for the \
+         whole value"
+    )))
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(Reason::ArgumentInvalid, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn register(text: &str) -> Value {
+        Value::Register(Some(text.to_owned().into()))
+    }
+
+    /// Whether the value matches, or `None` if it is skipped.
+    fn verdict(comparison: &str, value: &Value) -> Option<bool> {
+        let (query, mut aggregate) =
+            (Query::new(&[comparison.into()], None).unwrap(), Aggregate::default());
+        let matches = query.visit(b"k", value, &mut aggregate);
+        (aggregate.skipped == 0).then_some(matches)
+    }
+
+    #[test]
+    fn a_comparison_matches_fails_or_skips() {
+        let order =
+            register(r#"{"total": 120, "status": "a=b", "id": "7", "tags": ["x"], "a/b": null}"#);
+        let map =
+            Value::Map(vec![("age".into(), "41".into()), ("at".into(), r#"{"x": 1.5}"#.into())]);
+        let cases = [
+            ("/total>100", &order, Some(true)),
+            ("/total <= 119.5", &order, Some(false)),
+            ("/total=120.0", &order, Some(true)),
+            ("/status=a=b", &order, Some(true)),
+            ("/id=7", &order, Some(false)),
+            ("/id!=7", &order, Some(true)),
+            ("/id>=7", &order, Some(false)),
+            ("/id=\"7\"", &order, Some(true)),
+            ("/tags/0=x", &order, Some(true)),
+            ("/a~1b=null", &order, Some(true)),
+            ("/tags=x", &order, None),
+            ("/none!=1", &order, None),
+            ("/age>=41", &map, Some(true)),
+            ("/at/x<2", &map, Some(true)),
+            ("=1", &map, None),
+            ("/total>1", &register("plain"), None),
+            ("=plain", &register("plain"), Some(true)),
+            (">9", &register("10"), Some(true)),
+            ("<0", &Value::Counter(Some(-1)), Some(true)),
+            ("=true", &Value::Flag(true), Some(true)),
+            ("=a", &Value::Set(vec!["a".into()]), None),
+            ("/0=1", &register(&"[".repeat(100_000)), None),
+        ];
+        for (comparison, value, expected) in cases {
+            assert_eq!(verdict(comparison, value), expected, "{comparison}");
+        }
+    }
+
+    #[test]
+    fn a_malformed_query_is_rejected() {
+        let long = format!("/a={}", "x".repeat(TEXT_LEN_MAX));
+        let one =
+            ["", "/total", "total>1", "/a!1", "/a==1", "/a~=1", &long].map(|it| vec![it.into()]);
+        for filter in one.into_iter().chain([vec!["=1".to_owned(); 9]]) {
+            assert_eq!(Query::new(&filter, None).unwrap_err().reason, Reason::ArgumentInvalid);
+        }
+        for top in [("total".into(), 1), (String::new(), TOP_MAX + 1)] {
+            assert!(
+                Query::new(&[], Some(Reduction { top: Some(top), ..Reduction::default() }))
+                    .is_err()
+            );
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn pages_add_up_to_the_whole(numbers in prop::collection::vec(prop::option::of(any::<i64>()), 0..40), size in 1usize..9) {
+            let field = || Some("/n".to_owned());
+            let reduction = Reduction { sum: field(), min: field(), max: field(), top: Some(("/n".into(), 3)) };
+            let (query, mut whole) = (Query::new(&[], Some(reduction)).unwrap(), Aggregate::default());
+            for page in numbers.chunks(size) {
+                let mut part = Aggregate::default();
+                for number in page {
+                    query.visit(b"k", &register(&serde_json::json!({ "n": number }).to_string()), &mut part);
+                }
+                query.finish(&mut part);
+                whole.merge(part);
+            }
+            query.finish(&mut whole);
+            let mut present: Vec<_> = numbers.iter().flatten().map(|number| i128::from(*number)).collect();
+            present.sort_unstable();
+            prop_assert_eq!((whole.count, whole.skipped), (present.len() as u64, (numbers.len() - present.len()) as u64));
+            prop_assert_eq!(whole.sum, Number::Integer(present.iter().sum()));
+            prop_assert_eq!(whole.min, present.first().copied().map(Number::Integer));
+            prop_assert_eq!(whole.max, present.last().copied().map(Number::Integer));
+            prop_assert!(whole.top.iter().map(|of| of.1).eq(present.into_iter().rev().take(3).map(Number::Integer)));
+        }
+
+        #[test]
+        fn no_text_makes_the_parser_panic(comparison in "[/~01a=!<> \"é]{0,12}", value in "\\PC{0,12}") {
+            match Query::new(&[comparison], None) {
+                Ok(query) => _ = query.visit(b"k", &register(&value), &mut Aggregate::default()),
+                Err(error) => prop_assert_eq!(error.reason, Reason::ArgumentInvalid),
+            }
+        }
+    }
+}
