@@ -16,6 +16,13 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.23"
+          cache: false
       - uses: actions/cache@v4
         with:
           path: ~/.cache/latitude/rocksdb

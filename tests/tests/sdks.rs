@@ -1,4 +1,4 @@
-//! The conformance suite of the SDKs in `sdk/`.
+//! The conformance suite of the Rust SDK and of those in `sdk/`.
 //!
 //! Each SDK has an *adapter*: a program that takes a URL, and performs the calls on its stdin concurrently.
 //!
@@ -8,13 +8,16 @@
 //! ```
 //!
 //! `op`, `args` and the other fields have the names of the Python SDK. `session` names a session that the operation
-//! `session` has made, and `name` names a watch or a lock. [`calls`] shows all operations.
+//! `session` has made, and `name` names a watch or a lock. `update` appends its second argument to the value,
+//! or deletes the key if that is null. [`calls`] shows all operations.
 //!
 //! [`wire`] checks the rules of `docs/guide/grpc.md` against scripted nodes. The other modules use real nodes.
 
 mod calls;
+mod guides;
 mod histories;
-mod python;
+mod install;
+mod rust;
 mod slots;
 mod wire;
 
@@ -27,27 +30,63 @@ use anyhow::{Context, Result, ensure};
 use latitude_tests::fixture::TIMEOUT;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::process::Child;
+use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 /// A client library.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sdk {
     PythonBlocking,
     PythonAsyncio,
+    TypeScript,
+    Go,
+    Rust,
+}
+
+/// Installs the SDKs, which a test does before it takes its turn.
+pub(crate) async fn install_all() -> Result<()> {
+    tokio::try_join!(install::python(), install::typescript(), install::go()).map(drop)
 }
 
 impl Sdk {
-    pub(crate) const ALL: [Self; 2] = [Self::PythonBlocking, Self::PythonAsyncio];
+    /// The SDKs that leave routing and the merging of tokens to the nodes.
+    pub(crate) const THIN: [Self; 4] =
+        [Self::PythonBlocking, Self::PythonAsyncio, Self::TypeScript, Self::Go];
+    const ALL: [Self; 5] =
+        [Self::PythonBlocking, Self::PythonAsyncio, Self::TypeScript, Self::Go, Self::Rust];
 
-    /// Starts the adapter. With a `fault`, the adapter breaks one rule of the SDK.
+    /// Whether its adapter has the operation `fork`.
+    fn forks(self) -> bool {
+        matches!(self, Self::PythonBlocking | Self::PythonAsyncio)
+    }
+
+    /// The name of a keyspace or a lock that no other SDK uses.
+    fn own(self, name: &str) -> String {
+        format!("{name}-{self:?}").to_lowercase()
+    }
+
+    /// Starts the adapter. With a `fault`, a Python adapter breaks one rule of the SDK.
     pub(crate) async fn start(self, url: &str, fault: Option<&str>) -> Result<Adapter> {
-        let mut command = match self {
-            Self::PythonBlocking => python::adapter("blocking").await?,
-            Self::PythonAsyncio => python::adapter("asyncio").await?,
+        let python = async |mode: &str| {
+            let python = install::python().await?.join("bin/python");
+            anyhow::Ok(vec![
+                python,
+                format!("{}/python/tests/adapter.py", install::SDKS).into(),
+                mode.into(),
+            ])
         };
-        command.args(fault).arg(url).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let words = match self {
+            Self::PythonBlocking => python("blocking").await?,
+            Self::PythonAsyncio => python("asyncio").await?,
+            Self::TypeScript => {
+                vec!["node".into(), install::typescript().await?.join("adapter.mjs")]
+            }
+            Self::Go => vec![install::go().await?.join("adapter")],
+            Self::Rust => return Ok(Adapter::of_rust(rust::Rust::new(url)?)),
+        };
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).args(fault).arg(url).stdin(Stdio::piped()).stdout(Stdio::piped());
         Adapter::new(command.kill_on_drop(true).spawn()?)
     }
 
@@ -67,7 +106,7 @@ fn url(addresses: &[SocketAddr]) -> String {
 pub(crate) struct Adapter {
     calls: mpsc::UnboundedSender<(Value, oneshot::Sender<Value>)>,
     last_id: AtomicU64,
-    _process: Child,
+    _process: Option<Child>,
 }
 
 impl Adapter {
@@ -91,7 +130,18 @@ impl Adapter {
                 }
             }
         });
-        Ok(Self { calls, last_id: AtomicU64::new(0), _process: process })
+        Ok(Self { calls, last_id: AtomicU64::new(0), _process: Some(process) })
+    }
+
+    fn of_rust(rust: rust::Rust) -> Self {
+        let (calls, mut queued) = mpsc::unbounded_channel::<(Value, oneshot::Sender<Value>)>();
+        tokio::spawn(async move {
+            while let Some((call, caller)) = queued.recv().await {
+                let answer = rust.clone().answer(call);
+                tokio::spawn(async move { caller.send(answer.await) });
+            }
+        });
+        Self { calls, last_id: AtomicU64::new(0), _process: None }
     }
 
     /// Begins a call at once. The future has its result.

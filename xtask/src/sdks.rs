@@ -7,8 +7,42 @@ use anyhow::{Context, Result};
 use crate::cargo::{self, Metadata, run};
 use crate::packages;
 
-/// Runs ruff and mypy, and fails if the generated code is older than `proto/`.
+/// Runs each language's linter and type checker, and fails if generated code is older than `proto/`.
 pub(crate) fn check() -> Result<()> {
+    python()?;
+    typescript()?;
+    go()
+}
+
+fn typescript() -> Result<()> {
+    let is_recent = "process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)";
+    require("Node.js 20 or later, with npm", Command::new("node").args(["-e", is_recent]))?;
+    let npm = |args: &[&str]| {
+        run(Command::new("npm").current_dir(cargo::root().join("sdk/typescript")).args(args))
+    };
+    npm(&["ci", "--prefer-offline", "--no-audit", "--no-fund"])?;
+    npm(&["run", "--silent", "check"])
+}
+
+fn go() -> Result<()> {
+    let dir = cargo::root().join("sdk/go");
+    // An older version cannot read `go.mod`.
+    require("Go 1.23 or later", Command::new("go").current_dir(&dir).args(["list", "-m"]))?;
+    run(Command::new(dir.join("generate.sh")).arg("--check"))?;
+    let unformatted = cargo::output(Command::new("gofmt").current_dir(&dir).args(["-l", "."]))?;
+    anyhow::ensure!(unformatted.trim().is_empty(), "run gofmt -w in sdk/go on:\n{unformatted}");
+    run(Command::new("go").current_dir(&dir).args(["vet", "./..."]))?;
+    run(Command::new("go").current_dir(&dir).args(["test", "./..."]))
+}
+
+/// Names a toolchain that is missing. Debian 12 has only versions that are too old.
+fn require(toolchain: &str, probe: &mut Command) -> Result<()> {
+    let works = probe.output().is_ok_and(|output| output.status.success());
+    anyhow::ensure!(works, "the tests of the SDKs need {toolchain}: install it, and try again");
+    Ok(())
+}
+
+fn python() -> Result<()> {
     packages::ensure_tools(&[("python3", "python3"), ("curl", "curl")])?;
     let has = |code: &str| {
         let output = Command::new("python3").args(["-c", code]).output();

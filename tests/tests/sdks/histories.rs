@@ -1,49 +1,76 @@
-//! Concurrent calls of each SDK during the kill of its node, judged by the checkers.
+//! Concurrent calls of all SDKs during the kill of their node, judged by the checkers.
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use latitude_checker::Recorder;
 use latitude_checker::history::{Extras, MicroOp, Value as Read, Version};
+use latitude_client::wire::ValueType;
 use latitude_jepsen::Workload;
 use latitude_jepsen::judge::{Finding, judge, worst};
 use latitude_testbed::EU;
-use latitude_tests::fixture::{TIMEOUT, binary};
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::{Fixture, eventually};
 use serde_json::{Value, json};
-use tokio::process::Command;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::{Adapter, Sdk, url};
+use super::{Adapter, Sdk, install_all, url};
 
 const TASKS: i64 = 16;
 const CALLS_PER_TASK: i64 = 60;
+const KEYS: [&str; 4] = ["k0", "k1", "k2", "k3"];
 
+/// One workload of one SDK, in a keyspace of its own.
 struct Run<'a> {
+    sdk: Sdk,
     adapter: &'a Adapter,
     workload: Workload,
+    keyspace: String,
     recorder: Recorder<File>,
     began: Instant,
     finished: AtomicI64,
 }
 
 impl Run<'_> {
-    /// Makes a call in a session of its own process. Every call must succeed, because a quorum remains.
-    async fn record(&self, process: u64, op: MicroOp, level: &str, is_final: bool) -> Result<()> {
+    fn session(&self, task: i64) -> String {
+        format!("{}{task}", self.workload)
+    }
+
+    /// Makes a call in the session of a task. Every call must succeed, because a quorum remains.
+    async fn record(
+        &self,
+        task: i64,
+        process: &mut u64,
+        op: MicroOp,
+        level: &str,
+    ) -> Result<Value> {
         let (name, args) = match &op {
             MicroOp::Write { key, value } => ("put", json!([key, value.to_string()])),
             MicroOp::Add { key, amount } => ("add", json!([key, amount])),
             read => ("get", json!([read.key()])),
         };
-        let (session, keyspace) =
-            (format!("{}{process}", self.workload), self.workload.to_string());
-        let call = json!({"op": name, "args": args, "session": session, "keyspace": keyspace, "level": level});
+        let call = json!({"op": name, "args": args, "session": self.session(task), "keyspace": self.keyspace, "level": level});
         let now = || self.began.elapsed().as_nanos() as u64;
-        let extras = Extras { level: Some(level.into()), is_final, ..Extras::default() };
-        self.recorder.invoke(process, now(), vec![op.clone()], extras.clone())?;
-        let result = self.adapter.expect(call, json!({})).await?;
+        let extras =
+            Extras { level: Some(level.into()), is_final: task == TASKS, ..Extras::default() };
+        self.recorder.invoke(*process, now(), vec![op.clone()], extras.clone())?;
+        let result = self.adapter.call(call.clone()).await?;
+        self.finished.fetch_add(1, Ordering::Relaxed);
+        // The Rust SDK passes the replies that `--adversary` drops on to its caller.
+        if self.sdk == Sdk::Rust && result == json!({"error": "DEADLINE_EXCEEDED", "unknown": true})
+        {
+            *process = self.recorder.info(*process, now(), extras)?;
+            return Ok(result);
+        }
+        ensure!(
+            result.is_object() && result["error"].is_null(),
+            "{:?}: {call} returned {result}",
+            self.sdk
+        );
         let op = match op {
             MicroOp::Read { key, .. } => {
                 let register = result["value"].as_str().map(str::parse).transpose()?;
@@ -59,25 +86,69 @@ impl Run<'_> {
         let version = result["version"].as_array().filter(|_| self.workload == Workload::Causal);
         let version =
             version.map(|parts| Version(parts.iter().filter_map(Value::as_u64).collect()));
-        self.recorder.ok(process, now(), vec![op], Extras { version, ..extras })?;
-        self.finished.fetch_add(1, Ordering::Relaxed);
-        Ok(())
+        self.recorder.ok(*process, now(), vec![op], Extras { version, ..extras })?;
+        Ok(result)
     }
 
-    async fn task(&self, task: i64) -> Result<()> {
-        let process = self.recorder.process();
-        let session = json!({"op": "session", "session": format!("{}{process}", self.workload)});
-        self.adapter.expect(session, json!(null)).await?;
-        for number in 0..CALLS_PER_TASK {
-            let key = format!("k{}", (task + number / 2) % 4);
+    /// Makes calls until the killed node is back.
+    async fn task(&self, task: i64, is_back: &AtomicBool) -> Result<()> {
+        let mut process = self.recorder.process();
+        self.adapter
+            .expect(json!({"op": "session", "session": self.session(task)}), json!(null))
+            .await?;
+        for number in
+            (0..).take_while(|number| *number < CALLS_PER_TASK || !is_back.load(Ordering::Relaxed))
+        {
+            let key = KEYS[(task + number / 2) as usize % KEYS.len()].to_owned();
             let op = match self.workload {
                 _ if number % 2 == 1 => MicroOp::Read { key, value: Read::Absent },
                 Workload::Counter => MicroOp::Add { key, amount: 1 },
-                _ => MicroOp::Write { key, value: task * CALLS_PER_TASK + number },
+                _ => MicroOp::Write { key, value: number * TASKS + task },
             };
             // The killed node may be the only one with a local write, so such sessions wait for its restart.
-            self.record(process, op, if task % 2 == 0 { "strict" } else { "causal" }, false)
+            self.record(task, &mut process, op, if task % 2 == 0 { "strict" } else { "causal" })
                 .await?;
+            if number >= CALLS_PER_TASK / 2 && !is_back.load(Ordering::Relaxed) {
+                // Leaves the processor to the slower SDKs.
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs all tasks beside a watch, and checks the history and the events.
+    async fn run(&self, is_back: &AtomicBool) -> Result<()> {
+        let (adapter, name) = (self.adapter, &self.keyspace);
+        adapter
+            .expect(
+                json!({"op": "watch", "name": name, "keyspace": name, "level": "strict"}),
+                json!(null),
+            )
+            .await?;
+        try_join_all((0..TASKS).map(|task| self.task(task, is_back))).await?;
+        // A strict read includes the local writes of its session.
+        let token = |task| adapter.call(json!({"op": "token", "session": self.session(task)}));
+        let (tokens, last) = (try_join_all((0..TASKS).map(token)).await?, self.session(TASKS));
+        adapter.expect(json!({"op": "session", "session": last}), json!(null)).await?;
+        adapter.expect(json!({"op": "join", "session": last, "args": tokens}), json!(null)).await?;
+        let field = if self.workload == Workload::Counter { "counter" } else { "value" };
+        let (mut process, mut stored, mut watched) =
+            (self.recorder.process(), BTreeMap::new(), BTreeMap::new());
+        for key in KEYS.map(str::to_owned) {
+            let read = MicroOp::Read { key: key.clone(), value: Read::Absent };
+            stored
+                .insert(key, self.record(TASKS, &mut process, read, "strict").await?[field].take());
+        }
+        let checks = judge(&self.recorder.history(), self.workload);
+        ensure!(*worst(&checks) == Finding::Holds, "{name}: {}", worst(&checks));
+        while watched != stored {
+            let event = adapter
+                .expect(json!({"op": "next", "name": name, "timeout": 30}), json!({"kind": "put"}))
+                .await;
+            let mut event =
+                event.with_context(|| format!("{name}: {watched:?} is not {stored:?}"))?;
+            watched
+                .insert(event["key"].as_str().unwrap_or_default().to_owned(), event[field].take());
         }
         Ok(())
     }
@@ -85,61 +156,55 @@ impl Run<'_> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_apply_once_and_sessions_hold_through_a_kill() -> Result<()> {
+    install_all().await?;
     let fixture = Fixture::start("sdk-histories", |builder| {
         builder.without_wan().flags(["--round-trip-max", "20ms", "--adversary"])
     })
     .await?;
-    let addresses = fixture.cluster().client_addresses(EU);
-    for (sdk, workload) in Sdk::ALL.into_iter().zip([Workload::Counter, Workload::Causal]) {
-        let of_type = if workload == Workload::Counter { "counter" } else { "register" };
-        let line =
-            format!("admin keyspace create {workload} --type {of_type} --to {}", addresses[0]);
-        let create = async || {
-            let output = Command::new(binary()?).args(line.split(' ')).output().await?;
-            ensure!(output.status.success(), "{output:?}");
-            Ok(())
-        };
-        eventually("the keyspace is created", create).await?;
-        let all: Vec<_> = fixture.cluster().nodes().iter().map(|node| node.address()).collect();
-        let adapter = sdk.connect(&format!("{}?region={EU}", url(&all))).await?;
-        let file = fixture.dir().join(format!("{workload}.jsonl"));
-        let (recorder, finished) = (Recorder::new(File::create(&file)?), AtomicI64::new(0));
-        let run = Run { adapter: &adapter, workload, recorder, began: Instant::now(), finished };
-        let kill = async {
-            let beyond = async |calls: i64| {
-                let enough = async || {
-                    ensure!(run.finished.load(Ordering::Relaxed) > calls);
-                    Ok(())
-                };
-                eventually("the calls go on", enough).await
-            };
-            beyond(100).await?;
-            let node = fixture.cluster().nodes().iter().find(|node| node.region() == EU);
-            let node = node.context("the client's region has a node")?;
-            node.kill9().await?;
-            let at_kill = run.finished.load(Ordering::Relaxed);
-            ensure!(at_kill < TASKS * CALLS_PER_TASK - 50, "the kill came too late");
-            beyond(at_kill + 30).await?;
-            node.restart_with(&[], TIMEOUT).await?;
-            Ok(())
-        };
-        tokio::try_join!(try_join_all((0..TASKS).map(|task| run.task(task))), kill)?;
-        // A strict read includes the local writes of its session.
-        let token = |process| json!({"op": "token", "session": format!("{workload}{process}")});
-        let tokens = try_join_all((0..TASKS).map(|process| adapter.call(token(process)))).await?;
-        let join = json!({"op": "join", "session": format!("{workload}0"), "args": tokens});
-        adapter.expect(join, json!(null)).await?;
-        for key in (0..4).map(|number| format!("k{number}")) {
-            run.record(0, MicroOp::Read { key, value: Read::Absent }, "strict", true).await?;
+    let all: Vec<_> = fixture.cluster().nodes().iter().map(|node| node.address()).collect();
+    let url = format!("{}?region={EU}", url(&all));
+    let (adapters, mut runs) =
+        (try_join_all(Sdk::ALL.map(|sdk| sdk.connect(&url))).await?, Vec::new());
+    for (sdk, adapter) in Sdk::ALL.into_iter().zip(&adapters) {
+        for (workload, of_type) in
+            [(Workload::Counter, ValueType::Counter), (Workload::Causal, ValueType::Register)]
+        {
+            let keyspace = sdk.own(&workload.to_string());
+            fixture.keyspace_of(&keyspace, 1, of_type).await?;
+            let recorder =
+                Recorder::new(File::create(fixture.dir().join(format!("{keyspace}.jsonl")))?);
+            runs.push(Run {
+                sdk,
+                adapter,
+                workload,
+                keyspace,
+                recorder,
+                began: Instant::now(),
+                finished: AtomicI64::new(0),
+            });
         }
-        let checks = judge(&run.recorder.history(), workload);
-        ensure!(
-            *worst(&checks) == Finding::Holds,
-            "{sdk:?}: {}: {}",
-            file.display(),
-            worst(&checks)
-        );
     }
+    let is_back = AtomicBool::new(false);
+    let all_finish = async |calls: i64| {
+        let finished = || runs.iter().map(|run| run.finished.load(Ordering::Relaxed));
+        let before: Vec<_> = finished().collect();
+        eventually("the calls go on", async || {
+            ensure!(finished().zip(&before).all(|(now, before)| now > before + calls));
+            Ok(())
+        })
+        .await
+    };
+    let kill = async {
+        all_finish(100).await?;
+        let node = fixture.cluster().nodes().iter().find(|node| node.region() == EU);
+        let node = node.context("the client's region has a node")?;
+        node.kill9().await?;
+        all_finish(30).await?;
+        node.restart_with(&[], TIMEOUT).await?;
+        is_back.store(true, Ordering::Relaxed);
+        Ok(())
+    };
+    tokio::try_join!(try_join_all(runs.iter().map(|run| run.run(&is_back))), kill)?;
     fixture.passed();
     Ok(())
 }

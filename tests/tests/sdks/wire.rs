@@ -5,9 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use latitude_consistency::Token;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_rpc::pb::v1::latitude_server::{Latitude, LatitudeServer};
+use latitude_types::{ClusterId, ClusterIdentity, NodeId, Timestamp};
 use serde_json::json;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
@@ -29,7 +31,7 @@ struct Sent {
 }
 
 impl Sent {
-    fn reply(&self, clock: u64, token: &'static str, result: v1::reply::Result) {
+    fn reply(&self, clock: u64, token: impl Into<bytes::Bytes>, result: v1::reply::Result) {
         let (tag, token, result) = (self.command.tag, token.into(), Some(result));
         let reply = v1::Reply { tag, clock, token, result, receipt: None };
         drop(self.replies.send(Ok(v1::ReplyFrame { replies: vec![reply] })));
@@ -38,7 +40,7 @@ impl Sent {
     fn succeed(&self, token: &'static str) {
         let result = match self.command.operation {
             Some(Operation::Join(_)) => v1::reply::Result::Join(v1::JoinResult {}),
-            _ => v1::reply::Result::Write(v1::WriteResult::default()),
+            _ => v1::reply::Result::Write(written()),
         };
         self.reply(CLOCK, token, result);
     }
@@ -59,8 +61,18 @@ impl Sent {
     }
 }
 
+fn written() -> v1::WriteResult {
+    v1::WriteResult { version: Some(version()) }
+}
+
+fn version() -> v1::Version {
+    v1::Version { time: CLOCK, writer: Some(v1::version::Writer::Node(1)), sequence: 0 }
+}
+
 struct Node {
+    place: v1::NodeLocation,
     region: &'static str,
+    all: Vec<v1::NodeLocation>,
     sent: UnboundedSender<Sent>,
 }
 
@@ -78,6 +90,7 @@ impl Latitude for Node {
             region: self.region.into(),
             clock: CLOCK,
             session_slots: 1023,
+            node: self.place.node,
             ..Default::default()
         }))
     }
@@ -120,12 +133,21 @@ impl Latitude for Node {
         &self,
         _: Request<v1::LocateRequest>,
     ) -> Result<Response<v1::LocateReply>, Status> {
-        Err(Status::unimplemented("these clients do not route"))
+        let range = v1::RangeLocation {
+            range_id: 2,
+            epoch: 1,
+            nodes: vec![2, 1],
+            leader: 2,
+            ..Default::default()
+        };
+        let (ranges, nodes) = (vec![range], self.all.clone());
+        Ok(Response::new(v1::LocateReply { keyspace_id: 1, ranges, nodes, ..Default::default() }))
     }
 }
 
 /// A client, and the commands that its nodes receive.
 struct Scene {
+    sdk: Sdk,
     adapter: Adapter,
     sent: UnboundedReceiver<Sent>,
     _nodes: JoinSet<Result<(), tonic::transport::Error>>,
@@ -133,18 +155,31 @@ struct Scene {
 
 impl Scene {
     async fn start(sdk: Sdk, fault: Option<&str>) -> Result<Self> {
-        let ((sender, sent), mut nodes, mut addresses) =
-            (unbounded_channel(), JoinSet::new(), Vec::new());
-        for region in REGIONS {
-            let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into())?;
-            addresses.push(incoming.local_addr()?);
-            let node = LatitudeServer::new(Node { region, sent: sender.clone() });
+        let ((sender, sent), mut nodes) = (unbounded_channel(), JoinSet::new());
+        let bind = || TcpIncoming::bind(([127, 0, 0, 1], 0).into());
+        let listeners = [bind()?, bind()?];
+        let addresses = [listeners[0].local_addr()?, listeners[1].local_addr()?];
+        let all = [0, 1].map(|at| v1::NodeLocation {
+            node: at as u32 + 1,
+            address: addresses[at].to_string(),
+            region: REGIONS[at].into(),
+            zone: String::new(),
+        });
+        for ((incoming, region), place) in listeners.into_iter().zip(REGIONS).zip(all.clone()) {
+            let node = LatitudeServer::new(Node {
+                place,
+                region,
+                all: all.to_vec(),
+                sent: sender.clone(),
+            });
             nodes.spawn(Server::builder().add_service(node).serve_with_incoming(incoming));
         }
         let adapter = sdk.start(&format!("{}?region=near", url(&addresses)), fault).await?;
         let connected = adapter.call(json!({"op": "connect", "timeout": 60}));
-        let mut scene = Self { adapter, sent, _nodes: nodes };
-        scene.next().await?.succeed("");
+        let mut scene = Self { sdk, adapter, sent, _nodes: nodes };
+        if sdk != Sdk::Rust {
+            scene.next().await?.succeed("");
+        }
         ensure!(connected.await?.is_null());
         Ok(scene)
     }
@@ -166,7 +201,11 @@ async fn a_write_keeps_its_id_at_every_node(mut scene: Scene) -> Result<()> {
     let put = scene.put(None);
     let first = scene.next().await?;
     ensure!(first.region == "near", "the client prefers its region");
-    first.fail(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", v1::Outcome::Unknown);
+    match scene.sdk {
+        // It gives a node the whole remaining time, so that node's deadline is its own.
+        Sdk::Rust => first.fail(Code::Unavailable, "UNREACHABLE", v1::Outcome::Unknown),
+        _ => first.fail(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", v1::Outcome::Unknown),
+    }
     let mut last = scene.next().await?;
     for failure in ["broken", "silent", "stopping"] {
         ensure!(last.write()? == first.write()?, "a retry has a new id");
@@ -248,6 +287,26 @@ async fn a_session_carries_its_token_and_its_clock(mut scene: Scene) -> Result<(
     Ok(())
 }
 
+async fn the_rust_sdk_merges_tokens_itself(mut scene: Scene) -> Result<()> {
+    let mut merged = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 0 });
+    let (empty, mut in_flight) = (merged.clone(), Vec::new());
+    for node in [1, 2] {
+        in_flight.push((node, scene.put(None), scene.next().await?));
+    }
+    for (node, put, sent) in in_flight {
+        let mut token = empty.clone();
+        token.observe_own_write(NodeId(node), Timestamp(CLOCK + u64::from(node)));
+        merged.join(&token)?;
+        sent.reply(CLOCK + 2, token.encode(), v1::reply::Result::Write(written()));
+        put.await?;
+    }
+    let _put = scene.put(None);
+    let third = scene.next().await?;
+    ensure!(third.command.token == merged.encode(), "the token is dropped");
+    ensure!(third.id()?.birth > CLOCK + 2 && third.id()?.answered_below == third.id()?.sequence);
+    Ok(())
+}
+
 async fn a_forked_process_has_its_own_ids(mut scene: Scene) -> Result<()> {
     let mut clients = Vec::new();
     for op in ["add", "fork", "add"] {
@@ -264,7 +323,7 @@ async fn a_forked_process_has_its_own_ids(mut scene: Scene) -> Result<()> {
 
 async fn a_large_reply_arrives(mut scene: Scene) -> Result<()> {
     let get = scene.adapter.call(json!({"op": "get", "args": ["k"]}));
-    let (value, version) = (Some(vec![b'v'; 5 << 20].into()), Some(v1::Version::default()));
+    let (value, version) = (Some(vec![b'v'; 5 << 20].into()), Some(version()));
     let found = v1::GetResult { value, version, ..Default::default() };
     scene.next().await?.reply(CLOCK, "", v1::reply::Result::Get(found));
     ensure!(get.await?["value"].as_str().map(str::len) == Some(5 << 20));
@@ -272,8 +331,13 @@ async fn a_large_reply_arrives(mut scene: Scene) -> Result<()> {
 }
 
 async fn check(sdk: Sdk, fault: Option<&str>) -> Result<()> {
-    a_forked_process_has_its_own_ids(Scene::start(sdk, fault).await?).await?;
-    a_session_carries_its_token_and_its_clock(Scene::start(sdk, fault).await?).await?;
+    if sdk.forks() {
+        a_forked_process_has_its_own_ids(Scene::start(sdk, fault).await?).await?;
+    }
+    match Scene::start(sdk, fault).await? {
+        scene if sdk == Sdk::Rust => the_rust_sdk_merges_tokens_itself(scene).await?,
+        scene => a_session_carries_its_token_and_its_clock(scene).await?,
+    }
     a_write_keeps_its_id_at_every_node(Scene::start(sdk, fault).await?).await?;
     a_level_is_weakened_only_if_listed_and_known_not_applied(Scene::start(sdk, fault).await?)
         .await?;

@@ -4,11 +4,12 @@ use anyhow::Result;
 use latitude_tests::eventually;
 use serde_json::json;
 
-use crate::sdks::Sdk;
+use crate::sdks::{Sdk, install_all};
 use crate::users::Secured;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_a_token_or_a_certificate_logs_in() -> Result<()> {
+    install_all().await?;
     let it = Secured::start("sdk-logins", &[]).await?;
     let token =
         it.root("admin user create ada --role app --password --token", "correct/horse\n")?;
@@ -20,7 +21,9 @@ async fn a_password_a_token_or_a_certificate_logs_in() -> Result<()> {
         (place.clone(), Some(&*token)),
         (cert, None),
     ];
-    for (sdk, (url, token)) in Sdk::ALL.into_iter().cycle().zip(logins) {
+    for (sdk, (url, token)) in
+        Sdk::THIN.into_iter().flat_map(|sdk| logins.clone().map(|login| (sdk, login)))
+    {
         let adapter = sdk.start(&format!("latitude://{url}"), None).await?;
         eventually("ada logs in", async || adapter.expect(connect(token), json!(null)).await)
             .await?;
@@ -33,7 +36,9 @@ async fn a_password_a_token_or_a_certificate_logs_in() -> Result<()> {
         (place, "UNAUTHENTICATED"),
         (format!("ada:secret@{}", it.address(0)), "ARGUMENT_INVALID"),
     ];
-    for (sdk, (url, reason)) in Sdk::ALL.into_iter().cycle().zip(refusals) {
+    for (sdk, (url, reason)) in
+        Sdk::THIN.into_iter().flat_map(|sdk| refusals.clone().map(|refusal| (sdk, refusal)))
+    {
         let adapter = sdk.start(&format!("latitude://{url}"), None).await?;
         adapter.expect(connect(None), json!({"error": reason})).await?;
     }
