@@ -187,10 +187,12 @@ func (c *call) resetsSession(failure *pb.Error) bool {
 	defer c.nodes.mu.Unlock()
 	switch failure.Reason {
 	case "REPLICA_BEHIND", "NOT_FOLDED":
-		if s.blockedSince.IsZero() {
-			s.blockedSince = time.Now()
+		// Failures that are far apart do not add up.
+		if time.Since(s.blocked.until) > blockedMax {
+			s.blocked = blockage{keyspace: c.command.Keyspace, level: c.command.Level, since: time.Now()}
 		}
-		if time.Since(s.blockedSince) < blockedMax {
+		s.blocked.until = time.Now()
+		if time.Since(s.blocked.since) < blockedMax {
 			return false
 		}
 	case "TOKEN_FOREIGN", "TOKEN_INVALID":
@@ -201,16 +203,18 @@ func (c *call) resetsSession(failure *pb.Error) bool {
 		return false
 	}
 	if bytes.Equal(s.token, c.command.Token) {
-		s.token, s.slot, s.blockedSince = nil, nil, time.Time{}
+		s.token, s.slot, s.blocked = nil, nil, blockage{}
 	}
 	return true
 }
 
-// unblockSession notes a success, unless the command did not have to wait for the session's writes.
+// unblockSession notes a success, which ends a blockage of the same keyspace and level.
 func (c *call) unblockSession() {
-	if c.session.resets && c.command.Level != pb.Level_LEVEL_EVENTUAL && c.command.GetJoin() == nil {
+	if c.session.resets && c.command.GetJoin() == nil {
 		c.nodes.mu.Lock()
 		defer c.nodes.mu.Unlock()
-		c.session.blockedSince = time.Time{}
+		if b := &c.session.blocked; b.keyspace == c.command.Keyspace && b.level == c.command.Level {
+			*b = blockage{}
+		}
 	}
 }

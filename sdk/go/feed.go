@@ -29,6 +29,8 @@ type feed struct {
 	request *pb.WatchRequest
 	timeout time.Duration
 	at      position
+	// Until its first event, a new watch has only the session's token, which may be reset meanwhile.
+	followsSession bool
 
 	frames chan feedFrame
 	// The final error. It is set before frames is closed.
@@ -41,6 +43,7 @@ type feed struct {
 // startFeed starts a feed that runs until ctx ends.
 func startFeed(ctx context.Context, c *Client, request *pb.WatchRequest, from position, timeout time.Duration) *feed {
 	f := &feed{client: c, request: request, timeout: timeout, at: from, frames: make(chan feedFrame)}
+	f.followsSession = len(from.marks) == 0
 	go func() {
 		defer close(f.frames)
 		if f.err = f.run(ctx); ctx.Err() != nil {
@@ -112,9 +115,13 @@ func (f *feed) follow(ctx context.Context) *pb.Error {
 		if failure := f.pass(ctx, frame); failure != nil {
 			return failure
 		}
+		f.followsSession = f.followsSession && len(frame.Events) == 0
 		if len(frame.Stalled) == 0 {
 			flowed = time.Now()
 		} else if time.Since(flowed) > watchStallMax {
+			if f.followsSession {
+				f.at.token = f.client.rawToken()
+			}
 			nodes.avoid(l)
 			return unsent("%s cannot reach some of the keys", conn.address)
 		}

@@ -104,8 +104,9 @@ func (p option) apply(o *options) error {
 }
 
 func positive(name string, duration time.Duration) error {
-	if duration <= 0 {
-		return invalid("%s must be positive, not %v", name, duration)
+	// A bare number, such as 1800, is in nanoseconds.
+	if duration < time.Millisecond {
+		return invalid("%s must be at least 1ms, not %v", name, duration)
 	}
 	return nil
 }

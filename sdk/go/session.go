@@ -20,9 +20,16 @@ type session struct {
 
 	token []byte
 	// True until the client's clock is known to be above all that the session has seen.
-	needsClock   bool
-	blockedSince time.Time
-	slot         *slot
+	needsClock bool
+	blocked    blockage
+	slot       *slot
+}
+
+// A blockage is a run of calls that no node could serve, with the keyspace and level of the first.
+type blockage struct {
+	keyspace     string
+	level        pb.Level
+	since, until time.Time
 }
 
 // Session returns a handle with another session: the one that token continues, or a new one if

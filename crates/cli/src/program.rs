@@ -1,6 +1,7 @@
 //! Runs a user's program with data on its input. The data never becomes part of a command line.
 
 use std::ffi::OsString;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
@@ -40,7 +41,7 @@ impl Program {
         if !is_found {
             let name = name.display();
             return Err(Failure::Usage(format!(
-                "{name} is not an executable file: check its path and its mode"
+                "{name} is not an executable file: check its path and its mode, or use sh -c '…' for a shell command"
             )));
         }
         Ok(Self(words))
@@ -59,8 +60,16 @@ pub(crate) async fn feed(
     command: &mut Command,
     input: &[u8],
     output_max: usize,
-) -> std::io::Result<(ExitStatus, Vec<u8>)> {
-    let mut child = command.stdin(Stdio::piped()).process_group(0).spawn()?;
+) -> io::Result<(ExitStatus, Vec<u8>)> {
+    let mut child = command.stdin(Stdio::piped()).process_group(0).spawn().map_err(|error| {
+        match error.kind() {
+            // The program itself was found.
+            ErrorKind::NotFound => io::Error::other(format!(
+                "{error}: check its #! line, and that it has no CRLF line ends"
+            )),
+            _ => error,
+        }
+    })?;
     let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
     let write = async {

@@ -21,6 +21,7 @@ use crate::answer::Answer;
 use crate::entry::{Entry, EntryValue, KeyState};
 use crate::keyspace::Keyspace;
 use crate::lock;
+use crate::locks::stopwatch::Stopwatch;
 use crate::receipt::{Receipt, ReceiptDetail};
 use crate::scan::Scan;
 use crate::typed::{Held, TypedValue};
@@ -51,7 +52,7 @@ pub(crate) struct Cache {
     span: KeySpan,
     /// The value of a key that does not exist.
     absent: TypedValue,
-    /// The receipt of a hit, at the keyspace's default level.
+    /// The receipt of a hit, without its level.
     receipt: Receipt,
     content: Arc<Mutex<Content>>,
     task: AbortHandle,
@@ -66,6 +67,7 @@ struct Content {
     /// A token that covers everything.
     latest: Option<Arc<Token>>,
     complete: Option<Complete>,
+    default_level: Option<Level>,
     /// Whether a read has come since the feed last looked.
     is_read: bool,
     stats: CacheStats,
@@ -76,7 +78,7 @@ struct Complete {
     /// The cache has every write up to this time.
     to: Timestamp,
     /// When the request for it began.
-    asked: Instant,
+    asked: Stopwatch,
     /// The cluster's clock soon after `asked`.
     clock: Timestamp,
 }
@@ -125,8 +127,11 @@ impl Keyspace {
             TypedValue::Siblings(_) => TypedValue::Siblings(Default::default()),
         };
         let route = Scan::prefix(prefix).first_route(&plain).await?;
-        let receipt = Receipt::of_cache(route.keyspace, route.default_level);
-        let content = Arc::<Mutex<Content>>::default();
+        let receipt = Receipt::of_cache(route.keyspace);
+        let content = Arc::new(Mutex::new(Content {
+            default_level: route.default_level,
+            ..Content::default()
+        }));
         let task = feed::start(plain, prefix, bytes_max, Arc::clone(&content)).await?;
         let cache = Cache { span: KeySpan::prefix(prefix), absent, receipt, content, task };
         Ok(self.clone().with_cache(Some(Arc::new(cache))))
@@ -186,15 +191,14 @@ impl Cache {
         find: impl FnOnce(&Content, u64) -> Option<(T, Option<Arc<Token>>)>,
     ) -> Option<Answer<T>> {
         let (options, started) = (keyspace.options(), Instant::now());
-        let level =
-            options.level.or(self.receipt.level_given).filter(|level| *level != Level::Strict)?;
         keyspace.check().ok()?;
-        let session = options.session.as_ref();
-        let mut content = lock(&self.content);
+        let (session, mut content) = (options.session.as_ref(), lock(&self.content));
+        let level =
+            options.level.or(content.default_level).filter(|level| *level != Level::Strict)?;
         content.is_read = true;
         let hit = || {
             let Complete { to, asked, clock } = content.complete?;
-            let age = started.saturating_duration_since(asked);
+            let age = asked.elapsed();
             let staleness = age + Duration::from_millis(clock.ms().saturating_sub(to.ms()));
             let is_ahead =
                 level != Level::Eventual && session.is_some_and(|session| session.clock() > to);

@@ -10,7 +10,7 @@
 mod claim;
 mod guard;
 mod observer;
-mod stopwatch;
+pub(crate) mod stopwatch;
 mod waiter;
 
 use std::time::Duration;

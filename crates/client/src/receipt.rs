@@ -159,9 +159,9 @@ impl Receipt {
         self.node == NodeId(0)
     }
 
-    pub(crate) fn of_cache(keyspace: KeyspaceId, level: Option<Level>) -> Self {
+    pub(crate) fn of_cache(keyspace: KeyspaceId) -> Self {
         let empty = Self::from_wire(v1::Receipt::default()).expect("an empty receipt is valid");
-        Self { keyspace, level_given: level, ..empty }
+        Self { keyspace, ..empty }
     }
 
     /// Merges the receipt of a scan's next part into this one. The node and log position come from the last

@@ -129,19 +129,22 @@ impl Query {
 }
 
 impl Comparison {
-    /// The first operator ends the field, so a constant can be any text.
+    /// The first operator ends the field, and `=>` or `<>` is a mistake. Such a constant can be a JSON string.
     fn parse(text: &str) -> Result<Self, Error> {
         if text.len() > TEXT_LEN_MAX {
             return Err(invalid(format!("a comparison has at most {TEXT_LEN_MAX} bytes")));
         }
         let (field, rest) = text.split_at(text.find(['=', '!', '<', '>']).unwrap_or(text.len()));
         let operator = OPERATORS.iter().find_map(|(name, accepts)| {
-            Some((*accepts, rest.strip_prefix(name).filter(|rest| !rest.starts_with('='))?))
+            Some((
+                *accepts,
+                rest.strip_prefix(name).filter(|rest| !rest.starts_with(['=', '<', '>']))?,
+            ))
         });
         let (accepts, constant) = operator.ok_or_else(|| {
             invalid(format!(
                 "the comparison {text:?} has no valid operator: write a field, one of = != < <= > >=, and a \
-                 constant, such as /total>100"
+                 constant, such as '/total>100'. A shell needs the quotes"
             ))
         })?;
         let field = field.trim();
@@ -301,8 +304,8 @@ mod tests {
     #[test]
     fn a_malformed_query_is_rejected() {
         let long = format!("/a={}", "x".repeat(TEXT_LEN_MAX));
-        let one =
-            ["", "/total", "total>1", "/a!1", "/a==1", "/a~=1", &long].map(|it| vec![it.into()]);
+        let one = ["", "/total", "total>1", "/a!1", "/a==1", "/a=>1", "/a<>1", "/a~=1", &long]
+            .map(|it| vec![it.into()]);
         for filter in one.into_iter().chain([vec!["=1".to_owned(); 9]]) {
             assert_eq!(Query::new(&filter, None).unwrap_err().reason, Reason::ArgumentInvalid);
         }

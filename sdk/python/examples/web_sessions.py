@@ -47,4 +47,6 @@ def app(request: WSGIEnvironment, respond: StartResponse) -> Iterable[bytes]:
 
 
 if __name__ == "__main__":
-    make_server("127.0.0.1", int(sys.argv[2]), app).serve_forever()
+    server = make_server("127.0.0.1", int(sys.argv[2]), app)
+    print(f"listening on port {server.server_port}", flush=True)
+    server.serve_forever()

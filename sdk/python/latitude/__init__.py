@@ -6,7 +6,10 @@ from .aio import Options
 from .errors import LatitudeError, LockLostError, UnknownOutcomeError
 from .results import Aggregate, Entry, Event, Level, Receipt, Taken, Version, Written
 
+DELETE = ops.Delete.DELETE
+
 __all__ = [
+    "DELETE",
     "Aggregate",
     "Client",
     "Entry",

@@ -10,7 +10,6 @@ from .errors import LatitudeError, UnknownOutcomeError, is_temporary, unreachabl
 from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
 
-_COMMAND_BYTES_MAX = 16 << 20
 # The first attempt gets this long, and each one that runs out of time doubles it.
 _PATIENCE_SECONDS = 1.0
 # How long a client's own session may be blocked before it begins again.
@@ -45,11 +44,8 @@ class Call:
     """Retries a command until the deadline. A write keeps its id, so it is applied at most once."""
 
     def __init__(self, context: Context, command: pb.Command, deadline: float) -> None:
-        if command.ByteSize() > _COMMAND_BYTES_MAX:
-            raise LatitudeError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
-        self._context, self._deadline = context, deadline
-        self._frame = pb.CommandFrame(commands=[command])
-        self._command = self._frame.commands[0]
+        """The call changes `command`."""
+        self._context, self._command, self._deadline = context, command, deadline
         self._is_write = command.WhichOneof("operation") not in _READS
         # A write needs a new id at a weaker level, so the client falls back, and not the node.
         self._weaker = list(command.accept) if self._is_write else []
@@ -75,7 +71,7 @@ class Call:
                 self._ids.begin(command.id)
         started, waiter = now(), context.waiters()
         command.timeout_ms = max(int(min(self._patience, self._deadline - started) * 1000), 1)
-        tag = link.send(self._frame, session, waiter)
+        tag = link.send(command, session, waiter)
         if tag is None:
             why = "the connection has failed" if link.failure else "too many sessions have calls in flight"
             self._attempt = unreachable(why, was_sent=False)
@@ -97,7 +93,7 @@ class Call:
         if isinstance(self._attempt, tuple):
             self._attempt[0].abandon(self._attempt[1])
         self._attempt = None
-        if self._command.HasField("id"):
+        if self._is_write and self._command.HasField("id"):
             with self._context.nodes.lock:
                 self._ids.end(self._command.id.sequence)
             self._command.ClearField("id")
@@ -110,13 +106,9 @@ class Call:
                 await self.send()
             link, outcome = await self._receive()
             if isinstance(outcome, pb.Reply):
-                # Neither a join nor an eventual call waits for the session.
-                if (
-                    session.blocked_since
-                    and self._command.level != types.LEVEL_EVENTUAL
-                    and not outcome.HasField("join")
-                ):
-                    session.blocked_since = None
+                # A join does not wait for the session.
+                if session.blocked and session.blocked[0] == self._scope() and not outcome.HasField("join"):
+                    session.blocked = None
                 return outcome
             self._is_unknown |= self._is_write and outcome.outcome != types.OUTCOME_NOT_APPLIED
             # The last attempt is short, so an earlier one tells more.
@@ -161,19 +153,26 @@ class Call:
         self._patience *= 2
         return None, silence
 
+    def _scope(self) -> tuple[str, int]:
+        return self._command.keyspace, self._command.level
+
     def _resets_session(self, error: types.Error) -> bool:
         session = self._context.session
         if not session.resets or not self._command.token:
             return False
         if error.reason in _OF_THE_SESSION:
-            session.blocked_since = session.blocked_since or now()
-            if now() - session.blocked_since < _BLOCKED_SECONDS_MAX:
+            blocked = session.blocked
+            # Failures that are far apart do not add up.
+            if blocked is None or now() - blocked[2] > _BLOCKED_SECONDS_MAX:
+                blocked = (self._scope(), now(), now())
+            session.blocked = (blocked[0], blocked[1], now())
+            if now() - blocked[1] < _BLOCKED_SECONDS_MAX:
                 return False
         elif error.reason not in ("TOKEN_FOREIGN", "TOKEN_INVALID") or self._command.join.tokens:
             return False
         with self._context.nodes.lock:
             if session.token == self._command.token:
-                session.token, session.slot, session.blocked_since = b"", None, None
+                session.token, session.slot, session.blocked = b"", None, None
         return now() < self._deadline
 
     def _falls_back(self, error: types.Error) -> bool:

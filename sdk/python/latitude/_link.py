@@ -1,5 +1,6 @@
 """The command stream to one node, and the session slots on it."""
 
+import functools
 import itertools
 import threading
 from collections import deque
@@ -8,10 +9,11 @@ from dataclasses import dataclass
 
 from ._connection import Connection, Outcome
 from ._wait import Waiter, now
-from .errors import unreachable
+from .errors import LatitudeError, unreachable
 from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
 
+_COMMAND_BYTES_MAX = 16 << 20
 _FRAME_COMMANDS_MAX = 1024
 _FRAME_BYTES = 1 << 20
 
@@ -32,8 +34,19 @@ class Session:
     is_clocked: bool = True
     # A client's own session begins again if no node can serve it.
     resets: bool = False
-    blocked_since: float | None = None
+    # The keyspace and level of calls that no node can serve, and the times of their first and last failure.
+    blocked: tuple[tuple[str, int], float, float] | None = None
     slot: Slot | None = None
+
+
+@functools.lru_cache(maxsize=1024)
+def _field_header(length: int) -> bytes:
+    """The bytes before a command in a `CommandFrame`: field 1, and the length as a varint."""
+    header = bytearray(b"\x0a")
+    while length >= 0x80:
+        header.append(length & 0x7F | 0x80)
+        length >>= 7
+    return bytes([*header, length])
 
 
 class Link:
@@ -56,9 +69,8 @@ class Link:
         self._tags = itertools.count(1)
         connection.stream("Latitude/Stream", self._frames(), self._receive)
 
-    def send(self, frame: pb.CommandFrame, session: Session, waiter: Waiter[pb.Reply]) -> int | None:
-        """Sends the only command of a frame. Returns its tag, or None if the link has failed or has no free slot."""
-        command = frame.commands[0]
+    def send(self, command: pb.Command, session: Session, waiter: Waiter[pb.Reply]) -> int | None:
+        """Returns the tag, or None if the link has failed or has no free slot."""
         with self._lock:
             slot = session.slot
             is_new = slot is None or slot.link is not self
@@ -70,7 +82,11 @@ class Link:
             command.tag = tag = next(self._tags)
             command.token, command.session_slot, command.slot_reset = session.token, slot.number, is_new
             self._pending[tag] = (waiter, session, slot)
-            self._unsent.append(frame.SerializeToString())
+            encoded = command.SerializeToString()
+            if len(encoded) > _COMMAND_BYTES_MAX:
+                self._finish(tag, b"")
+                raise LatitudeError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
+            self._unsent.append(_field_header(len(encoded)) + encoded)
             if len(self._unsent) == 1:
                 self._has_commands.notify()
             return tag

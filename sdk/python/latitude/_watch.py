@@ -1,6 +1,6 @@
 """Watches. Each has its own connection, so that unread events cannot hold up commands."""
 
-import contextlib
+import sys
 import threading
 from collections import deque
 from typing import Any, Self
@@ -70,6 +70,8 @@ class Watch:
         self._owes_caught_up = request.initial
         # A position without marks is from before the end of the first initial content.
         request.initial |= bool(position)
+        # Until its first event, a new watch has only the session's token, which may be reset meanwhile.
+        self._follows_session = not position
         self._is_closed = False
         self.stalled = False
         """Whether the changes of some keys cannot be followed now."""
@@ -110,7 +112,8 @@ class Watch:
         self._disconnect()
 
     def __del__(self) -> None:
-        with contextlib.suppress(RuntimeError):  # The interpreter is exiting.
+        # Closing starts a thread, which would never run while the interpreter exits.
+        if not sys.is_finalizing():
             self._disconnect()
 
     def __aiter__(self) -> Self:
@@ -196,8 +199,11 @@ class Watch:
         if not self._events:
             self._handled = (request.token, request.position)
         self.stalled = bool(frame.stalled)
+        self._follows_session &= not frame.events
         if frames is not None and not frame.stalled:
             frames.flowed_at = now()
         elif frames is not None and now() - frames.flowed_at > _STALLED_SECONDS:
             self._context.nodes.switch(frames.link)
             self._disconnect()
+            if self._follows_session:
+                request.token = self._context.session.token

@@ -7,7 +7,7 @@ import base64
 import copy
 import dataclasses
 import random
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Self, TypedDict, Unpack
 
 from . import _url, ops
@@ -111,8 +111,11 @@ class Client:
         await self._context.join([_decode_token(token) for token in tokens], self._deadline({}))
 
     async def get(self, key: Data, **options: Unpack[Options]) -> Entry:
-        reply = await self._execute(ops.get(key), options)
-        return Entry(encode(key), reply.get, Receipt(reply.receipt))
+        command = pb.Command()
+        # Unlike `ops.get`, this copies no message.
+        command.get.key = name = encode(key)
+        reply = await self._execute(command, options)
+        return Entry(name, reply.get, Receipt(reply.receipt))
 
     async def get_many(self, keys: Iterable[Data], **options: Unpack[Options]) -> list[Entry]:
         """Reads up to 128 keys. At strict and sequential, the results are those of one moment."""
@@ -185,22 +188,24 @@ class Client:
     async def update(
         self,
         key: Data,
-        change: Callable[[bytes | None], Data | None],
+        change: Callable[[bytes | None], Data | ops.Delete],
         *,
         ttl: float | None = None,
         timeout: float | None = None,
     ) -> bytes | None:
-        """Replaces a value with the result of `change`, and returns that. None stands for a key that does not exist.
+        """Replaces a value with the result of `change`, and returns that. The result `latitude.DELETE` deletes the key.
 
-        It reads and writes at level strict, and calls `change` again after a concurrent write.
+        `change` gets None if the key does not exist. It reads and writes at level strict,
+        and calls `change` again after a concurrent write.
         """
         options = Options(level="strict", accept=(), timeout=self._options["timeout"] if timeout is None else timeout)
         deadline, pause = self._deadline(options), 0.002
         while True:
             old = await self.get(key, **options)
-            new = change(old.value)
+            result = change(old.value)
+            new = None if isinstance(result, ops.Delete) else encode(result)
             if (await self.compare_and_set(key, old.version, new, ttl=ttl, **options)).applied:
-                return None if new is None else encode(new)
+                return new
             if now() >= deadline:
                 raise LatitudeError("DEADLINE_EXCEEDED", "other writes changed the key during every attempt")
             await self._context.sleep(pause * random.uniform(0.5, 1))
@@ -380,7 +385,7 @@ class Client:
         )
         command.level = _level(given.get("level", "strict") if is_conditional else options.get("level"))
         if "accept" in options and not is_conditional:
-            command.accept.extend(_level(level) for level in options["accept"])
+            command.accept.extend(_level(level) for level in _listed(options["accept"]))
         if "max_staleness" in options:
             command.max_staleness_ms = min(milliseconds(options["max_staleness"], "max_staleness"), 2**32 - 1)
         if "ack_replicas" in options:
@@ -389,8 +394,8 @@ class Client:
             command.receipt = types.RECEIPT_DETAIL_FULL
         return command
 
-    async def _execute(self, command: pb.Command, options: Options) -> pb.Reply:
-        return await Call(self._context, self._complete(command, options), self._deadline(options)).result()
+    def _execute(self, command: pb.Command, options: Options) -> Awaitable[pb.Reply]:
+        return Call(self._context, self._complete(command, options), self._deadline(options)).result()
 
     async def _run_together(self, commands: list[pb.Command], deadline: float) -> list[Entry | Written | LatitudeError]:
         calls: list[Call | LatitudeError] = []
@@ -421,8 +426,8 @@ class Client:
                     sent.close()
 
 
-def _listed(where: str | Sequence[str]) -> Sequence[str]:
-    return [where] if isinstance(where, str) else where
+def _listed(texts: str | Sequence[str]) -> Sequence[str]:
+    return [texts] if isinstance(texts, str) else texts
 
 
 def _level(name: str | None) -> types.Level:

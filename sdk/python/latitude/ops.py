@@ -1,10 +1,18 @@
 """Operations for `batch` and `transact`, and conditions for `transact`. Text is encoded as UTF-8."""
 
+import enum
 import math
 
 from .errors import invalid
 from .results import Entry, Version
 from .v1 import latitude_pb2 as pb
+
+
+class Delete(enum.Enum):
+    """`latitude.DELETE` is the result with which the function of `update` deletes its key."""
+
+    DELETE = enum.auto()
+
 
 Data = bytes | str
 Operation = pb.Command
@@ -12,11 +20,14 @@ Condition = pb.Condition
 
 
 def encode(data: Data) -> bytes:
+    # Protobuf would take None for empty bytes.
+    if data is None:
+        raise TypeError("expected bytes or text, not None")
     return data.encode() if isinstance(data, str) else data
 
 
 def milliseconds(seconds: float, name: str) -> int:
-    if not 0 < seconds < 1e9:
+    if isinstance(seconds, str) or not 0 < seconds < 1e9:
         raise invalid(f"`{name}` must be a positive number of seconds, not {seconds}")
     return math.ceil(seconds * 1000)
 

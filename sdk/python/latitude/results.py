@@ -11,7 +11,7 @@ Level = Literal["strict", "sequential", "causal", "eventual"]
 Version = types.Version
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Receipt:
     """How a call was served. `raw` has all fields."""
 
@@ -91,6 +91,9 @@ class Entry(_Stored):
     raw: pb.GetResult | pb.Row
     receipt: Receipt
 
+    def __bool__(self) -> bool:
+        return self.exists
+
 
 @dataclass(slots=True)
 class Event(_Stored):
@@ -127,6 +130,9 @@ class Written:
     failed_condition: int | None = None
     """The index of the first condition of a transaction that did not hold."""
 
+    def __bool__(self) -> bool:
+        return self.applied
+
 
 @dataclass(frozen=True, slots=True)
 class Taken:
@@ -136,6 +142,9 @@ class Taken:
     remaining: int
     retry_after: float
     reset_after: float
+
+    def __bool__(self) -> bool:
+        return self.allowed
 
 
 @dataclass(slots=True)

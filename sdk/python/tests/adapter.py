@@ -122,7 +122,7 @@ async def perform(op, args=(), session=None, name=None, **options):
             return [row async for row in rows] if mode == "asyncio" else list(rows)
         case "update":
             key, suffix = args
-            args = [key, lambda old: None if suffix is None else (old or b"") + suffix.encode()]
+            args = [key, lambda old: latitude.DELETE if suffix is None else (old or b"") + suffix.encode()]
         case "batch" | "transact":
             args = [[getattr(ops, kind)(*rest) for kind, *rest in items] for items in args]
         case "watch":

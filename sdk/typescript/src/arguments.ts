@@ -13,6 +13,18 @@ const LEVELS = new Map([
   ["eventual", Level.EVENTUAL],
 ]);
 
+const OPTIONS = new Set(
+  `accept ackReplicas burst context end fullReceipt initial keysOnly keyspace least level limit max maxStalenessMs min most
+   perMs position reverse signal start sum timeoutMs tokens top topBy ttlMs value waitMs where`.split(/\s+/),
+);
+
+/** Rejects an option that no call has, such as `ttl`. In plain JavaScript, no compiler does that. */
+export function checkNames(options: object): void {
+  const unknown = Object.keys(options).find((name) => !OPTIONS.has(name));
+  if (unknown === undefined) return;
+  throw invalid(`there is no option \`${unknown}\`${OPTIONS.has(`${unknown}Ms`) ? `: use \`${unknown}Ms\`` : ""}`);
+}
+
 export function level(name: string | undefined): Level {
   const found = LEVELS.get(name);
   if (found === undefined) throw invalid("the levels are strict, sequential, causal and eventual");

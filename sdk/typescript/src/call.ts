@@ -51,6 +51,7 @@ class Call {
   readonly #body: Uint8Array;
   readonly #isWrite: boolean;
   readonly #joinsTokens: boolean;
+  readonly #keyspace: string | undefined;
   readonly #weaker: Level[];
   #level: Level;
   #id: OperationId | undefined;
@@ -70,6 +71,7 @@ class Call {
     const { operation, accept = [], level = Level.UNSPECIFIED } = command;
     this.#isWrite = !READS.includes(operation?.case ?? "");
     this.#joinsTokens = operation?.case === "join" && Boolean(operation.value.tokens?.length);
+    this.#keyspace = command.keyspace;
     this.#level = level;
     // A write needs a new id at a weaker level, so the client falls back, and not the node.
     this.#weaker = this.#isWrite ? [...accept] : [];
@@ -87,8 +89,11 @@ class Call {
       for (;;) {
         const outcome = await this.#attempt();
         if (!(outcome instanceof Failure)) {
-          // Neither a join nor an eventual call waits for the session.
-          if (this.#level !== Level.EVENTUAL && outcome.result.case !== "join") this.context.session.blockedSince = undefined;
+          const { session } = this.context;
+          // A join does not wait for the session.
+          if (session.blocked && session.blocked.scope === this.#scope && outcome.result.case !== "join") {
+            session.blocked = undefined;
+          }
           return outcome;
         }
         this.#isUnknown ||= this.#isWrite && outcome.mayHaveApplied;
@@ -151,12 +156,20 @@ class Call {
     if (isStuck || OF_THE_NODE.includes(reason)) this.context.nodes.switchFrom(this.#link);
   }
 
+  get #scope(): string {
+    return `${this.#level} ${this.#keyspace}`;
+  }
+
   #resetsSession({ reason }: Failure): boolean {
     const { session } = this.context;
     if (!session.resets || !this.#token.length) return false;
     if (OF_THE_SESSION.includes(reason)) {
-      session.blockedSince ??= now();
-      if (now() - session.blockedSince < BLOCKED_MS_MAX) return false;
+      // Failures that are far apart do not add up.
+      if (!session.blocked || now() - session.blocked.until > BLOCKED_MS_MAX) {
+        session.blocked = { scope: this.#scope, since: now(), until: now() };
+      }
+      session.blocked.until = now();
+      if (now() - session.blocked.since < BLOCKED_MS_MAX) return false;
     } else if (!OF_THE_TOKEN.includes(reason) || this.#joinsTokens) {
       return false;
     }

@@ -1,7 +1,7 @@
 /** The client and its calls. */
 
 import { addPage, type Aggregate } from "./aggregate.js";
-import { level, milliseconds, natural } from "./arguments.js";
+import { checkNames, level, milliseconds, natural } from "./arguments.js";
 import { type Command, Context } from "./call.js";
 import { copy, type Data, encode, span, text } from "./data.js";
 import { invalid, LatitudeError } from "./errors.js";
@@ -73,6 +73,7 @@ export class Client {
 
   /** A handle to another keyspace in the same session. */
   keyspace(name: string, defaults: Defaults = {}): Client {
+    checkNames(defaults);
     const given = Object.entries(defaults).filter(([, value]) => value !== undefined);
     return new Client(this.#context, name, { ...this.#defaults, ...Object.fromEntries(given) });
   }
@@ -146,25 +147,27 @@ export class Client {
   }
 
   /**
-   * Replaces a value with the result of `change`, and returns that. Undefined stands for a key that does not exist.
-   * It reads and writes at level strict, and calls `change` again after a concurrent write.
+   * Replaces a value with the result of `change`, and returns that. `change` gets undefined if the key does not
+   * exist, and returns null to delete it. It reads and writes at level strict,
+   * and calls `change` again after a concurrent write.
    */
   async update(
     key: Data,
-    change: (old: Uint8Array | undefined) => Data | undefined | Promise<Data | undefined>,
-    { ttlMs, timeoutMs, signal }: Limits & Expiring = {},
+    change: (old: Uint8Array | undefined) => Data | null | Promise<Data | null>,
+    given: Limits & Expiring = {},
   ): Promise<Uint8Array | undefined> {
-    const options = { level: "strict", accept: [], ttlMs, timeoutMs, signal } as const;
+    const options = { ...given, level: "strict", accept: [] } as const;
     const deadline = this.#deadline(options);
     for (let pauseMs = 2; ; pauseMs = Math.min(2 * pauseMs, 100)) {
       const old = await this.get(key, options);
-      const next = await change(old.value);
+      const result = await change(old.value);
+      const next = result === null ? undefined : copy(result);
       const { applied } = await this.compareAndSet(old.key, old.version, next, options);
-      if (applied) return next === undefined ? undefined : copy(next);
+      if (applied) return next;
       if (now() >= deadline) {
         throw new LatitudeError("DEADLINE_EXCEEDED", "other writes changed the key during every attempt");
       }
-      await sleep((pauseMs * (1 + Math.random())) / 2, signal);
+      await sleep((pauseMs * (1 + Math.random())) / 2, given.signal);
     }
   }
 
@@ -270,7 +273,7 @@ export class Client {
       level: level(options.level ?? this.#defaults.level),
       initial: options.initial ?? false,
     };
-    return new Watch(this.#context, request, this.#timeoutMs({}), options);
+    return new Watch(this.#context, request, this.#timeoutMs(options), options);
   }
 
   /** Takes a lock if it is free. */
@@ -302,7 +305,9 @@ export class Client {
     return take(this.#context.nodes, request, this.#deadline(options), options.signal);
   }
 
+  /** Every call passes its options through here. */
   #timeoutMs(options: Limits): number {
+    checkNames(options);
     return milliseconds(options.timeoutMs ?? this.#defaults.timeoutMs ?? TIMEOUT_MS, "timeoutMs");
   }
 

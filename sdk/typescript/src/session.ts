@@ -15,7 +15,8 @@ export interface Slot {
 export class Session {
   /** Whether the client's clock is known to be above all that the session has seen. */
   isClocked: boolean;
-  blockedSince: number | undefined;
+  /** The keyspace and level of calls that no node can serve, and the times of their first and last failure. */
+  blocked: { scope: string; since: number; until: number } | undefined;
   slot: Slot | undefined;
 
   constructor(
@@ -28,7 +29,7 @@ export class Session {
 
   reset(): void {
     this.token = EMPTY;
-    this.slot = this.blockedSince = undefined;
+    this.slot = this.blocked = undefined;
   }
 }
 

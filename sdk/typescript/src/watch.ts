@@ -43,6 +43,8 @@ export class Watch implements AsyncIterable<WatchEvent> {
   #isStalled = false;
   #failure = Failure.unsent("no reply in time");
   #error: Error | undefined;
+  /** Until its first event, a new watch has only the session's token, which may be reset meanwhile. */
+  #followsSession: boolean;
 
   /** @internal */
   constructor(context: Context, request: Request, timeoutMs: number, { position, signal }: WatchOptions) {
@@ -50,6 +52,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
     // A position without marks is from before the end of the first initial content.
     this.#request = { ...request, initial: request.initial || Boolean(position) };
     this.#timeoutMs = timeoutMs;
+    this.#followsSession = !position;
     this.#owesCaughtUp = request.initial;
     this.#received = position ? decodePosition(position) : { token: context.session.token, marks: EMPTY };
     this.#returned = this.#received;
@@ -172,10 +175,12 @@ export class Watch implements AsyncIterable<WatchEvent> {
         const failure = await this.#cover(frame);
         if (failure) return failure;
         this.#accept(frame);
+        this.#followsSession &&= !frame.events.length;
         if (!this.#isStalled) flowed = now();
         const hasGivenUp = now() - flowed > STALLED_MS;
         await this.#until(() => !this.#events.length || !this.#isReady);
         if (hasGivenUp) {
+          if (this.#followsSession) this.#received = { ...this.#received, token: this.#context.session.token };
           nodes.switchFrom(link);
           return Failure.unsent(`${address} cannot reach some of the keys`);
         }

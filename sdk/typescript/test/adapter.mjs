@@ -84,7 +84,7 @@ async function perform({ op, args = [], session = null, name, keyspace, ...rest 
     case "aggregate":
       return db[op](args[0], options);
     case "update":
-      return db.update(args[0], (old) => (args[1] === null ? undefined : (text(old) ?? "") + args[1]), options);
+      return db.update(args[0], (old) => (args[1] === null ? null : (text(old) ?? "") + args[1]), options);
     case "batch":
     case "transact": {
       const build = ([kind, ...values]) => ops[camelCase(kind)](...toArguments(kind, values));

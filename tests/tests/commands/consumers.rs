@@ -209,6 +209,11 @@ async fn a_bad_event_costs_one_dead_letter_and_no_handler_runs_without_events() 
         cli.ok("consumer retry mail").await?;
         cli.ok(&drain).await?;
         ensure!(cli.json("consumer list").await?["dead_letters"] == 1);
+        // The retry of a put must not repeat a later deletion.
+        for line in ["put u/4 bad", &drain, "delete u/4", &drain] {
+            cli.ok(line).await?;
+        }
+        ensure!(seen()? == ["u/4"]);
 
         let mut repaired = cli.spawn("consume mail u/ -- cat >> seen; echo run")?;
         cli.ok("consumer retry mail").await?;

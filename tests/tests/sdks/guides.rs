@@ -85,6 +85,14 @@ async fn python_prints_what_its_page_says_and_a_cookie_carries_a_cart() -> Resul
     };
     let project = install::python().await?;
     let example = async |node: &Single, dir: &Path| {
+        let open = format!(
+            "import latitude; watch = latitude.connect('{}').watch('')",
+            url(&[node.address()])
+        );
+        let mut python = Command::new(project.join("bin/python"));
+        timeout(TIMEOUT, run(python.args(["-c", &open])))
+            .await
+            .context("an open watch prevents the exit")??;
         let mut carts = Vec::new();
         for item in ["book", "tea"] {
             let mut server = Command::new(project.join("bin/python"));

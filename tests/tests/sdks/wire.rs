@@ -1,9 +1,11 @@
 //! The rules for clients, checked against two nodes whose replies the test writes.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
+use futures::future::try_join_all;
 use futures::stream::BoxStream;
 use latitude_consistency::Token;
 use latitude_rpc::pb::v1;
@@ -13,7 +15,7 @@ use latitude_types::{ClusterId, ClusterIdentity, NodeId, Timestamp};
 use serde_json::json;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -307,6 +309,45 @@ async fn the_rust_sdk_merges_tokens_itself(mut scene: Scene) -> Result<()> {
     Ok(())
 }
 
+async fn a_blocked_session_is_reset_although_other_keyspaces_serve(sdk: Sdk) -> Result<()> {
+    let mut scene = Scene::start(sdk, None).await?;
+    let put = scene.put(None);
+    scene.next().await?.succeed("lost");
+    put.await?;
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(90) {
+        for keyspace in ["blocked", "other"] {
+            let mut put = pin!(scene.adapter.call(
+                json!({"op": "put", "args": ["k", "v"], "keyspace": keyspace, "timeout": 0.5})
+            ));
+            loop {
+                let sent = tokio::select! {
+                    _ = &mut put => break,
+                    sent = scene.next() => sent?,
+                };
+                if sent.command.token.is_empty() {
+                    ensure!(began.elapsed() >= Duration::from_secs(30), "{sdk:?} resets early");
+                    return Ok(());
+                }
+                match &*sent.command.keyspace {
+                    "blocked" => {
+                        sent.fail(Code::Unavailable, "REPLICA_BEHIND", v1::Outcome::NotApplied)
+                    }
+                    _ => sent.succeed("lost"),
+                }
+            }
+        }
+    }
+    anyhow::bail!("{sdk:?} keeps its session")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clients_own_session_is_reset_after_30_s() -> Result<()> {
+    try_join_all(Sdk::THIN.map(a_blocked_session_is_reset_although_other_keyspaces_serve))
+        .await
+        .map(drop)
+}
+
 async fn a_forked_process_has_its_own_ids(mut scene: Scene) -> Result<()> {
     let mut clients = Vec::new();
     for op in ["add", "fork", "add"] {
@@ -321,7 +362,14 @@ async fn a_forked_process_has_its_own_ids(mut scene: Scene) -> Result<()> {
     Ok(())
 }
 
-async fn a_large_reply_arrives(mut scene: Scene) -> Result<()> {
+async fn large_messages_pass(mut scene: Scene) -> Result<()> {
+    let put = scene.adapter.call(json!({"op": "put", "args": ["k", "v".repeat(100_000)]}));
+    let sent = scene.next().await?;
+    ensure!(
+        matches!(&sent.command.operation, Some(Operation::Put(put)) if put.value.len() == 100_000)
+    );
+    sent.succeed("");
+    put.await?;
     let get = scene.adapter.call(json!({"op": "get", "args": ["k"]}));
     let (value, version) = (Some(vec![b'v'; 5 << 20].into()), Some(version()));
     let found = v1::GetResult { value, version, ..Default::default() };
@@ -341,7 +389,7 @@ async fn check(sdk: Sdk, fault: Option<&str>) -> Result<()> {
     a_write_keeps_its_id_at_every_node(Scene::start(sdk, fault).await?).await?;
     a_level_is_weakened_only_if_listed_and_known_not_applied(Scene::start(sdk, fault).await?)
         .await?;
-    a_large_reply_arrives(Scene::start(sdk, fault).await?).await
+    large_messages_pass(Scene::start(sdk, fault).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

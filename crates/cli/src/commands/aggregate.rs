@@ -92,12 +92,16 @@ pub(super) async fn run(
     context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
-    let mut reduce = Reduce::count().top(args.top.unwrap_or(0), args.by.unwrap_or_default());
+    let mut reduce =
+        Reduce::count().top(args.top.unwrap_or(0), args.by.clone().unwrap_or_default());
     reduce = args.sum.iter().fold(reduce, Reduce::sum);
     reduce = args.min.iter().fold(reduce, Reduce::min);
     reduce = args.max.iter().fold(reduce, Reduce::max);
     let (aggregate, missing) = gather(&args.rows, reduce, context, output).await?;
     let form = key_form(&args.rows.data);
+    if args.top.is_some() && args.by.is_none() && aggregate.count == 0 && aggregate.skipped > 0 {
+        output.note("--top ranks whole values that are numbers: name a field with --by")?;
+    }
     let (mut lines, mut object) = (vec![format!("count\t{}", aggregate.count)], Map::new());
     let results = [
         ("sum", args.sum, Some(aggregate.sum)),

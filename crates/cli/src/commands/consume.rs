@@ -6,10 +6,12 @@ mod webhook;
 use std::cell::RefCell;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
-use latitude_client::{Batch, HandlerError};
+use latitude_client::{Batch, Client, Entry, Event, HandlerError, Reason};
 use serde_json::json;
+use tokio::time::timeout;
 
 use self::webhook::Webhook;
 use super::watch::event::event_json;
@@ -30,7 +32,7 @@ lines, on the stdin of a command or in the body of a POST, and has 30 s for them
 cluster under NAME. Further runners of that name wait as standbys.
 
   exit code 0, HTTP 2xx              the events are handled
-  exit code 65, HTTP 400, 413, 422   an event is at fault: it is singled out, and becomes a dead letter
+  exit code 65, HTTP 400, 413, 422   the event at fault becomes a dead letter
   anything else                      the batch is retried forever, after 1 to 60 s
 
 `latitude consumer` shows progress and dead letters.
@@ -50,7 +52,7 @@ const REJECTED: i32 = 65;
     override_usage = "latitude consume [OPTIONS] <NAME> <PREFIX> <--post <URL>|-- <COMMAND>...>"
 )]
 pub struct ConsumeArgs {
-    /// The name of the consumer: letters, digits and -_.
+    /// The name of the consumer: letters, digits, '-', '_' and '.'
     #[arg(value_name = "NAME")]
     name: String,
     /// Follow the keys with this prefix; '' means all keys
@@ -111,9 +113,10 @@ pub(super) async fn run(
         Some(url) => {
             Handler::Webhook(Webhook::new(url, args.allow_http, args.secret_file.as_deref())?)
         }
-        None => Handler::Program(Program::find(args.command)?),
+        None => Handler::Program(Program::find(args.command.clone())?),
     };
     let keyspace = context.client(&args.connect)?.keyspace(&args.keyspace);
+    describe_start(&args, keyspace.client(), output).await?;
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let mut consumer = keyspace.consumer(&args.name, text::bytes(&args.prefix, args.hex)?);
     consumer = consumer.label(format!("{}:{}", host.trim(), std::process::id()));
@@ -137,7 +140,15 @@ pub(super) async fn run(
             Err(HandlerError::Failed(why)) => {
                 format!("the handler failed on {events}, which will be retried: {why}")
             }
-            Err(HandlerError::Rejected(why)) => format!("the handler rejected {events}: {why}"),
+            Err(HandlerError::Rejected(why)) => match &batch.events[..] {
+                [Event::Put { entry: Entry { key, .. }, .. } | Event::Delete { key, .. }] => {
+                    format!(
+                        "the handler rejected {}, which becomes a dead letter: {why}",
+                        form.line(key)
+                    )
+                }
+                _ => return handled,
+            },
         };
         // The events matter more than a closed stderr.
         let _ = output.borrow_mut().note(&note);
@@ -146,6 +157,30 @@ pub(super) async fn run(
     let mut signals = StopSignals::listen(context)?;
     consumer.run(handle, async { _ = signals.next().await }).await?;
     Ok(Exit::Success)
+}
+
+/// Explains a start after which nothing may seem to happen. The runner itself reports any error.
+async fn describe_start(
+    args: &ConsumeArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let name = &args.name;
+    match timeout(Duration::from_secs(2), client.consumers().status(name)).await {
+        Ok(Ok(status)) => {
+            if args.from_start {
+                output.note(&format!("{name} continues from its position: `latitude consumer rewind {name}` would reset it"))?;
+            }
+            if let Some(runner) = status.runner {
+                output.note(&format!("{name} is run by {runner}: waiting as a standby"))?;
+            }
+        }
+        Ok(Err(error)) if error.reason == Reason::ArgumentInvalid && !args.from_start => {
+            output.note("a new consumer begins with the next change: --from-start would include the existing keys")?;
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 impl Handler {

@@ -1,7 +1,7 @@
 //! `latitude consumer`: inspects and changes the consumers of `latitude consume`.
 
 use clap::{Args, Subcommand};
-use latitude_client::{ConsumerStatus, DeadLetter};
+use latitude_client::{ConsumerStatus, DeadLetter, Timestamp};
 use serde_json::{Map, Value as Json, json};
 
 use crate::context::Context;
@@ -75,7 +75,9 @@ pub(super) async fn run(
         }
         Action::Retry(Named { name }) => {
             consumers.retry(&name).await?;
-            output.note(&format!("the runner of {name} will retry its dead letters"))?;
+            output.note(&format!(
+                "the current or next runner of {name} will retry any dead letters"
+            ))?;
         }
         Action::Rewind(Named { name }) => {
             consumers.rewind(&name).await?;
@@ -94,10 +96,10 @@ fn status_table(all: &[ConsumerStatus]) -> String {
         let text = |text: &Option<String>| {
             or_dash(one_line(text.as_deref().unwrap_or_default().as_bytes()))
         };
-        let waiting = of
-            .waiting
-            .as_ref()
-            .map(|(key, changed)| format!("{} at {}", one_line(key), date(changed.unix_ms())));
+        let waiting = of.waiting.as_ref().map(|(key, changed)| match *changed {
+            Timestamp::ZERO => "a reset".into(),
+            _ => format!("{} at {}", one_line(key), date(changed.unix_ms())),
+        });
         let (prefix, dead) = (or_dash(one_line(&of.prefix)), of.dead_letters.to_string());
         let (keyspace, waiting) =
             (one_line(of.keyspace.as_bytes()), or_dash(waiting.unwrap_or_default()));

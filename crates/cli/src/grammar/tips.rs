@@ -72,8 +72,12 @@ pub(crate) fn with_tip(mut error: Error, command: &Command, words: &[OsString]) 
         ErrorKind::UnknownArgument if argument == "--prefix" && is_typed("get") => {
             "to read the keys with a prefix, use 'scan --prefix PREFIX'".to_string()
         }
-        ErrorKind::UnknownArgument if argument == "--prefix" && is_typed("watch") => {
-            "the prefix needs no flag: use 'watch PREFIX'".to_string()
+        ErrorKind::UnknownArgument
+            if argument == "--prefix"
+                && let Some(command) =
+                    ["watch", "count", "aggregate"].into_iter().find(|name| is_typed(name)) =>
+        {
+            format!("the prefix needs no flag: use '{command} PREFIX'")
         }
         ErrorKind::UnknownArgument
             if (is_typed("lock") || is_typed("elect")) && !argument.starts_with('-') =>

@@ -17,6 +17,7 @@ use super::{CacheStats, Complete, Content};
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
 use crate::lock;
+use crate::locks::stopwatch::Stopwatch;
 use crate::run::Call;
 use crate::scan::Scan;
 use crate::session::Session;
@@ -94,7 +95,10 @@ impl Feed {
     }
 
     async fn renew(&mut self) -> Result<()> {
-        let asked = Instant::now();
+        let asked = Stopwatch::start(&self.causal.client().inner);
+        if let Ok(route) = self.keys.first_route(&self.causal).await {
+            lock(&self.content).default_level = route.default_level;
+        }
         // Without a report the complete time grows old, and reads miss. The watch reports permanent errors.
         let Ok(folded) = folded_to(&self.causal, self.keys.clone()).await else { return Ok(()) };
         self.watch.start_barrier();

@@ -30,7 +30,7 @@ pub struct ConsumerStatus {
     pub prefix: Bytes,
     /// The label of the runner that holds its lock.
     pub runner: Option<String>,
-    /// The key and the commit timestamp of the first event after its stored position.
+    /// The key and the commit timestamp of the first event after its stored position. A reset has the time zero.
     pub waiting: Option<(Bytes, Timestamp)>,
     /// The number of its dead letters.
     pub dead_letters: u64,

@@ -42,6 +42,8 @@ pub(super) struct Runner<'a, H> {
     has_progress: bool,
     /// An upper bound of the number of dead letters.
     letters: u64,
+    /// The number at which the consumer stops.
+    letters_max: u64,
 }
 
 impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Runner<'a, H> {
@@ -62,14 +64,15 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
             stored,
             has_progress: false,
             letters: u64::MAX,
+            letters_max: DEAD_LETTERS_MAX,
         }
     }
 
     /// Handles events until an error, or until a consumer with `until_idle` is idle.
     pub(super) async fn follow(&mut self) -> Result<()> {
         let mut watch = self.open().await?;
+        self.retry_letters(&mut watch).await?;
         if self.consumer.until_idle {
-            self.retry_letters(&mut watch).await?;
             return self.catch_up(&mut watch, BTreeSet::new()).await.map(drop);
         }
         let mut requests = self.store.keys.watch_key(self.store.key("retry")).initial().await?;
@@ -117,7 +120,14 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
             None if *from_start => watch.initial(),
             None => watch,
         };
-        let watch = watch.await?;
+        let watch = watch.await.map_err(|error| match error.reason {
+            Reason::PositionForeign => {
+                let name = &self.store.name;
+                let message = format!("the keyspace was created again or restored: run `latitude consumer rewind {name}`");
+                Error::new(Reason::ArgumentInvalid, message)
+            }
+            _ => error,
+        })?;
         let position = Bytes::copy_from_slice(watch.position().as_bytes());
         self.state = State {
             keyspace: keyspace.name().into(),
@@ -153,9 +163,9 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
     /// Handles the last result of the watch, and stores its position if that is due.
     async fn advance(&mut self, changes: Changes, watch: &Watch) -> Result<()> {
         if !self.consumer.rescans && changes.events.iter().any(|event| event.id().is_none()) {
-            let message = "the consumer was away for longer than its keyspace keeps deletions, so it may have missed \
-                           some: run it with --on-reset rescan to receive all keys again";
-            return Err(Error::new(Reason::PositionInvalid, message));
+            let message = "the consumer may have missed deletions, because its position is older than the keyspace \
+                           keeps them, or from before a recovery: run it with --on-reset rescan to receive all keys again";
+            return Err(Error::new(Reason::ArgumentInvalid, message));
         }
         self.has_progress |= !changes.events.is_empty();
         self.deliver(last_of_each_entry(changes.events)).await?;
@@ -208,10 +218,10 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
 
     async fn bury(&mut self, letter: DeadLetter) -> Result<()> {
         let (keys, key) = (&self.store.keys, self.store.letter_key(&letter.key));
-        if self.letters >= DEAD_LETTERS_MAX {
+        if self.letters >= self.letters_max {
             self.letters = keys.count(self.store.letters()).await?.value;
         }
-        if self.letters >= DEAD_LETTERS_MAX && keys.get(&key).await?.value.is_none() {
+        if self.letters >= self.letters_max && keys.get(&key).await?.value.is_none() {
             let message = format!(
                 "the consumer has {DEAD_LETTERS_MAX} dead letters, and its handler rejects more: repair the handler, \
                  and run `latitude consumer retry {}`",
@@ -227,22 +237,29 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
     async fn retry_letters(&mut self, watch: &mut Watch) -> Result<()> {
         let (keys, request) = (&self.store.keys, self.store.key("retry"));
         let Some(requested) = keys.get(&request).await?.value else { return Ok(()) };
+        // A retry first catches up, so a consumer that has stopped at the limit needs room for new letters.
+        self.letters_max = 2 * DEAD_LETTERS_MAX;
         let mut next = Some(self.store.letters().limit(BATCH_EVENTS));
         while let Some(scan) = next {
             let page = keys.scan(scan).await?.value;
             let mut events = BTreeMap::new();
             for row in &page.rows {
-                let DeadLetter { key, changed, version, .. } = DeadLetter::decode(row)?;
-                let deleted = Event::Delete {
-                    key: key.clone(),
-                    version,
-                    changed,
-                    expired: false,
-                    merged: true,
-                };
-                let entry = self.consumer.keyspace.get_many([&key]).await?.value.pop().flatten();
-                events
-                    .insert(key, entry.map_or(deleted, |entry| Event::Put { entry, merged: true }));
+                let DeadLetter { key, changed, version, is_deletion, .. } =
+                    DeadLetter::decode(row)?;
+                let event =
+                    match self.consumer.keyspace.get_many([&key]).await?.value.pop().flatten() {
+                        Some(entry) => Event::Put { entry, merged: true },
+                        None if is_deletion => Event::Delete {
+                            key: key.clone(),
+                            version,
+                            changed,
+                            expired: false,
+                            merged: true,
+                        },
+                        // The deletion is an event of its own.
+                        None => continue,
+                    };
+                events.insert(key, event);
             }
             // These reads may be ahead of the watch. A key that it still has events for gets those instead, in order.
             let unchanged = self.catch_up(watch, events.keys().cloned().collect()).await?;
@@ -258,6 +275,7 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
         }
         keys.transact(Transaction::new().if_version(&request, requested.version).delete(&request))
             .await?;
+        self.letters_max = DEAD_LETTERS_MAX;
         self.save().await
     }
 

@@ -48,6 +48,8 @@ struct Letter {
     version: Option<v1::Version>,
     #[prost(string, tag = "4")]
     status: String,
+    #[prost(bool, tag = "5")]
+    is_deletion: bool,
 }
 
 /// An event that the handler has rejected. It has no value, because the keyspace `consumers` has other readers.
@@ -62,6 +64,8 @@ pub struct DeadLetter {
     pub version: WriteTime,
     /// The handler's reason.
     pub status: String,
+    /// Whether the event was a deletion or an expiry.
+    pub is_deletion: bool,
 }
 
 impl State {
@@ -92,18 +96,20 @@ impl DeadLetter {
             Event::Delete { key, changed, version, .. } => (key, *changed, *version),
             Event::Reset { .. } => return None,
         };
-        Some(Self { key: key.clone(), changed, version, status })
+        let is_deletion = matches!(event, Event::Delete { .. });
+        Some(Self { key: key.clone(), changed, version, status, is_deletion })
     }
 
     pub(super) fn encode(self) -> Vec<u8> {
-        let Self { key, changed, version, status } = self;
-        Letter { key, changed: changed.0, version: Some(version.to_wire()), status }.encode_to_vec()
+        let Self { key, changed, version, status, is_deletion } = self;
+        Letter { key, changed: changed.0, version: Some(version.to_wire()), status, is_deletion }
+            .encode_to_vec()
     }
 
     pub(super) fn decode(row: &Row) -> Result<Self> {
-        let Letter { key, changed, version, status } = decode(&row.key, &row.value)?;
+        let Letter { key, changed, version, status, is_deletion } = decode(&row.key, &row.value)?;
         let version = WriteTime::from_wire(&version.unwrap_or_default())?;
-        Ok(Self { key, changed: Timestamp(changed), version, status })
+        Ok(Self { key, changed: Timestamp(changed), version, status, is_deletion })
     }
 }
 
@@ -118,7 +124,7 @@ impl Store {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if name.is_empty() || name.len() > NAME_LEN_MAX || !name.bytes().all(is_allowed) {
             let message = format!(
-                "the name of a consumer must have 1 to {NAME_LEN_MAX} letters, digits and -_."
+                "\"{name:.80}\" is not the name of a consumer: use 1 to {NAME_LEN_MAX} letters, digits, '-', '_' and '.'"
             );
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
@@ -194,7 +200,11 @@ mod tests {
             changed: 7,
             version: Some(Default::default()),
             status: "s".into(),
+            is_deletion: true,
         };
-        assert_eq!(decode(b"", b"\x0a\x01k\x11\x07\0\0\0\0\0\0\0\x1a\0\x22\x01s"), Ok(letter));
+        assert_eq!(
+            decode(b"", b"\x0a\x01k\x11\x07\0\0\0\0\0\0\0\x1a\0\x22\x01s\x28\x01"),
+            Ok(letter)
+        );
     }
 }

@@ -13,22 +13,26 @@ use crate::client::Inner;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stopwatch {
+pub(crate) struct Stopwatch {
     started: Instant,
     /// The boot clock at the start. `None` in a simulation, and on a system without that clock.
     since_boot: Option<Duration>,
 }
 
 impl Stopwatch {
-    pub(super) fn start(client: &Inner) -> Self {
+    pub(crate) fn start(client: &Inner) -> Self {
         let since_boot = if client.is_simulated { None } else { since_boot() };
         Self { started: Instant::now(), since_boot }
     }
 
+    pub(crate) fn elapsed(&self) -> Duration {
+        let with_sleep = self.since_boot.and_then(|then| since_boot()?.checked_sub(then));
+        self.started.elapsed().max(with_sleep.unwrap_or_default())
+    }
+
     /// The time until the stopwatch shows `time`.
     pub(super) fn until(&self, time: Duration) -> Duration {
-        let with_sleep = self.since_boot.and_then(|then| since_boot()?.checked_sub(then));
-        time.saturating_sub(self.started.elapsed().max(with_sleep.unwrap_or_default()))
+        time.saturating_sub(self.elapsed())
     }
 
     /// Waits until the stopwatch shows `time`.

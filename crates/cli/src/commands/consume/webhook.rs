@@ -42,7 +42,9 @@ impl Webhook {
     ) -> Result<Self, Failure> {
         // The URL may contain a secret, so errors do not repeat it.
         let invalid = |why: String| Failure::Usage(format!("--post cannot be used: {why}"));
-        let url = Url::parse(url).map_err(|error| invalid(format!("it is not a URL ({error})")))?;
+        let url = Url::parse(url).map_err(|error| {
+            invalid(format!("it is not a URL ({error}): begin it with https://"))
+        })?;
         let allowed = Allowed::of(url.scheme(), allow_http).map_err(invalid)?;
         // An address in the URL is not looked up.
         if let Ok(address) = url.host_str().unwrap_or_default().trim_matches(['[', ']']).parse() {
