@@ -156,7 +156,7 @@ pub struct Receipt {
 impl Receipt {
     /// Whether a [near cache](crate::Keyspace::cached) served the read. The receipt then names no node or range.
     pub fn is_cached(&self) -> bool {
-        self.node == NodeId(0)
+        self.node == NodeId(0) && self.level_given.is_some()
     }
 
     pub(crate) fn of_cache(keyspace: KeyspaceId) -> Self {

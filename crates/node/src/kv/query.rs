@@ -54,8 +54,14 @@ impl Serving<'_> {
         })
     }
 
-    /// Replaces the rows of the answer with the result of the request's query.
-    pub(super) async fn apply_query(&self, mut answer: Answer) -> Result<Answer, Error> {
+    /// Reads a page, and replaces its rows with the result of the request's query.
+    pub(super) async fn run_query(&self) -> Result<Answer, Error> {
+        let mut answer = match self.request.plan.level {
+            Level::Strict => self.strict_read().await,
+            Level::Sequential => self.sequential_read().await,
+            Level::Causal => self.causal_read().await,
+            Level::Eventual => self.eventual_read().await,
+        }?;
         let (Some((scan, query)), v1::reply::Result::Scan(page)) =
             (self.query(), &mut answer.result)
         else {

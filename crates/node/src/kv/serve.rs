@@ -55,16 +55,13 @@ pub(crate) async fn serve(
     let serving = Serving { kv, handle, request, started };
     let served = match request.plan.route {
         Route::ThroughLog => serving.log_write().await,
+        Route::LocalWrite => serving.local_write().await,
+        // Boxed, so that the futures of other requests stay small.
+        _ if serving.query().is_some() => Box::pin(serving.run_query()).await,
         Route::ReadIndex => serving.strict_read().await,
         Route::ClosedTime => serving.sequential_read().await,
-        Route::LocalWrite => serving.local_write().await,
         Route::CausalRead => serving.causal_read().await,
         Route::EventualRead => serving.eventual_read().await,
-    };
-    let served = match served {
-        // Boxed, so that the futures of other requests stay small.
-        Ok(answer) if serving.query().is_some() => Box::pin(serving.apply_query(answer)).await,
-        served => served,
     };
     if let Err(error) = &served
         && error.reason == Reason::ReplicaQuarantined

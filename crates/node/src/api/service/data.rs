@@ -136,16 +136,22 @@ impl Latitude for Services {
 pub(super) type HeldReply = (v1::Reply, Held);
 
 /// Executes a command. A reply that exceeds the message limit or the reply budget becomes an error.
-pub(super) async fn execute(
+#[expect(
+    clippy::manual_async_fn,
+    reason = "the future of an async fn would hold the command twice"
+)]
+pub(super) fn execute(
     gateway: &Gateway,
     principal: &Principal,
     mut command: v1::Command,
     held: Held,
-) -> HeldReply {
-    let reply = fit_reply(gateway.execute(principal, &mut command).await);
-    match held.resize_for(&reply) {
-        Ok(held) => (reply, held),
-        Err(held) => (refused(&reply, &too_many_unread()), held),
+) -> impl Future<Output = HeldReply> {
+    async move {
+        let reply = fit_reply(gateway.execute(principal, &mut command).await);
+        match held.resize_for(&reply) {
+            Ok(held) => (reply, held),
+            Err(held) => (refused(&reply, &too_many_unread()), held),
+        }
     }
 }
 
