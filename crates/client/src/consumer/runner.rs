@@ -297,7 +297,7 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
     }
 }
 
-/// Of several changes of a key in one log entry, keeps the last. So a key and a time identify an event.
+/// Keeps only the last change of each key in a log entry, so that key and timestamp identify an event.
 fn last_of_each_entry(mut events: Vec<Event>) -> Vec<Event> {
     let mut seen = BTreeSet::new();
     events.reverse();
