@@ -228,6 +228,18 @@ impl<'a> Reader<'a> {
 
     /// Returns the rows of the wanted keys that this range holds.
     pub fn scan(&self, request: &ScanRequest) -> Result<Page, ApplyError> {
+        self.scan_with(request, |_| {})
+    }
+
+    /// Like [`Reader::scan`], and calls `on_row` with the bytes of each stored row that it reads.
+    ///
+    /// # Errors
+    /// As for [`Reader::scan`].
+    pub fn scan_with(
+        &self,
+        request: &ScanRequest,
+        mut on_row: impl FnMut(usize),
+    ) -> Result<Page, ApplyError> {
         let mut page = Page::default();
         let Some(span) = request.span.intersection(&self.meta.span) else { return Ok(page) };
         let (mut bytes, mut work) = (0, 0);
@@ -251,13 +263,15 @@ impl<'a> Reader<'a> {
             page.reached = Some(user_key.clone());
             let Some(row) = row else { continue };
             page.follow(&row);
-            work += size(&row.content);
+            let row_bytes = size(&row.content);
+            work += row_bytes;
+            on_row(row_bytes);
             if !exists {
                 continue;
             }
             let value = (!request.keys_only).then(|| row.read(self.meta.value_type));
             bytes += user_key.as_bytes().len();
-            bytes += value.as_ref().map_or(0, |_| size(&row.content));
+            bytes += value.as_ref().map_or(0, |_| row_bytes);
             let key = Bytes::copy_from_slice(user_key.as_bytes());
             page.rows.push(ScanRow { key, value, version: row.version, expires: row.expires() });
         }

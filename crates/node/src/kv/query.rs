@@ -1,7 +1,7 @@
 //! Applies a filter or an aggregate to one page of a scan.
 //!
 //! The page is read like that of any scan, so it has the same guarantees. Both steps run on the engine's background
-//! threads, and few at a time, so that they do not delay gets.
+//! threads, few at a time, and yield the core often, so that they do not delay gets.
 
 use std::sync::Arc;
 
@@ -21,6 +21,27 @@ use crate::kv::serve::{Answer, Serving};
 /// The most rows and bytes that one page reads, whatever it returns.
 pub(super) const PAGE_ROWS: usize = 2048;
 pub(super) const PAGE_BYTES: usize = 1 << 20;
+
+/// A query yields the core after this many bytes of rows, which take about 0.1 ms. Each row counts as
+/// [`ROW_BYTES`] more than it has.
+const SLICE_BYTES: usize = 64 << 10;
+const ROW_BYTES: usize = 1 << 10;
+
+/// Returns a function to call with the bytes of each row, which lets waiting threads run.
+///
+/// Linux lets a running thread finish its time slice of milliseconds, even at the lowest nice value. A get wakes
+/// several threads, and could wait for a slice each time. `SCHED_IDLE` avoids that too, but would starve queries on a
+/// busy machine, possibly while they hold a lock of the store.
+pub(super) fn yielding() -> impl FnMut(usize) {
+    let mut since_yield = 0;
+    move |bytes| {
+        since_yield += ROW_BYTES + bytes;
+        if since_yield >= SLICE_BYTES {
+            since_yield = 0;
+            std::thread::yield_now();
+        }
+    }
+}
 
 /// One permit for every two threads of the runtime.
 pub(super) fn permits() -> Arc<Semaphore> {
@@ -88,7 +109,9 @@ fn evaluate(
 ) -> v1::ScanResult {
     let (read, mut aggregate) = (std::mem::take(&mut page.rows), Aggregate::default());
     page.bytes_read = read.iter().map(|row| prost::Message::encoded_len(row) as u64).sum();
+    let mut on_row = yielding();
     for row in read {
+        on_row(row.value.len());
         if let Some(last) = page.rows.last().filter(|_| page.rows.len() == limit) {
             page.resume = Some(if reverse {
                 last.key.clone()

@@ -303,7 +303,11 @@ fn read_scan(
         None => (scan.limit, scan.bytes_max, scan.keys_only),
     };
     let (span, reverse) = (scan.span.clone(), scan.reverse);
-    let page = reader.scan(&ScanRequest { span, reverse, limit, bytes_max, keys_only })?;
+    let request = ScanRequest { span, reverse, limit, bytes_max, keys_only };
+    let page = match scan.query {
+        Some(_) => reader.scan_with(&request, query::yielding())?,
+        None => reader.scan(&request)?,
+    };
     observed.deps.join(&page.deps);
     observed.stamps = observed.stamps.max(page.commit_ts);
     observed.hidden = page.hidden;
