@@ -6,6 +6,7 @@ mod calls;
 mod certificates;
 mod commands;
 mod connections;
+mod console;
 mod copies;
 mod elastic;
 mod encryption;

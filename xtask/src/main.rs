@@ -15,6 +15,7 @@
 mod archive;
 mod cargo;
 mod compare;
+mod console;
 mod fuzz;
 mod graph;
 mod packages;
@@ -47,8 +48,8 @@ cargo xtask <verb>
                 Every verb that needs RocksDB runs setup first.
 
   test          Run every check that a commit must pass: format, crate graph, shellcheck, the
-                SDKs' linters, clippy and all tests. Stops at the first failed step and changes no
-                tracked file. CI runs only this command.
+                linters of the SDKs and the console, clippy and all tests. Stops at the first
+                failed step and changes no tracked file. CI runs only this command.
   fix           Apply automatic fixes: update docs/graph.txt, apply clippy's safe suggestions,
                 and format the code. Review the diff afterwards.
 

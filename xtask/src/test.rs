@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::cargo::{cargo, run};
-use crate::{graph, packages, programs, sdks, setup, shell};
+use crate::{console, graph, packages, programs, sdks, setup, shell};
 
 type Step = (&'static str, fn() -> Result<()>);
 
@@ -15,6 +15,7 @@ const STEPS: &[Step] = &[
     ("graph", graph::check),
     ("shell", shell::check),
     ("sdks", sdks::check),
+    ("console", console::check),
     ("lints", || {
         let clippy = ["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"];
         run(&mut cargo(&clippy))

@@ -13,6 +13,7 @@
 //! | `flags` | flags that several commands share: connection, TLS, URL, keyspace, session, receipt |
 //! | `context`, `waiting`, `signals` | clients and the session of a running command; the notice for a slow one; Ctrl-C |
 //! | `output`, `message` | text and JSON writers, tables, values, receipts; escaping for messages |
+//! | `shown` | the output that the web console shares |
 //! | `input`, `password`, `session_file`, `rows` | readers for stdin and files; the formats of `import` and `export` |
 //! | `address`, `units`, `text` | parsers for addresses, sizes, durations, keys and versions |
 
@@ -32,6 +33,7 @@ mod password;
 mod program;
 mod rows;
 mod session_file;
+pub mod shown;
 mod signals;
 mod text;
 pub mod units;

@@ -31,7 +31,7 @@ fn from_hex(text: &str) -> Result<Bytes, Error> {
 
 /// Escapes bytes onto one line. UTF-8 stays unchanged, except for backslash (`\\`), tab (`\t`), newline
 /// (`\n`) and carriage return (`\r`). Other control characters and invalid bytes become `\xNN`.
-pub(crate) fn one_line(bytes: &[u8]) -> String {
+pub fn one_line(bytes: &[u8]) -> String {
     let mut line = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {

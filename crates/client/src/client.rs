@@ -176,7 +176,7 @@ impl Client {
     pub async fn deltas_at(&self, address: &str, keyspace: &str) -> Result<v1::ListDeltasReply> {
         let link = self.inner.checked_link(address).await?;
         let mut admin = link.admin();
-        let request = v1::ListDeltasRequest { keyspace: keyspace.to_string() };
+        let request = v1::ListDeltasRequest { keyspace: keyspace.to_string(), all_nodes: false };
         let reply = link.unary(attempt_timeout(&link, 0), admin.list_deltas(request)).await;
         reply.map_err(IntoRead::into_read)
     }

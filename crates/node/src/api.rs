@@ -4,7 +4,8 @@
 //!   listener ─▶ connections ─▶ middleware ─┬─▶ data ──────▶ gateway ─▶ kv
 //!                                          ├─▶ operators ─▶ admin
 //!                                          ├─▶ peers ─────▶ Raft, streams, control
-//!                                          └─▶ probes and metrics
+//!                                          ├─▶ probes and metrics
+//!                                          └─▶ console ───▶ middleware again, for each of its gRPC calls
 //! ```
 //!
 //! [`Services`](service::Services) holds the layers that the handlers call. It exists from the start of the process,
@@ -16,6 +17,7 @@
 
 pub(crate) mod backpressure;
 pub(crate) mod connections;
+pub(crate) mod console;
 pub(crate) mod gateway;
 pub(crate) mod http;
 pub(crate) mod metrics;

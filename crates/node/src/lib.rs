@@ -41,7 +41,7 @@ mod streams;
 pub use admin::salvage::{Salvage, SalvagedKeyspace};
 pub use host::adapters;
 pub use host::config::{Limits, NodeConfig, ReadMode};
-pub use host::ports::{CpuMeter, Ports, Secrets};
+pub use host::ports::{Console, CpuMeter, Ports, Secrets};
 pub use host::tasks::current_task_name;
 pub use latitude_placement::load::{Cpu, Thresholds};
 pub use node::{Node, StartError};

@@ -93,7 +93,8 @@ impl From<IdentityError> for StartError {
 impl Node {
     /// Starts a node on its ports. It serves once it is in a cluster.
     pub async fn start(config: NodeConfig, ports: Ports) -> Result<Self, StartError> {
-        let Ports { clock: physical, net, engine, flush, failpoints, secrets, cpu, seed } = ports;
+        let Ports { clock: physical, net, engine, flush, failpoints, secrets, cpu, console, seed } =
+            ports;
         let mut identity = Identity::load(&*engine, config.store)?;
         let promise = Promise::load(&*engine, &config)?;
         let silent_until = promise.silent_until();
@@ -169,8 +170,9 @@ impl Node {
         });
 
         host.start(cpu);
-        let server =
-            services.start(incoming).map_err(|error| StartError::Internal(error.to_string()))?;
+        let server = services
+            .start(incoming, console)
+            .map_err(|error| StartError::Internal(error.to_string()))?;
         host.tasks.spawn("startup", start_up(Arc::clone(&services), kv));
         Ok(Self { services, server })
     }

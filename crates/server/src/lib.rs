@@ -43,8 +43,8 @@ enum Command {
     Demo(DemoArgs),
     /// Run a temporary cluster of three regions on this machine until Ctrl-C
     ///
-    /// The command prints the address of each node. A proxy adds round trips of 80 to 220 ms between the regions.
-    /// The data is deleted at the end.
+    /// The command prints the address of each node and of its web console. A proxy adds round trips of 80 to 220 ms
+    /// between the regions. SIGUSR1 cuts off one region, or reconnects it. The data is deleted at the end.
     Playground,
     /// Print the version, the commit, the store format and the feature level
     Version,

@@ -100,6 +100,7 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
     let (config, ports) = open(&options, tls.as_ref())?;
     *engine = Some(Arc::clone(&ports.engine));
     let (alone, region) = (config.join.is_empty(), config.region.clone());
+    let advertised = config.advertise.as_ref().map(|address| address.default.clone());
     let node = Node::start(config, ports).await?;
     tracing::info!(
         address = node.listens_on(),
@@ -109,6 +110,9 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
         "listening{}",
         if alone { "" } else { "; if the cluster is new, run `latitude init` against one of its nodes" },
     );
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    let address = advertised.as_deref().unwrap_or(node.listens_on());
+    tracing::info!("the console is at {scheme}://{address}/console");
     tokio::select! {
         biased;
         never = warn_daily(&node) => match never {},
@@ -222,6 +226,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         failpoints: failpoints()?,
         secrets: Arc::new(SystemSecrets),
         cpu: Box::new(SystemCpu::new("/")),
+        console: Some(latitude_console::routes),
         seed: rand::make_rng::<StdRng>().random(),
     };
     Ok((config, ports))

@@ -2,17 +2,17 @@
 
 mod audit;
 mod confirm;
-mod deltas;
-mod explain_range;
+pub(crate) mod deltas;
+pub(crate) mod explain_range;
 mod hot;
 pub(crate) mod keyspace;
 pub(crate) mod moves;
 mod node;
 pub(crate) mod nodes;
 mod origins;
-mod plan;
+pub(crate) mod plan;
 mod range;
-mod ranges;
+pub(crate) mod ranges;
 mod rebalancer;
 pub(crate) mod role;
 pub(crate) mod status;

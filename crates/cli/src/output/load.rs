@@ -1,6 +1,6 @@
 //! The load of ranges, keys and regions, as `admin hot`, `admin explain-range` and `top` print it.
 
-use latitude_client::wire::{Heat, HotKey, LoadReply, RangeLoad, Rates, RegionLoad};
+use latitude_client::wire::{Heat, HotKey, LoadReply, NodeLoad, RangeLoad, Rates, RegionLoad};
 use latitude_types::RangeId;
 use serde_json::{Value as Json, json};
 
@@ -93,6 +93,31 @@ pub(crate) fn reads_and_writes(all: impl IntoIterator<Item = Rates>) -> (f64, f6
     })
 }
 
+/// The load of nodes, regions, ranges and keys, as JSON.
+pub fn load_json(load: &LoadReply) -> Json {
+    let node = |of: &NodeLoad| {
+        json!({
+            "node": of.node,
+            "region": of.region,
+            "answered": of.answered,
+            "replicas": of.replicas,
+            "leaders": of.leaders,
+            "bytes": of.bytes,
+            "disk_bytes": of.disk_bytes,
+            "disk_free_bytes": of.disk_free_bytes,
+            "served": of.served.map(rates_json),
+            "lag_entries": of.lag_entries,
+            "unfolded_writes": of.unfolded_writes,
+            "unfolded_age_ms": of.unfolded_age_ms,
+        })
+    };
+    let mut all = hot_json(load);
+    all["range_count"] = load.range_count.into();
+    all["nodes"] = load.nodes.iter().map(node).collect();
+    all["regions"] = load.regions.iter().map(region_json).collect();
+    all
+}
+
 /// The busiest ranges and the hot keys, as JSON.
 pub(crate) fn hot_json(load: &LoadReply) -> Json {
     let key = |of: &HotKey| {
@@ -123,14 +148,14 @@ pub(crate) fn range_json(of: &RangeLoad) -> Json {
     })
 }
 
-pub(crate) fn region_json(of: &RegionLoad) -> Json {
+fn region_json(of: &RegionLoad) -> Json {
     json!({
         "region": (!of.region.is_empty()).then_some(&of.region),
         "sent": of.sent.map(rates_json),
     })
 }
 
-pub(crate) fn rates_json(of: Rates) -> Json {
+fn rates_json(of: Rates) -> Json {
     json!({
         "strict_reads": of.strict_reads,
         "local_reads": of.local_reads,

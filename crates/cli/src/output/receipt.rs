@@ -66,7 +66,7 @@ pub(crate) fn print_receipt<T>(
 }
 
 /// The full receipt, as an aligned block and as JSON.
-pub(crate) fn full_receipt<T>(answer: &Answer<T>) -> (String, Json) {
+pub fn full_receipt<T>(answer: &Answer<T>) -> (String, Json) {
     let mut block = String::new();
     let mut object = Map::new();
     for (name, text, json) in receipt_fields(answer) {

@@ -83,7 +83,7 @@ pub(super) fn write_json(form: KeyForm, key: &Bytes, version: WriteTime) -> Json
 }
 
 /// The lines of a value that is printed without its key. A register is escaped onto one line.
-pub(crate) fn value_lines(value: &TypedValue) -> Vec<String> {
+pub fn value_lines(value: &TypedValue) -> Vec<String> {
     match value {
         TypedValue::Register(value) => value.iter().map(|value| one_line(value)).collect(),
         TypedValue::Counter(sum) => vec![sum.to_string()],

@@ -3,11 +3,12 @@
 use latitude_rpc::pb::v1::{self, HeldBack};
 use latitude_types::{Error, NodeId, Timestamp};
 
+use crate::admin::forward::broadcast;
 use crate::kv::{Kv, lookup};
 use crate::replica::handle::Replica;
 use crate::streams::unfolded::OfOrigin;
 
-/// The unfolded local writes at this node, by range and origin.
+/// The unfolded local writes at this node, and on request at the others, by range and origin.
 pub(crate) async fn list(
     kv: &Kv,
     request: &v1::ListDeltasRequest,
@@ -43,7 +44,13 @@ pub(crate) async fn list(
             });
         }
     }
-    Ok(v1::ListDeltasReply { node: node.0, deltas })
+    let mut others = Vec::new();
+    if request.all_nodes {
+        let own = || v1::ListDeltasRequest { all_nodes: false, ..request.clone() };
+        others =
+            broadcast(&kv.cluster, |mut admin| async move { admin.list_deltas(own()).await }).await;
+    }
+    Ok(v1::ListDeltasReply { node: node.0, deltas, others })
 }
 
 /// Why an origin's writes are not folded yet, and the nodes involved.

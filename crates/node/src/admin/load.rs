@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use latitude_directory::{Directory, NodeRecord, RangeRecord};
 use latitude_placement::load::{Kind, Rate, Traffic};
-use latitude_rpc::pb::v1;
+use latitude_rpc::pb::{peer, v1};
 use latitude_types::{Error, RangeId};
 
 use crate::admin::name_of_keyspace;
@@ -96,8 +96,15 @@ fn node_load(record: &NodeRecord, loads: &Loads) -> v1::NodeLoad {
         lag_entries: lags.max().unwrap_or(0),
         unfolded_writes: report.unfolded_writes,
         unfolded_age_ms: report.unfolded_age_ms,
+        disk_bytes: report.disk_size,
+        disk_free_bytes: report.disk_free,
+        latencies: report.latencies.iter().map(latencies).collect(),
         ..silent
     }
+}
+
+fn latencies(of: &peer::Latencies) -> v1::Latencies {
+    v1::Latencies { level: of.level, writes: of.writes, buckets: of.buckets.clone() }
 }
 
 /// The load from each region that has recently sent requests.

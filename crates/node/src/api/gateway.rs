@@ -87,7 +87,11 @@ impl Gateway {
             // Read last, so that it is above every timestamp in the reply (INV-2).
             reply.clock = self.host.clock.hybrid().peek().0;
         }
-        self.host.metrics.observe_reply(labels, &reply, started.elapsed());
+        let took = started.elapsed();
+        self.host.metrics.observe_reply(labels, &reply, took);
+        if !principal.is_node() {
+            self.host.metrics.observe_latency(labels, &reply, took);
+        }
         reply
     }
 

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::api::probes;
 use crate::api::service::Services;
+use crate::auth::access::CONSOLE;
 
 const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// The gRPC library ends a call at its deadline without a reason. The node's own error comes this much
@@ -68,7 +69,7 @@ async fn reject_unknown(request: Request, next: Next) -> Response {
         // Browsers speak HTTP/1.1 without TLS, so a web page could reach the node by DNS rebinding.
         return (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC requires HTTP/2\n").into_response();
     }
-    let message = format!("{path} not found: the paths are {}\n", PATHS.join(", "));
+    let message = format!("{path} not found: the paths are {}, {CONSOLE}\n", PATHS.join(", "));
     (StatusCode::NOT_FOUND, message).into_response()
 }
 

@@ -32,7 +32,7 @@ use crate::api::connections::{Connection, Connections, STUCK_INTERVAL};
 use crate::api::gateway::Gateway;
 use crate::api::metrics::Exporter;
 use crate::api::watches::CONNECTION_WATCHES_MAX;
-use crate::api::{http, readiness};
+use crate::api::{console, http, readiness};
 use crate::auth::Auth;
 use crate::auth::access::Principal;
 use crate::cluster::Cluster;
@@ -41,6 +41,7 @@ use crate::control::bootstrap::Bootstrap;
 use crate::control::recovery::Recovery;
 use crate::control::{Control, health};
 use crate::host::Host;
+use crate::host::ports::Console;
 use crate::host::tasks::spawn_detached;
 use crate::replica::Replicas;
 
@@ -67,6 +68,7 @@ impl Services {
     pub(crate) fn start(
         self: &Arc<Self>,
         incoming: Incoming,
+        console: Option<Console>,
     ) -> Result<JoinHandle<()>, tonic_reflection::server::Error> {
         let (host, connections) = (Arc::clone(&self.host), Arc::clone(&self.connections));
         host.tasks.every("stuck connections", STUCK_INTERVAL, move || connections.close_stuck());
@@ -85,7 +87,7 @@ impl Services {
             .http2_max_pending_accept_reset_streams(Some(64))
             .http2_keepalive_interval(Some(net::KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(net::KEEPALIVE_TIMEOUT))
-            .add_routes(self.routes()?)
+            .add_routes(self.routes(console)?)
             .serve_with_incoming_shutdown(self.connections.accept(incoming), stopped);
         Ok(spawn_detached("server", async move {
             if let Err(error) = server.await {
@@ -105,7 +107,10 @@ impl Services {
         self.control.get().map_err(status)
     }
 
-    fn routes(self: &Arc<Self>) -> Result<Routes, tonic_reflection::server::Error> {
+    fn routes(
+        self: &Arc<Self>,
+        console: Option<Console>,
+    ) -> Result<Routes, tonic_reflection::server::Error> {
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
@@ -126,10 +131,16 @@ impl Services {
             .add_service(reflection().build_v1alpha()?)
             .add_service(readiness::service(self));
         let grpc = grpc.into_axum_router().layer(map_response(middleware::map_decode_error));
-        let routes = http::routes(grpc, self)
-            .layer(map_response_with_state(self.host.clock.clone(), middleware::add_date))
-            .layer(from_fn_with_state(Arc::clone(self), middleware::guard));
-        Ok(routes.into())
+        let guarded = |routes: axum::Router| {
+            routes
+                .layer(map_response_with_state(self.host.clock.clone(), middleware::add_date))
+                .layer(from_fn_with_state(Arc::clone(self), middleware::guard))
+        };
+        let mut routes = http::routes(grpc, self);
+        if let Some(build) = console {
+            routes = console::add(routes.clone(), build(guarded(routes)), &self.host);
+        }
+        Ok(guarded(routes).into())
     }
 }
 

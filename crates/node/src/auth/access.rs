@@ -42,11 +42,16 @@ enum Access {
     Peer,
 }
 
+/// The path of the web console.
+pub(crate) const CONSOLE: &str = "/console";
+
 /// The access class of each call. A call that is not listed is for nodes only.
 const CALLS: &[(&str, Access)] = &[
     ("/healthz", Access::Probe),
     ("/readyz", Access::Probe),
     ("/metrics", Access::Monitor),
+    // The console gets its data through the other calls, with the credentials of its own request.
+    (CONSOLE, Access::Probe),
     ("/latitude.v1.Latitude/Hello", Access::Known),
     ("/latitude.v1.Latitude/Execute", Access::Data),
     ("/latitude.v1.Latitude/Batch", Access::Data),
@@ -88,6 +93,7 @@ const CALLS: &[(&str, Access)] = &[
 
 impl Access {
     fn of(path: &str) -> Self {
+        let path = if is_console(path) { CONSOLE } else { path };
         let known = CALLS.iter().find(|(of, _)| *of == path);
         match known {
             Some((_, access)) => *access,
@@ -137,6 +143,11 @@ pub(crate) async fn check(
 /// Whether a path belongs to a call of this version. Only nodes learn which calls between nodes exist.
 pub(crate) fn is_known_call(path: &str) -> bool {
     Access::of(path) != Access::Peer || path.starts_with("/latitude.peer.")
+}
+
+/// Whether a path is [`CONSOLE`] or below it.
+pub(crate) fn is_console(path: &str) -> bool {
+    path.strip_prefix(CONSOLE).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Whether a call needs the right to administer.

@@ -35,12 +35,14 @@ pub(crate) fn node_status(
         _ => v1::NodeState::Leaving,
     };
     let round_trip = peers.state(record.id).round_trip;
+    let live = state != v1::NodeState::Gone && cluster.is_live(record.id);
     v1::NodeStatus {
         node: record.id.0,
         address: current_address(cluster, record).default,
         region: record.region.clone(),
         zone: record.zone.clone(),
-        live: state != v1::NodeState::Gone && cluster.is_live(record.id),
+        live,
+        silent_ms: if live { 0 } else { cluster.time_since_reply(record.id).as_millis() as u64 },
         round_trip_us: round_trip.map_or(0, |rtt| rtt.as_micros() as u64),
         clock_offset_ms: peers.clock_offset_ms(record.id),
         store_id: Bytes::copy_from_slice(&record.store.0),

@@ -3,6 +3,7 @@
 //! `docs/reference/metrics.md` lists them all. A name that was released stays.
 
 mod elections;
+mod latencies;
 mod traffic;
 
 use std::time::Duration;
@@ -20,6 +21,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use self::elections::Elections;
+use self::latencies::Latencies;
 use self::traffic::Traffic;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -95,6 +97,7 @@ pub(crate) struct Metrics {
     pub(crate) size_splits: Counter,
     pub(crate) load_splits: Counter,
     pub(crate) traffic: Traffic,
+    pub(crate) latencies: Latencies,
     operations: Family<ResultLabels, Counter>,
     operation_seconds: Family<OperationLabels, Histogram>,
     forwarded: Counter,
@@ -122,6 +125,7 @@ impl Metrics {
             size_splits: Counter::default(),
             load_splits: Counter::default(),
             traffic: Traffic::new(),
+            latencies: Latencies::new(),
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latencies),
             forwarded: Counter::default(),
@@ -307,6 +311,25 @@ impl Metrics {
         self.requests.get_or_create(&RequestLabels { operation: kind, result }).inc();
         let labels = KindLabels { operation: kind };
         self.request_seconds.get_or_create(&labels).observe(took.as_secs_f64());
+    }
+
+    /// Counts a successful command of a client in the histograms of the load report.
+    pub(crate) fn observe_latency(
+        &self,
+        command: CommandLabels,
+        reply: &v1::Reply,
+        took: Duration,
+    ) {
+        use v1::reply::Result as Answer;
+        let writes = match &reply.result {
+            None | Some(Answer::Error(_) | Answer::Join(_)) => return,
+            Some(answer) => {
+                !matches!(answer, Answer::Get(_) | Answer::GetMany(_) | Answer::Scan(_))
+            }
+        };
+        if let Some(level) = command.level {
+            self.latencies.observe(level, writes, took);
+        }
     }
 
     /// Counts a command, or the start of a watch. `result` is `ok` or the name of a reason.

@@ -26,9 +26,17 @@ pub struct Ports {
     pub secrets: Arc<dyn Secrets>,
     /// Measures the CPU that the process uses and could get.
     pub cpu: Box<dyn CpuMeter>,
+    /// The web console, if the node has one.
+    pub console: Option<Console>,
     /// The seed for all other randomness.
     pub seed: u64,
 }
+
+/// Builds the routes at and below `/console` from the node's gRPC routes.
+///
+/// The node checks no credentials for the console. A gRPC call is checked as that of any client, and must carry the
+/// extensions of the console's request, which identify its connection.
+pub type Console = fn(axum::Router) -> axum::Router;
 
 /// Measures the CPU of the node's process.
 pub trait CpuMeter: Send + Sync {

@@ -75,6 +75,7 @@ impl Program {
             secrets: Arc::new(latitude_node::adapters::SystemSecrets),
             failpoints: Arc::clone(&self.crash_point) as Arc<dyn Failpoints>,
             cpu: Box::new(self.cpu.clone()),
+            console: None,
             seed,
         };
         let read_mode = *self.read_mode.lock().expect(NO_PANIC);

@@ -65,7 +65,8 @@ fn deltas_table(rows: &[(NodeId, UnfoldedDeltas)]) -> String {
     table(header, rows.iter().map(row))
 }
 
-fn why_unfolded(of: &UnfoldedDeltas) -> String {
+/// What delays the writes, such as `no leader: n1, n2 unreachable`.
+pub fn why_unfolded(of: &UnfoldedDeltas) -> String {
     let nodes: Vec<_> = of.held_back_by.iter().map(|node| NodeId(*node).to_string()).collect();
     let nodes = nodes.join(", ");
     match of.held_back() {
@@ -81,7 +82,7 @@ fn why_unfolded(of: &UnfoldedDeltas) -> String {
 }
 
 /// Unfolded local writes as JSON.
-fn deltas_json((node, of): &(NodeId, UnfoldedDeltas)) -> Json {
+pub fn deltas_json((node, of): &(NodeId, UnfoldedDeltas)) -> Json {
     json!({
         "range": of.range_id,
         "keyspace": of.keyspace,

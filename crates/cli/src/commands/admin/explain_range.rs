@@ -59,7 +59,7 @@ fn explanation(reply: &ExplainRangeReply) -> String {
 }
 
 /// The placement of a range as JSON.
-fn explanation_json(reply: &ExplainRangeReply) -> Json {
+pub fn explanation_json(reply: &ExplainRangeReply) -> Json {
     let replica = |of: &ReplicaPlace| {
         json!({
             "node": of.node,

@@ -318,7 +318,7 @@ fn regions(regions: &[RegionReplicas]) -> String {
 }
 
 /// A keyspace as JSON.
-fn keyspace_json(keyspace: &KeyspaceStatus) -> Json {
+pub fn keyspace_json(keyspace: &KeyspaceStatus) -> Json {
     let region =
         |place: &RegionReplicas| json!({ "region": place.region, "replicas": place.replicas });
     json!({

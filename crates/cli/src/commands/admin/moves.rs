@@ -60,7 +60,7 @@ fn moves_table(reply: &ListMovesReply) -> String {
 }
 
 /// A move as JSON.
-pub(crate) fn move_json(of: &MoveStatus) -> Json {
+pub fn move_json(of: &MoveStatus) -> Json {
     let known = |number: u64| (number != 0).then_some(number);
     json!({
         "range": of.range_id,

@@ -61,6 +61,7 @@ pub(crate) fn node_json(node: &NodeStatus) -> Json {
         "region": node.region,
         "zone": node.zone,
         "live": node.live,
+        "silent_ms": (node.silent_ms != 0).then_some(node.silent_ms),
         "state": match node.state() {
             NodeState::Leaving => "leaving",
             NodeState::Gone => "gone",
@@ -87,6 +88,7 @@ pub(crate) mod tests {
             region: region.to_string(),
             zone: "a".to_string(),
             live: true,
+            silent_ms: 0,
             round_trip_us,
             clock_offset_ms,
             store_id: Bytes::from_static(&[0xab; 16]),

@@ -113,7 +113,7 @@ pub(super) fn blocked_lines(all: &[BlockedMove]) -> Vec<String> {
 }
 
 /// A plan as JSON.
-fn plan_json(plan: &PlanReply) -> Json {
+pub fn plan_json(plan: &PlanReply) -> Json {
     let known = |number: u64| (number != 0).then_some(number);
     let one = |of: &PlannedMove| {
         json!({

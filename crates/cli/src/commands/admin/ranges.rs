@@ -68,7 +68,7 @@ fn leader(range: &RangeStatus) -> Option<NodeId> {
 }
 
 /// A range as JSON. Its bounds can be any bytes, so they appear both as text and as base64.
-fn range_json(range: &RangeStatus) -> Json {
+pub fn range_json(range: &RangeStatus) -> Json {
     let replica = |replica: &latitude_client::wire::ReplicaStatus| {
         json!({
             "node": replica.node,

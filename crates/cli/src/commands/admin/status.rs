@@ -229,7 +229,7 @@ fn status_text(status: &StatusReply) -> String {
 }
 
 /// A node's status as JSON.
-fn status_json(status: &StatusReply) -> Json {
+pub fn status_json(status: &StatusReply) -> Json {
     json!({
         "cluster": (!status.cluster_id.is_empty()).then(|| hex::encode(&status.cluster_id)),
         "cluster_incarnation": status.cluster_incarnation,

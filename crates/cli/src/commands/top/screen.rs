@@ -8,14 +8,14 @@ use std::cmp::Reverse;
 use console::{Alignment, pad_str, style};
 use latitude_client::wire::{ClusterHealth, ListMovesReply, LoadReply, MoveStatus, NodeLoad};
 use latitude_types::RangeId;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 
 use crate::commands::admin::moves::move_json;
 use crate::commands::admin::status::is_healthy;
 use crate::output::grid::Column::{Extra, Number, Text};
 use crate::output::grid::{Grid, cut};
 use crate::output::human::{count, node, number, size, span};
-use crate::output::load::{self, hot_json, rates_json, reads_and_writes, region_json};
+use crate::output::load::{self, load_json, reads_and_writes};
 
 /// The minimum width for two tables side by side.
 const WIDE: usize = 164;
@@ -65,27 +65,10 @@ pub(super) fn top(
 
 /// A view as JSON.
 pub(super) fn top_json(load: &LoadReply, moves: &ListMovesReply, health: &ClusterHealth) -> Json {
-    let node = |of: &NodeLoad| {
-        json!({
-            "node": of.node,
-            "region": of.region,
-            "answered": of.answered,
-            "replicas": of.replicas,
-            "leaders": of.leaders,
-            "bytes": of.bytes,
-            "served": of.served.map(rates_json),
-            "lag_entries": of.lag_entries,
-            "unfolded_writes": of.unfolded_writes,
-            "unfolded_age_ms": of.unfolded_age_ms,
-        })
-    };
-    let mut all = hot_json(load);
-    all["range_count"] = load.range_count.into();
+    let mut all = load_json(load);
     all["healthy"] = is_healthy(health).into();
     all["problems"] = health.problems.clone().into();
     all["without_quorum"] = health.without_quorum.len().into();
-    all["nodes"] = load.nodes.iter().map(node).collect();
-    all["regions"] = load.regions.iter().map(region_json).collect();
     all["moves"] = moves.moves.iter().map(move_json).collect();
     all["paused"] = moves.paused.into();
     all["unix_ms"] = moves.now_unix_ms.into();

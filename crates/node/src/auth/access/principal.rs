@@ -170,6 +170,11 @@ impl Principal {
         self.0.proof == Proof::Node
     }
 
+    /// Whether the connection has no TLS.
+    pub(crate) fn is_open(&self) -> bool {
+        self.0.proof == Proof::Open
+    }
+
     pub(crate) fn is_anonymous(&self) -> bool {
         self.0.proof == Proof::Nothing
     }

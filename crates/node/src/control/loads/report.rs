@@ -63,6 +63,7 @@ pub(crate) fn own_report(kv: &Kv) -> LoadAnswer {
         keys: keys.collect(),
         unfolded_writes: unfolded.count as u64,
         unfolded_age_ms: unfolded.oldest_ms,
+        latencies: kv.host.metrics.latencies.report(),
     }
 }
 

@@ -24,6 +24,7 @@ fn view(nodes: u32, key: &str, screen: Screen) -> Vec<String> {
         lag_entries: 12,
         unfolded_writes: 45_000,
         unfolded_age_ms: 300,
+        ..NodeLoad::default()
     };
     let range = |id: u32| RangeLoad {
         range_id: id.into(),

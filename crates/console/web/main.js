@@ -1,0 +1,173 @@
+// Draws the page from its address and the latest replies, and redraws it whenever either changes.
+
+/** @import { Failure, Feed } from "./api.js" */
+/** @import { Child } from "./dom.js" */
+/** @import { Status } from "./types.js" */
+import { POLL_MS, feed, now, poll, withFeeds } from "./api.js";
+import { h, patch } from "./dom.js";
+import { duration, nodeList, nodeName } from "./format.js";
+import { record } from "./history.js";
+import { login, loginForm, signIn, signOut } from "./login.js";
+import { href } from "./parts.js";
+import { cluster } from "./views/cluster.js";
+import { data } from "./views/data.js";
+import { load } from "./views/load.js";
+import { local } from "./views/local.js";
+import { ranges } from "./views/ranges.js";
+
+/** @typedef {{name: string, title: string, draw: (parameters: Record<string, string>) => Child[]}} View */
+
+/** @type {[View, ...View[]]} */
+const VIEWS = [
+  { name: "cluster", title: "Cluster", draw: cluster },
+  { name: "load", title: "Load", draw: load },
+  { name: "ranges", title: "Ranges", draw: ranges },
+  { name: "local", title: "Local writes", draw: local },
+  { name: "data", title: "Data", draw: data },
+];
+/** A status of this age no longer counts as current, even before its request times out. */
+const STATUS_AGE_MAX_MS = 3 * POLL_MS;
+
+let visibleSince = now();
+let isDrawQueued = false;
+
+/** @param {string} address */
+function parse(address) {
+  const [name = "", ...query] = address.slice(1).split("?");
+  return { name, parameters: Object.fromEntries(new URLSearchParams(query.join("?"))) };
+}
+
+function page() {
+  const brand = h("a.brand", { href: "#cluster" }, h("img", { src: "icon.svg", alt: "" }), "Latitude");
+  if (login.isOpen) return h("div", { id: "page" }, h("header.top", {}, brand), h("main", {}, loginForm()));
+  const { name, parameters } = parse(location.hash);
+  const view = VIEWS.find((of) => of.name === name) ?? VIEWS[0];
+  // The history continues in every view.
+  const [status, report] = [feed("status"), feed("load")];
+  if (report.data) record(report.data, report.at);
+  const isLost =
+    status.error?.status === 0 || (!status.error && now() - Math.max(status.at, visibleSince) > STATUS_AGE_MAX_MS);
+  document.title = `${view.title} · Latitude`;
+  const links = VIEWS.map((of) => h("a", { href: href(of.name), "aria-current": of === view && "page" }, of.title));
+  const account = h(
+    "button.quiet",
+    { id: "sign-out", title: login.user && `Signed in with ${login.user}` },
+    login.user ? "Sign out" : "Sign in",
+  );
+  return h(
+    "div",
+    { id: "page" },
+    h(
+      "header.top",
+      {},
+      brand,
+      h("nav", { "aria-label": "Views" }, links),
+      summary(status, isLost),
+      location.protocol === "https:" && account,
+    ),
+    isLost ? lostBanner(status) : status.data && cutOffBanner(status.data),
+    h(isLost ? "main.lost" : "main", { id: view.name }, h("h1.unseen", {}, view.title), view.draw(parameters)),
+  );
+}
+
+/**
+ * @param {Feed<Status>} status
+ * @param {boolean} isLost
+ */
+function summary({ data, error }, isLost) {
+  if (!data) return h("div.summary");
+  const [kind, text] =
+    isLost || error ? ["warn", "Unknown"] : data.health?.healthy ? ["good", "Healthy"] : ["bad", "Not healthy"];
+  const where = data.node > 0 && `${nodeName(data.node)} in ${data.region}`;
+  return h("div.summary", {}, where, h(`a.badge.${kind}`, { href: "#cluster", "aria-live": "polite" }, text));
+}
+
+/** @param {Feed<Status>} status */
+function lostBanner({ data, at }) {
+  const age = data ? ` The page shows what it received ${duration(now() - at)} ago.` : "";
+  const others = data?.nodes.filter((node) => node.live && node.node !== data.node).slice(0, 5) ?? [];
+  const links = others.flatMap((node) => [
+    " ",
+    h("a", { href: `${location.protocol}//${node.address}/console/` }, nodeName(node.node)),
+  ]);
+  const text = [h("strong", {}, "This node does not respond."), age, links.length > 0 && " Try the console of"];
+  return h("p.banner.bad", {}, text, links);
+}
+
+/** @param {Status} status */
+function cutOffBanner({ node, nodes }) {
+  const members = nodes.filter(({ state }) => state !== "gone");
+  const silent = members.filter(({ live }) => !live);
+  if (silent.length === 0 || silent.length * 2 < members.length) return undefined;
+  const age = duration(Math.min(...silent.map((of) => of.silent_ms ?? 0)));
+  return h(
+    "p.banner.warn",
+    {},
+    h("strong", {}, `${nodeName(node)} is cut off from ${nodeList(silent.map((of) => of.node))}.`),
+    ` Its last contact was ${age} ago. What it shows of those nodes, of leaders and of their data may be that old.`,
+  );
+}
+
+function draw() {
+  isDrawQueued = false;
+  const old = document.getElementById("page");
+  const hadLogin = document.getElementById("login") !== null;
+  if (old) patch(old, withFeeds(page));
+  if (login.isOpen && !hadLogin) document.querySelector("input")?.focus();
+  if (!document.hidden) poll(onReply);
+}
+
+/** Replies that arrive together cause one redraw. */
+function drawSoon() {
+  if (!isDrawQueued) requestAnimationFrame(draw);
+  isDrawQueued = true;
+}
+
+/** @param {Failure | undefined} error */
+function onReply(error) {
+  // Without credentials a refusal is no news, and its message is for the command line.
+  if (error?.status === 401) signOut(login.user && error.message);
+  drawSoon();
+}
+
+/** @param {HTMLFormElement} form */
+function submit(form) {
+  const fields = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, String(value)]));
+  if (form.id !== "login") {
+    const { name, parameters } = parse(form.dataset.href ?? "");
+    location.hash = href(name, { ...parameters, ...fields });
+  } else if (!login.isBusy) {
+    void signIn(fields).then(draw);
+    draw();
+  }
+}
+
+addEventListener("submit", (event) => {
+  event.preventDefault();
+  if (event.target instanceof HTMLFormElement) submit(event.target);
+});
+addEventListener("change", ({ target }) => {
+  if (target instanceof HTMLSelectElement && target.form) submit(target.form);
+});
+addEventListener("click", ({ target }) => {
+  if (!(target instanceof Element && target.id === "sign-out")) return;
+  signOut("");
+  draw();
+});
+addEventListener("hashchange", ({ oldURL }) => {
+  const [before, after] = [parse(new URL(oldURL).hash), parse(location.hash)];
+  draw();
+  // The details of a range or a key are at the top of their view.
+  const isNew = ["range", "key"].some((name) => before.parameters[name] !== after.parameters[name]);
+  if (isNew || before.name !== after.name) scrollTo(0, 0);
+});
+document.addEventListener("visibilitychange", () => {
+  visibleSince = now();
+  drawSoon();
+});
+setInterval(() => {
+  if (!document.hidden) poll(onReply);
+}, 200);
+// Ages advance while no reply arrives.
+setInterval(drawSoon, POLL_MS);
+draw();

@@ -1,0 +1,127 @@
+// The replies of the routes below `api/`, as far as the page uses them. Only the type checker reads this file.
+
+/**
+ * @typedef {object} Routes
+ * @property {Status} status
+ * @property {Load} load
+ * @property {{keyspace: string, type: string}[]} keyspaces
+ * @property {Range[]} ranges
+ * @property {Explanation} explain-range
+ * @property {{moves: Move[], paused: boolean, unix_ms: number}} moves
+ * @property {Plan} plan
+ * @property {Deltas} deltas
+ * @property {{node: number, state: string, ranges: number}[]} origins
+ * @property {Read} get
+ * @property {{rows: {key: string, value: string, cut: boolean}[], next: ?string, stopped_by: ?string}} scan
+ */
+
+/**
+ * @typedef {object} Status
+ * @property {?string} cluster
+ * @property {number} node
+ * @property {string} region
+ * @property {?string} quarantine
+ * @property {?string} not_serving
+ * @property {?{healthy: boolean, nodes: number, ranges: number, problems: string[], advice: string[]}} health
+ * @property {string[]} warnings
+ * @property {NodeStatus[]} nodes
+ */
+
+/**
+ * @typedef {object} NodeStatus
+ * @property {number} node
+ * @property {string} address
+ * @property {string} region
+ * @property {string} zone
+ * @property {boolean} live
+ * @property {?number} silent_ms
+ * @property {"up" | "leaving" | "gone"} state
+ * @property {number} replicas
+ * @property {?number} round_trip_us
+ * @property {number} clock_offset_ms
+ * @property {?string} version
+ */
+
+/**
+ * @typedef {{log_writes: number, strict_reads: number, local_writes: number, local_reads: number}} Rates
+ * @typedef {{region: ?string, sent: ?Rates}} RegionLoad
+ * @typedef {{range: number, keyspace: string, leader: ?number, bytes: number, heat: ?string, regions: RegionLoad[]}} RangeLoad
+ */
+
+/**
+ * @typedef {object} Load
+ * @property {NodeLoad[]} nodes
+ * @property {RegionLoad[]} regions
+ * @property {RangeLoad[]} ranges
+ * @property {boolean} ranges_cut
+ * @property {number} range_count
+ * @property {{range: number, keyspace: string, key: ?string, rate: number}[]} keys
+ */
+
+/**
+ * @typedef {object} NodeLoad
+ * @property {number} node
+ * @property {boolean} answered
+ * @property {number} leaders
+ * @property {number} bytes
+ * @property {number} disk_bytes
+ * @property {number} disk_free_bytes
+ * @property {{level: string, writes: boolean, buckets: number[]}[]} latencies
+ */
+
+/**
+ * @typedef {object} Range
+ * @property {number} range
+ * @property {string} keyspace
+ * @property {string} start
+ * @property {?string} end
+ * @property {{node: number, learner: boolean}[]} replicas
+ * @property {?number} leader
+ */
+
+/**
+ * @typedef {{node: number, region: string, zone: string, learner: boolean}} Replica
+ * @typedef {RangeLoad & {replicas: Replica[], reasons: string[], improvements: string[]}} Explanation
+ * @typedef {{range: number, keyspace: string, reason: string, from_node: ?number, to_node: ?number, bytes: ?number}} Step
+ * @typedef {Step & {began_unix_ms: number, state: string, progress: ?string}} Move
+ */
+
+/**
+ * @typedef {object} Plan
+ * @property {(Step & {bytes: number, leader: boolean})[]} moves
+ * @property {{range: number, why: string}[]} blocked
+ * @property {{node: number}[]} new_nodes
+ * @property {number} takes_ms
+ */
+
+/**
+ * @typedef {{origin: number, writes: number, bytes: number, oldest_ms: number, why: string}} Unfolded
+ * @typedef {Unfolded & {range: number, keyspace: string, holders: number[]}} UnfoldedInRange
+ * @typedef {{answered: number[], origins: Unfolded[], oldest: UnfoldedInRange[], count: number}} Deltas
+ */
+
+/**
+ * @typedef {object} Read
+ * @property {boolean} found
+ * @property {string} value
+ * @property {boolean} cut
+ * @property {string} digest
+ * @property {?string} version
+ * @property {?number} ttl_ms
+ * @property {Receipt} receipt
+ */
+
+/**
+ * @typedef {object} Receipt
+ * @property {number} node
+ * @property {string} region
+ * @property {string} [role]
+ * @property {number} range
+ * @property {string} [proof]
+ * @property {?number} [staleness_ms]
+ * @property {{term: number, index: number}} [log]
+ * @property {number} unfolded_writes
+ * @property {number} latency_us
+ */
+
+export {};

@@ -1,0 +1,28 @@
+//! Checks the JavaScript of the web console, and installs what its browser tests need.
+
+use std::env;
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::cargo::{self, run};
+use crate::packages;
+
+/// Runs the formatter, the linter and the type checker.
+pub(crate) fn check() -> Result<()> {
+    install()?;
+    run(&mut npm(&["run", "--silent", "check"]))
+}
+
+fn install() -> Result<()> {
+    if env::var_os("CHROMIUM").is_none() {
+        packages::ensure_tools(&[("chromium", "chromium")])?;
+    }
+    run(&mut npm(&["ci", "--prefer-offline", "--no-audit", "--no-fund", "--loglevel", "error"]))
+}
+
+fn npm(args: &[&str]) -> Command {
+    let mut command = Command::new("npm");
+    command.current_dir(cargo::root().join("crates/console")).args(args);
+    command
+}
