@@ -8,8 +8,9 @@ use std::{env, fs, io};
 
 use anyhow::{Context, Result, ensure};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use crate::cut_off::REGION;
 use crate::screen::Screen;
 use crate::world::World;
 use crate::{story, zones};
@@ -62,6 +63,7 @@ fn drop_settings(latitude: &Path) -> Result<()> {
 
 async fn run_cluster(plan: Plan, latitude: &Path) -> Result<Ending> {
     let mut signals = Signals::listen()?;
+    let mut toggles = signal(SignalKind::user_defined1())?;
     let mut screen = Screen::stdout();
     let data_dir = DataDir::create(plan == Plan::Demo { keep: true })?;
     let result = tokio::select! {
@@ -79,7 +81,7 @@ async fn run_cluster(plan: Plan, latitude: &Path) -> Result<Ending> {
             if plan != (Plan::Demo { keep: false }) {
                 tokio::select! {
                     () = signals.recv() => {}
-                    result = report_exits(&world, &mut screen) => result?,
+                    result = supervise(&world, &mut toggles, &mut screen) => result?,
                 }
             }
             world.stop().await?;
@@ -131,11 +133,23 @@ async fn with_logs_of_dead_nodes(world: &World, error: anyhow::Error) -> anyhow:
     anyhow::Error::msg(text)
 }
 
-/// Prints a line for each node that exits. Users kill nodes to see what happens, so the others keep running.
-async fn report_exits(world: &World, screen: &mut Screen) -> Result<()> {
+/// Cuts off a region or reconnects it at each of `toggles`, and prints a line for each node that exits. Users kill
+/// nodes to see what happens, so the others keep running.
+async fn supervise(world: &World, toggles: &mut Signal, screen: &mut Screen) -> Result<()> {
+    let wan = world.cluster.wan().context("the cluster has no wide-area links")?;
     let mut running: Vec<_> = world.cluster.nodes().iter().collect();
+    let mut is_cut_off = false;
     loop {
-        tokio::time::sleep(EXIT_CHECK_INTERVAL).await;
+        if timeout(EXIT_CHECK_INTERVAL, toggles.recv()).await.is_ok() {
+            is_cut_off = !is_cut_off;
+            if is_cut_off {
+                wan.isolate(REGION);
+                screen.text(format!("Region {REGION} is cut off."))?;
+            } else {
+                wan.heal_all();
+                screen.text(format!("Region {REGION} is connected again."))?;
+            }
+        }
         for node in std::mem::take(&mut running) {
             match node.pid().await {
                 Some(_) => running.push(node),

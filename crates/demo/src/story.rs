@@ -388,6 +388,22 @@ pub(crate) fn show_playground_commands(world: &World, screen: &mut Screen) -> Re
          {latitude} admin status {eu}\n\n\
          Each command is a new session, so a read may miss the causal write for a moment."
     ))?;
+    screen.space()?;
+    screen.text("Each node has a web console:")?;
+    screen.space()?;
+    for (index, site) in world.sites.iter().enumerate() {
+        screen.text(format!(
+            "  {}  http://{}/console",
+            site.region,
+            world.process(index).address()
+        ))?;
+    }
+    screen.space()?;
+    screen.text(format!(
+        "To cut off region {}, and again to reconnect it:\n\n  kill -USR1 {}",
+        cut_off::REGION,
+        std::process::id()
+    ))?;
     Ok(())
 }
 

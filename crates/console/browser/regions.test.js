@@ -1,0 +1,246 @@
+// The console of `latitude playground`. The tests share one cluster, and the last ones kill its nodes.
+
+import assert from "node:assert/strict";
+import { after, afterEach, before, test } from "node:test";
+
+import { eventually, launch, open, playground } from "./harness.js";
+
+const LEVELS = ["strict", "sequential", "causal", "eventual"];
+const VIEWS = ["Cluster", "Load", "Ranges", "Local writes", "Data"];
+
+let cluster, browser, eu, us, ap, page;
+
+const region = (name) => page.getByRole("region", { name, exact: true });
+const row = (card, hasText) => region(card).getByRole("row").filter({ hasText });
+const shows = (locator, hasText) => locator.filter({ hasText }).first().waitFor();
+const go = (name) => page.getByRole("navigation").getByRole("link", { name }).click();
+const api = (path, headers) => fetch(`${eu.url}/api/${path}`, { headers });
+
+before(async () => {
+  browser = await launch();
+  cluster = await playground();
+  [eu, us, ap] = cluster.nodes;
+  await cluster.run("admin keyspace create shop --split-at g --split-at p");
+});
+
+afterEach(async () => {
+  const faults = page?.faults ?? [];
+  await page?.close();
+  page = undefined;
+  assert.deepEqual(faults, []);
+});
+
+after(async () => {
+  await browser?.close();
+  await cluster?.stop();
+});
+
+test("the cluster view has the verdict, the nodes, and the requests to all nodes by level", async () => {
+  page = await open(browser, eu);
+  await shows(region("Health"), /^Healthy3 nodes/);
+  await shows(row("Nodes", us.address), /^us.*Live.*\d ms.*iB free\d+\.\d+\.\d+/);
+  await shows(region("Requests"), "No request yet");
+  await cluster.run("put a 1 --level causal --region us", { node: us });
+  await shows(row("Requests", "causal"), /^causal0––[\d.]+ m?s[\d.]+ m?s$/);
+  assert.equal(await row("Requests", "eventual").textContent(), "eventual0––0––");
+});
+
+test("the keyboard finds the range of a key, and the plan for a new node", async () => {
+  const ranges = (await cluster.run("admin ranges -k shop --output json"))
+    .trim()
+    .split("\n")
+    .map((line) => JSON.parse(line));
+  page = await open(browser, eu);
+  for (let stop = 0; stop < 4; stop++) await page.keyboard.press("Tab");
+  await page.keyboard.press("Enter");
+  await page.getByRole("option", { name: "shop" }).waitFor({ state: "attached" });
+  for (let stop = 0; stop < 4; stop++) await page.keyboard.press("Tab");
+  await page.keyboard.type("shop");
+  await page.keyboard.press("Tab");
+  await page.keyboard.type("ket");
+  // A redraw keeps the focus and the typed text.
+  await page.waitForResponse(/api\/status/);
+  await page.waitForResponse(/api\/status/);
+  await page.keyboard.type("tle\n");
+  await shows(
+    region("Where is a key?"),
+    `Range r${ranges.find(({ start }) => start === "g").range} of shopfrom g to p`,
+  );
+  assert.match(page.url(), /key=kettle/);
+  await shows(region("Where is a key?"), /leader.*Why it is here/);
+  await page.getByRole("textbox", { name: "Region" }).fill("eu");
+  await page.keyboard.press("Enter");
+  await shows(region("What would a new node get?"), /It would get \d+ replica/);
+});
+
+test("keys and values with markup stay text", async () => {
+  const [key, value] = [`<img src=x onerror="window.hit=1">&'#?`, "</pre><script>window.hit=1</script><b>bold</b>"];
+  await cluster.run(["put", key, value]);
+  await cluster.run(["admin", "range", "split", key]);
+  page = await open(browser, eu, "data?prefix=%3C");
+  await region("Keys").getByRole("link", { name: key }).click();
+  for (const level of LEVELS) await shows(region(level).locator("pre"), value);
+  assert.match(await page.locator(".command").textContent(), /^latitude put --hex 3c696d67[0-9a-f]+ VALUE /);
+  for (const view of ["Data", "Ranges", "Load"]) {
+    if (view !== "Data") await go(view);
+    await shows(page.locator("main"), key);
+    assert.equal(await page.locator("main img, main script, main b").count(), 0);
+  }
+  assert.equal(await page.evaluate(() => window.hit), undefined);
+  // The policy would stop a mistake in the page's code too.
+  await assert.rejects(
+    page.evaluate(() => (document.body.innerHTML = "<b>x</b>")),
+    /TrustedHTML/,
+  );
+  assert.match(await eventually("the violation is logged", () => page.faults.pop()), /Trusted/);
+});
+
+test("the list pages through ranges, and shows binary keys, large values and other types", async () => {
+  const keys = [..."ahq"].flatMap((letter) => Array.from({ length: 20 }, (_, index) => `${letter}/${10 + index}`));
+  await cluster.run("admin keyspace create pages --split-at g --split-at p");
+  await cluster.run("import - -k pages --format jsonl", {
+    input: keys.map((key) => `{"key":"${key}","value":"v"}\n`).join(""),
+  });
+  await eventually(
+    "the node has all keys",
+    async () => (await cluster.run("count -k pages --level eventual --region eu")) === "60\n",
+  );
+  page = await open(browser, eu, "data?keyspace=pages");
+  const listed = () => region("Keys").locator("td a").allTextContents();
+  await shows(region("Keys"), keys[0]);
+  assert.deepEqual(await listed(), keys.slice(0, 50));
+  await page.getByRole("link", { name: "Next" }).click();
+  await shows(region("Keys"), keys[50]);
+  assert.deepEqual(await listed(), keys.slice(50));
+
+  await cluster.run("put --hex 00ff5c -", { input: "x".repeat(500_000) });
+  await page.goto(`${eu.url}#data?prefix=\\x00`);
+  await region("Keys").getByRole("link", { name: "\\x00\\xff\\\\" }).click();
+  await shows(region("strict"), "This is the start of the value");
+  assert.equal(await region("strict").locator("pre").textContent(), "x".repeat(4096));
+
+  await cluster.run("admin keyspace create likes --type counter");
+  await cluster.run("add photo 42 -k likes");
+  await page.goto(`${eu.url}#data?keyspace=likes&key=photo`);
+  await shows(region("strict").locator("pre"), /^42$/);
+  await page.goto(`${eu.url}#data?keyspace=nowhere&key=photo`);
+  await shows(page.getByRole("alert"), "nowhere");
+});
+
+test("no view is wider than 1,024 pixels, and the colours follow the system", async () => {
+  page = await open(browser, eu);
+  for (const view of VIEWS) {
+    await go(view);
+    await eventually(
+      `${view} has loaded`,
+      async () => (await page.title()).startsWith(view) && !(await page.getByText("Loading…").count()),
+    );
+    const overflows = (all) => all.filter((of) => of.scrollWidth > of.clientWidth).map((of) => of.textContent);
+    assert.deepEqual(await page.locator("html, .table").evaluateAll(overflows), []);
+  }
+  const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+  const light = await background();
+  await page.emulateMedia({ colorScheme: "dark" });
+  assert.notEqual(await background(), light);
+});
+
+test("other host names, other sites, writes and bad parameters are refused", async () => {
+  const stranger = await browser.newPage();
+  for (const path of ["/", "/api/get?level=strict&key=YQ=="]) {
+    const response = await stranger.goto(eu.url.replace("127.0.0.1", "other.test") + path);
+    assert.equal(response.status(), 421);
+    assert.match(await response.text(), /refuses this host name/);
+  }
+  await stranger.close();
+  assert.equal((await api("status", { "sec-fetch-site": "cross-site" })).status, 403);
+  assert.equal((await fetch(`${eu.url}/api/status`, { method: "POST" })).status, 405);
+  assert.equal((await fetch(`${eu.url}/types.js`)).status, 404);
+  const long = encodeURIComponent(btoa("k".repeat(4097)));
+  for (const path of [
+    "none",
+    "get?level=x&key=YQ==",
+    "get?level=strict&key=*",
+    "get?level=strict",
+    `get?level=strict&key=${long}`,
+    "explain-range?range=-1",
+    "plan?join=",
+  ]) {
+    const response = await api(path);
+    assert.equal(response.status, 400, path);
+    assert.match((await response.json()).error.reason, /^[A-Z_]+$/);
+  }
+});
+
+test("in a region that is cut off the levels differ, and they converge after it heals", async () => {
+  await cluster.run("put cart book -k shop");
+  page = await open(browser, ap, "data?keyspace=shop&key=cart");
+  await shows(region("sequential"), "book");
+  cluster.toggle();
+  await page
+    .getByText(new RegExp(`${ap.name} is cut off from n\\d, n\\d. Its last contact was [\\d.]+ m?s ago`))
+    .waitFor();
+  await cluster.run("put cart lamp -k shop --level causal --region ap", { node: ap });
+  await page.getByText("The levels differ").waitFor();
+  await region("strict").getByRole("alert").waitFor();
+  await shows(region("sequential").locator("pre"), "book");
+  for (const level of ["causal", "eventual"]) await shows(region(level), /differs.*lamp.*Unfolded1 write/);
+
+  await go("Local writes");
+  await shows(row("Unfolded writes by origin", `${ap.name}ap`), /ap1.*unreachable/);
+  await shows(row("Unfolded writes by origin", `${eu.name}eu`), "not known");
+  await shows(region("Oldest, by range"), "shop");
+  for (const [view, card, text] of [
+    ["Ranges", "Ranges", "unreachable"],
+    ["Load", "Heat map", /No report from.*shop/],
+    ["Cluster", "Nodes", "Unreachable for"],
+  ]) {
+    await go(view);
+    await shows(region(card), text);
+  }
+
+  await page.goto(`${ap.url}/#data?keyspace=shop&key=cart`);
+  cluster.toggle();
+  await page.getByText("All four levels agree").waitFor();
+  for (const level of LEVELS) assert.equal(await region(level).locator("pre").textContent(), "lamp");
+  await go("Local writes");
+  await shows(region("Oldest, by range"), "hold no unfolded write");
+});
+
+test("a killed node appears with the verdict of admin status, and blanks no view", async () => {
+  page = await open(browser, eu);
+  await shows(region("Health"), /^Healthy/);
+  await shows(row("Nodes", us.address), "free");
+  process.kill(us.pid, "SIGKILL");
+  await shows(row("Nodes", us.address), /Unreachable for.*free/);
+  await shows(region("Health"), new RegExp(`^Not healthy.*${us.name}`));
+  await eventually("the console and the command name the same problems", async () => {
+    const { stdout } = await cluster.run("admin status --output json").catch((error) => error);
+    const problems = JSON.parse(stdout).health.problems.map((problem) => `${problem}.`.toLowerCase());
+    assert.deepEqual(
+      (await region("Health").getByRole("listitem").allTextContents()).map((text) => text.toLowerCase()),
+      problems,
+    );
+    return true;
+  });
+  const cards = [
+    ["Load", "Heat map", /No report from.*shop/],
+    ["Ranges", "Ranges", `${us.name} unreachable`],
+    ["Local writes", "Unfolded writes by origin", /No report from.*eu0/],
+    ["Data", "Keys", "bold"],
+  ];
+  for (const [view, card, text] of cards) {
+    await go(view);
+    await shows(region(card), text);
+  }
+});
+
+test("when its own node hangs, the page keeps its data and stops giving a verdict", async () => {
+  page = await open(browser, eu);
+  await shows(row("Nodes", ap.address), "free");
+  process.kill(eu.pid, "SIGSTOP");
+  await page.getByText(/This node does not respond. The page shows what it received [\d.]+ s ago/).waitFor();
+  await shows(page.getByRole("banner"), "Unknown");
+  await shows(row("Nodes", ap.address), "free");
+  process.kill(eu.pid, "SIGCONT");
+  await page.getByText("This node does not respond").waitFor({ state: "detached" });
+});
