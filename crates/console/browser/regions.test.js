@@ -51,6 +51,8 @@ test("the keyboard finds the range of a key, and the plan for a new node", async
     .split("\n")
     .map((line) => JSON.parse(line));
   page = await open(browser, eu);
+  // The verdict is a tab stop too.
+  await page.getByRole("link", { name: "Healthy", exact: true }).waitFor();
   for (let stop = 0; stop < 4; stop++) await page.keyboard.press("Tab");
   await page.keyboard.press("Enter");
   await page.getByRole("option", { name: "shop" }).waitFor({ state: "attached" });
