@@ -7,8 +7,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { launch, open, threeNodes } from "./harness.js";
 
-const SECONDS = 20;
-const REPEATS = 20;
+const SECONDS = 60;
+const REPEATS = 8;
 /** Each view, and an element that shows its data. */
 const VIEWS = {
   cluster: "meter",
@@ -58,7 +58,7 @@ try {
   await cluster.run("admin status --wait 3m");
   // New ranges take a while to become quiet.
   await sleep(60_000);
-  const quiet = await measure(cluster, () => sleep(2 * SECONDS * 1000));
+  const quiet = await measure(cluster, () => sleep(SECONDS * 1000));
   const idle = quiet.used.map((used) => used / quiet.seconds);
   console.log(`idle: ${(100 * idle[0]).toFixed(1)} % of a core`);
   for (const [view, element] of Object.entries(VIEWS)) {

@@ -109,7 +109,7 @@ export function playground() {
   });
 }
 
-/** Three nodes of `latitude start`, with or without TLS. */
+/** Three nodes of `latitude start`, with or without TLS. Its `add` starts another. */
 export function threeNodes({ tls = false, settings = [] } = {}) {
   return start(async (cluster) => {
     if (tls) {
@@ -117,14 +117,25 @@ export function threeNodes({ tls = false, settings = [] } = {}) {
         await cluster.exec(["certs", ...line.split(" ")]);
       cluster.flags = ["--ca", "certs/ca.crt", "--cert", "certs/client.root.crt"];
     }
-    for (const region of ["eu", "us", "ap"]) {
+    cluster.add = async (region) => {
       const joins = cluster.nodes.slice(0, 1).flatMap(({ address }) => ["--join", address]);
-      const flags = ["--store", region, "--region", region, "--listen", "127.0.0.1:0", ...joins, ...settings];
+      const flags = [
+        "--store",
+        `store${cluster.nodes.length}`,
+        "--region",
+        region,
+        "--listen",
+        "127.0.0.1:0",
+        ...joins,
+        ...settings,
+      ];
       const child = cluster.spawn(["start", ...flags, ...(tls ? ["--certs", "node"] : [])]);
       const [, url, address] = await child.find(/the console is at (https?:\/\/(\S+)\/console)/);
       cluster.nodes.push({ region, address, url, pid: child.pid });
       await cluster.run("admin status --wait 2m", { node: cluster.nodes.at(-1) });
-    }
+      return cluster.nodes.at(-1);
+    };
+    for (const region of ["eu", "us", "ap"]) await cluster.add(region);
   });
 }
 

@@ -53,7 +53,10 @@ test("the keyboard finds the range of a key, and the plan for a new node", async
   page = await open(browser, eu);
   // The verdict is a tab stop too.
   await page.getByRole("link", { name: "Healthy", exact: true }).waitFor();
-  for (let stop = 0; stop < 4; stop++) await page.keyboard.press("Tab");
+  for (const name of ["Latitude", ...VIEWS.slice(0, 3)]) {
+    await page.keyboard.press("Tab");
+    assert.deepEqual(await page.locator(":focus").allTextContents(), [name]);
+  }
   await page.keyboard.press("Enter");
   await page.getByRole("option", { name: "shop" }).waitFor({ state: "attached" });
   for (let stop = 0; stop < 4; stop++) await page.keyboard.press("Tab");
@@ -120,6 +123,14 @@ test("the list pages through ranges, and shows binary keys, large values and oth
   await region("Keys").getByRole("link", { name: "\\x00\\xff\\\\" }).click();
   await shows(region("strict"), "This is the start of the value");
   assert.equal(await region("strict").locator("pre").textContent(), "x".repeat(4096));
+  await shows(page.locator(".agreement"), /As of .* ago. Press Read to refresh/);
+
+  await cluster.run(["put", "a\u202eb\u200b", "disguised"]);
+  await page.goto(`${eu.url}#data?prefix=a`);
+  await region("Keys").getByRole("link", { name: "a\\xe2\\x80\\xaeb\\xe2\\x80\\x8b" }).click();
+  await shows(region("strict"), "disguised");
+  await page.goto(`${eu.url}#data?key=${"k".repeat(70_000)}`);
+  await shows(page.getByRole("alert"), /too long\. $/);
 
   await cluster.run("admin keyspace create likes --type counter");
   await cluster.run("add photo 42 -k likes");
@@ -200,7 +211,9 @@ test("in a region that is cut off the levels differ, and they converge after it 
     await shows(region(card), text);
   }
 
-  await page.goto(`${ap.url}/#data?keyspace=shop&key=cart`);
+  // The view returns to its key.
+  await go("Data");
+  await shows(page.locator(".command"), `put cart VALUE --keyspace shop --region ap --to ${ap.address}`);
   cluster.toggle();
   await page.getByText("All four levels agree").waitFor();
   for (const level of LEVELS) assert.equal(await region(level).locator("pre").textContent(), "lamp");
@@ -242,6 +255,7 @@ test("when its own node hangs, the page keeps its data and stops giving a verdic
   process.kill(eu.pid, "SIGSTOP");
   await page.getByText(/This node does not respond. The page shows what it received [\d.]+ s ago/).waitFor();
   await shows(page.getByRole("banner"), "Unknown");
+  await shows(region("Health"), /^Unknownlast known: not healthy/);
   await shows(row("Nodes", ap.address), "free");
   process.kill(eu.pid, "SIGCONT");
   await page.getByText("This node does not respond").waitFor({ state: "detached" });

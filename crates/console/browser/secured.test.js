@@ -116,7 +116,22 @@ test("a reader's token opens only its prefix and levels, until the user is dropp
   await page.getByRole("link", { name: "open/door" }).click();
   await shows(region("causal"), "ajar");
   await shows(region("strict"), "only up to causal");
+  process.kill(cluster.nodes[0].pid, "SIGSTOP");
+  await page.getByText(/This node does not respond. The page shows what it received [\d.]+ s ago/).waitFor();
+  process.kill(cluster.nodes[0].pid, "SIGCONT");
+  await page.getByText("This node does not respond").waitFor({ state: "detached" });
+  await cluster.run("admin status --wait 2m");
   await cluster.run("admin user drop reader");
   await shows(page.locator("#login").getByRole("alert"), /revoked|dropped/);
   assert.doesNotMatch(await page.locator("body").textContent(), /ajar/);
+});
+
+test("a node that has left says so, and not that it is cut off", async () => {
+  await cluster.run("admin rebalancer resume");
+  const node = await cluster.add("ap");
+  page = await open(browser, node, "load");
+  await signIn("watcher", PASSWORD);
+  await shows(page.getByRole("banner"), "watcher");
+  await cluster.run("admin node decommission n4");
+  await shows(page.locator(".banner"), "This node does not serve");
 });

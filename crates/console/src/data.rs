@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
 use latitude_cli::shown::{full_receipt, one_line, value_lines};
-use latitude_client::{Answer, Held, Receipt, Row, TypedValue};
+use latitude_client::{Answer, Held, Receipt, Row, Sibling, TypedValue};
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_rpc::{FromWire, ToWire};
@@ -37,25 +38,23 @@ pub(crate) async fn get(call: &Call) -> Result<Json, Error> {
     let answer = Answer {
         value: (),
         receipt: served.receipt.map(Receipt::from_wire).transpose()?,
-        token: bytes::Bytes::new(),
+        token: Bytes::new(),
         attempts: 1,
         latency: started.elapsed(),
     };
     let Some(v1::reply::Result::Get(got)) = served.result else { return Err(unexpected()) };
-    let ttl_ms = got.expiry.map(|expiry| expiry.remaining_ms);
+    let (ttl_ms, bytes) = (got.expiry.map(|expiry| expiry.remaining_ms), got.encoded_len());
     let Held { value, version } = Held::from_wire(got)?;
-    let (text, mut hasher) = (text_of(&value), DefaultHasher::new());
-    text.hash(&mut hasher);
-    let shown = cut(&text, VALUE_CHARS);
+    let (digest, (shown, is_cut)) = (digest(&value), start_of(value, VALUE_CHARS));
     let unfolded = answer.receipt.iter().flat_map(|receipt| &receipt.unfolded);
     let mut receipt = full_receipt(&answer).1;
     receipt["unfolded_writes"] = unfolded.map(|of| of.count).sum::<u64>().into();
     Ok(json!({
         "found": version.is_some(),
         "value": shown,
-        "cut": shown.len() < text.len(),
-        // Lets the page compare values that are cut.
-        "digest": format!("{:016x}", hasher.finish()),
+        "cut": is_cut,
+        "bytes": bytes,
+        "digest": format!("{digest:016x}"),
         "version": version.map(|version| version.to_string()),
         "ttl_ms": ttl_ms,
         "receipt": receipt,
@@ -65,10 +64,11 @@ pub(crate) async fn get(call: &Call) -> Result<Json, Error> {
 /// Lists the keys with a prefix, from the key `start` on. It reads at the eventual level, which needs no quorum.
 pub(crate) async fn scan(call: &Call) -> Result<Json, Error> {
     let span = KeySpan::prefix(&call.bytes("prefix")?);
-    let end = span.end().map(bytes::Bytes::copy_from_slice);
-    let mut next = Some(call.bytes("start")?.max(bytes::Bytes::copy_from_slice(span.start())));
+    let end = span.end().map(Bytes::copy_from_slice);
+    let mut next = Some(call.bytes("start")?.max(Bytes::copy_from_slice(span.start())));
     let (mut rows, mut bytes, mut stopped_by, started) = (Vec::new(), 0, None, Instant::now());
     // One reply covers at most one range.
+    let mut reads = 0;
     while let Some(start) = next.clone()
         && rows.len() < PAGE_ROWS
         && bytes < PAGE_BYTES
@@ -85,14 +85,16 @@ pub(crate) async fn scan(call: &Call) -> Result<Json, Error> {
                 break;
             }
         };
-        bytes += page.encoded_len();
+        (reads, bytes) = (reads + 1, bytes + page.encoded_len());
         for row in page.rows {
             rows.push(row_json(Row::from_wire(row)?));
         }
         next = page.resume;
     }
     let next = next.map(|key| BASE64_STANDARD.encode(key));
-    Ok(json!({ "rows": rows, "next": next, "stopped_by": stopped_by }))
+    Ok(
+        json!({ "rows": rows, "next": next, "stopped_by": stopped_by, "reads": reads, "bytes": bytes }),
+    )
 }
 
 async fn execute(call: &Call, level: Level, operation: Operation) -> Result<v1::Reply, Error> {
@@ -108,11 +110,56 @@ async fn execute(call: &Call, level: Level, operation: Operation) -> Result<v1::
 }
 
 fn row_json(Row { key, value, typed, .. }: Row) -> Json {
+    let (shown, is_cut) =
+        start_of(typed.unwrap_or(TypedValue::Register(Some(value))), PREVIEW_CHARS);
+    json!({ "key": one_line(&key), "value": shown, "cut": is_cut })
+}
+
+/// Lets the page compare values. Their texts would not do: they are cut, and a text can look like escaped bytes.
+fn digest(value: &TypedValue) -> u64 {
+    let hasher = &mut DefaultHasher::new();
+    match value {
+        TypedValue::Register(value) => value.hash(hasher),
+        TypedValue::Counter(sum) => sum.hash(hasher),
+        TypedValue::Flag(on) => on.hash(hasher),
+        TypedValue::Set(elements) => elements.hash(hasher),
+        TypedValue::Map(fields) => fields.hash(hasher),
+        TypedValue::Siblings(all) => all.values.iter().for_each(|of| of.value.hash(hasher)),
+    }
+    hasher.finish()
+}
+
+/// The first characters of a value's text, and whether more follow.
+fn start_of(value: TypedValue, chars: usize) -> (String, bool) {
     // A character has at most four bytes.
-    let head = value.slice(..value.len().min(4 * (PREVIEW_CHARS + 1)));
-    let text = text_of(&typed.unwrap_or(TypedValue::Register(Some(head))));
-    let shown = cut(&text, PREVIEW_CHARS);
-    json!({ "key": one_line(&key), "value": shown, "cut": shown.len() < text.len() })
+    let text = text_of(&truncate(value, 4 * (chars + 2)));
+    let shown = cut(&text, chars);
+    (shown.to_owned(), shown.len() < text.len())
+}
+
+/// Keeps about `room` bytes of a value. Escaping megabytes would block a thread of the runtime, and delay Raft.
+fn truncate(value: TypedValue, mut room: usize) -> TypedValue {
+    let mut take = |bytes: Bytes| {
+        let starts_character = |at: &usize| bytes.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
+        let end = (room..room + 4).find(starts_character).unwrap_or(room).min(bytes.len());
+        let part = (room > 0).then(|| bytes.slice(..end));
+        room = room.saturating_sub(end + 1);
+        part
+    };
+    match value {
+        TypedValue::Register(value) => TypedValue::Register(value.and_then(take)),
+        TypedValue::Set(all) => TypedValue::Set(all.into_iter().map_while(take).collect()),
+        TypedValue::Map(all) => {
+            let take = |(field, value)| Some((take(field)?, take(value).unwrap_or_default()));
+            TypedValue::Map(all.into_iter().map_while(take).collect())
+        }
+        TypedValue::Siblings(mut all) => {
+            let take = |of: Sibling| Some(Sibling { value: take(of.value)?, ..of });
+            all.values = all.values.into_iter().map_while(take).collect();
+            TypedValue::Siblings(all)
+        }
+        TypedValue::Counter(_) | TypedValue::Flag(_) => value,
+    }
 }
 
 /// A register that is plain text stays as it is. Any other value has the lines and escapes of the command line.
@@ -145,6 +192,37 @@ mod tests {
         assert_eq!(text(b"{\n\t\"a\\\"\": 1\n}"), "{\n\t\"a\\\"\": 1\n}");
         assert_eq!(text(b"a\\\n\xff"), r"a\\\n\xff");
         assert_eq!(text(b"a\0"), r"a\x00");
+    }
+
+    fn register(bytes: impl Into<Bytes>) -> TypedValue {
+        TypedValue::Register(Some(bytes.into()))
+    }
+
+    #[test]
+    fn values_with_the_same_text_have_different_digests() {
+        let (binary, text) = (register("a\0"), register(r"a\x00"));
+        assert_eq!(text_of(&binary), text_of(&text));
+        assert_ne!(digest(&binary), digest(&text));
+    }
+
+    #[test]
+    fn only_the_start_of_a_large_value_is_escaped() {
+        let large = Bytes::from(vec![0xff; 1 << 20]);
+        let values = [
+            register(large.clone()),
+            register("€\n".repeat(1000) + &"😀".repeat(1000)),
+            register("\n".to_owned() + &"😀".repeat(1000)),
+            TypedValue::Set((0..1000).map(|at| at.to_string().into()).collect()),
+            TypedValue::Map(vec![("a".into(), "".into()), ("b".into(), large)]),
+        ];
+        for value in values {
+            assert!(text_of(&truncate(value.clone(), 100)).len() < 500);
+            let whole = text_of(&value);
+            for chars in 0..20 {
+                assert_eq!(start_of(value.clone(), chars), (cut(&whole, chars).to_owned(), true));
+            }
+        }
+        assert_eq!(start_of(register("😀😀"), 2), ("😀😀".to_owned(), false));
     }
 
     #[test]

@@ -20,6 +20,8 @@
 
 export const POLL_MS = 2000;
 const TIMEOUT_MS = 10_000;
+/** A node counts as silent after this time, even before the request times out. */
+const SILENT_MS = 2 * POLL_MS;
 /** A right is rarely granted, and each refusal is a line in the node's access log. */
 const REFUSED_POLL_MS = 60_000;
 
@@ -41,7 +43,7 @@ export function setAuthorization(header) {
 }
 
 /**
- * The latest state of a route.
+ * The latest state of a route. If a page asks for it several times, the shortest interval applies.
  * @template {keyof Routes} Name
  * @param {Name} name
  * @param {Record<string, string>} [parameters]
@@ -50,13 +52,13 @@ export function setAuthorization(header) {
  */
 export function feed(name, parameters = {}, every = POLL_MS) {
   const url = `api/${name}?${new URLSearchParams(parameters).toString()}`;
-  const entry = entries.get(url) ?? { at: 0, every: POLL_MS, sent: 0, isBusy: false, isShown: true };
+  const entry = entries.get(url) ?? { at: 0, every: POLL_MS, sent: 0, isBusy: false, isShown: false };
   entries.set(url, entry);
   const typed = /** @type {Feed<Routes[Name]>} */ (entry);
+  const retry = entry.error && (entry.error.status === 403 ? REFUSED_POLL_MS : POLL_MS);
+  const wanted = retry ?? (typeof every === "number" ? every : typed.data ? every(typed.data) : POLL_MS);
+  entry.every = entry.isShown ? Math.min(entry.every, wanted) : wanted;
   entry.isShown = true;
-  if (entry.error) entry.every = entry.error.status === 403 ? REFUSED_POLL_MS : POLL_MS;
-  else if (typeof every === "number") entry.every = every;
-  else if (typed.data) entry.every = every(typed.data);
   return typed;
 }
 
@@ -70,6 +72,19 @@ export function withFeeds(draw) {
   const drawn = draw();
   for (const [url, entry] of entries) if (!entry.isShown) entries.delete(url);
   return drawn;
+}
+
+/** Whether the node has stopped responding, and the time of its last reply. */
+export function contact() {
+  const status = feed("status");
+  // Every user may list the keyspaces.
+  const { error, at, isBusy, sent } = /** @type {Entry} */ (status.error?.status === 403 ? feed("keyspaces") : status);
+  return { isLost: error ? error.status === 0 : isBusy && now() - sent > SILENT_MS, at };
+}
+
+/** Makes every request due. */
+export function refresh() {
+  for (const entry of entries.values()) entry.sent = 0;
 }
 
 /**
@@ -105,6 +120,7 @@ export async function request(url, header) {
     const response = await fetch(url, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
     const isJson = response.headers.get("content-type") === "application/json";
     if (response.ok && isJson) return { data: await response.json() };
+    if (response.status === 414) return { error: { status: 400, message: "the key or prefix is too long" } };
     /** @type {string} */
     const message = isJson ? (await response.json()).error.message : (await response.text()).slice(0, 300);
     return { error: { status: response.status, message: message || `HTTP status ${response.status}` } };

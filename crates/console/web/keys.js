@@ -26,6 +26,13 @@ export const base64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCha
 export const hex = (text) => Array.from(bytesOf(text), (byte) => byte.toString(16).padStart(2, "0")).join("");
 
 /**
+ * Escapes the characters that have no width or change the direction of text, so that two keys do not look alike.
+ * @param {string} text
+ */
+export const visible = (text) =>
+  text.replace(/[\p{Cf}\p{Zl}\p{Zp}]/gu, (character) => hex(character).replace(/../g, "\\x$&"));
+
+/**
  * A key as an argument of `latitude`. It is hexadecimal if a shell or the command could misread it.
  * @param {string} text
  */

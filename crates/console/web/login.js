@@ -6,7 +6,8 @@ import { sentence } from "./format.js";
 import { clear } from "./history.js";
 import { base64 } from "./keys.js";
 
-export const login = { isOpen: false, isBusy: false, user: "", message: "" };
+/** `name` is empty for a token. */
+export const login = { isOpen: false, isBusy: false, isSignedIn: false, name: "", message: "" };
 
 /**
  * Forgets the credentials and all data, and shows the form.
@@ -15,7 +16,7 @@ export const login = { isOpen: false, isBusy: false, user: "", message: "" };
 export function signOut(message) {
   setAuthorization("");
   clear();
-  Object.assign(login, { isOpen: true, user: "", message });
+  Object.assign(login, { isOpen: true, isSignedIn: false, name: "", message });
 }
 
 /**
@@ -34,11 +35,12 @@ export async function signIn({ user = "", secret = "" }) {
   const { error } = await request("api/keyspaces", header);
   login.isBusy = false;
   if (error) {
-    login.message = error.message;
+    const hint = user && error.status === 401 ? " For a token, leave User empty." : "";
+    login.message = sentence(error.message) + hint;
     return;
   }
   setAuthorization(header);
-  Object.assign(login, { isOpen: false, user: user || "a token" });
+  Object.assign(login, { isOpen: false, isSignedIn: true, name: user });
 }
 
 export function loginForm() {

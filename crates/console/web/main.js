@@ -3,12 +3,12 @@
 /** @import { Failure, Feed } from "./api.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { Status } from "./types.js" */
-import { POLL_MS, feed, now, poll, withFeeds } from "./api.js";
+import { POLL_MS, contact, feed, now, poll, refresh, withFeeds } from "./api.js";
 import { h, patch } from "./dom.js";
-import { duration, nodeList, nodeName } from "./format.js";
+import { duration, nodeList, nodeName, sentence } from "./format.js";
 import { record } from "./history.js";
 import { login, loginForm, signIn, signOut } from "./login.js";
-import { href } from "./parts.js";
+import { href, prose } from "./parts.js";
 import { cluster } from "./views/cluster.js";
 import { data } from "./views/data.js";
 import { load } from "./views/load.js";
@@ -25,10 +25,12 @@ const VIEWS = [
   { name: "local", title: "Local writes", draw: local },
   { name: "data", title: "Data", draw: data },
 ];
-/** A status of this age no longer counts as current, even before its request times out. */
-const STATUS_AGE_MAX_MS = 3 * POLL_MS;
 
-let visibleSince = now();
+/**
+ * The last parameters of each view, to which its link returns.
+ * @type {Map<View, Record<string, string>>}
+ */
+const visited = new Map();
 let isDrawQueued = false;
 
 /** @param {string} address */
@@ -39,21 +41,26 @@ function parse(address) {
 
 function page() {
   const brand = h("a.brand", { href: "#cluster" }, h("img", { src: "icon.svg", alt: "" }), "Latitude");
-  if (login.isOpen) return h("div", { id: "page" }, h("header.top", {}, brand), h("main", {}, loginForm()));
+  if (login.isOpen) {
+    visited.clear();
+    return h("div", { id: "page" }, h("header.top", {}, brand), h("main", {}, loginForm()));
+  }
   const { name, parameters } = parse(location.hash);
   const view = VIEWS.find((of) => of.name === name) ?? VIEWS[0];
   // The history continues in every view.
   const [status, report] = [feed("status"), feed("load")];
   if (report.data) record(report.data, report.at);
-  const isLost =
-    status.error?.status === 0 || (!status.error && now() - Math.max(status.at, visibleSince) > STATUS_AGE_MAX_MS);
+  const { isLost, at } = contact();
+  visited.set(view, parameters);
   document.title = `${view.title} · Latitude`;
-  const links = VIEWS.map((of) => h("a", { href: href(of.name), "aria-current": of === view && "page" }, of.title));
-  const account = h(
-    "button.quiet",
-    { id: "sign-out", title: login.user && `Signed in with ${login.user}` },
-    login.user ? "Sign out" : "Sign in",
+  const links = VIEWS.map((of) =>
+    h(
+      "a",
+      of === view ? { href: href(of.name), "aria-current": "page" } : { href: href(of.name, visited.get(of)) },
+      of.title,
+    ),
   );
+  const account = h("button.quiet", { id: "sign-out" }, login.isSignedIn ? "Sign out" : "Sign in");
   return h(
     "div",
     { id: "page" },
@@ -63,10 +70,17 @@ function page() {
       brand,
       h("nav", { "aria-label": "Views" }, links),
       summary(status, isLost),
+      login.name && h("small.clipped", { title: "You are signed in as this user" }, login.name),
       location.protocol === "https:" && account,
     ),
-    isLost ? lostBanner(status) : status.data && cutOffBanner(status.data),
-    h(isLost ? "main.lost" : "main", { id: view.name }, h("h1.unseen", {}, view.title), view.draw(parameters)),
+    isLost ? lostBanner(status.data, at) : status.data && nodeBanner(status.data),
+    // With the id in the address, the browser would start the tab order here, after the navigation.
+    h(
+      isLost ? "main.lost" : "main",
+      { id: `view-${view.name}` },
+      h("h1.unseen", {}, view.title),
+      view.draw(parameters),
+    ),
   );
 }
 
@@ -82,9 +96,12 @@ function summary({ data, error }, isLost) {
   return h("div.summary", {}, where, h(`a.badge.${kind}`, { href: "#cluster", "aria-live": "polite" }, text));
 }
 
-/** @param {Feed<Status>} status */
-function lostBanner({ data, at }) {
-  const age = data ? ` The page shows what it received ${duration(now() - at)} ago.` : "";
+/**
+ * @param {Status | undefined} data
+ * @param {number} at The time of the last reply, or 0.
+ */
+function lostBanner(data, at) {
+  const age = at > 0 ? ` The page shows what it received ${duration(now() - at)} ago.` : "";
   const others = data?.nodes.filter((node) => node.live && node.node !== data.node).slice(0, 5) ?? [];
   const links = others.flatMap((node) => [
     " ",
@@ -95,7 +112,9 @@ function lostBanner({ data, at }) {
 }
 
 /** @param {Status} status */
-function cutOffBanner({ node, nodes }) {
+function nodeBanner({ node, nodes, not_serving }) {
+  if (not_serving)
+    return h("p.banner.warn", {}, h("strong", {}, "This node does not serve."), " ", prose(sentence(not_serving)));
   const members = nodes.filter(({ state }) => state !== "gone");
   const silent = members.filter(({ live }) => !live);
   if (silent.length === 0 || silent.length * 2 < members.length) return undefined;
@@ -104,7 +123,7 @@ function cutOffBanner({ node, nodes }) {
     "p.banner.warn",
     {},
     h("strong", {}, `${nodeName(node)} is cut off from ${nodeList(silent.map((of) => of.node))}.`),
-    ` Its last contact was ${age} ago. What it shows of those nodes, of leaders and of their data may be that old.`,
+    ` Its last contact was ${age} ago. This page may be stale, so check another node before you repair anything.`,
   );
 }
 
@@ -126,7 +145,7 @@ function drawSoon() {
 /** @param {Failure | undefined} error */
 function onReply(error) {
   // Without credentials a refusal is no news, and its message is for the command line.
-  if (error?.status === 401) signOut(login.user && error.message);
+  if (error?.status === 401) signOut(login.isSignedIn ? error.message : "");
   drawSoon();
 }
 
@@ -136,6 +155,7 @@ function submit(form) {
   if (form.id !== "login") {
     const { name, parameters } = parse(form.dataset.href ?? "");
     location.hash = href(name, { ...parameters, ...fields });
+    refresh();
   } else if (!login.isBusy) {
     void signIn(fields).then(draw);
     draw();
@@ -161,10 +181,7 @@ addEventListener("hashchange", ({ oldURL }) => {
   const isNew = ["range", "key"].some((name) => before.parameters[name] !== after.parameters[name]);
   if (isNew || before.name !== after.name) scrollTo(0, 0);
 });
-document.addEventListener("visibilitychange", () => {
-  visibleSince = now();
-  drawSoon();
-});
+document.addEventListener("visibilitychange", drawSoon);
 setInterval(() => {
   if (!document.hidden) poll(onReply);
 }, 200);

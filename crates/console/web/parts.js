@@ -5,6 +5,8 @@
 import { feed, now } from "./api.js";
 import { h } from "./dom.js";
 import { duration, nodeList, number, sentence } from "./format.js";
+import { visible } from "./keys.js";
+import { login } from "./login.js";
 
 /**
  * The address of a view. All state of a view is in its address, so links and the back button work.
@@ -54,7 +56,7 @@ export const note = (...children) => h("p.note", {}, children);
  * A user's key, which must not reorder the text around it.
  * @param {string} key
  */
-export const keyText = (key) => h("bdi.key", { dir: "ltr" }, key);
+export const keyText = (key) => h("bdi.key", { dir: "ltr" }, visible(key));
 
 /**
  * A message of the node, which puts commands in backticks.
@@ -70,7 +72,20 @@ export const rangeLink = (range) => h("a", { href: href("ranges", { range: Strin
  * A command of `latitude` for this node.
  * @param {string} words They must need no quotes.
  */
-export const command = (words) => h("code.command", {}, `latitude ${words} --to ${location.host}`);
+export function command(words) {
+  const user = /^\w[\w.@-]*$/.test(login.name) ? ` --user ${login.name}` : "";
+  const tls = location.protocol === "https:" ? ` --ca CA_FILE${user}` : "";
+  return h("code.command", {}, `latitude ${words} --to ${location.host}${tls}`);
+}
+
+/**
+ * Like `command`, for a client in this node's region. Without the region, a write can go to another node.
+ * @param {string} words
+ */
+export function localCommand(words) {
+  const region = feed("status").data?.region ?? "";
+  return command(/^\w[\w.-]*$/.test(region) ? `${words} --region ${region}` : words);
+}
 
 /**
  * A failure, with what to do about it.

@@ -12,7 +12,7 @@
  * @property {Deltas} deltas
  * @property {{node: number, state: string, ranges: number}[]} origins
  * @property {Read} get
- * @property {{rows: {key: string, value: string, cut: boolean}[], next: ?string, stopped_by: ?string}} scan
+ * @property {{rows: {key: string, value: string, cut: boolean}[], next: ?string, stopped_by: ?string, reads: number, bytes: number}} scan
  */
 
 /**
@@ -105,6 +105,7 @@
  * @property {boolean} found
  * @property {string} value
  * @property {boolean} cut
+ * @property {number} bytes
  * @property {string} digest
  * @property {?string} version
  * @property {?number} ttl_ms

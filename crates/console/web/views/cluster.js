@@ -2,7 +2,7 @@
 
 /** @import { Sample } from "../history.js" */
 /** @import { NodeStatus, Status } from "../types.js" */
-import { POLL_MS, feed, now } from "../api.js";
+import { POLL_MS, contact, feed, now } from "../api.js";
 import { levelChart } from "../charts.js";
 import { h } from "../dom.js";
 import { LEVELS, NONE, count, duration, nodeName, number, sentence, size } from "../format.js";
@@ -23,14 +23,18 @@ export function cluster() {
 function verdict({ cluster: id, health, not_serving, quarantine, warnings }) {
   const unknown = id ? "this node has not read the cluster's list of ranges yet" : "this node has not joined a cluster";
   const problems = health?.problems ?? [not_serving ?? quarantine ?? unknown];
+  const [kind, text] = health?.healthy ? ["good", "Healthy"] : ["bad", "Not healthy"];
+  const isOld = contact().isLost || feed("status").error;
   return h(
-    `section.card.verdict.${health?.healthy ? "good" : "bad"}`,
+    `section.card.verdict.${isOld ? "warn" : kind}`,
     { "aria-label": "Health" },
     h(
       "h2",
       {},
-      health?.healthy ? "Healthy" : "Not healthy",
-      health && h("small", {}, `${count(health.nodes, "node")}, ${count(health.ranges, "range")}`),
+      isOld ? "Unknown" : text,
+      isOld
+        ? h("small", {}, `last known: ${text.toLowerCase()}`)
+        : health && h("small", {}, `${count(health.nodes, "node")}, ${count(health.ranges, "range")}`),
     ),
     problems.length > 0 &&
       h(

@@ -3,13 +3,12 @@
 /** @import { Feed } from "../api.js" */
 /** @import { Child } from "../dom.js" */
 /** @import { Read } from "../types.js" */
-import { POLL_MS, feed } from "../api.js";
+import { POLL_MS, feed, now } from "../api.js";
 import { h } from "../dom.js";
 import { LEVELS, NONE, count, duration, nodeName, number, sentence } from "../format.js";
 import { argument, base64, bytesOf } from "../keys.js";
 import {
   card,
-  command,
   empty,
   failure,
   form,
@@ -17,6 +16,7 @@ import {
   keyText,
   keyspaceField,
   loaded,
+  localCommand,
   note,
   rangeLink,
   table,
@@ -30,8 +30,11 @@ const MEANINGS = {
   causal: "Also local writes, once their dependencies have arrived.",
   eventual: "Also local writes, as soon as they have arrived.",
 };
-/** A value that is cut may have megabytes, so it is read less often. */
-const LARGE_POLL_MS = 10_000;
+const LIST_POLL_MS = 10_000;
+/** Large values are polled less often, because they count against the user's bandwidth. */
+const BYTES_PER_MS = 100;
+/** A list that needs a read of many ranges is polled less often, by this much for each. */
+const READ_POLL_MS = 60;
 
 /** @typedef {{level: string, read: Feed<Read>}} Column */
 
@@ -40,15 +43,18 @@ export function data(parameters) {
   const { keyspace = "default", prefix = "", start = "", key = "" } = parameters;
   const keyField = textField("Key", "key", key, "Enter a key, or select one below");
   const prefixField = textField("Prefix", "prefix", prefix, "All keys");
-  const page = feed("scan", { keyspace, prefix: base64(bytesOf(prefix)), start }, LARGE_POLL_MS);
-  const list = loaded(page, ({ rows, next, stopped_by }) => {
+  /** @type {(of: {reads: number, bytes: number}) => number} */
+  const every = ({ reads, bytes }) => Math.max(LIST_POLL_MS, reads * READ_POLL_MS, bytes / BYTES_PER_MS);
+  const page = feed("scan", { keyspace, prefix: base64(bytesOf(prefix)), start }, every);
+  const list = loaded(page, (listed) => {
+    const { rows, next, stopped_by } = listed;
     const cells = rows.map((row) => [
       h(
         "a.clipped",
         { href: href("data", { ...parameters, key: row.key }), "aria-current": row.key === key && "true" },
         keyText(row.key),
       ),
-      h("span.preview", {}, keyText(row.value + (row.cut ? "…" : ""))),
+      h("span.preview", {}, h("bdi.key", { dir: "ltr" }, row.value + (row.cut ? "…" : ""))),
     ]);
     const none = next
       ? "No key in the ranges read so far."
@@ -57,6 +63,7 @@ export function data(parameters) {
         : "This keyspace has no keys.";
     return [
       cells.length > 0 ? table(["Key", "Value"], cells) : empty(none),
+      every(listed) > LIST_POLL_MS && note(age(page.at, "List")),
       stopped_by && h("p.stale", {}, `The list ends early. ${sentence(stopped_by)}`),
       (start || next) &&
         h(
@@ -84,14 +91,25 @@ export function data(parameters) {
 }
 
 /**
+ * Gives the age of data that is polled rarely.
+ * @param {number} at
+ * @param {string} button
+ */
+const age = (at, button) => `As of ${duration(now() - at)} ago. Press ${button} to refresh.`;
+
+/**
  * @param {string} keyspace
  * @param {string} key
  */
 function comparison(keyspace, key) {
-  const columns = LEVELS.map((level) => ({
-    level,
-    read: feed("get", { keyspace, key: base64(bytesOf(key)), level }, ({ cut }) => (cut ? LARGE_POLL_MS : POLL_MS)),
-  }));
+  /** @type {(every: number) => Column[]} */
+  const read = (every) =>
+    LEVELS.map((level) => ({ level, read: feed("get", { keyspace, key: base64(bytesOf(key)), level }, every) }));
+  // All columns have one interval, so that they are read together.
+  const bytes = read(Infinity).reduce((sum, column) => sum + (column.read.data?.bytes ?? 0), 0);
+  const every = POLL_MS * Math.max(1, Math.ceil(bytes / BYTES_PER_MS / POLL_MS));
+  const columns = read(every);
+  const oldest = Math.min(...columns.map(({ read }) => read.at || now()));
   const error = columns[0]?.read.error;
   if (error && columns.every(({ read }) => read.error?.message === error.message)) return failure(error);
   const strongest = columns.find((column) => valueOf(column) !== undefined);
@@ -100,14 +118,20 @@ function comparison(keyspace, key) {
   return h(
     "div",
     {},
-    h("p.agreement", { role: "status" }, agreement(columns)),
+    h(
+      "p.agreement",
+      {},
+      h("span", { role: "status" }, agreement(columns)),
+      every > POLL_MS && h("small", {}, ` ${age(oldest, "Read")}`),
+    ),
     h(
       "div.levels",
       {},
       columns.map((column) => levelColumn(column, strongest)),
     ),
+    note("Proof: why the replica could answer. Unfolded: local writes in the answer that are not in the Raft log yet."),
     known?.type === "register" &&
-      note("To change it: ", command(`put ${argument(key)} VALUE --keyspace ${known.keyspace}`)),
+      note("To change it: ", localCommand(`put ${argument(key)} VALUE --keyspace ${known.keyspace}`)),
   );
 }
 
@@ -123,7 +147,7 @@ function valueOf({ read: { data: read, error } }) {
 function agreement(columns) {
   const values = new Set(columns.map(valueOf).filter((value) => value !== undefined));
   const failed = columns.filter(({ read }) => read.error).map(({ level }) => level);
-  const unavailable = failed.length > 0 ? ` Not available: ${failed.join(", ")}.` : "";
+  const unavailable = failed.length > 0 ? ` Failed: ${failed.join(", ")}.` : "";
   if (values.size > 1)
     return h(
       "span",

@@ -89,7 +89,7 @@ function heatMap(ranges) {
     h(
       "div.row.heading",
       {},
-      ["Keyspace", "First key", "Time"].map((text) => h("span", {}, text)),
+      ["Keyspace", "Range and first key", "Time"].map((text) => h("span", {}, text)),
       h("span.number", {}, "Now"),
     ),
     rows.map((row, index) => heatRow(row, rows[index - 1]?.[0].keyspace !== row[0].keyspace)),
@@ -157,7 +157,7 @@ function hotKeys({ keys }) {
       number(perSecond),
     ]);
   const none = empty(
-    "No key is hot. A key appears here at a tenth of --hot-rate: by default, 250 requests per second.",
+    "No key is hot. By default, a key appears here from 250 requests per second, a tenth of --hot-rate.",
   );
   return card("Hot keys", "", rows.length > 0 ? table(["Key", "Keyspace", "Range", "#Requests/s"], rows) : none);
 }

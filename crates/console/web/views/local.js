@@ -4,13 +4,13 @@
 import { feed } from "../api.js";
 import { h } from "../dom.js";
 import { NONE, count, duration, nodeList, nodeName, number, size } from "../format.js";
-import { card, command, empty, loaded, missingNodes, note, omitted, rangeLink, table } from "../parts.js";
+import { card, command, empty, loaded, localCommand, missingNodes, note, omitted, rangeLink, table } from "../parts.js";
 
 /** Folding takes a few round trips. A write that is older than this is delayed. */
 const DELAYED_MS = 5000;
 /** @type {Record<string, string>} */
 const STATES = {
-  ORIGIN_STATE_ACTIVE: "accepts",
+  ORIGIN_STATE_ACTIVE: "accepts writes",
   ORIGIN_STATE_SEALING: "sealing",
   ORIGIN_STATE_SEALED: "sealed",
   ORIGIN_STATE_LOST: "lost",
@@ -19,7 +19,7 @@ const STATES = {
 export function local() {
   const deltas = feed("deltas");
   const subtitle =
-    "A node accepts a causal or eventual write as its origin. Until the range's leader folds the write into the Raft log, strict reads miss it, and only the nodes that hold it can deliver it.";
+    "The node that accepts a causal or eventual write is its origin. Until the range's leader folds the write into the Raft log, strict reads miss it, and only the nodes that hold it can deliver it.";
   return [
     card("Unfolded writes by origin", subtitle, loaded(deltas, origins)),
     deltas.data && card("Oldest, by range", "", loaded(deltas, oldest)),
@@ -54,7 +54,13 @@ function origins({ answered, origins: totals }) {
   return [
     missingNodes(answered, "writes that exist only there are not listed"),
     table(["Origin", "Region", "#Writes", "#Size", "#Oldest", "Delayed by", "State, in this node's ranges"], rows),
-    note("Before you take a node offline, fold its writes: ", command("admin seal NODE")),
+    note(
+      "Before you take a node offline, seal it: ",
+      command("admin seal NODE"),
+      ". This folds its writes, and it accepts no local write until ",
+      h("code", {}, "admin admit"),
+      ".",
+    ),
   ];
 }
 
@@ -63,7 +69,7 @@ function oldest({ oldest: some, count: total }) {
   if (some.length === 0)
     return empty(
       "The nodes that responded hold no unfolded write. To make one: ",
-      command("put greeting hello --level causal"),
+      localCommand("put greeting hello --level causal"),
     );
   const rows = some.map((of) => [
     rangeLink(of.range),
