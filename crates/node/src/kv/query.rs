@@ -4,6 +4,7 @@
 //! threads, few at a time, and yield the core often, so that they do not delay gets.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use latitude_range::{Query, Value};
 use latitude_rpc::ToWire;
@@ -13,7 +14,7 @@ use latitude_storage::{Lane, offload};
 use latitude_types::{Aggregate, Error, Level, Reason};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use crate::kv::request::{Operation, Scan};
 use crate::kv::serve::{Answer, Serving};
@@ -26,19 +27,32 @@ pub(super) const PAGE_BYTES: usize = 1 << 20;
 /// [`ROW_BYTES`] more than it has.
 const SLICE_BYTES: usize = 64 << 10;
 const ROW_BYTES: usize = 1 << 10;
+/// Longer than a get takes, and shorter than a time slice.
+const LONG_WAIT: Duration = Duration::from_millis(1);
 
 /// Returns a function to call with the bytes of each row, which lets waiting threads run.
 ///
 /// Linux lets a running thread finish its time slice of milliseconds, even at the lowest nice value. A get wakes
 /// several threads, and could wait for a slice each time. `SCHED_IDLE` avoids that too, but would starve queries on a
 /// busy machine, possibly while they hold a lock of the store.
+///
+/// A thread that is always busy keeps the core for a whole slice. So after a [`LONG_WAIT`], the query works for as
+/// long as it has waited.
 pub(super) fn yielding() -> impl FnMut(usize) {
-    let mut since_yield = 0;
+    let (mut since_yield, mut works_until) = (0, Instant::now());
     move |bytes| {
         since_yield += ROW_BYTES + bytes;
-        if since_yield >= SLICE_BYTES {
-            since_yield = 0;
+        if since_yield < SLICE_BYTES {
+            return;
+        }
+        since_yield = 0;
+        let start = Instant::now();
+        if start >= works_until {
             std::thread::yield_now();
+            let waited = start.elapsed();
+            if waited >= LONG_WAIT {
+                works_until = start + 2 * waited;
+            }
         }
     }
 }
