@@ -14,7 +14,7 @@ try {
   cluster.toggle();
   await page.getByText("is cut off").waitFor();
   await cluster.run(["put", "cart/7", '["book", "lamp"]', "-k", "carts", "--level", "causal"], { node: ap });
-  await page.getByText("Not available: strict").waitFor();
+  await page.getByRole("region", { name: "strict" }).getByRole("alert").waitFor();
   for (const name of ["causal", "eventual"]) await page.getByRole("region", { name }).getByText("lamp").waitFor();
   const { y, height } = await page.getByRole("region", { name: "One key at four levels" }).boundingBox();
   await page.screenshot({ path, fullPage: true, clip: { x: 0, y: 0, width: 1120, height: y + height + 14 } });
