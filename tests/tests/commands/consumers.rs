@@ -11,10 +11,15 @@ use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::{Fixture, eventually};
 use rustix::process::Signal;
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{Cli, with_node};
 
@@ -29,7 +34,10 @@ struct Received {
 }
 
 /// Applies the events of one request, unless their fence is outdated.
-async fn receive(stream: TcpStream, received: &Mutex<Received>) -> Result<()> {
+async fn receive(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    received: &Mutex<Received>,
+) -> Result<()> {
     let (mut stream, mut headers) = (BufReader::new(stream), BTreeMap::new());
     while let Some(line) = (&mut stream).lines().next_line().await?.filter(|line| !line.is_empty())
     {
@@ -60,7 +68,8 @@ async fn receive(stream: TcpStream, received: &Mutex<Received>) -> Result<()> {
     let reply = format!(
         "HTTP/1.1 {status}\r\nlocation: /other\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
     );
-    Ok(stream.write_all(reply.as_bytes()).await?)
+    stream.write_all(reply.as_bytes()).await?;
+    Ok(stream.flush().await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -234,6 +243,63 @@ async fn a_bad_event_costs_one_dead_letter_and_no_handler_runs_without_events() 
         ensure!(cli.ok("scan -k consumers").await?.is_empty());
         cli.exits(2, "consumer dead mail").await?;
         cli.exits(2, "consume a/b u/ -- true").await.map(drop)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_https_webhook_gets_events_only_if_its_certificate_is_trusted() -> Result<()> {
+    with_node("https-webhook", async |cli, _| {
+        for line in ["certs init", "certs node", "certs init --certs other", "put k v"] {
+            cli.ok(line).await?;
+        }
+        let config = ServerConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(
+                vec![CertificateDer::from_pem_file(cli.dir.join("certs/node.crt"))?],
+                PrivateKeyDer::from_pem_file(cli.dir.join("certs/node.key"))?,
+            )?;
+        let (tls, listener) =
+            (TlsAcceptor::from(Arc::new(config)), TcpListener::bind("127.0.0.1:0").await?);
+        let line =
+            format!("consume hook k --from-start --post https://{}/", listener.local_addr()?);
+        let trusting = |ca| cli.with_env([("SSL_CERT_FILE", ca)].into_iter()).spawn(&line);
+        let accept = async || {
+            let (stream, _) = timeout(TIMEOUT, listener.accept()).await??;
+            anyhow::Ok(timeout(TIMEOUT, tls.accept(stream)).await??)
+        };
+
+        let mut runner = trusting("other/ca.crt")?;
+        ensure!(accept().await.is_err(), "the runner trusts an unknown authority");
+        runner.note("invalid peer certificate").await?;
+        runner.signal(Signal::TERM)?;
+        runner.exits(0).await?;
+
+        let (_runner, received) = (trusting("certs/ca.crt")?, Mutex::<Received>::default());
+        // A retry of the first runner may still be queued.
+        receive(eventually("the handshake succeeds", accept).await?, &received).await?;
+        let content = &received.lock().expect("no holder panics").consumers["hook"].1;
+        ensure!(*content == BTreeMap::from([("k".into(), "v".into())]), "{content:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_that_hangs_is_killed_with_its_children_and_run_again() -> Result<()> {
+    with_node("handler-hangs", async |cli, _| {
+        cli.ok("put k v").await?;
+        let handler = "test -e hung && exec cat; touch hung; echo hangs; sleep 200; true";
+        let mut runner =
+            cli.spawn(&format!("consume slow k --from-start --until-idle -- {handler}"))?;
+        ensure!(runner.line().await? == "hangs");
+        runner.note("the handler has not finished").await?;
+        ensure!(serde_json::from_str::<Value>(&runner.line().await?)?["key"] == "k");
+        runner.exits(0).await?;
+        // A surviving `sleep` would keep the pipe open.
+        ensure!(timeout(TIMEOUT, runner.out.next_line()).await??.is_none());
+        Ok(())
     })
     .await
 }

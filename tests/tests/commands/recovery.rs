@@ -181,6 +181,36 @@ async fn clients_go_on_with_the_survivor_and_the_old_nodes_are_refused() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_stops_after_a_recovery_unless_it_may_rescan() -> Result<()> {
+    let site = Site::start("recover-consumer", 3).await?;
+    let cli = site.cli(&[1]);
+    let drain = |flags| format!("consume copy k/ --until-idle{flags} -- cat");
+    cli.ok("put k/kept 1").await?;
+    ensure!(cli.ok(&drain(" --from-start")).await?.contains("k/kept"));
+    cli.ok("admin status --wait 50s").await?;
+    site.audit(&[1], "").await?;
+    site.kill(&[1]).await?;
+    site.cli(&[2]).ok("put k/lost 2 --timeout 50s").await?;
+    ensure!(site.cli(&[2]).ok(&drain(" --timeout 50s")).await?.contains("k/lost"));
+    site.kill(&[2, 3]).await?;
+    site.plan(&[1], "").await?;
+    site.apply(&[1], "").await?;
+
+    let (handled, error) = cli.exits(2, &drain("")).await?;
+    ensure!(handled.is_empty() && error.contains("--on-reset rescan"), "{handled}{error}");
+    ensure!(cli.exits(1, "consumer list").await?.0.contains("may have missed deletions"));
+    let handled = cli.ok(&drain(" --on-reset rescan")).await?;
+    let events = handled.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+    ensure!(
+        matches!(&events[..], [reset, put] if reset["event"] == "reset" && put["key"] == "k/kept"),
+        "{handled}"
+    );
+    ensure!(cli.ok(&drain("")).await?.is_empty());
+    site.fixture.passed();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_old_parent_a_living_child_and_a_backup_make_a_cluster_without_the_meta_range()
 -> Result<()> {
     let site = Site::start("recover-pieces", 7).await?;

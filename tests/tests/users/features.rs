@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use latitude_client::Reason::{PermissionDenied, RateLimited, Unauthenticated};
-use latitude_client::wire as v1;
+use latitude_client::{Level, wire as v1};
 use latitude_rpc::net;
 use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::{eventually, raw};
@@ -29,6 +29,7 @@ async fn locks_watches_and_several_keys_obey_rights_and_limits() -> Result<()> {
     ensure_refused("a watch without a login", anonymous, Unauthenticated)?;
     each_key_needs_its_right(&it, &ada).await?;
     let fence = only_an_allowed_lock_creates_the_keyspace(&it, &ada).await?;
+    a_cache_ends_with_its_right(&it, &root).await?;
     a_watch_ends_with_its_right(&it, &ada, &root).await?;
     a_watch_waits_for_bandwidth(&it, &ada, &root).await?;
     a_query_needs_its_span_and_pays_for_the_rows_that_it_reads(&it, &ada).await?;
@@ -71,6 +72,27 @@ async fn only_an_allowed_lock_creates_the_keyspace(it: &Secured, ada: &Node) -> 
     let released = execute(ada, "", unlock("g/w", taken.fence)).await;
     ensure_refused("a release without `read`", released, PermissionDenied)?;
     Ok(taken.fence)
+}
+
+async fn a_cache_ends_with_its_right(it: &Secured, root: &Node) -> Result<()> {
+    execute(root, "default", raw::put("g/r9", "secret")).await?;
+    let keys = it.at(0, Some("ada"))?.build().keyspace("default").with_level(Level::Eventual);
+    let cached = keys.cached("g/r9").await?;
+    eventually("the cache serves the key", async || {
+        let answer = cached.get("g/r9").await?;
+        ensure!(answer.value.is_some() && answer.receipt.is_some_and(|it| it.is_cached()));
+        Ok(())
+    })
+    .await?;
+    it.root("admin user revoke ada reader", "")?;
+    let ended = eventually("the cache ends", async || {
+        cached.cache_stats().and_then(|it| it.ended).context("it runs")
+    })
+    .await?;
+    ensure!(ended.reason == PermissionDenied, "{ended:?}");
+    ensure!(cached.get("g/r9").await.is_err_and(|error| error.reason == PermissionDenied));
+    it.root("admin user grant ada reader", "")?;
+    eventually("the right is back", async || Ok(keys.get("g/r9").await?)).await.map(drop)
 }
 
 async fn a_watch_ends_with_its_right(it: &Secured, ada: &Node, root: &Node) -> Result<()> {

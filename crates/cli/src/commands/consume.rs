@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
 use latitude_client::{Batch, Client, Entry, Event, HandlerError, Reason};
+use scopeguard::ScopeGuard;
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -133,8 +134,15 @@ pub(super) async fn run(
         (if args.hex { KeyForm::Hex } else { KeyForm::Text }, RefCell::new(output));
     let (handler, name, output) = (&handler, &*args.name, &output);
     let handle = |batch: Batch| async move {
-        let handled = handler.handle(name, &batch, form).await;
         let events = count(batch.events.len() as u64, "event");
+        // The consumer drops this future after its timeout, at a signal, and when it loses its lock.
+        let cancelled = scopeguard::guard((), |()| {
+            let note =
+                format!("the handler has not finished, and is cancelled: {events} will be retried");
+            let _ = output.borrow_mut().note(&note);
+        });
+        let handled = handler.handle(name, &batch, form).await;
+        ScopeGuard::into_inner(cancelled);
         let note = match &handled {
             Ok(()) => return handled,
             Err(HandlerError::Failed(why)) => {
