@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use latitude_types::{Epoch, Error, Key, KeySpan, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
 
+use crate::format::{EXPIRY_LEVEL, REGIONS_LEVEL};
 use crate::moves::Move;
 use crate::options::KeyspaceOptions;
 use crate::record::{
@@ -28,6 +29,8 @@ pub struct Directory {
     created: BTreeMap<RangeId, (KeySpan, Epoch)>,
     /// Whether the meta range stores its own record. It does after its first change.
     has_meta_row: bool,
+    /// The highest feature level that has a marker row.
+    enabled_level: u32,
     /// All other rows, undecoded.
     other_rows: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The users and roles, decoded from those rows.
@@ -76,7 +79,7 @@ impl Directory {
                 let range = RangeRecord::decode(value)?;
                 ranges.insert(range.id, range);
             } else if starts(key::NEXT)
-                || [key::SPLITS, key::EXPIRY].map(str::as_bytes).contains(&row)
+                || [key::SPLITS, key::EXPIRY, key::REGIONS].map(str::as_bytes).contains(&row)
             {
                 // A user or role record from a later version grants nothing.
                 if starts(key::USER) {
@@ -93,6 +96,10 @@ impl Directory {
             }
         }
         directory.read_options();
+        directory.enabled_level = [(REGIONS_LEVEL, key::REGIONS), (EXPIRY_LEVEL, key::EXPIRY)]
+            .into_iter()
+            .find(|(_, marker)| directory.other_rows.contains_key(marker.as_bytes()))
+            .map_or(0, |(level, _)| level);
         let meta_row = ranges.remove(&RangeId::META);
         directory.has_meta_row = meta_row.is_some();
         directory.add_range(meta_row.unwrap_or(meta));
@@ -164,9 +171,15 @@ impl Directory {
         self.text_row(&key::splits()).is_some()
     }
 
-    /// Whether the marker row that precedes the first TTL, lock, transaction or group exists.
+    /// Whether TTLs, locks, transactions and groups are enabled.
     pub fn has_expiry(&self) -> bool {
-        self.other_rows.contains_key(key::EXPIRY.as_bytes())
+        self.enabled_level >= EXPIRY_LEVEL
+    }
+
+    /// The highest feature level that a marker row has enabled, or 0 below [`EXPIRY_LEVEL`]. It never falls,
+    /// and no node of a lower level can run in the cluster.
+    pub fn enabled_level(&self) -> u32 {
+        self.enabled_level
     }
 
     fn add_range(&mut self, range: RangeRecord) {
@@ -494,6 +507,20 @@ mod tests {
         assert_eq!(**moved.range(RangeId::META).unwrap(), meta);
         assert_eq!((moved.level(), moved.is_paused()), (3, true));
         assert!(moved.stored(&meta).is_some() && sample.stored(&meta).is_none());
+    }
+
+    /// The rows are spelled out, because they are stored.
+    #[test]
+    fn the_highest_marker_is_the_enabled_level() {
+        let enabled = |markers: &[&str]| {
+            let rows = markers.iter().map(|marker| (marker.as_bytes(), b"true".as_slice()));
+            let directory = Directory::from_rows(1, range(1, 1, b"", None, &[1]), rows).unwrap();
+            (directory.enabled_level(), directory.has_expiry())
+        };
+        assert_eq!(enabled(&[]), (0, false));
+        assert_eq!(enabled(&["feature/expiry"]), (5, true));
+        assert_eq!(enabled(&["feature/regions"]), (6, true));
+        assert_eq!(enabled(&["feature/expiry", "feature/regions"]), (6, true));
     }
 
     #[test]

@@ -32,8 +32,11 @@ pub const SPLIT_LEVEL: u32 = 4;
 /// The first feature level at which nodes support TTLs, locks, watches and transactions.
 pub const EXPIRY_LEVEL: u32 = 5;
 
+/// The first feature level whose formats wait for `init` or `admin upgrade finish`, and not for a first use.
+pub const REGIONS_LEVEL: u32 = 6;
+
 /// The highest feature level that this version knows.
-pub const LEVEL: u32 = EXPIRY_LEVEL;
+pub const LEVEL: u32 = REGIONS_LEVEL;
 
 /// Serializes a field that version 3 lacks as zero bytes, and fails unless it has its default value. A node's
 /// own store holds some records without a version byte, which must keep the layout of version 3.

@@ -34,7 +34,7 @@ mod users;
 
 pub use change::{Change, ChangeError, Members, Placement};
 pub use directory::{Directory, DirectoryError};
-pub use format::{CHANGES_LEVEL, EXPIRY_LEVEL, LEVEL, META_LEVEL, SPLIT_LEVEL};
+pub use format::{CHANGES_LEVEL, EXPIRY_LEVEL, LEVEL, META_LEVEL, REGIONS_LEVEL, SPLIT_LEVEL};
 pub use moves::{Ending, Move, Stage};
 pub use options::KeyspaceOptions;
 pub use record::{

@@ -58,6 +58,14 @@ pub mod key {
         make(EXPIRY, "")
     }
 
+    pub(crate) const REGIONS: &str = "feature/regions";
+
+    /// The key of the marker row that enables [`crate::REGIONS_LEVEL`] and [`crate::EXPIRY_LEVEL`]. An older
+    /// version rejects a directory with this row.
+    pub fn regions() -> Key {
+        make(REGIONS, "")
+    }
+
     // The keys below share the prefix of the counters, because every version ignores unknown keys with that
     // prefix.
 
