@@ -135,6 +135,7 @@ mod tests {
                 | Reason::IdExpired
                 | Reason::IdFromFuture
                 | Reason::IdRetired
+                | Reason::IdReused
                 | Reason::TokenInvalid
                 | Reason::TokenForeign
                 | Reason::TokenFromFuture

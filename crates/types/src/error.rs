@@ -196,6 +196,8 @@ reasons! {
     PositionForeign = "POSITION_FOREIGN", Invalid;
     /// The lock has expired or was removed, so another client may hold it.
     LockLost = "LOCK_LOST", Precondition;
+    /// Another write has used the operation id, as when forked processes share a client id.
+    IdReused = "ID_REUSED", Precondition;
 }
 
 impl fmt::Display for Reason {
