@@ -69,7 +69,8 @@ cargo xtask <verb>
                 the length; `--etcd PATH` and `--redis PATH` name the peers.
 
   jepsen [args] Build the database and the fault harness in release mode, and run the harness.
-                Without arguments it injects most kinds of faults for twelve minutes and writes
+                Without arguments it runs 64 ranges with wide-area delay for three minutes, then most
+                kinds of faults for twelve, and writes target/jepsen-wide.html and
                 target/jepsen.html. `--nightly` runs random configurations for four hours.
                 `jepsen --help` lists the other arguments.
 

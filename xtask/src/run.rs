@@ -22,16 +22,20 @@ pub(crate) fn bench(args: &[String]) -> Result<()> {
     exec(&release.join("latitude"), |latitude| latitude.arg("bench").args(args))
 }
 
-/// The default arguments of the fault harness: as many faults as fit into twelve minutes.
+/// The main run of the fault harness: as many faults as fit into twelve minutes.
 const STANDARD: &str = "--workload append,counter,mixed,register,set --time 720 --rate 40 --watch-every 0.5 \
     --nemesis kill,kill-all,rolling,pause,partition,bridge,one-way,ring,lossy,lost-replies,slow,clock,drift,jump,\
     leaders,move,wipe,flip,sync,slow-disk,power,full --split-every 10 --report target/jepsen.html";
 
+/// The run with more ranges than a row's dependencies name exactly. On loopback, links have wide-area delay.
+const WIDE: &str = "--workload mixed --ranges 64 --loopback --nodes 3 --time 180 --rate 40 --watch-every 0.5 \
+    --nemesis partition,bridge,one-way,kill,pause --report target/jepsen-wide.html";
+
 /// `--nightly` starts new random runs for this long.
 const NIGHTLY: Duration = Duration::from_secs(4 * 3600);
 
-/// Runs the fault harness on real processes. Without arguments it uses [`STANDARD`]; with `--nightly` it
-/// repeats random runs for hours.
+/// Runs the fault harness on real processes. Without arguments it runs [`WIDE`] and then [`STANDARD`]; with
+/// `--nightly` it repeats random runs for hours.
 #[expect(clippy::disallowed_methods, reason = "measures real time; nothing here is simulated")]
 pub(crate) fn jepsen(args: &[String]) -> Result<()> {
     // No `--bins`: `latitude-preload` is a library that the nodes load.
@@ -41,6 +45,14 @@ pub(crate) fn jepsen(args: &[String]) -> Result<()> {
     if args.first().map(String::as_str) != Some("--nightly") {
         // The report goes to `target`, which may not exist if cargo has another target directory.
         std::fs::create_dir_all("target").context("cannot create target")?;
+        if args.is_empty() {
+            let wide = Command::new(&harness).args(WIDE.split(' ')).status();
+            let status = wide.with_context(|| format!("cannot start {}", harness.display()))?;
+            if !status.success() {
+                // The exit code distinguishes a broken check from an undecided one.
+                std::process::exit(status.code().unwrap_or(2));
+            }
+        }
         let standard = args.is_empty().then(|| STANDARD.split(' ')).into_iter().flatten();
         return exec(&harness, |harness| harness.args(standard).args(args));
     }
