@@ -8,6 +8,7 @@
 //!   consistency levels   linearizable   sequential   causal
 //!   single guarantees    sessions   counter   set   durability   convergence
 //!   features             expiry   locks   watch   bank
+//!   liveness             availability
 //! ```
 //!
 //! A checker knows the definition of one consistency level or one guarantee, and nothing about the database.
@@ -20,6 +21,7 @@
 //! This crate never reads a clock. The line order of a history is its clock. The checkers of features take
 //! plain records instead, whose times come from one monotonic clock of the caller.
 
+pub mod availability;
 pub mod bank;
 pub mod causal;
 pub mod convergence;
