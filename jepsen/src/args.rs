@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use latitude_jepsen::Workload;
+use latitude_jepsen::load::RANGES;
 use latitude_jepsen::nemesis::Fault;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -45,6 +46,9 @@ pub(crate) struct Args {
     /// Number of regions to spread the nodes over
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u8).range(1..=3))]
     pub regions: u8,
+    /// Number of ranges in each keyspace at the start
+    #[arg(long, value_name = "N", default_value_t = RANGES, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub ranges: u32,
     /// Maximum operations per second for each workload
     #[arg(long, value_name = "N", default_value = "300", value_parser = clap::value_parser!(u32).range(1..))]
     pub rate: u32,
@@ -64,8 +68,8 @@ pub(crate) struct Args {
     /// Choose the workloads, the faults and the number of nodes at random, from the seed
     #[arg(long, conflicts_with_all = ["workload", "nemesis", "nodes", "to", "judge"])]
     pub draw: bool,
-    /// Time after a fault within which every node must serve every level, in seconds. The default is 5 s plus
-    /// the longest default election timeout
+    /// Time within which a node must serve a promised request during a fault, and every level after it, in
+    /// seconds. The default is 5 s plus the longest default election timeout
     #[arg(long, value_name = "SECONDS", default_value = "9.2", value_parser = seconds)]
     pub served_within: Duration,
 
@@ -81,7 +85,7 @@ pub(crate) struct Args {
     /// Inject a bug that the checks must find: skip all syncs for 3 seconds before each `power` fault
     #[arg(long, conflicts_with_all = ["to", "judge"], help_heading = "Cluster")]
     pub skip_syncs: bool,
-    /// Keep all nodes on loopback, even as root
+    /// Keep all nodes on loopback, even as root. A proxy then adds wide-area delay between regions
     #[arg(long, help_heading = "Cluster")]
     pub loopback: bool,
     /// Use the running cluster at these addresses, and inject no faults

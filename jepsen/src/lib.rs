@@ -12,6 +12,7 @@
 //! It uses the database only as its users do: through the SDK, gRPC and signals. The black-box tests in
 //! `/tests` use the same load.
 
+mod availability;
 mod bank;
 pub mod bed;
 pub mod edn;

@@ -49,7 +49,7 @@ use transport::{Seen, Transport, read};
 use workload::Behaviour;
 pub use workload::Workload;
 
-/// The number of ranges in a load's keyspace.
+/// The default number of ranges in a load's keyspace.
 pub const RANGES: u32 = 8;
 /// The timeout of one SDK operation, including all retries.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);

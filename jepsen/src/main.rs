@@ -80,6 +80,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
     let mut plan = Plan {
         workloads: args.workload.clone(),
         faults: args.faults(),
+        ranges: args.ranges,
         time: args.time,
         fault_time: args.fault_time,
         quiet_time: args.quiet_time,
@@ -118,7 +119,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
             names(plan.faults.iter().map(|fault| fault.name()).collect())
         );
     }
-    let RunResult { results, recovered } =
+    let RunResult { results, recovered, available } =
         run(&target, bed.as_mut(), &plan, &mut |line| println!("{line}")).await?;
     let panics = bed.as_ref().map_or(Ok(Vec::new()), Bed::panics)?;
     drop(bed);
@@ -126,7 +127,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
     let events = merged(&results);
     let figures = report::figures(&events);
     println!("\n{figures}");
-    let verdict = conclude(&results, &figures, &panics, recovered, args.served_within);
+    let verdict = conclude(&results, &figures, &panics, recovered, &available, args.served_within);
     let reason = verdict.text();
     println!("{reason}");
     if let Some(file) = &args.report {

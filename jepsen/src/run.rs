@@ -18,11 +18,10 @@ use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::availability::{self, Probes};
 use crate::bed::Bed;
 use crate::judge::{Check, Finding, judge};
-use crate::load::{
-    Finished, GROUP_SEPARATOR, Load, LoadSize, RANGES, Workload, random_account, unserved,
-};
+use crate::load::{Finished, GROUP_SEPARATOR, Load, LoadSize, Workload, random_account, unserved};
 use crate::nemesis::Fault;
 use crate::target::Target;
 
@@ -42,13 +41,15 @@ pub struct Plan {
     pub workloads: Vec<Workload>,
     /// The faults to inject, one at a time in random order. May be empty.
     pub faults: Vec<Fault>,
+    /// The initial number of ranges in each keyspace.
+    pub ranges: u32,
     /// The duration of the load. The last fault ends within it.
     pub time: Duration,
     /// How long each fault lasts.
     pub fault_time: Duration,
     /// The time without faults before, between and after them.
     pub quiet_time: Duration,
-    /// After a partition, every node must serve every operation within this time.
+    /// The time limit for a promised request during a fault, and for every request after a partition.
     pub served_within: Duration,
     /// The time between two operations of a client that watches one level at one node.
     pub watch_every: Duration,
@@ -73,6 +74,8 @@ pub struct RunResult {
     pub results: Vec<WorkloadResult>,
     /// Whether the cluster recovered from every fault.
     pub recovered: Finding,
+    /// For each fault with probes, whether the nodes served the promised requests during it.
+    pub available: Vec<Check>,
 }
 
 /// The result of a workload.
@@ -98,7 +101,10 @@ pub async fn run(
     progress: &mut dyn FnMut(String),
 ) -> Result<RunResult> {
     for &workload in &plan.workloads {
-        create_keyspace(target.any(), workload).await?;
+        create_keyspace(target.any(), workload, plan.ranges).await?;
+    }
+    if bed.is_some() && plan.faults.iter().copied().any(availability::applies_to) {
+        availability::create_keyspace(target, plan.ranges).await?;
     }
     let started = Instant::now();
     let mut loads = Vec::new();
@@ -113,10 +119,11 @@ pub async fn run(
         loads.push(load);
     }
     let until = started + plan.time;
+    let mut available = Vec::new();
     let faults = async {
         match bed.as_deref_mut() {
             Some(bed) if !plan.faults.is_empty() => {
-                inject_faults(bed, plan, &mut loads, until, started, progress).await
+                inject_faults(bed, plan, &mut loads, &mut available, until, started, progress).await
             }
             _ => {
                 sleep_until(until).await;
@@ -146,7 +153,7 @@ pub async fn run(
     for load in loads {
         results.push(end(load, target, time_limit).await);
     }
-    Ok(RunResult { results, recovered })
+    Ok(RunResult { results, recovered, available })
 }
 
 /// Splits the workloads' ranges at random keys, and counts the splits that were confirmed.
@@ -172,6 +179,7 @@ async fn inject_faults(
     bed: &mut Bed,
     plan: &Plan,
     loads: &mut [Load],
+    available: &mut Vec<Check>,
     until: Instant,
     started: Instant,
     progress: &mut dyn FnMut(String),
@@ -199,13 +207,26 @@ async fn inject_faults(
         let Some(fault) = left.pop() else { break };
         made.push(fault);
         let name = fault.name();
+        let mut probes = None;
+        // Older releases do not keep the promise.
+        if availability::applies_to(fault) && !bed.is_old() {
+            match Probes::before_fault(bed.target(), plan.ranges, plan.served_within, started).await
+            {
+                Ok(ready) => probes = Some(ready),
+                Err(error) => return Ok(Finding::Broken(format!("before {name}: {error:#}"))),
+            }
+        }
         let nodes =
             fault.begin(bed, &mut random).await.with_context(|| format!("cannot inject {name}"))?;
         progress(format!("{}  {name}: {}", now(), nodes.join(", ")));
         note(loads, &name, "start", &nodes)?;
         let deduplicated: u64 = loads.iter().map(Load::deduplicated).sum();
         let ended = async {
-            fault.sustain(bed, &nodes, fault.time(plan.fault_time), &mut random).await?;
+            let time = fault.time(plan.fault_time);
+            match &mut probes {
+                Some(probes) => probes.during(fault, &nodes, time).await?,
+                None => fault.sustain(bed, &nodes, time, &mut random).await?,
+            }
             fault.end(bed, &nodes).await?;
             note(loads, &name, "end", &nodes)?;
             let end = Instant::now();
@@ -231,6 +252,14 @@ async fn inject_faults(
                 }
             }
             bed.cluster.live_within(RECOVERY_TIMEOUT).await?;
+            if let Some(probes) = probes {
+                let (finding, writes) = probes.finish().await?;
+                progress(format!(
+                    "{}  {name}: {writes} probe writes; availability {finding}",
+                    now()
+                ));
+                available.push(Check { name: "availability", finding });
+            }
             loads.iter_mut().try_for_each(Load::ensure_running)?;
             anyhow::Ok(end.elapsed())
         };
@@ -257,10 +286,10 @@ fn note(loads: &[Load], fault: &str, at: &str, nodes: &[String]) -> Result<()> {
     loads.iter().try_for_each(|load| load.note(fault, json!({"at": at, "nodes": nodes})))
 }
 
-async fn create_keyspace(client: &Client, workload: Workload) -> Result<()> {
+async fn create_keyspace(client: &Client, workload: Workload, ranges: u32) -> Result<()> {
     let request = wire::CreateKeyspaceRequest {
         name: workload.name().to_owned(),
-        ranges: RANGES,
+        ranges,
         r#type: workload.value_type() as i32,
         default_level: wire::Level::Strict as i32,
         log_only: workload == Workload::Locks,

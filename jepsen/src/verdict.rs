@@ -25,6 +25,7 @@ pub(crate) fn conclude(
     figures: &Figures,
     panics: &[String],
     recovered: Finding,
+    available: &[Check],
     served_within: Duration,
 ) -> Verdict {
     let of = |of: &WorkloadResult| (of.workload.name().to_owned(), of.checks.clone());
@@ -42,6 +43,10 @@ pub(crate) fn conclude(
             Check { name: "enough operations", finding: enough(figures) },
         ],
     ));
+    if !available.is_empty() {
+        let check = Check { name: "served during faults", finding: worst(available).clone() };
+        checks.push(("cluster".to_owned(), vec![check]));
+    }
     let worst = worst(checks.iter().flat_map(|(_, checks)| checks)).clone();
     Verdict { worst, checks }
 }

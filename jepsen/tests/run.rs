@@ -33,6 +33,7 @@ fn a_run_with_a_killed_node_passes_and_writes_a_report_and_a_valid_history() {
         &edn,
     ]);
     assert!(output.contains("kill: n"), "{output}");
+    assert!(output.contains("served during faults  holds"), "{output}");
     assert!(output.contains("ranges were split") && !output.contains(" 0 ranges"), "{output}");
     assert!(fs::read_to_string(report).unwrap().contains("Valid"));
     assert!(fs::read_to_string(edn).unwrap().contains(":process :nemesis"));
