@@ -247,10 +247,21 @@ impl ClientHost {
         node: u32,
         command: wire::Command,
     ) -> latitude_client::Result<wire::Reply> {
+        self.connect(node)?(command).await
+    }
+
+    /// Returns a function like [`Self::send`] that keeps its connection.
+    pub(crate) fn connect(
+        &self,
+        node: u32,
+    ) -> latitude_client::Result<impl AsyncFn(wire::Command) -> latitude_client::Result<wire::Reply>>
+    {
         let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)
             .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
-        let reply = LatitudeClient::new(channel).execute(command).await;
-        reply.map(|reply| reply.into_inner()).map_err(|status| error_from_status(&status))
+        Ok(async move |command: wire::Command| {
+            let reply = LatitudeClient::new(channel.clone()).execute(command).await;
+            reply.map(|reply| reply.into_inner()).map_err(|status| error_from_status(&status))
+        })
     }
 
     /// Opens a watch at one node. It does not resume after an error.
@@ -475,9 +486,18 @@ impl Cluster {
         T: 'static,
         F: Future<Output = T> + 'static,
     {
+        self.start_client_in(self.layout.region_of(self.clients), timeout, program)
+    }
+
+    /// Starts a client in a region.
+    pub(crate) fn start_client_in<T: 'static, F: Future<Output = T> + 'static>(
+        &mut self,
+        region: String,
+        timeout: Duration,
+        program: impl FnOnce(ClientHost) -> F,
+    ) -> Pending<T> {
         self.clients += 1;
         let host: Arc<str> = format!("client-{}", self.clients).into();
-        let region = self.layout.region_of(self.clients - 1);
         let seed = derive(self.layout.seed, &host);
         let net = SimNet::new(Arc::clone(&host), self.links.clone(), self.trace.clone());
         let net: Arc<dyn Net> = Arc::new(net);

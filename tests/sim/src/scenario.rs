@@ -1,14 +1,17 @@
 //! The run of a seed. While faults are injected, no reply may be incorrect. Then a quorum is healthy and must
-//! serve requests. Then all nodes are healthy and must converge.
+//! serve requests. Then all nodes are healthy and must converge. Finally, both sides of a cut must serve the
+//! requests that the contract promises.
 //!
 //! ```text
-//!   init, create ranges ─▶ planned faults ─▶ a quorum serves ─▶ all serve and converge ─▶ check histories
+//!   init, create ranges ─▶ planned faults ─▶ a quorum serves ─▶ all serve and converge ─▶ check histories ─▶ outage
 //!                          └──── clients write and read throughout ────┘
 //! ```
 
 mod fault;
 mod nemesis;
+mod outage;
 mod plan;
+mod thresholds;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -33,6 +36,8 @@ pub const QUICK: [u64; 21] =
     [0, 1, 6, 8, 9, 10, 13, 16, 25, 27, 30, 32, 37, 39, 41, 45, 51, 53, 54, 59, 62];
 /// Seeds with the applications that run before every commit.
 pub const QUICK_APPLICATIONS: [u64; 3] = [64, 67, 70];
+/// A seed whose workload has more than 16 ranges, which runs before every commit.
+pub const QUICK_WIDE: u64 = 71;
 /// The time limit for serving every range, first with a healthy quorum and then with all nodes.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// A clock that was 10 s ahead is slewed back over 10 s, and its node is fenced until then.
@@ -136,6 +141,9 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
             format!("{} reads were served by a lease, but leases are off", summary.by_lease);
         bail!(Check::Proofs.found(message));
     }
+    let served = plan.outage.run(&mut cluster);
+    nemesis.check_failures(&mut cluster)?;
+    served.with_context(|| format!("in {:?}", plan.outage))?;
     let (elections, receipts) = cluster.elections_and_receipts();
     Ok(Outcome {
         elections,

@@ -60,6 +60,8 @@ pub enum Check {
     Proofs,
     /// After the faults, every range serves requests in time.
     Served,
+    /// In a cut, each node serves the requests that the contract promises.
+    Available,
     /// An operation ends by its deadline.
     Deadline,
     /// After the faults, replicas converge.
@@ -120,6 +122,7 @@ impl Check {
             Self::Answers => "answers",
             Self::Proofs => "proofs",
             Self::Served => "served",
+            Self::Available => "available",
             Self::Deadline => "deadline",
             Self::ReplicasEqual => "replicas equal",
             Self::Convergence => "convergence",

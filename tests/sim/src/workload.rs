@@ -300,7 +300,7 @@ impl Workload {
 }
 
 /// As many replicas in each region as it has nodes.
-fn everywhere(layout: &Layout) -> Vec<wire::RegionReplicas> {
+pub(crate) fn everywhere(layout: &Layout) -> Vec<wire::RegionReplicas> {
     let mut regions: BTreeMap<String, u32> = BTreeMap::new();
     for node in 1..=layout.nodes {
         *regions.entry(layout.region_of(node - 1)).or_default() += 1;

@@ -19,6 +19,7 @@ mod replies;
 mod retries;
 mod sessions;
 mod streams;
+mod thresholds;
 mod token_pruning;
 mod value_size;
 mod visibility;

@@ -61,8 +61,9 @@ fn run_all(seeds: &[u64]) -> Vec<(u64, Result<Value, String>)> {
 }
 
 #[test]
-fn the_applications_pass_their_checks() {
-    for (seed, report) in run_all(&scenario::QUICK_APPLICATIONS) {
+fn the_applications_and_a_wide_workload_pass_their_checks() {
+    let seeds = [&scenario::QUICK_APPLICATIONS[..], &[scenario::QUICK_WIDE]].concat();
+    for (seed, report) in run_all(&seeds) {
         let report = report.unwrap();
         let replay = format!("replay: cargo xtask sim --seed {seed} --trace");
         assert!(!report["run"].is_null(), "seed {seed} WRONG: {}\n  {replay}", report["wrong"]);

@@ -18,7 +18,8 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
 use super::fault::{self, Action, Kind, Targets};
-use super::{Length, STANDARD};
+use super::outage::Outage;
+use super::{Length, STANDARD, thresholds};
 use crate::applications;
 use crate::cluster::Layout;
 use crate::seeds::derive;
@@ -44,6 +45,7 @@ pub(crate) struct Plan {
     /// The nodes that stay unavailable while the others are healthy again. Every range has a quorum without
     /// them.
     pub(crate) unavailable: Vec<Unavailable>,
+    pub(crate) outage: Outage,
 }
 
 /// A node that stays unavailable.
@@ -70,6 +72,7 @@ impl Plan {
         };
         let workload = match length {
             Length::Short if applications => low_rate(workload, &mut random("long")),
+            Length::Short if is_wide(seed, length) => wide(workload),
             Length::Short => high_rate(workload, &mut random("hurry")),
             Length::Long => low_rate(workload, &mut random("long")),
         };
@@ -140,7 +143,8 @@ impl Plan {
         steps.extend(splits(lasts, &mut random_of(seed, "splits")));
         steps.sort_by_key(|(at, _)| *at);
         let unavailable = unavailable(&layout, &workload, skewed_node, random);
-        Self { layout, leases, workload, applications, faults, steps, lasts, unavailable }
+        let outage = Outage::draw(&layout, &mut random_of(seed, "outage"));
+        Self { layout, leases, workload, applications, faults, steps, lasts, unavailable, outage }
     }
 
     /// Whether all clocks stay within the maximum offset.
@@ -151,6 +155,10 @@ impl Plan {
 
 fn has_applications(seed: u64, length: Length) -> bool {
     length == Length::Short && seed >= STANDARD.end && seed % 3 == 1
+}
+
+fn is_wide(seed: u64, length: Length) -> bool {
+    length == Length::Short && seed >= STANDARD.end && seed % 9 == 8
 }
 
 fn random_of(seed: u64, name: &str) -> SmallRng {
@@ -198,7 +206,7 @@ fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Lay
     // Long ticks are faster to simulate, and short ones allow more interleavings. The tick has its own
     // generator, so that the rest of a seed's plan does not depend on it.
     let ticks = match length {
-        Length::Short if has_applications(seed, length) => [4, 4, 8, 8],
+        Length::Short if has_applications(seed, length) || is_wide(seed, length) => [4, 4, 8, 8],
         Length::Short => [1, 2, 4, 8],
         Length::Long => [4, 8, 8, 16],
     };
@@ -211,7 +219,8 @@ fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Lay
     let near = random.random_range(0..5).max(tick);
     layout.near = (ms(near), ms(near + random.random_range(0..10)));
     // Raft's timeouts grow with the latency, so a run with low latencies has more elections.
-    let most = if random.random() { 35 } else { 100 };
+    // The final checks visit one range after another, so a wide run needs low latencies too.
+    let most = if random.random() || is_wide(seed, length) { 35 } else { 100 };
     let far = random.random_range(10..most);
     layout.far = (ms(far), ms(far + random.random_range(0..20)));
     // Raft's timeouts are longer over the wide area, which makes a quarter of an hour quicker to simulate.
@@ -234,6 +243,7 @@ fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Lay
     if quotas.random_ratio(1, 4) {
         layout.limits.unfolded_bytes_max = quotas.random_range(1 << 8..2 << 10);
     }
+    thresholds::shrink(&mut layout);
     if leases { layout.with_leases() } else { layout }
 }
 
@@ -293,6 +303,12 @@ fn high_rate(workload: Workload, random: &mut SmallRng) -> Workload {
     }
 }
 
+/// Spreads registers over more ranges than a row's dependencies name exactly, so that they get floors.
+fn wide(workload: Workload) -> Workload {
+    let local = workload.local.max(5);
+    Workload { keys: 24, ranges: 24, local, typed: 0, others: 0, one_element: false, ..workload }
+}
+
 /// Slows the clients down, so that the checkers can hold the operations of a long run, or the applications have
 /// most of the time.
 fn low_rate(workload: Workload, random: &mut SmallRng) -> Workload {
@@ -350,6 +366,15 @@ mod tests {
     fn the_quick_seeds_of_the_applications_run_them() {
         let runs_them = |seed| Plan::of(seed, Length::Short).applications;
         assert!(crate::scenario::QUICK_APPLICATIONS.into_iter().all(runs_them));
+    }
+
+    #[test]
+    fn the_quick_seeds_exceed_the_exact_ranges_of_a_row() {
+        let exact = latitude_types::EXACT_RANGES_MAX as u32;
+        assert!(Plan::of(crate::scenario::QUICK_WIDE, Length::Short).workload.ranges > exact);
+        let outages = crate::scenario::QUICK.map(|seed| Plan::of(seed, Length::Short).outage);
+        assert!(outages.iter().any(|outage| outage.ranges > exact && outage.keyspaces == 1));
+        assert!(outages.iter().any(|outage| outage.ranges > exact && outage.keyspaces > 8));
     }
 
     #[test]
