@@ -1,6 +1,5 @@
 //! Translates the batches, scans and errors of the storage port to and from RocksDB.
 
-use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Error, Kind, Result, Scan, Tier, Write};
 use rocksdb::{
     ColumnFamily, DB, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
@@ -154,21 +153,6 @@ pub(crate) fn pointers(
             Stored::Value(_) | Stored::Lost => Ok(None),
         });
     rows.filter_map(Result::transpose)
-}
-
-/// Removes files that contain only rows of the span.
-pub(crate) fn delete_files(db: &DB, column: Column, span: &Span) {
-    let Some(column) = db.cf_handle(column.name()) else { return };
-    // RocksDB's upper bound is inclusive here.
-    let mut last = span.end.clone();
-    match last.pop() {
-        Some(0) | None => {}
-        Some(byte) => last.extend([byte - 1, 0xff, 0xff]),
-    }
-    if span.start < last {
-        // After a failure the rows are still deleted, but use space.
-        let _ = db.delete_file_in_range_cf(column, &span.start, &last);
-    }
 }
 
 /// Whether RocksDB failed to open because the write-ahead log of a format 1 store is incomplete.

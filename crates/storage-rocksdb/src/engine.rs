@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread::Builder;
 
 use bytes::Bytes;
 use latitude_storage::key::Span;
@@ -24,7 +23,7 @@ use crate::pool::Pool;
 use crate::staging::StagingArea;
 use crate::store::Store;
 use crate::ticker::Ticker;
-use crate::{Options, database, recovery, status};
+use crate::{Options, database, reclaim, recovery, status};
 
 /// The maximum number of reads that wait for the disk at the same time.
 const FOREGROUND_THREADS: usize = 16;
@@ -225,18 +224,7 @@ impl Engine for RocksEngine {
     }
 
     fn reclaim(&self, column: Column, span: Span) {
-        // Delete the files before returning, because the caller may then write new rows in the span.
-        self.block(&mut || database::delete_files(&self.store.db, column, &span));
-        let store = Arc::clone(&self.store);
-        let reclaiming = move || {
-            store.db.compact_range_cf(
-                database::family(&store.db, column),
-                Some(&span.start),
-                Some(&span.end),
-            );
-        };
-        // If this fails, a later compaction frees the space.
-        let _ = Builder::new().name("storage-reclaim".into()).spawn(reclaiming);
+        self.block(&mut || drop(reclaim::start(Arc::clone(&self.store), column, span.clone())));
     }
 
     fn release(&self, keys: Vec<Vec<u8>>) {

@@ -42,6 +42,7 @@ mod journal;
 mod marker;
 mod options;
 mod pool;
+mod reclaim;
 mod recovery;
 mod salvage;
 mod staging;

@@ -109,7 +109,7 @@ pub trait Engine: View + 'static {
     fn discard(&self, set: SetName) -> Result<()>;
 
     /// Starts to free the disk space of deleted rows. Every row in the span must have been deleted durably,
-    /// and nothing may read there any more, not even from an earlier snapshot.
+    /// and nothing may write there during the call. Earlier snapshots keep their rows, and so delay the effect.
     fn reclaim(&self, column: Column, span: Span);
 
     /// Reports rows of the base that have just been deleted, or replaced by tombstones. The engine frees
