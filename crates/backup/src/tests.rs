@@ -151,6 +151,33 @@ async fn prune_keeps_old_chains_if_the_newest_lacks_a_file() {
 }
 
 #[tokio::test]
+async fn prune_keeps_old_chains_if_any_file_of_the_newest_is_altered() {
+    let (dir, place) = place_with("a", &[&[Some((1, 2))], CHAIN]).await;
+    let (manifests, data) = (place.list(MANIFESTS).await.unwrap(), place.list(DATA).await.unwrap());
+    let flip = |name: &str| {
+        let mut content = fs::read(dir.path().join(name)).unwrap();
+        let middle = content.len() / 2;
+        content[middle] ^= 1;
+        fs::write(dir.path().join(name), content).unwrap();
+    };
+    for name in data.keys().skip(1).chain(manifests.keys().skip(1)) {
+        flip(name);
+        let result = prune(&Catalog::read(&place).await.unwrap(), Duration::ZERO).await;
+        assert!(
+            matches!(&result, Err(Error::Damaged(damage)) if damage.file == *name),
+            "{name}: {result:?}"
+        );
+        assert_eq!(place.list(DATA).await.unwrap(), data);
+        assert!(Catalog::read(&place).await.unwrap().at(time(2).unix_ms()).is_some());
+        flip(name);
+    }
+    // Damage in an old chain does not keep it.
+    flip(data.keys().next().unwrap());
+    let pruned = prune(&Catalog::read(&place).await.unwrap(), Duration::ZERO).await;
+    assert_eq!(pruned.unwrap().chains, 1);
+}
+
+#[tokio::test]
 async fn a_second_writer_cannot_replace_a_manifest() {
     let (_dir, place) = place_with("a", &[&[Some((1, 2))]]).await;
     let mut steps =

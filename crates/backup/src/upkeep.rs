@@ -32,8 +32,8 @@ pub struct Pruned {
     pub bytes: u64,
 }
 
-/// Deletes the chains that end more than `keep` before the newest moment. It deletes nothing if a file of the newest
-/// moment is missing. A second run completes an interrupted one.
+/// Deletes the chains that end more than `keep` before the newest moment. It first reads the chain of that
+/// moment, and deletes nothing if a file of it is damaged. A second run completes an interrupted one.
 pub async fn prune(catalog: &Catalog, keep: Duration) -> Result<Pruned> {
     let newest = catalog.newest()?;
     catalog.keyspaces(newest.manifest, |_| true).await?;
@@ -44,13 +44,29 @@ pub async fn prune(catalog: &Catalog, keep: Duration) -> Result<Pruned> {
     let kept = chains.iter().position(|chain| chain.moments.last().is_some_and(is_recent));
     let kept = kept.expect("the chain of the newest moment is whole");
     let (place, first) = (&catalog.place, chains[kept].number);
-    place.write(FIRST, seal(&first).0).await?;
 
     let manifests = place.list(MANIFESTS).await?;
     let is_old = |name: &&String| number_of(name).is_some_and(|number| number < first);
     let old_data = catalog.data.iter().filter(|(name, _)| is_old(name));
     let bytes = old_data.map(|(_, len)| len).sum();
-    let old = manifests.keys().chain(catalog.data.keys()).filter(is_old);
-    place.delete(old.cloned().collect()).await?;
+    let old: Vec<_> = manifests.keys().chain(catalog.data.keys()).filter(is_old).cloned().collect();
+    if !old.is_empty() {
+        read_chain(catalog, newest.manifest).await?;
+    }
+    // The pointer hides the old chains, so it too must wait for the check.
+    place.write(FIRST, seal(&first).0).await?;
+    place.delete(old).await?;
     Ok(Pruned { chains: kept, bytes })
+}
+
+/// Reads the data files of a chain up to a manifest. That includes dropped keyspaces, whose only other copy may be in
+/// an older chain.
+async fn read_chain(catalog: &Catalog, manifest: u64) -> Result<()> {
+    let steps = catalog.steps.range(catalog.steps[&manifest].chain..=manifest);
+    for (_, step) in steps {
+        for (_, file) in &step.files {
+            catalog.place.records(file).await?;
+        }
+    }
+    Ok(())
 }
