@@ -72,13 +72,14 @@ struct Gathered {
 }
 
 impl Gathered {
-    fn merge(&mut self, other: Self, reduce: &Reduce) {
-        self.aggregate.merge(other.aggregate);
+    fn merge(&mut self, other: Self, reduce: &Reduce) -> Result<()> {
+        self.aggregate.try_merge(other.aggregate)?;
         self.aggregate.keep_top(reduce.0.top as usize);
         self.missing.extend(other.missing);
         self.receipt =
             self.receipt.take().into_iter().chain(other.receipt).reduce(Receipt::with_part);
         self.attempts += other.attempts;
+        Ok(())
     }
 }
 
@@ -132,7 +133,7 @@ impl Keyspace {
             if let Some(missing) = piece.missing.first().filter(|_| !is_partial) {
                 return Err(missing.error.clone());
             }
-            all.merge(piece, reduce);
+            all.merge(piece, reduce)?;
         }
         self.options().session.iter().try_for_each(|session| session.join(&seen))?;
         all.missing.sort_by(|a, b| a.start.cmp(&b.start));
@@ -174,7 +175,8 @@ impl Keyspace {
             )?;
             aggregate.skipped = page.skipped;
             let (receipt, attempts) = (receipt(served.reply.receipt), served.attempts);
-            gathered.merge(Gathered { aggregate, missing: Vec::new(), receipt, attempts }, reduce);
+            gathered
+                .merge(Gathered { aggregate, missing: Vec::new(), receipt, attempts }, reduce)?;
         }
         Ok(gathered)
     }

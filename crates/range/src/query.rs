@@ -3,13 +3,16 @@
 //! A *field* is empty for the whole value, or a JSON pointer. In a map, the pointer's first part names a field of
 //! the map. A *comparison* is a field, an operator and a constant, such as `/total>100`.
 
+mod decimal;
+mod pointer;
+
 use std::borrow::Cow;
-use std::cell::OnceCell;
 use std::cmp::Ordering;
 
 use latitude_crdt::Value;
 use latitude_types::{Aggregate, Error, Number, Reason};
-use serde_json::Value as Json;
+
+use self::decimal::Decimal;
 
 const COMPARISONS_MAX: usize = 8;
 /// The longest comparison or field, in bytes.
@@ -57,7 +60,7 @@ struct Comparison {
 enum Scalar<'a> {
     Null,
     Flag(bool),
-    Number(Number),
+    Number(Decimal),
     Text(Cow<'a, [u8]>),
 }
 
@@ -84,25 +87,30 @@ impl Query {
     }
 
     /// Adds a row to the aggregate, and returns whether it was counted. Call [`Query::finish`] after the last.
-    pub fn visit(&self, key: &[u8], value: &Value, aggregate: &mut Aggregate) -> bool {
-        let row = Row { value, json: OnceCell::new() };
+    ///
+    /// Fails if an integer to aggregate, or the sum, exceeds 128 bits.
+    pub fn visit(
+        &self,
+        key: &[u8],
+        value: &Value,
+        aggregate: &mut Aggregate,
+    ) -> Result<bool, Error> {
         let mut matches = true;
         for comparison in &self.filter {
-            let Some(found) = row.field(&comparison.field) else {
+            let Some(found) = Scalar::at(value, &comparison.field) else {
                 aggregate.skipped += 1;
-                return false;
+                return Ok(false);
             };
             matches &= comparison.holds(&found);
         }
-        match matches.then(|| self.reduce(key, &row)) {
-            Some(Some(one)) => {
-                aggregate.merge(one);
-                return true;
-            }
-            Some(None) => aggregate.skipped += 1,
-            None => {}
+        if !matches {
+            return Ok(false);
         }
-        false
+        let Some(one) = self.reduce(key, value)? else {
+            aggregate.skipped += 1;
+            return Ok(false);
+        };
+        aggregate.try_merge(one).map(|()| true)
     }
 
     /// Completes the aggregate of a page.
@@ -112,20 +120,41 @@ impl Query {
     }
 
     /// The aggregate of one row. `None` if it lacks a number.
-    fn reduce(&self, key: &[u8], row: &Row<'_>) -> Option<Aggregate> {
+    fn reduce(&self, key: &[u8], value: &Value) -> Result<Option<Aggregate>, Error> {
         let mut one = Aggregate::default();
         one.count = 1;
-        let Some(Reduction { sum, min, max, top }) = &self.reduction else { return Some(one) };
-        let number = |field: Option<&String>| match field.map(|field| row.field(field)) {
-            None => Some(None),
-            Some(Some(Scalar::Number(number))) => Some(Some(number)),
-            Some(_) => None,
-        };
-        one.sum = number(sum.as_ref())?.unwrap_or_default();
-        (one.min, one.max) = (number(min.as_ref())?, number(max.as_ref())?);
-        one.top.extend(number(top.as_ref().map(|(by, _)| by))?.map(|rank| (key.to_vec(), rank)));
-        Some(one)
+        let Some(Reduction { sum, min, max, top }) = &self.reduction else { return Ok(Some(one)) };
+        let fields = [sum.as_ref(), min.as_ref(), max.as_ref(), top.as_ref().map(|(by, _)| by)];
+        let mut numbers = [None; 4];
+        for (index, field) in fields.into_iter().enumerate() {
+            let Some(field) = field else { continue };
+            // Each look-up is a pass over the value, and the fields are often the same.
+            numbers[index] = match fields[..index].iter().position(|other| *other == Some(field)) {
+                Some(earlier) => numbers[earlier],
+                None => number_at(key, value, field)?,
+            };
+            if numbers[index].is_none() {
+                return Ok(None);
+            }
+        }
+        let [sum, min, max, rank] = numbers;
+        (one.sum, one.min, one.max) = (sum.unwrap_or_default(), min, max);
+        one.top.extend(rank.map(|rank| (key.to_vec(), rank)));
+        Ok(Some(one))
     }
+}
+
+/// The number to aggregate from a field, if it has a finite one.
+fn number_at(key: &[u8], value: &Value, field: &str) -> Result<Option<Number>, Error> {
+    let Some(Scalar::Number(decimal)) = Scalar::at(value, field) else { return Ok(None) };
+    let number = decimal.number.ok_or_else(|| {
+        invalid(format!(
+            "the field {field:?} of the key \"{}\" does not fit into a signed 128-bit integer, so it cannot be \
+             aggregated exactly: exclude the row with a filter",
+            key.escape_ascii()
+        ))
+    })?;
+    Ok(number.as_f64().is_finite().then_some(number))
 }
 
 impl Comparison {
@@ -157,7 +186,7 @@ impl Comparison {
         let ordering = match (found, &self.constant) {
             (Scalar::Null, Scalar::Null) => Ordering::Equal,
             (Scalar::Flag(a), Scalar::Flag(b)) => a.cmp(b),
-            (Scalar::Number(a), Scalar::Number(b)) => a.compare(*b),
+            (Scalar::Number(a), Scalar::Number(b)) => a.compare(b),
             (Scalar::Text(a), Scalar::Text(b)) => a.cmp(b),
             // Values of different types are unequal, and have no order.
             _ => return self.accepts == [Ordering::Less, Ordering::Greater],
@@ -170,22 +199,44 @@ impl<'a> Scalar<'a> {
     /// Reads a JSON number, string, boolean or null. Anything else is text.
     fn parse(bytes: &'a [u8]) -> Self {
         let is_nested = matches!(bytes.trim_ascii_start().first(), Some(b'{' | b'['));
-        let json = if is_nested { None } else { serde_json::from_slice(bytes).ok() };
-        let scalar = json.as_ref().and_then(Scalar::of_json).map(Scalar::into_owned);
-        scalar.unwrap_or(Self::Text(bytes.into()))
+        let json = if is_nested { None } else { pointer::find(bytes, "") };
+        json.and_then(Self::of_json).unwrap_or(Self::Text(bytes.into()))
     }
 
-    fn of_json(json: &'a Json) -> Option<Self> {
-        Some(match json {
-            Json::Null => Self::Null,
-            Json::Bool(flag) => Self::Flag(*flag),
-            Json::Number(number) => Self::Number(match number.as_i128() {
-                Some(integer) => Number::Integer(integer),
-                None => Number::Real(number.as_f64()?),
-            }),
-            Json::String(text) => Self::Text(text.as_bytes().into()),
-            Json::Array(_) | Json::Object(_) => return None,
+    /// Reads the text of one valid JSON value.
+    fn of_json(json: &'a str) -> Option<Self> {
+        Some(match json.as_bytes() {
+            b"null" => Self::Null,
+            b"true" => Self::Flag(true),
+            b"false" => Self::Flag(false),
+            [b'"', text @ .., b'"'] if !text.contains(&b'\\') => Self::Text(text.into()),
+            [b'"', ..] => {
+                Self::Text(serde_json::from_str::<String>(json).ok()?.into_bytes().into())
+            }
+            [b'[' | b'{', ..] => return None,
+            _ => Self::Number(Decimal::parse(json)?),
         })
+    }
+
+    /// Reads a field of a value.
+    fn at(value: &'a Value, field: &str) -> Option<Self> {
+        let (bytes, rest) = match (value, field) {
+            (Value::Counter(Some(sum)), "") => {
+                return Decimal::parse(&sum.to_string()).map(Self::Number);
+            }
+            (Value::Flag(flag), "") => return Some(Self::Flag(*flag)),
+            (Value::Register(Some(bytes)), _) => (bytes, field),
+            (Value::Map(fields), _) => {
+                let (name, rest) = pointer::split(field)?;
+                let (_, bytes) = fields.iter().find(|(field, _)| field == name.as_bytes())?;
+                (bytes, rest)
+            }
+            _ => return None,
+        };
+        match rest {
+            "" => Some(Self::parse(bytes)),
+            _ => Self::of_json(pointer::find(bytes, rest)?),
+        }
     }
 
     fn into_owned(self) -> Scalar<'static> {
@@ -194,38 +245,6 @@ impl<'a> Scalar<'a> {
             Self::Flag(flag) => Scalar::Flag(flag),
             Self::Number(number) => Scalar::Number(number),
             Self::Text(text) => Scalar::Text(text.into_owned().into()),
-        }
-    }
-}
-
-/// A value. A register is parsed as JSON at most once.
-struct Row<'a> {
-    value: &'a Value,
-    json: OnceCell<Option<Json>>,
-}
-
-impl Row<'_> {
-    fn field(&self, field: &str) -> Option<Scalar<'_>> {
-        match (self.value, field) {
-            (Value::Register(Some(bytes)), "") => Some(Scalar::parse(bytes)),
-            (Value::Register(Some(bytes)), pointer) => {
-                let json = self.json.get_or_init(|| serde_json::from_slice(bytes).ok());
-                Scalar::of_json(json.as_ref()?.pointer(pointer)?)
-            }
-            (Value::Counter(Some(sum)), "") => Some(Scalar::Number(Number::Integer((*sum).into()))),
-            (Value::Flag(flag), "") => Some(Scalar::Flag(*flag)),
-            (Value::Map(fields), pointer) => {
-                let path = pointer.strip_prefix('/')?;
-                let (name, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
-                let name = name.replace("~1", "/").replace("~0", "~");
-                let (_, bytes) = fields.iter().find(|(field, _)| field == name.as_bytes())?;
-                if rest.is_empty() {
-                    return Some(Scalar::parse(bytes));
-                }
-                let json: Json = serde_json::from_slice(bytes).ok()?;
-                Scalar::of_json(json.pointer(rest)?).map(Scalar::into_owned)
-            }
-            _ => None,
         }
     }
 }
@@ -262,7 +281,7 @@ mod tests {
     fn verdict(comparison: &str, value: &Value) -> Option<bool> {
         let (query, mut aggregate) =
             (Query::new(&[comparison.into()], None).unwrap(), Aggregate::default());
-        let matches = query.visit(b"k", value, &mut aggregate);
+        let matches = query.visit(b"k", value, &mut aggregate).unwrap();
         (aggregate.skipped == 0).then_some(matches)
     }
 
@@ -291,6 +310,9 @@ mod tests {
             ("/total>1", &register("plain"), None),
             ("=plain", &register("plain"), Some(true)),
             (">9", &register("10"), Some(true)),
+            ("=10", &register(" 10\n"), Some(true)),
+            ("=10", &register("010"), Some(false)),
+            ("=a", &register(r#""\u0061""#), Some(true)),
             ("<0", &Value::Counter(Some(-1)), Some(true)),
             ("=true", &Value::Flag(true), Some(true)),
             ("=a", &Value::Set(vec!["a".into()]), None),
@@ -298,6 +320,56 @@ mod tests {
         ];
         for (comparison, value, expected) in cases {
             assert_eq!(verdict(comparison, value), expected, "{comparison}");
+        }
+    }
+
+    #[test]
+    fn a_filter_distinguishes_numbers_by_their_last_digit() {
+        for start in ["8944500102198304820", "0.1000000000000000000", &"9".repeat(400)] {
+            let (number, object) = (format!("{start}2"), format!(r#"{{"n": {start}2}}"#));
+            let map = Value::Map(vec![
+                ("n".into(), number.clone().into()),
+                ("o".into(), object.clone().into()),
+            ]);
+            for (field, value) in
+                [("", &register(&number)), ("/n", &register(&object)), ("/n", &map), ("/o/n", &map)]
+            {
+                for (operator, matching) in [(">", 1), ("=", 2), ("<", 3)] {
+                    for last in 1..=3 {
+                        let comparison = format!("{field}{operator}{start}{last}");
+                        assert_eq!(
+                            verdict(&comparison, value),
+                            Some(last == matching),
+                            "{comparison}"
+                        );
+                    }
+                }
+            }
+        }
+    }
+
+    fn aggregate(values: &[&str]) -> Result<Aggregate, Error> {
+        let whole = || Some(String::new());
+        let reduction =
+            Reduction { sum: whole(), min: whole(), max: whole(), top: Some((String::new(), 1)) };
+        let (query, mut all) = (Query::new(&[], Some(reduction))?, Aggregate::default());
+        for value in values {
+            query.visit(b"k", &register(value), &mut all)?;
+        }
+        query.finish(&mut all);
+        Ok(all)
+    }
+
+    #[test]
+    fn an_aggregate_of_integers_is_exact_or_fails() {
+        let all =
+            aggregate(&["89445001021983048201", "89445001021983048202", "-0", "1e999"]).unwrap();
+        assert_eq!((all.sum, all.skipped), (Number::Integer(178890002043966096403), 1));
+        assert_eq!([all.max.unwrap(), all.top[0].1], [Number::Integer(89445001021983048202); 2]);
+        let (least, most) = (i128::MIN.to_string(), i128::MAX.to_string());
+        assert_eq!(aggregate(&[&least, &most]).unwrap().sum, Number::Integer(-1));
+        for values in [[&*most, "1"], [&*least, "-1"], [&least[1..], "0"]] {
+            assert_eq!(aggregate(&values).unwrap_err().reason, Reason::ArgumentInvalid);
         }
     }
 
@@ -319,6 +391,12 @@ mod tests {
 
     proptest! {
         #[test]
+        fn an_aggregate_returns_a_float_with_its_stored_digits(real in prop::num::f64::NORMAL) {
+            let stored = format!("{real:?}");
+            prop_assert_eq!(aggregate(&[&stored]).unwrap().max.unwrap().to_string(), stored);
+        }
+
+        #[test]
         fn pages_add_up_to_the_whole(numbers in prop::collection::vec(prop::option::of(any::<i64>()), 0..40), size in 1usize..9) {
             let field = || Some("/n".to_owned());
             let reduction = Reduction { sum: field(), min: field(), max: field(), top: Some(("/n".into(), 3)) };
@@ -326,7 +404,7 @@ mod tests {
             for page in numbers.chunks(size) {
                 let mut part = Aggregate::default();
                 for number in page {
-                    query.visit(b"k", &register(&serde_json::json!({ "n": number }).to_string()), &mut part);
+                    query.visit(b"k", &register(&serde_json::json!({ "n": number }).to_string()), &mut part).unwrap();
                 }
                 query.finish(&mut part);
                 whole.merge(part);

@@ -3,6 +3,8 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use crate::{Error, Reason};
+
 /// A number in an aggregate. Integers are exact.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Number {
@@ -34,7 +36,9 @@ impl Number {
 
     fn plus(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Integer(a), Self::Integer(b)) => Self::Integer(a.saturating_add(b)),
+            (Self::Integer(a), Self::Integer(b)) if a.checked_add(b).is_some() => {
+                Self::Integer(a + b)
+            }
             _ => Self::Real(self.as_f64() + other.as_f64()),
         }
     }
@@ -74,7 +78,20 @@ pub struct Aggregate {
 }
 
 impl Aggregate {
-    /// Adds the aggregate of other rows. Call [`Aggregate::keep_top`] afterwards.
+    /// Like [`Aggregate::merge`], but fails if a sum of integers cannot stay exact.
+    pub fn try_merge(&mut self, other: Self) -> Result<(), Error> {
+        if let (Number::Integer(a), Number::Integer(b)) = (self.sum, other.sum)
+            && a.checked_add(b).is_none()
+        {
+            let message = "the sum does not fit into a signed 128-bit integer: add up fewer rows";
+            return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
+        self.merge(other);
+        Ok(())
+    }
+
+    /// Adds the aggregate of other rows. Call [`Aggregate::keep_top`] afterwards. A sum beyond 128 bits becomes a
+    /// [`Number::Real`].
     pub fn merge(&mut self, other: Self) {
         self.count = self.count.saturating_add(other.count);
         self.skipped = self.skipped.saturating_add(other.skipped);
@@ -103,5 +120,6 @@ mod tests {
         assert_eq!(Integer(0).compare(Real(-0.0)), Ordering::Equal);
         assert_eq!(Integer(odd).plus(Integer(u64::MAX.into())), Integer(odd + (1 << 64) - 1));
         assert_eq!(Integer(1).plus(Real(0.5)), Real(1.5));
+        assert_eq!(Integer(i128::MAX).plus(Integer(i128::MAX)), Real(u128::MAX as f64));
     }
 }

@@ -105,7 +105,7 @@ impl Serving<'_> {
         let (read, query, limit, reverse) =
             (std::mem::take(page), Arc::clone(query), scan.limit, scan.reverse);
         let keys_only = scan.keys_only;
-        *page = self.in_background(move || evaluate(read, &query, limit, reverse)).await?;
+        *page = self.in_background(move || evaluate(read, &query, limit, reverse)).await??;
         for row in page.rows.iter_mut().filter(|_| keys_only) {
             (row.value, row.typed) = Default::default();
         }
@@ -120,7 +120,7 @@ fn evaluate(
     query: &Query,
     limit: usize,
     reverse: bool,
-) -> v1::ScanResult {
+) -> Result<v1::ScanResult, Error> {
     let (read, mut aggregate) = (std::mem::take(&mut page.rows), Aggregate::default());
     page.bytes_read = read.iter().map(|row| prost::Message::encoded_len(row) as u64).sum();
     let mut on_row = yielding();
@@ -134,14 +134,14 @@ fn evaluate(
             });
             break;
         }
-        if query.visit(&row.key, &value_of(&row), &mut aggregate) && !query.aggregates() {
+        if query.visit(&row.key, &value_of(&row), &mut aggregate)? && !query.aggregates() {
             page.rows.push(row);
         }
     }
     query.finish(&mut aggregate);
     page.skipped = aggregate.skipped;
     page.aggregate = query.aggregates().then(|| aggregate.to_wire());
-    page
+    Ok(page)
 }
 
 fn value_of(row: &v1::Row) -> Value {
