@@ -5,6 +5,7 @@ mod consumers;
 mod expiry;
 mod init;
 mod locks;
+mod numbers;
 mod playground;
 mod recovery;
 mod watches;

@@ -1,0 +1,36 @@
+//! Long numbers keep their digits from the stored value to the output.
+
+use anyhow::{Result, ensure};
+use latitude_tests::eventually;
+
+use super::with_node;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_integers_are_filtered_and_aggregated_exactly_or_rejected() -> Result<()> {
+    with_node("numbers", async |cli, _| {
+        for last in 1..=3 {
+            cli.ok(&format!(r#"put s/{last} {{"id":8944500102198304820{last}}}"#)).await?;
+        }
+        ensure!(cli.ok("count s/ --where /id=89445001021983048202").await? == "1\n");
+        let text = cli.ok("aggregate s/ --sum /id --top 1 --by /id").await?;
+        ensure!(
+            text == "count\t3\nsum\t268335003065949144606\ntop\ts/3\t89445001021983048203\n",
+            "{text}"
+        );
+        ensure!(cli.json("aggregate s/ --min /id").await?["min"] == "89445001021983048201");
+
+        // The sum overflows in the client if the rows are in two ranges, and otherwise on the node.
+        cli.ok("admin keyspace create two").await?;
+        eventually("the range splits", async || cli.ok("admin range split b --keyspace two").await)
+            .await?;
+        for keyspace in ["default", "two"] {
+            for key in ["a", "b"] {
+                cli.ok(&format!("put {key} {} -k {keyspace}", i128::MAX)).await?;
+            }
+            let (_, error) = cli.exits(2, &format!("aggregate --sum= -k {keyspace}")).await?;
+            ensure!(error.contains("128-bit"), "{error}");
+        }
+        Ok(())
+    })
+    .await
+}
