@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-latest
     # As root on Debian, xtask installs the tools that it needs.
     container: rust:1.95-bookworm
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v4
@@ -23,6 +23,12 @@ jobs:
         with:
           go-version: "1.23"
           cache: false
+      # The test of S3 backups installs its server with micromamba.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+          generate-run-shell: false
       - uses: actions/cache@v4
         with:
           path: ~/.cache/latitude/rocksdb
