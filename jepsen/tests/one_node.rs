@@ -13,23 +13,19 @@ use latitude_testbed::{Cluster, ClusterBuilder, EU};
 
 const LONG: Duration = Duration::from_secs(120);
 
-/// `None` if the database has not been built.
-async fn start(dir: &Path) -> Result<Option<(Cluster, Client)>> {
+async fn start(dir: &Path) -> Result<(Cluster, Client)> {
     let latitude = Path::new(env!("CARGO_BIN_EXE_latitude-jepsen")).with_file_name("latitude");
-    if !latitude.is_file() {
-        eprintln!("skipped: needs {}", latitude.display());
-        return Ok(None);
-    }
+    assert!(latitude.is_file(), "{} is missing: use `cargo xtask test`", latitude.display());
     let builder = ClusterBuilder::new(latitude, dir).nodes_in(&[EU]).without_wan();
     let cluster = builder.flags(["--round-trip-max", "10ms"]).start().await?;
     let seeds = [cluster.node(0).address().to_string()];
-    Ok(Some((cluster, Client::builder().seeds(seeds).timeout(LONG).build())))
+    Ok((cluster, Client::builder().seeds(seeds).timeout(LONG).build()))
 }
 
 #[tokio::test]
 async fn the_probe_reports_failing_requests_and_none_once_the_node_serves() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let Some((cluster, client)) = start(dir.path()).await? else { return Ok(()) };
+    let (cluster, client) = start(dir.path()).await?;
     let nodes = vec![("n1".to_owned(), cluster.node(0).address().to_string())];
     let target = Target::new(vec![(EU.to_owned(), client.clone())], nodes);
     let missing = unserved(&target, Workload::Causal, 0, Duration::from_millis(500)).await?;
@@ -49,9 +45,9 @@ async fn the_probe_reports_failing_requests_and_none_once_the_node_serves() -> R
 
 /// Removes an acknowledged write from the end of a store's journal. Returns whether the node then serves
 /// reads without it.
-async fn loses_silently(writes_marker: bool) -> Result<Option<bool>> {
+async fn loses_silently(writes_marker: bool) -> Result<bool> {
     let dir = tempfile::tempdir()?;
-    let Some((cluster, client)) = start(dir.path()).await? else { return Ok(None) };
+    let (cluster, client) = start(dir.path()).await?;
     let (node, keyspace) = (cluster.node(0), client.keyspace("default"));
     keyspace.put("kept", "1").await?;
     node.pause().await?;
@@ -77,12 +73,12 @@ async fn loses_silently(writes_marker: bool) -> Result<Option<bool>> {
         let status = client.status_of(&node.address().to_string()).await?;
         Ok(status.quarantine.is_empty() && keyspace.get("lost").await?.value.is_none())
     });
-    is_lost.await.map(Some)
+    is_lost.await
 }
 
 #[tokio::test]
 async fn a_truncated_journal_is_detected_only_with_the_sync_marker() -> Result<()> {
-    assert_ne!(loses_silently(true).await?, Some(true), "an acknowledged write is gone");
-    assert_ne!(loses_silently(false).await?, Some(false), "the injected bug was not found");
+    assert!(!loses_silently(true).await?, "an acknowledged write is gone");
+    assert!(loses_silently(false).await?, "the injected bug was not found");
     Ok(())
 }

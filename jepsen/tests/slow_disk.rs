@@ -16,9 +16,8 @@ const DEADLINE: Duration = Duration::from_millis(500);
 async fn a_write_is_answered_by_its_deadline_while_the_clock_waits_for_the_disk() {
     let programs = Path::new(env!("CARGO_BIN_EXE_latitude-jepsen")).parent().unwrap();
     let (latitude, library) = (programs.join("latitude"), programs.join("liblatitude_preload.so"));
-    if !latitude.is_file() || !library.is_file() {
-        println!("skipped: needs {} and {}", latitude.display(), library.display());
-        return;
+    for built in [&latitude, &library] {
+        assert!(built.is_file(), "{} is missing: use `cargo xtask test`", built.display());
     }
     let dir = tempfile::tempdir().unwrap();
     let cluster = ClusterBuilder::new(latitude, dir.path().join("cluster"));

@@ -18,7 +18,10 @@ static TURN: Mutex<()> = Mutex::const_new(());
 
 /// Waits until no other cluster of this executable runs. Hold the guard while the cluster runs.
 pub async fn turn() -> MutexGuard<'static, ()> {
-    TURN.lock().await
+    let start = tokio::time::Instant::now();
+    let turn = TURN.lock().await;
+    crate::notices::queued(start.elapsed());
+    turn
 }
 
 /// The regions of a cluster of three, in the order of its nodes.

@@ -14,6 +14,7 @@
 pub mod fixture;
 pub mod litmus;
 pub mod load;
+pub mod notices;
 pub mod single;
 pub mod steady;
 

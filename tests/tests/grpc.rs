@@ -1,6 +1,5 @@
 //! Runs the Python programs of `docs/guide/grpc.md` with Python's gRPC library, with and without `--adversary`.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -31,8 +30,7 @@ async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> 
         // In CI everything that the program needs is available.
         Err(error) if std::env::var_os("CI").is_some_and(|ci| ci == "true") => return Err(error),
         Err(error) => {
-            // Not with `eprintln!`, because the output of a test that passes is not shown.
-            writeln!(std::io::stderr(), "docs/guide/grpc.md is not tested: {error:#}")?;
+            latitude_tests::notices::skipped(&format!("needs Python with gRPC: {error:#}"));
             dir.discard();
             return Ok(());
         }

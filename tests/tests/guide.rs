@@ -20,7 +20,7 @@
 //!
 //! Blank lines, the amount of white space, and the `waiting:` notices of a slow command are ignored.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-tests guide` rewrites the output lines that differ. Review the
+//! `UPDATE_GOLDENFILES=1 cargo xtask test cluster::guide` rewrites the output lines that differ. Review the
 //! diff: a new line may need a wildcard.
 
 mod addresses;
@@ -29,7 +29,6 @@ mod page;
 mod sdk;
 mod shell;
 
-use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
@@ -80,8 +79,7 @@ async fn run_page(page: &str, shell: &mut Shell) -> Result<usize> {
     let lines: Vec<_> = text.lines().collect();
     let steps = page::steps(&lines).with_context(|| page.to_owned())?;
     if steps.iter().any(|step| step.command.contains("curl ")) && may_skip_curl() {
-        // Not with `eprintln!`, because the output of a test that passes is not shown.
-        writeln!(std::io::stderr(), "{page} is not tested: curl is not installed")?;
+        latitude_tests::notices::skipped(&format!("{page} needs curl"));
         return Ok(0);
     }
     let (mut updated, mut copied, mut differences) = (Vec::new(), 0, Vec::new());

@@ -1,6 +1,5 @@
 //! Backups in a real S3 server on loopback: SeaweedFS, from conda-forge.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -87,8 +86,8 @@ async fn a_cluster_comes_back_through_a_bucket() -> Result<()> {
             std::env::var_os("CI").is_none_or(|ci| ci != "true"),
             "CI needs micromamba or conda"
         );
-        // Not with `eprintln!`, because the output of a test that passes is not shown.
-        return Ok(writeln!(std::io::stderr(), "S3 is not tested: install micromamba")?);
+        latitude_tests::notices::skipped("needs micromamba or conda to install an S3 server");
+        return Ok(());
     };
     with_node("backup-bucket", async |cli, node| {
         let (_server, endpoint) = start(&weed, &cli.dir).await?;
