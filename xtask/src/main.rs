@@ -50,6 +50,10 @@ cargo xtask <verb>
   test          Run every check that a commit must pass: format, crate graph, shellcheck, the
                 linters of the SDKs and the console, clippy and all tests. Stops at the first
                 failed step and changes no tracked file. CI runs only this command.
+  test NAME...  Run only the tests whose package::program::module::test contains a NAME, from the
+                same build and without linters: `test prune`, `test latitude-range`.
+                Both forms list the slowest, ignored and skipped tests. They kill a test program
+                after 75 minutes, or after LATITUDE_TEST_MINUTES.
   fix           Apply automatic fixes: update docs/graph.txt, apply clippy's safe suggestions,
                 and format the code. Review the diff afterwards.
 
@@ -57,7 +61,8 @@ cargo xtask <verb>
                 docs/graph.txt, so a new dependency shows in a diff.
 
   demo [args]   Build the database in release mode, and run `latitude demo`.
-                `demo --help` lists its arguments.
+                `demo --help` lists its arguments. `--dev` uses the slower build of the tests,
+                so it compiles nothing after `test`.
   bench [args]  Build the database in release mode, and run `latitude bench` with the arguments.
   pgo           Build the fastest program, target/pgo/latitude, with the profile `production` and
                 profile-guided optimization. Needs `rustup component add llvm-tools`.
@@ -110,12 +115,12 @@ fn main() -> ExitCode {
 fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
     let takes_args = matches!(
         verb,
-        "demo" | "bench" | "compare" | "jepsen" | "sim" | "planted" | "fuzz" | "release"
+        "test" | "demo" | "bench" | "compare" | "jepsen" | "sim" | "planted" | "fuzz" | "release"
     );
     ensure!(takes_args || args.is_empty(), "takes no arguments, got `{}`", args.join(" "));
     match verb {
         "setup" => setup::setup(),
-        "test" => test::test(),
+        "test" => test::test(&args),
         "fix" => test::fix(),
         "graph" => graph::print(),
         "demo" => run::demo(&args),

@@ -11,17 +11,27 @@
 //!
 //! The whole output of a program is printed if it fails. A program that passes gets one line.
 
-use std::fmt::Write as _;
+mod process;
+mod report;
+
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::{Mutex, PoisonError, mpsc};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::{env, thread};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use self::process::Ended;
+use self::report::{Outcome, Report};
 use crate::cargo::{Metadata, cargo, output};
+use crate::test::{format_duration, now};
+
+/// The default time limit of a program: three times the duration of the process tests on two cores.
+const LIMIT_MINUTES: u16 = 75;
+/// Our programs that tests start as processes.
+const STARTED_BY_TESTS: [&str; 2] = ["latitude", "latitude-jepsen"];
 
 /// Packages that depend on this one start real processes in their tests.
 const TESTBED: &str = "latitude-testbed";
@@ -40,25 +50,45 @@ struct Program {
     /// The working directory, which is the directory of the package.
     dir: PathBuf,
     executable: PathBuf,
+    /// The tests to run, in the order in which they start.
+    tests: Vec<String>,
 }
 
-/// The result of a program.
-struct Outcome {
-    name: String,
-    passed: bool,
-    /// The numbers of passed and failed tests that the program reported.
-    counts: (u64, u64),
-    took: Duration,
-    output: String,
+impl Program {
+    fn name(&self) -> String {
+        format!("{}::{}", self.package, self.target)
+    }
+
+    /// Selects the tests whose `package::program::test` contains one of the names. No name selects all.
+    fn select(&mut self, names: &[String]) -> Result<()> {
+        let list = output(command(self, false).args(["--list", "--format", "terse"]))?;
+        let is_wanted = |test: &&str| {
+            let path = format!("{}::{test}", self.name());
+            names.is_empty() || names.iter().any(|name| path.contains(name))
+        };
+        let tests = list.lines().filter_map(|line| line.strip_suffix(": test"));
+        self.tests = tests.filter(is_wanted).map(String::from).collect();
+        Ok(())
+    }
 }
 
-/// Builds and runs all tests, then the examples in the documentation.
-pub(crate) fn run() -> Result<()> {
+/// Builds all tests, and runs those that match a name. Without names it runs all, and then the examples in the
+/// documentation.
+pub(crate) fn run(names: &[String]) -> Result<()> {
+    let minutes = env::var("LATITUDE_TEST_MINUTES").map_or(Ok(LIMIT_MINUTES), |text| text.parse());
+    let limit = Duration::from_mins(
+        minutes.context("LATITUDE_TEST_MINUTES must be a number of minutes")?.into(),
+    );
     // Nodes under test load this library at run time. No crate links it, so `cargo test` does not build it.
     crate::cargo::run(&mut cargo(&["build", "--package", "latitude-preload"]))?;
     // Builds everything first, including the programs that tests start as processes.
     let build = ["test", "--workspace", "--no-run", "--message-format", "json-render-diagnostics"];
-    let mut programs = programs(&output(&mut cargo(&build))?);
+    let messages = output(&mut cargo(&build))?;
+    require_built(&messages)?;
+    let mut programs = programs(&messages);
+    programs.iter_mut().try_for_each(|program| program.select(names))?;
+    programs.retain(|program| !program.tests.is_empty());
+    names.iter().try_for_each(|name| require_match(&programs, name))?;
     ensure!(!programs.is_empty(), "cargo built no tests");
     programs.sort_by_key(|program| program.package != LONGEST);
     let metadata = Metadata::load()?;
@@ -66,16 +96,41 @@ pub(crate) fn run() -> Result<()> {
     let (clusters, others): (Vec<_>, Vec<_>) =
         programs.into_iter().partition(|program| clusters.contains(&program.package.as_str()));
 
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let outcomes = run_lanes(&[(clusters, 1, false), (others, cores, true)]);
-    let (passed, failed) = outcomes.iter().fold((0, 0), |(passed, failed), outcome| {
-        (passed + outcome.counts.0, failed + outcome.counts.1)
-    });
-    println!("\n{passed} passed, {failed} failed");
-    let failed: Vec<_> =
-        outcomes.iter().filter(|outcome| !outcome.passed).map(|outcome| &*outcome.name).collect();
+    let outcomes = run_lanes(&[(clusters, 1, false), (others, cores(), true)], limit);
+    println!("{}", report::summary(&outcomes));
+    let failed = outcomes.iter().filter(|outcome| outcome.failure.is_some());
+    let failed: Vec<_> = failed.map(|outcome| &*outcome.name).collect();
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
-    crate::cargo::run(&mut cargo(&["test", "--workspace", "--doc", "--quiet"]))
+    if names.is_empty() {
+        crate::cargo::run(&mut cargo(&["test", "--workspace", "--doc", "--quiet"]))?;
+    }
+    Ok(())
+}
+
+/// Fails unless this build includes the programs that tests start. A file of an earlier build would be stale.
+fn require_built(messages: &str) -> Result<()> {
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let built: Vec<_> =
+        messages.filter_map(|message| message["executable"].as_str().map(PathBuf::from)).collect();
+    for name in STARTED_BY_TESTS {
+        ensure!(
+            built.iter().any(|path| path.ends_with(name)),
+            "cargo did not build `{name}`, which the tests start: its package needs an integration test"
+        );
+    }
+    Ok(())
+}
+
+fn require_match(programs: &[Program], name: &str) -> Result<()> {
+    let has_match = programs.iter().any(|program| {
+        program.tests.iter().any(|test| format!("{}::{test}", program.name()).contains(name))
+    });
+    ensure!(has_match, "no test matches `{name}`: give a part of package::program::module::test");
+    Ok(())
+}
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// The testbed and the packages that use it.
@@ -103,12 +158,18 @@ fn program(message: &Value) -> Option<Program> {
         None => dir.file_name()?.to_string_lossy().into_owned(),
     };
     let target = message["target"]["name"].as_str()?.to_owned();
-    Some(Program { package, target, dir: dir.to_owned(), executable: executable.into() })
+    Some(Program {
+        package,
+        target,
+        dir: dir.to_owned(),
+        executable: executable.into(),
+        tests: Vec::new(),
+    })
 }
 
 /// Runs all lanes in parallel. A lane consists of its programs, the number that run concurrently, and whether
 /// they have low priority.
-fn run_lanes(lanes: &[(Vec<Program>, usize, bool)]) -> Vec<Outcome> {
+fn run_lanes(lanes: &[(Vec<Program>, usize, bool)], limit: Duration) -> Vec<Outcome> {
     let (sender, outcomes) = mpsc::channel();
     let queues: Vec<_> = lanes.iter().map(|lane| Mutex::new(lane.0.iter())).collect();
     thread::scope(|scope| {
@@ -119,28 +180,42 @@ fn run_lanes(lanes: &[(Vec<Program>, usize, bool)]) -> Vec<Outcome> {
                     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
                     while let Some(program) = next() {
                         // The receiver lives as long as this scope.
-                        let _ = sender.send(run_one(program, *low_priority));
+                        let _ = sender.send(run_one(program, *low_priority, limit));
                     }
                 });
             }
         }
         drop(sender);
-        outcomes.iter().inspect(print_outcome).collect()
+        outcomes.iter().inspect(Outcome::print).collect()
     })
 }
 
-fn run_one(program: &Program, low_priority: bool) -> Outcome {
+fn run_one(program: &Program, low_priority: bool, limit: Duration) -> Outcome {
     let started = now();
-    let name = format!("{}::{}", program.package, program.target);
-    let result = command(program, low_priority).output().context("cannot start the program");
-    let (passed, output) = match result {
-        Ok(run) => {
-            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            (run.status.success(), text(&run.stdout) + &text(&run.stderr))
-        }
-        Err(error) => (false, format!("{error:#}\n")),
+    let result =
+        process::run(command(program, low_priority).arg("--exact").args(&program.tests), limit);
+    let threads = env::var("RUST_TEST_THREADS").ok().and_then(|text| text.parse().ok());
+    let read = |ended| Report::read(ended, &program.tests, threads.unwrap_or_else(cores));
+    let report = result.as_ref().map(read).unwrap_or_default();
+    let failure = match result.as_ref().map(|ended| ended.status) {
+        Ok(Some(status)) if status.success() && report.is_complete => None,
+        Ok(Some(status)) => Some(format!("the program ended with {status}")),
+        Ok(None) => Some(format!(
+            "the program was killed after {} (LATITUDE_TEST_MINUTES sets the limit)",
+            format_duration(limit)
+        )),
+        Err(error) => Some(format!("cannot run the program: {error}")),
     };
-    Outcome { name, passed, counts: counts(&output), took: started.elapsed(), output }
+    let Ended { stdout, stderr, .. } = result.unwrap_or_default();
+    let stderr = stderr.lines().filter(|line| !line.starts_with("queued: "));
+    let lines: Vec<_> = stdout.iter().map(|(_, line)| line.as_str()).chain(stderr).collect();
+    Outcome {
+        name: program.name(),
+        failure,
+        report,
+        took: started.elapsed(),
+        output: lines.join("\n"),
+    }
 }
 
 fn command(program: &Program, low_priority: bool) -> Command {
@@ -151,8 +226,9 @@ fn command(program: &Program, low_priority: bool) -> Command {
     } else {
         Command::new(&program.executable)
     };
-    command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir).stdin(Stdio::null());
-    if std::env::var_os(PROPTEST_SEED.0).is_none() {
+    command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir);
+    command.env("LATITUDE_REPORT_QUEUED", "1");
+    if env::var_os(PROPTEST_SEED.0).is_none() {
         command.env(PROPTEST_SEED.0, PROPTEST_SEED.1);
     }
     // The backtrace of an error pushes its message out of a shortened log. Panics keep theirs.
@@ -160,49 +236,24 @@ fn command(program: &Program, low_priority: bool) -> Command {
     command
 }
 
-/// Adds up the passed and failed tests in the lines `test result: ok. 12 passed; 0 failed; …`.
-fn counts(output: &str) -> (u64, u64) {
-    let number_before = |line: &str, word: &str| -> u64 {
-        let before = line.split(word).next().unwrap_or_default().trim_end();
-        before.rsplit(' ').next().and_then(|number| number.parse().ok()).unwrap_or(0)
-    };
-    output.lines().filter(|line| line.starts_with("test result:")).fold((0, 0), |sum, line| {
-        (sum.0 + number_before(line, "passed"), sum.1 + number_before(line, "failed"))
-    })
-}
-
-fn print_outcome(outcome: &Outcome) {
-    let Outcome { name, passed, counts, took, output } = outcome;
-    let mut text = String::new();
-    if !passed {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "\n── {name} ──\n{output}\n");
-    }
-    let verdict = if *passed { "ok" } else { "FAILED" };
-    println!(
-        "{text}{verdict:<6} {:>6.1} s  {name} ({} tests)",
-        took.as_secs_f32(),
-        counts.0 + counts.1
-    );
-}
-
-#[expect(clippy::disallowed_methods, reason = "shows the duration of a program to the user")]
-fn now() -> Instant {
-    Instant::now()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn shell(name: &str, script: &str) -> Program {
-        let dir =
-            std::env::temp_dir().join(format!("latitude-xtask-{}-{name}", std::process::id()));
+        let dir = env::temp_dir().join(format!("latitude-xtask-{}-{name}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let executable = dir.join("program");
-        std::fs::write(&executable, format!("#!/bin/sh\n{script}\n")).unwrap();
-        assert!(Command::new("chmod").arg("+x").arg(&executable).status().unwrap().success());
-        Program { package: "p".into(), target: name.into(), dir, executable }
+        // If this process wrote the file, the child of another test could inherit it, and keep it from running.
+        let write = ["-c", r#"printf '#!/bin/sh\n%s\n' "$0" > "$1" && chmod +x "$1""#, script];
+        assert!(Command::new("sh").args(write).arg(&executable).status().unwrap().success());
+        Program {
+            package: "p".into(),
+            target: name.into(),
+            dir,
+            executable,
+            tests: vec!["t".into()],
+        }
     }
 
     #[test]
@@ -222,15 +273,23 @@ mod tests {
     #[test]
     fn every_program_runs_and_has_its_own_outcome() {
         let ok = "echo 'test result: ok. 3 passed; 0 failed; 1 ignored; 0 measured'";
-        let bad = "echo 'test result: FAILED. 1 passed; 2 failed; 0 ignored'; exit 101";
+        let bad = "echo 'test t ... FAILED\ntest u ... FAILED\ntest result: FAILED. 1 passed; 2 failed'; exit 101";
         let lanes = [
             (vec![shell("a", ok), shell("b", bad)], 1, false),
             (vec![shell("c", ok), shell("d", ok)], 2, true),
         ];
-        let mut outcomes = run_lanes(&lanes);
+        let mut outcomes = run_lanes(&lanes, Duration::MAX);
         outcomes.sort_by(|a, b| a.name.cmp(&b.name));
-        let results: Vec<_> =
-            outcomes.iter().map(|found| (&*found.name, found.passed, found.counts)).collect();
+        let results: Vec<_> = outcomes
+            .iter()
+            .map(|found| {
+                (
+                    &*found.name,
+                    found.failure.is_none(),
+                    (found.report.passed, found.report.failed.len()),
+                )
+            })
+            .collect();
         let expected = [
             ("p::a", true, (3, 0)),
             ("p::b", false, (1, 2)),
@@ -244,10 +303,54 @@ mod tests {
     }
 
     #[test]
+    fn a_name_selects_tests_of_a_real_program() {
+        let (dir, executable) = (env::temp_dir(), env::current_exe().unwrap());
+        let mut own = Program {
+            package: "p".into(),
+            target: "own".into(),
+            dir,
+            executable,
+            tests: Vec::new(),
+        };
+        own.select(&[]).unwrap();
+        assert!(own.tests.len() > 2 && own.tests.is_sorted());
+        own.select(&["p::own::test::tests::durations".into(), "an_unknown_verb".into()]).unwrap();
+        let outcome = run_one(&own, false, Duration::MAX);
+        assert_eq!((outcome.failure, outcome.report.passed), (None, 2), "{}", outcome.output);
+        let programs = [own];
+        assert!(require_match(&programs, "p::own").is_ok());
+        assert!(require_match(&programs, "misspelt").is_err());
+    }
+
+    #[test]
+    fn a_program_fails_if_it_hangs_or_exits_during_a_test() {
+        for (script, limit, reason) in [
+            ("exec sleep 600", Duration::ZERO, "killed after"),
+            ("exit 0", Duration::MAX, "status: 0"),
+        ] {
+            let program = shell("unfinished", script);
+            let summary = report::summary(&[run_one(&program, true, limit)]);
+            assert!(
+                summary.contains(reason) && summary.ends_with("\n0 passed, 1 failed"),
+                "{summary}"
+            );
+            std::fs::remove_dir_all(&program.dir).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_build_without_the_database_is_an_error() {
+        let harness = r#"{"executable":"/t/latitude-jepsen"}"#;
+        let with = |path| require_built(&format!("{harness}\n{{\"executable\":\"{path}\"}}"));
+        assert!(with("/t/latitude").is_ok());
+        assert!(with("/t/deps/latitude-1").is_err());
+    }
+
+    #[test]
     fn a_program_that_cannot_start_counts_as_failed() {
         let missing = Program { executable: "/no/such/program".into(), ..shell("missing", "") };
-        assert!(!run_one(&missing, false).passed);
-        assert!(!run_one(&missing, true).passed);
+        assert!(run_one(&missing, false, Duration::MAX).failure.is_some());
+        assert!(run_one(&missing, true, Duration::MAX).failure.is_some());
         std::fs::remove_dir_all(&missing.dir).unwrap();
     }
 }

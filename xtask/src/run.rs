@@ -1,4 +1,4 @@
-//! Commands that build the database in release mode and then run one of its programs.
+//! Commands that build the database and then run one of its programs.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,15 @@ use anyhow::{Context, Result};
 use crate::cargo::{Metadata, cargo, run};
 use crate::setup::setup;
 
-/// Runs the demo with the database of this source tree.
+/// Runs the demo with the database of this source tree. `--dev` selects the build of the tests.
 pub(crate) fn demo(args: &[String]) -> Result<()> {
-    let release = build(&["-p", "latitude-server", "--bin", "latitude"])?;
-    exec(&release.join("latitude"), |latitude| latitude.arg("demo").args(args))
+    let (dev, args): (Vec<_>, Vec<_>) = args.iter().partition(|arg| *arg == "--dev");
+    let programs = match dev.is_empty() {
+        true => build(&["-p", "latitude-server", "--bin", "latitude"])?,
+        // With `--workspace` and any test target, cargo selects the features of `cargo xtask test`.
+        false => build_with("dev", &["--workspace", "--bin", "latitude", "--test", "crdt"])?,
+    };
+    exec(&programs.join("latitude"), |latitude| latitude.arg("demo").args(args))
 }
 
 /// Runs the database's built-in benchmark.
@@ -72,7 +77,7 @@ pub(crate) fn build(packages: &[&str]) -> Result<PathBuf> {
 pub(crate) fn build_with(profile: &str, packages: &[&str]) -> Result<PathBuf> {
     setup()?;
     run(cargo(&["build", "--profile", profile]).args(packages))?;
-    Ok(Metadata::load()?.target_dir()?.join(profile))
+    Ok(Metadata::load()?.target_dir()?.join(if profile == "dev" { "debug" } else { profile }))
 }
 
 /// Replaces this process with the program, which then receives the signals and sets the exit code.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::cargo::{cargo, run};
 use crate::{console, graph, packages, programs, sdks, setup, shell};
@@ -20,12 +20,23 @@ const STEPS: &[Step] = &[
         let clippy = ["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"];
         run(&mut cargo(&clippy))
     }),
-    ("tests", programs::run),
+    ("tests", || programs::run(&[])),
 ];
 
 /// Runs all checks that a commit must pass. Stops at the first that fails.
-pub(crate) fn test() -> Result<()> {
-    run_steps(STEPS)
+/// With names, runs only the matching tests.
+pub(crate) fn test(names: &[String]) -> Result<()> {
+    if names.is_empty() {
+        return run_steps(STEPS);
+    }
+    for name in names {
+        ensure!(
+            !name.starts_with('-'),
+            "takes names of tests, got `{name}`; see `cargo xtask help`"
+        );
+    }
+    setup::setup()?;
+    programs::run(names)
 }
 
 /// Applies all automatic fixes. Formats last, because clippy does not format its changes.

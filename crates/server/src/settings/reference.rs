@@ -1,6 +1,6 @@
 //! Generates `docs/reference/configuration.md` from the table of settings.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-server reference` rewrites the page.
+//! `UPDATE_GOLDENFILES=1 cargo xtask test settings::reference` rewrites the page.
 
 use std::path::Path;
 use std::{env, fs};
@@ -17,7 +17,7 @@ const INTRODUCTION: &str = "\
 # Configuration reference
 
 <!-- Generated from crates/server/src/settings/table.rs. Do not edit: run
-     UPDATE_GOLDENFILES=1 cargo test -p latitude-server reference -->
+     UPDATE_GOLDENFILES=1 cargo xtask test settings::reference -->
 
 This page lists every setting of `latitude start` with its flag, its environment variable and its key in the file of
 `--config`. A flag overrides the variable, and the variable overrides the file.
@@ -116,6 +116,6 @@ fn the_reference_page_matches_the_table() {
     }
     assert!(
         fs::read_to_string(&path).is_ok_and(|text| text == page()),
-        "{PAGE} is stale: run `UPDATE_GOLDENFILES=1 cargo test -p latitude-server reference`"
+        "{PAGE} is stale: run `UPDATE_GOLDENFILES=1 cargo xtask test settings::reference`"
     );
 }
