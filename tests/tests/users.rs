@@ -27,10 +27,15 @@ struct Secured {
 
 impl Secured {
     async fn start(name: &str, flags: &[&str]) -> Result<Self> {
+        Self::start_in(name, &["eu", "us", "ap"], flags).await
+    }
+
+    /// Starts a node for each entry of `regions`.
+    async fn start_in(name: &str, regions: &[&str], flags: &[&str]) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let certs = Certs::make(&binary()?, dir.path(), &["ada", "shop.example.com"]).await?;
         let fixture = Fixture::start(name, |builder| {
-            builder.wan(RoundTrips::default()).certs(&certs).flags(flags)
+            builder.nodes_in(regions).wan(RoundTrips::default()).certs(&certs).flags(flags)
         })
         .await?;
         let secured = Self { fixture, certs, _dir: dir };

@@ -14,6 +14,7 @@ pub(crate) mod login;
 pub(crate) mod quota;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -34,6 +35,8 @@ pub(crate) struct Auth {
     limiter: Limiter,
     /// When a quorum of the meta range last confirmed the users and roles in the catalog.
     permissions_confirmed: Mutex<Option<Instant>>,
+    /// Whether an attempt to confirm them has failed since the start.
+    has_missed_quorum: AtomicBool,
     /// Limits the log to one line a minute for each user and reason of a refusal.
     refusals: LogThrottle<(String, &'static str)>,
 }
@@ -46,6 +49,7 @@ impl Auth {
             logins: Logins::new(secrets),
             limiter: Limiter::default(),
             permissions_confirmed: Mutex::default(),
+            has_missed_quorum: AtomicBool::new(false),
             refusals: LogThrottle::default(),
         }
     }

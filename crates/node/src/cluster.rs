@@ -15,6 +15,7 @@ pub(crate) mod liveness;
 pub(crate) mod peers;
 pub(crate) mod startup;
 pub(crate) mod status;
+pub(crate) mod stored_directory;
 pub(crate) mod wall_clock;
 
 use std::sync::Arc;
@@ -75,9 +76,9 @@ impl Cluster {
 
     /// Makes the node a member, and loads the directory that the store has.
     pub(crate) fn join(&self, membership: &Membership) -> Result<(), String> {
-        let directory = catalog::load_stored(&*self.host.engine, membership)
+        let directory = stored_directory::load(&*self.host.engine, membership)
             .map_err(|error| format!("cannot read the cluster record in the store: {error}"))?;
-        self.catalog.offer(directory);
+        self.catalog.restore(directory);
         tracing::info!(node = %membership.node, cluster = %membership.cluster, "joined the cluster");
         self.membership.set(membership.clone()).map_err(|_| "the node has joined twice".into())
     }
@@ -90,7 +91,7 @@ impl Cluster {
             self.leases.clone().forget_former_promise(Arc::clone(&self.host)),
         );
         tasks.spawn("incarnations", incarnations::run(this()));
-        tasks.spawn("catalog persistence", catalog::run_persistence(this()));
+        tasks.spawn("catalog persistence", stored_directory::run(this()));
         tasks.spawn("liveness", liveness::run(this()));
         tasks.spawn("wall clock", wall_clock::run(this()));
         tasks.spawn("peer discovery", discovery::run(this()));

@@ -13,6 +13,7 @@ use latitude_types::{
 use crate::api::http::parse_timeout;
 use crate::cluster::catalog;
 use crate::cluster::identity::{Identity, Membership, Plan};
+use crate::cluster::stored_directory;
 
 const STORE: StoreId = StoreId([1; 16]);
 
@@ -81,7 +82,7 @@ fn identities_in_a_store() {
         batch.put(Column::Node, key::node::ident(), bytes.to_vec());
         batch.put(Column::Node, key::node::cluster(), bytes.to_vec());
         engine.write(batch).unwrap();
-        let _ = catalog::load_stored(&engine, &membership);
+        let _ = stored_directory::load(&engine, &membership);
         let Ok(read) = Identity::load(&engine, STORE) else { return false };
         let mut batch = Batch::new();
         read.stage(&mut batch);

@@ -31,7 +31,7 @@ use crate::cluster::identity::{Identity, IdentityError, Membership};
 use crate::cluster::incarnations::{History, Incarnations, REPLACE_STORE};
 use crate::cluster::leases::{Leases, Promise};
 use crate::cluster::startup::AfterJoin;
-use crate::cluster::{Cluster, catalog, wall_clock};
+use crate::cluster::{Cluster, stored_directory, wall_clock};
 use crate::control::bootstrap::Bootstrap;
 use crate::control::recovery::Recovery;
 use crate::control::{Control, balancer};
@@ -315,7 +315,7 @@ impl NodeConfig {
     /// `None` if it has not joined a cluster yet, or if the store cannot be read, which its start then reports.
     pub fn stored_region(engine: &dyn Engine, store: StoreId) -> Option<String> {
         let membership = Identity::load(engine, store).ok()?.membership?;
-        let directory = catalog::load_stored(engine, &membership).ok()?;
+        let directory = stored_directory::load(engine, &membership).ok()?;
         Some(directory.node(membership.node)?.region.clone())
     }
 }

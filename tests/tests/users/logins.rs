@@ -144,3 +144,35 @@ async fn a_dropped_user_stays_dropped_on_a_node_that_is_killed_and_cut_off() -> 
     it.fixture.passed();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_the_meta_range_knows_its_users_after_a_restart_without_a_quorum()
+-> Result<()> {
+    let regions = ["eu", "us", "ap", "eu"];
+    let secured = Secured::start_in("stored-users", &regions, &["--rebalance", "false"]).await?;
+    let token = secured.root("admin user create ada --role app --token", "")?;
+    // Of the two nodes in one region, the one with the lower id has the replica.
+    let root = secured.at(0, Some("root"))?.build();
+    let id = async |index| root.status_of(&secured.address(index)).await.map(|status| status.node);
+    let outsider = if id(0).await? > id(3).await? { 0 } else { 3 };
+    let admin = |token: &str| {
+        anyhow::Ok(
+            secured
+                .at(outsider, None)?
+                .credentials(Credentials::Token(token.into()))
+                .build()
+                .admin(),
+        )
+    };
+    eventually("the node knows ada", async || Ok(admin(&token)?.keyspaces().await?)).await?;
+    let nodes = secured.fixture.cluster().nodes();
+    nodes[outsider].terminate(TIMEOUT).await?;
+    for other in (0..nodes.len()).filter(|index| *index != outsider) {
+        nodes[other].kill9().await?;
+    }
+    nodes[outsider].restart(TIMEOUT).await?;
+    eventually("it still knows ada", async || Ok(admin(&token)?.keyspaces().await?)).await?;
+    refused(admin("wrong")?.keyspaces().await, Unauthenticated, "token")?;
+    secured.fixture.passed();
+    Ok(())
+}

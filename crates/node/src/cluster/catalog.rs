@@ -1,4 +1,4 @@
-//! This node's copy of the directory, and its encodings for peers and for the store.
+//! This node's copy of the directory, and its encoding for peers.
 //!
 //! The copy may be slightly stale: a range rejects a request that was routed by an old directory, and the router then
 //! refreshes it. Right after a start the copy may be older than one that an earlier incarnation acted on.
@@ -12,12 +12,12 @@ use latitude_directory::{
     key as directory_key,
 };
 use latitude_range::{Reader, ScanRequest, Value, ValueType};
-use latitude_storage::{Batch, Column, Engine, View, key};
+use latitude_storage::{Engine, View};
 use latitude_types::{Error, Key, KeySpan, KeyspaceId, Level, RangeId, Reason};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::Cluster;
+use super::stored_directory;
 use crate::cluster::identity::Membership;
 
 /// This node's copy of the directory. Cheap to clone.
@@ -28,6 +28,8 @@ pub(crate) struct Catalog {
     refresh_requests: Arc<watch::Sender<()>>,
     /// Whether this node has an open replica of the meta range.
     is_local: Arc<AtomicBool>,
+    /// Whether this node started with a whole directory from its store.
+    is_restored: Arc<AtomicBool>,
 }
 
 /// Keys and values of the meta range.
@@ -63,6 +65,7 @@ impl Catalog {
             current: Arc::new(watch::Sender::new(Arc::default())),
             refresh_requests: Arc::new(watch::Sender::new(())),
             is_local: Arc::default(),
+            is_restored: Arc::default(),
         }
     }
 
@@ -93,6 +96,17 @@ impl Catalog {
 
     pub(crate) fn set_local(&self, is_local: bool) {
         self.is_local.store(is_local, Ordering::Release);
+    }
+
+    /// Installs the directory that the store has.
+    pub(crate) fn restore(&self, directory: Directory) {
+        self.is_restored.store(directory.version() > 0, Ordering::Release);
+        self.offer(directory);
+    }
+
+    /// Whether the catalog continues from the whole directory of the node's previous incarnation.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.is_restored.load(Ordering::Acquire)
     }
 
     /// Installs `directory` if it is newer than the current one, or the catalog is empty.
@@ -147,74 +161,10 @@ pub(crate) fn stored_nodes(engine: &dyn Engine, membership: &Membership) -> Vec<
     let stored = read_rows(&*engine.snapshot()).and_then(|rows| assemble(0, meta, founders, rows));
     match stored {
         Ok(directory) => directory.nodes().cloned().collect(),
-        Err(_) => match load_stored(engine, membership) {
+        Err(_) => match stored_directory::load(engine, membership) {
             Ok(directory) => directory.nodes().cloned().collect(),
             Err(_) => founders.clone(),
         },
-    }
-}
-
-/// The last known records of the meta range and the nodes. A node without a replica of the meta range needs
-/// them to find its cluster after a restart.
-#[derive(Serialize, Deserialize)]
-struct StoredCluster {
-    meta: Vec<u8>,
-    nodes: Vec<Vec<u8>>,
-}
-
-/// The directory that a node starts with: the last persisted one, or else the one from the time it joined.
-pub(crate) fn load_stored(
-    engine: &dyn Engine,
-    membership: &Membership,
-) -> Result<Directory, String> {
-    let row = engine.get(Column::Node, &key::node::cluster()).map_err(|error| error.to_string())?;
-    let Some(row) = row else {
-        return Ok(Directory::of_meta(membership.meta.clone(), membership.founders.clone()));
-    };
-    let stored: StoredCluster = postcard::from_bytes(&row).map_err(|error| error.to_string())?;
-    let meta = RangeRecord::decode(&stored.meta).map_err(|error| error.to_string())?;
-    let nodes = stored.nodes.iter().map(|node| NodeRecord::decode(node));
-    let nodes: Vec<_> = nodes.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-    Ok(Directory::of_meta(meta, nodes))
-}
-
-/// Adds the records that the node starts with to a batch. `meta` is the encoded record of the meta range.
-pub(crate) fn stage_stored<'a>(
-    meta: Vec<u8>,
-    nodes: impl IntoIterator<Item = &'a NodeRecord>,
-    batch: &mut Batch,
-) {
-    let nodes = nodes.into_iter().map(NodeRecord::encode).collect();
-    let stored =
-        postcard::to_stdvec(&StoredCluster { meta, nodes }).expect("our records serialize");
-    batch.put(Column::Node, key::node::cluster(), stored);
-}
-
-/// Persists the records of the meta range and the nodes whenever they change.
-pub(crate) async fn run_persistence(cluster: Arc<Cluster>) {
-    let mut watch = cluster.catalog.watch();
-    let mut last = None;
-    loop {
-        let directory = Arc::clone(&watch.borrow_and_update());
-        if directory.version() > 0
-            && let Some(meta) = directory.range(RangeId::META)
-        {
-            let mut stored = Batch::new();
-            stage_stored(meta.encode(), directory.nodes(), &mut stored);
-            if last.as_ref() != Some(&stored) {
-                // The next sync makes this durable. If it is lost, the previous version serves nearly as
-                // well.
-                match cluster.host.engine.write(stored.clone()) {
-                    Ok(()) => last = Some(stored),
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot persist the addresses of the cluster's nodes")
-                    }
-                }
-            }
-        }
-        if watch.changed().await.is_err() {
-            return;
-        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! survive partitions. But it receives no revocations, so its copy expires.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use latitude_types::{Error, Reason};
@@ -24,6 +25,8 @@ pub(crate) async fn run<F: Future<Output = bool>>(auth: Arc<Auth>, refresh: impl
         let is_confirmed = refresh().await;
         if is_confirmed {
             *auth.permissions_confirmed.lock() = Some(started);
+        } else {
+            auth.has_missed_quorum.store(true, Ordering::Relaxed);
         }
         let warning = warning(&auth);
         match (&warning, was_expired) {
@@ -55,9 +58,17 @@ pub(super) fn check(auth: &Auth) -> Result<(), Error> {
     }
     // The directory of another node may be older than the one that this node enforced before its restart.
     let is_confirmed = auth.permissions_confirmed.lock().is_some();
-    if is_confirmed || auth.cluster.catalog.is_local() {
+    if is_confirmed || auth.cluster.catalog.is_local() || trusts_stored_copy(auth) {
         Ok(())
     } else {
         Err(super::users_not_loaded())
     }
+}
+
+/// The stored directory lacks the revocations of the node's downtime, so the node first tries to reach a quorum. A
+/// quarantined store may be an old copy.
+fn trusts_stored_copy(auth: &Auth) -> bool {
+    auth.cluster.catalog.is_restored()
+        && auth.has_missed_quorum.load(Ordering::Relaxed)
+        && auth.cluster.quarantine().is_none()
 }

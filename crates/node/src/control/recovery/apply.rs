@@ -11,7 +11,7 @@ use latitude_recovery::{Restart, Source, StorePlan};
 use latitude_storage::{Batch, Column, View, key};
 use latitude_types::{Key, KeyspaceId, RangeId, WriteTime};
 
-use crate::cluster::catalog;
+use crate::cluster::stored_directory;
 use crate::replica::stored::{StoredReplicas, stage_replica};
 
 /// The store must be as it was surveyed.
@@ -56,7 +56,7 @@ pub(super) fn stage(view: &dyn View, plan: &StorePlan) -> io::Result<Batch> {
             stage_directory(restart, plan, &mut additions)?;
         }
     }
-    catalog::stage_stored(plan.meta_record.clone(), &plan.nodes, &mut additions);
+    stored_directory::stage(plan.meta_record.clone(), &plan.nodes, &mut additions);
     let mut batch = staged.into_batch();
     batch.append(removals);
     batch.append(additions);

@@ -12,6 +12,7 @@ use latitude_types::{CommitTimestamp, RangeId, ReplicaId};
 
 use crate::cluster::catalog::{self, MetaRows};
 use crate::cluster::identity::Membership;
+use crate::cluster::stored_directory;
 use crate::replica::Replicas;
 use crate::replica::stored::StoredReplicas;
 use crate::streams::persisted_watermarks;
@@ -19,7 +20,7 @@ use crate::streams::persisted_watermarks;
 pub(super) async fn survey(replicas: &Replicas, membership: Membership) -> io::Result<Survey> {
     let host = &replicas.host;
     let stored = StoredReplicas::load(&*host.engine, membership.node).map_err(io::Error::other)?;
-    let known = catalog::load_stored(&*host.engine, &membership).map_err(io::Error::other)?;
+    let known = stored_directory::load(&*host.engine, &membership).map_err(io::Error::other)?;
     let mut survey = Survey {
         cluster: membership.cluster,
         node: NodeRecord {
