@@ -52,6 +52,8 @@ pub(crate) struct PeerState {
     pub(crate) restores_folds: bool,
     /// It answers requests for health reports.
     pub(crate) reports_health: bool,
+    /// Its last health report had less free space than its minimum.
+    pub(crate) is_disk_full: bool,
     /// The number of starts of its store. 0 before the first greeting.
     pub(crate) starts: u32,
     /// The time of its last request.
@@ -172,6 +174,11 @@ impl Peers {
         self.update_state(node, |state| {
             (state.last_request, state.is_refused) = (Some(Instant::now()), false);
         });
+    }
+
+    /// Records the state of a peer's disk, from its health report.
+    pub(crate) fn on_disk_report(&self, node: NodeId, is_full: bool) {
+        self.update_state(node, |state| state.is_disk_full = is_full);
     }
 
     /// Records the features, the version and the address in a peer's greeting.

@@ -126,6 +126,9 @@ pub(crate) async fn run(control: Arc<Control>) {
         let request = HealthRequest::default();
         let reports =
             collect(&control.replicas, &directory, request, |id| others.contains(&id)).await;
+        for (node, report) in &reports {
+            control.cluster.peers.on_disk_report(*node, report.disk_full);
+        }
         *control.health_cache.polled.lock() = reports;
     }
 }

@@ -15,9 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_consistency::Token;
 use latitude_directory::{Directory, KeyspaceRecord, RangeRecord};
+use latitude_range::{Origin, OriginState};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, KeySpan, KeyspaceId, Kind, Reason, ReplicaId, RoutingKey};
+use latitude_types::{Error, KeySpan, KeyspaceId, Kind, Level, Reason, ReplicaId, RoutingKey};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
@@ -30,7 +31,7 @@ use crate::kv::own_writes::session_of_own_writes;
 use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, give_up_at};
 use crate::kv::write_ids::OwnId;
-use crate::kv::{features, lookup, moment};
+use crate::kv::{features, lookup, meta, moment};
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
@@ -66,7 +67,12 @@ impl Kv {
     ) -> Result<v1::Reply, Error> {
         if let Some(session) = &request.session {
             let until = give_up_at(&self.cluster, request.deadline, started);
-            admit_session(self, session, until).await?;
+            if request.plan.level == Level::Eventual && meta::check_quorum(&self.cluster).is_err() {
+                // An eventual request stores no dependencies, so it may name nodes that this node cannot look up.
+                with_deadline(until, self.host.clock.admit_session(session.clock())).await?;
+            } else {
+                admit_session(self, session, until).await?;
+            }
         }
         if request.operation.has_new_format() {
             features::enable(self, give_up_at(&self.cluster, request.deadline, started)).await?;
@@ -194,7 +200,8 @@ pub(super) async fn route(
     }
     let record = find_range(&kv.cluster.catalog.current(), keyspace, request.routing_key())?;
     local_replica::check_route(&record, request)?;
-    let here = local_replica::replica(kv, &record, request).ok_or_else(|| not_here(&record))?;
+    let here = local_replica::replica(kv, &record, request)
+        .ok_or_else(|| not_here(kv, &record, request))?;
     let served = serve(kv, &here, request, started).await;
     let served = match served {
         Err(error) if error.reason == Reason::NoLeader => {
@@ -207,9 +214,27 @@ pub(super) async fn route(
                 None => Err(error),
             }
         }
+        Err(error)
+            if error.reason == Reason::DiskFull && has_room_elsewhere(kv, &here, request) =>
+        {
+            // After `DISK_FULL`, clients of earlier releases retry at the same node.
+            let message = "free disk space on this node is below the minimum: try another replica";
+            Err(Error::new(Reason::NotOrigin, message))
+        }
         served => served,
     };
     served.map(Answer::into_reply)
+}
+
+/// Whether the request is a local write, and another reachable origin has disk space for it.
+fn has_room_elsewhere(kv: &Kv, here: &Replica, request: &Request) -> bool {
+    let has_room = |origin: &Origin| {
+        origin.state == OriginState::Active
+            && origin.node != here.group.replica().node
+            && kv.cluster.is_live(origin.node)
+            && !kv.cluster.peers.state(origin.node).is_disk_full
+    };
+    !request.plan.level.writes_through_log() && here.group.origins().borrow().iter().any(has_room)
 }
 
 /// Tries replicas until one serves the request.
@@ -250,7 +275,7 @@ async fn route_anywhere(
             (Next::Here, Some(handle)) => {
                 serve(kv, handle, &request, began).await.map(Answer::into_reply)
             }
-            (Next::Here, None) => Err(not_here(&record)),
+            (Next::Here, None) => Err(not_here(kv, &record, &request)),
             (Next::Forward(node), _) => {
                 if search.may_have_applied() {
                     // Pin the keyspace: in a recreated keyspace of the same name, the retry would be a second
@@ -339,8 +364,24 @@ pub(crate) fn find_range(
     })
 }
 
-/// The error for a range that has no replica on this node. Its hint is the range's preferred leader.
-fn not_here(record: &RangeRecord) -> Error {
+/// The error for a range that has no open replica on this node. A redirect's hint is the range's preferred leader.
+fn not_here(kv: &Kv, record: &RangeRecord, request: &Request) -> Error {
+    // While the directory lists this node, a redirect would bring the client back to it as the nearest replica.
+    if kv.cluster.node().is_ok_and(|own| record.replica_on(own).is_some()) {
+        let unavailable = |reason, state: &str| {
+            let range = record.id;
+            Error::new(
+                reason,
+                format!("this node's replica of range {range} is {state}: try another replica"),
+            )
+        };
+        if kv.replicas.is_quarantined(record.id) || kv.cluster.quarantine().is_some() {
+            return unavailable(Reason::ReplicaQuarantined, "quarantined");
+        }
+        if !request.plan.level.writes_through_log() {
+            return unavailable(Reason::NotOrigin, "not open yet");
+        }
+    }
     let error = not_leader(record.id, record.voters.first().copied());
     Error { reason: Reason::RangeNotHere, ..error }
 }

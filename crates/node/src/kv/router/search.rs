@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The search ends with a reply, or with an error that no other node can fix. It ends after one round if the
-//! range is known to have no quorum. Otherwise it ends shortly before the deadline, so that the client
-//! receives the reason.
+//! range is known to have no quorum, or an origin has no room for a local write. Otherwise it ends shortly before
+//! the deadline, so that the client receives the reason.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -72,6 +72,8 @@ pub(super) struct Search<'a> {
     last_error: Option<Error>,
     /// A node's `NO_QUORUM` error.
     no_quorum: Option<Error>,
+    /// The error of the first origin that had no room for a local write.
+    no_room: Option<Error>,
 }
 
 impl<'a> Search<'a> {
@@ -90,6 +92,7 @@ impl<'a> Search<'a> {
             unknown: false,
             last_error: None,
             no_quorum: None,
+            no_room: None,
         }
     }
 
@@ -133,7 +136,10 @@ impl<'a> Search<'a> {
         self.unknown |= self.request.operation.is_write() && error.may_have_applied();
         // A client that sent its own route must refresh that route itself.
         let moved = error.reason == Reason::RangeMoved && self.request.routed_by.is_some();
-        if moved || !matches!(error.kind(), Kind::Redirect | Kind::Unavailable) {
+        let lacks_room = matches!(error.reason, Reason::DiskFull | Reason::UnfoldedQuota);
+        if lacks_room && self.request.plan.route == Route::LocalWrite {
+            self.no_room.get_or_insert_with(|| error.clone());
+        } else if moved || !matches!(error.kind(), Kind::Redirect | Kind::Unavailable) {
             return Err(self.final_error(error));
         }
         if let Some(at) = self.at {
@@ -208,7 +214,7 @@ impl<'a> Search<'a> {
 
     /// Ends a round in which all reachable nodes were tried: pauses or gives up.
     fn pause(&mut self, record: &RangeRecord) -> Next {
-        if let Some(error) = self.refusal_without_quorum(record) {
+        if let Some(error) = self.no_room.clone().or_else(|| self.refusal_without_quorum(record)) {
             return Next::GiveUp(self.final_error(error));
         }
         let falls_back = self.request.may_fall_back() && self.pauses >= PAUSES_BEFORE_FALLBACK;
@@ -253,7 +259,8 @@ impl<'a> Search<'a> {
                 format!("all replicas of range {} are unreachable from this node", record.id);
             Error::new(Reason::Unreachable, message)
         };
-        let last = self.last_error.clone().unwrap_or_else(unanswered);
+        let last =
+            self.no_room.as_ref().or(self.last_error.as_ref()).cloned().unwrap_or_else(unanswered);
         // This client does no routing, so a redirect is useless to it.
         let error = match last.kind() {
             Kind::Redirect => {
