@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use latitude_client::{RangeId, wire as v1};
+use latitude_client::{Level, NodeId, RangeId, wire as v1};
 use latitude_tests::eventually;
-use latitude_tests::fixture::RunDir;
+use latitude_tests::fixture::{RunDir, TIMEOUT};
 use latitude_tests::raw::{self, Raw, http};
 use latitude_tests::single::Single;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -61,10 +61,66 @@ async fn a_node_reports_liveness_readiness_and_documented_metrics() -> Result<()
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_accepts_no_local_writes_is_not_ready_for_them() -> Result<()> {
+    let dir = RunDir::new("probes-writes")?;
+    for (why, floor) in [("disk", "100TiB"), ("sealed", "0")] {
+        let flags = ["--free-space-floor", floor];
+        let node = Single::start(&dir.path().join(why), Single::free_address()?, &flags)?;
+        node.serves().await?;
+        if why == "sealed" {
+            let client = node.client();
+            client.keyspace("default").with_level(Level::Causal).put("k", "v").await?;
+            client.admin().seal(RangeId(2), NodeId(1), TIMEOUT).await?;
+        }
+        for path in ["/readyz?level=causal", "/readyz?level=eventual"] {
+            let (status, body) = http(node.address(), path).await?;
+            ensure!(status == 503 && body.contains(why), "{path}: {status}, {body}");
+        }
+        for (query, expected) in [("", 200), ("level=causal&writes=false", 200), ("writes=no", 400)]
+        {
+            let (status, body) = http(node.address(), &format!("/readyz?{query}")).await?;
+            ensure!(status == expected, "{query}: {status}, {body}");
+        }
+        node.stop().await?;
+    }
+    dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrape_by_a_foreign_name_gets_all_metrics_but_no_key() -> Result<()> {
+    let dir = RunDir::new("probes-names")?;
+    let flags = ["--hot-rate", "10", "--load-window", "4s"];
+    let node = Single::start(&dir.path().join("store"), Single::free_address()?, &flags)?;
+    node.serves().await?;
+    let keys = node.client().keyspace("default");
+    let foreign = eventually("both scrapes have a hot key", async || {
+        for _ in 0..40 {
+            keys.get("s3cret").await?;
+        }
+        let own = http_by_name(&node, "localhost", "GET /metrics", "accept: */*").await?;
+        let foreign = http_by_name(&node, "other.example", "GET /metrics", "accept: */*").await?;
+        ensure!(own.contains("s3cret") && foreign.contains("hot_key_rate{keyspace=\"default\""));
+        Ok(foreign)
+    })
+    .await?;
+    ensure!(!foreign.contains("s3cret"), "the key is shown");
+    ensure!(foreign.contains("\nlatitude_ready 1\n"), "{foreign}");
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}
+
 /// Sends a request by HTTP/1.1, and returns the whole response.
 async fn http_1_1(node: &Single, request: &str, header: &str) -> Result<String> {
+    http_by_name(node, "a", request, header).await
+}
+
+async fn http_by_name(node: &Single, host: &str, request: &str, header: &str) -> Result<String> {
     let mut stream = tokio::net::TcpStream::connect(node.address()).await?;
-    let head = format!("{request} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{header}\r\n\r\n");
+    let head =
+        format!("{request} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{header}\r\n\r\n");
     stream.write_all(head.as_bytes()).await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;

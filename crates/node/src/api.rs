@@ -19,6 +19,7 @@ pub(crate) mod backpressure;
 pub(crate) mod connections;
 pub(crate) mod console;
 pub(crate) mod gateway;
+mod host_names;
 pub(crate) mod http;
 pub(crate) mod metrics;
 pub(crate) mod probes;

@@ -8,6 +8,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use latitude_types::Level;
 
+use crate::api::host_names::HostNames;
 use crate::api::metrics::format::Format;
 use crate::api::readiness;
 use crate::api::service::Services;
@@ -23,6 +24,7 @@ pub(crate) fn healthz(host: &Host) -> Response {
 }
 
 /// Whether the node can serve strict requests, or those of `level=`. `scope=cluster` also requires a healthy cluster.
+/// At the local levels it must accept writes itself, unless `writes=false`.
 pub(crate) async fn readyz(services: Arc<Services>, uri: Uri) -> Response {
     let parameter = |name: &str| {
         let mut pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
@@ -35,6 +37,15 @@ pub(crate) async fn readyz(services: Arc<Services>, uri: Uri) -> Response {
             .into_response();
     };
     let mut problems = readiness::node_problems(&services.replicas, level);
+    let Ok(needs_writes) = parameter("writes").map_or(Ok(true), str::parse::<bool>) else {
+        return (StatusCode::BAD_REQUEST, "`writes` must be true or false\n").into_response();
+    };
+    if needs_writes
+        && !level.writes_through_log()
+        && let Ok(control) = services.control.get()
+    {
+        problems.extend(readiness::local_write_problem(&control.kv));
+    }
     match parameter("scope") {
         None | Some("node") => {}
         Some("cluster") => problems.extend(readiness::cluster_problems(&services).await),
@@ -55,7 +66,9 @@ pub(crate) async fn metrics(services: Arc<Services>, request: Parts) -> Response
     let accept = request.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let format = Format::for_accept(accept.unwrap_or_default());
     let health = services.cluster_health(health::PROBE_AGE_MAX).await;
-    let text =
-        services.exporter.render(&services, request.extensions.get::<Principal>(), health.as_ref());
+    // A scrape may use any name for the node. Without a principal, it gets everything except the hot keys.
+    let may_see_keys = HostNames::new(&services.host).allow(&request);
+    let principal = request.extensions.get::<Principal>().filter(|_| may_see_keys);
+    let text = services.exporter.render(&services, principal, health.as_ref());
     ([(CONTENT_TYPE, format.content_type())], format.convert(text)).into_response()
 }

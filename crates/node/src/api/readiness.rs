@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use latitude_range::{Origin, OriginState};
 use latitude_rpc::pb::v1::latitude_server::SERVICE_NAME;
 use latitude_types::{Level, NodeId};
 use tokio::time::sleep;
@@ -16,6 +17,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use crate::api::service::Services;
 use crate::cluster::HAS_LEFT;
 use crate::control::health;
+use crate::kv::Kv;
 use crate::replica::Replicas;
 
 /// How often a `Watch` call checks the status.
@@ -48,6 +50,34 @@ pub(crate) fn node_problems(replicas: &Replicas, level: Level) -> Vec<String> {
         found.extend(range_problem(replicas, level));
     }
     found
+}
+
+/// The reason why this node accepts local writes in none of its ranges, if that is so.
+pub(crate) fn local_write_problem(kv: &Kv) -> Option<String> {
+    let problem = |why: &str| Some(format!("the node accepts no causal or eventual writes: {why}"));
+    if kv.host.is_disk_full() {
+        return problem("its free disk space is below the minimum");
+    }
+    let (own, directory) = (kv.cluster.node().ok()?, kv.cluster.catalog.current());
+    let is_own = |origin: &Origin| origin.node == own && origin.state == OriginState::Active;
+    // A write to a new range waits for the admission of the first origins.
+    let admits = |origins: &[Origin]| origins.is_empty() || origins.iter().any(is_own);
+    let mut why = None;
+    for record in
+        directory.ranges().filter(|record| !record.log_only && record.replica_on(own).is_some())
+    {
+        why = Some(match kv.replicas.get(record.id) {
+            None => "its replicas are quarantined or not open yet",
+            Some(replica) if !admits(&replica.group.origins().borrow()) => {
+                "it is sealed or not admitted yet"
+            }
+            Some(_) if kv.streams.is_at_quota(record.id) => {
+                "its unfolded writes have reached their quota"
+            }
+            Some(_) => return None,
+        });
+    }
+    problem(why?)
 }
 
 /// The problems of the cluster, as `admin status` lists them. Empty: it is healthy.

@@ -36,6 +36,13 @@ impl Streams {
         }
     }
 
+    /// Whether the unfolded deltas of the range, or of the node, have reached their quota.
+    pub(crate) fn is_at_quota(&self, range: RangeId) -> bool {
+        let overlays = &self.state().overlays;
+        overlays.bytes() >= self.inner.node_quota
+            || overlays.get(&range).is_some_and(|overlay| overlay.bytes() >= self.inner.quota)
+    }
+
     /// Returns the physical time, because the hybrid clock of an idle node does not advance.
     pub(crate) fn now_ms(&self) -> u64 {
         Timestamp::from_unix_ms(self.inner.clock.hybrid().physical_us() / 1000).ms()

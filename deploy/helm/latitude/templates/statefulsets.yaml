@@ -72,8 +72,9 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           # A region that is cut off still serves causal requests, so it must keep its endpoints.
+          # So must a region whose disks are full: it serves reads and deletes, and forwards other writes.
           readinessProbe:
-            httpGet: { scheme: HTTPS, port: grpc, path: "/readyz?level=causal" }
+            httpGet: { scheme: HTTPS, port: grpc, path: "/readyz?level=causal&writes=false" }
             periodSeconds: 5
             timeoutSeconds: 5
           resources: {{ toJson $.Values.resources }}
