@@ -31,12 +31,14 @@ async fn concurrent_first_locks_create_one_keyspace_and_keep_older_nodes_out() -
     let locks = keyspaces.iter().find(|keyspace| keyspace.name == "locks").context("no `locks`")?;
     ensure!(locks.log_only && locks.ranges == 1 && keyspaces.len() == 2, "{keyspaces:?}");
 
-    // An older version sends no feature level.
+    // Versions below feature level 5 send none.
     let who = IdentifyReply { store_id: vec![7; 16].into(), ..IdentifyReply::default() };
     let mut peer = PeerClient::new(Raw::to(fixture.cluster().node(0).address())?.channel());
-    let joined = peer.join(JoinRequest { who: Some(who), feature_level: 0 }).await;
-    let joined = joined.map_err(|status| error_from_status(&status));
-    ensure_refused("the join of an older node", joined, Reason::NotEnabled)?;
+    for feature_level in [0, 5] {
+        let joined = peer.join(JoinRequest { who: Some(who.clone()), feature_level }).await;
+        let joined = joined.map_err(|status| error_from_status(&status));
+        ensure_refused("the join of an older node", joined, Reason::NotEnabled)?;
+    }
     ensure!(fixture.client("eu").admin().nodes().await?.len() == 3);
     fixture.passed();
     Ok(())

@@ -5,6 +5,7 @@ mod features;
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -28,6 +29,9 @@ const SECONDS: u64 = 10;
 /// The variable with the path of an earlier release's program.
 const RELEASED_VAR: &str = "LATITUDE_RELEASED_BIN";
 
+/// The exit code for that reason.
+const NOT_ENABLED: i32 = 2;
+
 async fn loaded(name: &str) -> Result<(Fixture, Steady)> {
     under_load(Fixture::three(name, Duration::from_millis(2)).await?).await
 }
@@ -43,6 +47,10 @@ async fn under_load(fixture: Fixture) -> Result<(Fixture, Steady)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
     let (fixture, mut load) = loaded("rolling").await?;
+    // `init` has enabled all features.
+    let first = fixture.cluster().node(0);
+    ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
+    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 6 is enabled."));
     restart_in_turn(&fixture, &mut load).await?;
     versions_are(&fixture, [env!("CARGO_PKG_VERSION"); 3]).await?;
     load.finish().await?;
@@ -62,16 +70,34 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
         cluster.binary(&program).without_wan().flags(["--round-trip-max", "20ms"])
     });
     let (fixture, mut load) = under_load(fixture.await?).await?;
-    fs::remove_file(&program)?;
-    symlink(binary()?, &program)?;
+    let install =
+        |version: &Path| fs::remove_file(&program).and_then(|()| symlink(version, &program));
+    let (first, new) = (fixture.cluster().node(0), env!("CARGO_PKG_VERSION"));
+    let old = fixture.client("eu").status_of(&first.address().to_string()).await?.version;
+    let has_level_5 = old != "0.1.0";
+    install(binary()?.as_ref())?;
     restart(&fixture, &mut load, 0, false).await?;
     restart(&fixture, &mut load, 1, false).await?;
-    features::are_not_enabled(&fixture).await.context("while one old node remains")?;
-    let new = env!("CARGO_PKG_VERSION");
-    versions_are(&fixture, [new, new, "0.1.0"]).await?;
+    if !has_level_5 {
+        features::are_not_enabled(&fixture).await.context("while one old node remains")?;
+    }
+    versions_are(&fixture, [new, new, &old]).await?;
+    ensure!(admin(first, "status --wait 2m", 0)?.contains("upgrade the older version"));
+    ensure!(admin(first, "upgrade finish", NOT_ENABLED)?.contains("runs an older version"));
     restart(&fixture, &mut load, 2, false).await?;
     versions_are(&fixture, [new; 3]).await?;
     features::work(&fixture).await.context("after the upgrade")?;
+    if has_level_5 {
+        // The first use of those features has enabled only level 5, so a rollback still works.
+        for version in [released.as_ref(), binary()?.as_ref()] {
+            install(version)?;
+            restart(&fixture, &mut load, 2, true).await?;
+            features::are_stored(&fixture).await?;
+        }
+    }
+    ensure!(admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
+    admin(first, "upgrade finish", 0)?;
+    ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
     // Restart again, now that every node is new, with stores that the new version has written.
     restart_in_turn(&fixture, &mut load).await?;
     features::are_stored(&fixture).await?;

@@ -210,6 +210,15 @@ impl Admin {
         .await
     }
 
+    /// Enables the features of the nodes' version, and returns their feature level. A rollback is impossible
+    /// afterwards. It fails if a node is unreachable or runs an older version. Safe to repeat.
+    pub async fn finish_upgrade(&self) -> Result<u32> {
+        let reply = self.change(Repeat::Safe, v1::FinishUpgradeRequest {}, |mut admin, request| {
+            Box::pin(async move { admin.finish_upgrade(request).await })
+        });
+        Ok(reply.await?.feature_level)
+    }
+
     /// Pauses or resumes the rebalancer. Replicas move off decommissioning nodes even while it is paused.
     pub async fn pause_rebalancer(&self, paused: bool) -> Result<()> {
         let request = v1::SetRebalancerRequest { paused };

@@ -176,8 +176,8 @@ impl Directory {
         self.enabled_level >= EXPIRY_LEVEL
     }
 
-    /// The highest feature level that a marker row has enabled, or 0 below [`EXPIRY_LEVEL`]. It never falls,
-    /// and no node of a lower level can run in the cluster.
+    /// The highest feature level that a marker row has enabled, or 0 below [`EXPIRY_LEVEL`]. No node of a
+    /// lower level can run in the cluster. Only a recovery can lower it.
     pub fn enabled_level(&self) -> u32 {
         self.enabled_level
     }

@@ -31,6 +31,7 @@ pub(crate) mod reconciler;
 pub(crate) mod records;
 pub(crate) mod recovery;
 pub(crate) mod split;
+pub(crate) mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -16,6 +16,7 @@ pub(crate) mod ranges;
 mod rebalancer;
 pub(crate) mod role;
 pub(crate) mod status;
+mod upgrade;
 mod user;
 
 use clap::{Args, Subcommand};
@@ -121,6 +122,9 @@ pub(crate) enum AdminCommand {
     /// Pause or resume automatic replica moves and range splits
     #[command(subcommand)]
     Rebalancer(rebalancer::RebalancerCommand),
+    /// Finish an upgrade, after every node runs the new version
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Alias of `range transfer-leader`
     #[command(hide = true)]
     TransferLeader(range::TransferLeaderArgs),
@@ -172,6 +176,9 @@ pub(super) async fn run(
         AdminCommand::Range(command) => range::run(command, &admin, output).await,
         AdminCommand::Node(command) => node::run(command, &client, output).await,
         AdminCommand::Rebalancer(command) => rebalancer::run(command, &admin, output).await,
+        AdminCommand::Upgrade(upgrade::UpgradeCommand::Finish) => {
+            upgrade::finish(&admin, output).await
+        }
         AdminCommand::TransferLeader(args) => range::transfer_leader(args, &admin, output).await,
         AdminCommand::MoveReplica(args) => range::move_replica(args, &admin, output).await,
     }

@@ -233,6 +233,14 @@ impl Admin for FakeAdmin {
         Ok(Response::new(v1::ExplainRangeReply::default()))
     }
 
+    async fn finish_upgrade(
+        &self,
+        _: Request<v1::FinishUpgradeRequest>,
+    ) -> Result<Response<v1::FinishUpgradeReply>, Status> {
+        self.record("finish_upgrade")?;
+        Ok(Response::new(v1::FinishUpgradeReply::default()))
+    }
+
     async fn set_rebalancer(
         &self,
         _: Request<v1::SetRebalancerRequest>,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_directory::EXPIRY_LEVEL;
+use latitude_directory::{EXPIRY_LEVEL, LEVEL};
 use latitude_rpc::pb::v1;
 use latitude_types::NodeId;
 
@@ -11,7 +11,7 @@ use crate::auth::Auth;
 use crate::auth::access::expiry;
 use crate::cluster::Cluster;
 use crate::cluster::status::node_statuses;
-use crate::kv::Kv;
+use crate::kv::{Kv, lookup};
 use crate::replica::Replicas;
 
 /// Expiry that is later than this causes a warning.
@@ -63,24 +63,35 @@ pub(crate) fn warnings(auth: &Auth) -> Vec<String> {
     let mut warnings = auth.host.net.warnings(&auth.host.listens_on);
     warnings.extend(expiry::warning(auth));
     warnings.extend(auth.cluster.distance_warning());
-    warnings.extend(older_nodes(&auth.cluster));
+    warnings.extend(unfinished_upgrade(&auth.cluster));
     warnings.extend(super::backup::unfinished_restores(&auth.cluster));
     warnings
 }
 
-/// Names the nodes that are known to lack the features of [`EXPIRY_LEVEL`].
-fn older_nodes(cluster: &Cluster) -> Option<String> {
+/// The next step of an upgrade: the nodes that are known to be older, or else `admin upgrade finish`.
+fn unfinished_upgrade(cluster: &Cluster) -> Option<String> {
     let directory = cluster.catalog.current();
-    let is_older = |node: &NodeId| (1..EXPIRY_LEVEL).contains(&cluster.peers.state(*node).level);
-    let older = directory.nodes().map(|node| node.id).filter(is_older);
-    let older = older.map(|node| node.to_string()).collect::<Vec<_>>().join(", ");
-    let effect = match directory.has_expiry() {
-        true => {
-            "the cluster already uses TTLs, locks or transactions, which that version cannot read"
-        }
-        false => "until then, TTLs, locks, watches and calls on several keys fail with NOT_ENABLED",
+    let level = |node: &NodeId| cluster.peers.state(*node).level;
+    let nodes = directory.nodes().map(|node| node.id);
+    let older: Vec<_> = nodes.filter(|node| (1..LEVEL).contains(&level(node))).collect();
+    let Some(lowest) = older.iter().map(level).min() else {
+        let is_founded = directory.keyspace(lookup::DEFAULT, None).is_ok();
+        return (is_founded && directory.enabled_level() < LEVEL).then(|| {
+            format!(
+                "feature level {LEVEL} is not enabled yet: run `latitude admin upgrade finish` once every node \
+                 is upgraded and you need no rollback"
+            )
+        });
     };
-    (!older.is_empty()).then(|| format!("upgrade the older version on {older}: {effect}"))
+    let effect = if lowest < directory.enabled_level() {
+        "the cluster has enabled features which that version cannot read"
+    } else if lowest < EXPIRY_LEVEL {
+        "until then, TTLs, locks, watches and calls on several keys fail with NOT_ENABLED"
+    } else {
+        "until then, the upgrade cannot be finished"
+    };
+    let older = older.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+    Some(format!("upgrade the older version on {older}: {effect}"))
 }
 
 fn late_expiry(kv: &Kv) -> Option<String> {

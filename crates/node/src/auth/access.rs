@@ -80,6 +80,7 @@ const CALLS: &[(&str, Access)] = &[
     ("/latitude.v1.Admin/CancelMove", Access::Admin),
     ("/latitude.v1.Admin/SplitRange", Access::Admin),
     ("/latitude.v1.Admin/SetRebalancer", Access::Admin),
+    ("/latitude.v1.Admin/FinishUpgrade", Access::Admin),
     ("/latitude.v1.Admin/SetNode", Access::Admin),
     ("/latitude.v1.Admin/SetUser", Access::Admin),
     ("/latitude.v1.Admin/SetRole", Access::Admin),

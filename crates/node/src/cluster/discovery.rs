@@ -34,6 +34,7 @@ pub(crate) fn identify(cluster: &Cluster) -> pb::IdentifyReply {
             .as_ref()
             .map_or_else(Bytes::new, |m| Bytes::copy_from_slice(&m.cluster.id.0)),
         node: membership.map_or(0, |membership| membership.node.0),
+        feature_level: latitude_directory::LEVEL,
         ..pb::IdentifyReply::default()
     };
     wall_clock::add_clocks(&cluster.host, &mut reply);

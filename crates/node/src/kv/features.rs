@@ -1,4 +1,6 @@
 //! Keeps TTLs, locks, watches and transactions off until every node supports them.
+//!
+//! This concerns only a cluster whose upgrade is not finished: `init` and `admin upgrade finish` enable them all.
 
 use latitude_directory::{EXPIRY_LEVEL, key};
 use latitude_types::{Error, Outcome, Reason};
@@ -15,7 +17,7 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), Error> {
     }
     let why = match cluster.peers.lowest_level(cluster.node()?) {
         (EXPIRY_LEVEL.., _) => return Ok(()),
-        // As after a restart of a new cluster. No node is known to be old, so a retry may succeed.
+        // As after a restart of all nodes. No node is known to be old, so a retry may succeed.
         (0, node) => return Err(liveness::version_unknown(node)),
         (_, node) if cluster.peers.state(node).level == 0 => {
             format!(
@@ -48,7 +50,8 @@ pub(crate) async fn enable(kv: &Kv, deadline: Instant) -> Result<(), Error> {
     // Boxed, so that this rare path does not enlarge the future of every command.
     timeout_at(deadline, Box::pin(enabled)).await.unwrap_or_else(late).map_err(|error| {
         let message = format!(
-            "the cluster's first TTL, lock or transaction needs a quorum of the meta range: {}",
+            "until `latitude admin upgrade finish` has run, the cluster's first TTL, lock or transaction needs a \
+             quorum of the meta range: {}",
             error.message
         );
         Error { message, outcome: Outcome::NotApplied, ..error }

@@ -15,7 +15,7 @@ use crate::admin::{
 };
 use crate::auth::access_log;
 use crate::cluster::status::node_statuses;
-use crate::control::bootstrap;
+use crate::control::{bootstrap, upgrade};
 use crate::kv::meta;
 
 /// Writes the arguments of a call that changes the cluster to the access log, and returns them.
@@ -194,6 +194,17 @@ impl Admin for Services {
         let control = self.joined().await?;
         let reply = explain::explain(control, RangeId(request.get_ref().range_id)).await;
         reply.map(Response::new).map_err(status)
+    }
+
+    async fn finish_upgrade(
+        &self,
+        request: Request<v1::FinishUpgradeRequest>,
+    ) -> Result<Response<v1::FinishUpgradeReply>, Status> {
+        let control = self.joined().await?;
+        meta::check_quorum(&control.cluster).map_err(status)?;
+        logged(request)?;
+        let feature_level = upgrade::finish(&control.kv).await.map_err(status)?;
+        Ok(Response::new(v1::FinishUpgradeReply { feature_level }))
     }
 
     async fn set_rebalancer(

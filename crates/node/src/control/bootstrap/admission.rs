@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use latitude_directory::{
-    Change, Counter, Directory, EXPIRY_LEVEL, NodeRecord, NodeState, RangeRecord,
-    key as directory_key,
+    Change, Counter, Directory, LEVEL, NodeRecord, NodeState, RangeRecord, key as directory_key,
 };
 use latitude_rpc::pb::peer as pb;
 use latitude_types::{Error, NodeId, RangeId, Reason, StoreId};
@@ -23,11 +22,7 @@ pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::Join
     let store = StoreId(parse_id(&identity.store_id, "a store id")?);
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
     let directory = kv.cluster.catalog.current();
-    if directory.has_expiry() && request.feature_level < EXPIRY_LEVEL {
-        let message = "the cluster uses TTLs, locks, transactions or groups, which the version of the \
-                       joining node cannot read: upgrade that node first";
-        return Err(Error::new(Reason::NotEnabled, message));
-    }
+    check_level(&directory, request.feature_level)?;
     let known = |directory: &Directory| directory.node_of_store(store).map(|node| node.id);
     if let Some(gone) = known(&directory).filter(|node| directory.is_gone(*node)) {
         return Err(Error::new(Reason::AlreadyInitialized, incarnations::has_left(gone)));
@@ -38,6 +33,10 @@ pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::Join
         Some(id) => id,
         None => {
             let id = assign_node_id(kv, store, deadline).await?;
+            if request.feature_level < LEVEL {
+                // The first check may have used a stale directory, or one of a founding in progress.
+                check_level(&*meta::newest(&kv.replicas, deadline).await?, request.feature_level)?;
+            }
             meta::insert(kv, &record_of(id, identity)?, deadline).await?;
             id
         }
@@ -49,6 +48,19 @@ pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::Join
         meta_descriptor: meta_to_find(membership, &directory).encode().into(),
         nodes: nodes_to_find(membership, &directory).map(|node| node.encode().into()).collect(),
     })
+}
+
+/// Rejects a node that cannot read the formats which the cluster has enabled.
+fn check_level(directory: &Directory, supported: u32) -> Result<(), Error> {
+    let enabled = directory.enabled_level();
+    if supported >= enabled {
+        return Ok(());
+    }
+    let message = format!(
+        "the cluster has enabled feature level {enabled}, which the version of the joining node does not \
+         support: upgrade that node first"
+    );
+    Err(Error::new(Reason::NotEnabled, message))
 }
 
 /// The meta range's record for a new node. It omits any change in progress, because an identity cannot store

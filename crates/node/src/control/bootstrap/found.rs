@@ -30,7 +30,7 @@ use crate::cluster::discovery::{self, CALL_TIMEOUT, cause_of, identify, identify
 use crate::cluster::identity::{Membership, Plan};
 use crate::cluster::startup::StartupPhase;
 use crate::cluster::{Cluster, status};
-use crate::control::records;
+use crate::control::{records, upgrade};
 use crate::host::Host;
 use crate::kv::{Kv, meta, probe};
 
@@ -301,11 +301,13 @@ async fn adopt_elsewhere(
     Err(Error::new(Reason::Unreachable, format!("cannot add {address} to the new cluster: {last}")))
 }
 
-/// Writes the first records of the meta range: the founders, the counters and the keyspace `default`.
+/// Writes the first records of the meta range: the founders, the features, the counters and the keyspace `default`.
 async fn write_first_records(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
     for founder in &plan.founders {
         meta::insert(kv, founder, deadline).await?;
     }
+    // Before the counters and `default`, so before any node joins and any client is served.
+    enable_features(kv, deadline).await?;
     let next_node = plan.founders.len() + 1;
     let counters = [
         (Counter::Node, next_node as u64),
@@ -346,6 +348,21 @@ async fn write_first_records(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<
     };
     meta::insert(kv, &keyspace, deadline).await?;
     wait_until_founded(kv, deadline).await
+}
+
+/// Enables the features of this version, unless a node is older or has failed. `admin status` reports that.
+async fn enable_features(kv: &Kv, deadline: Instant) -> Result<(), Error> {
+    // More nodes than the founders may have joined, if this founding is resumed.
+    let nodes: Vec<_> = meta::newest(&kv.replicas, deadline).await?.nodes().cloned().collect();
+    let give_up = Instant::now() + ADOPTION_TIMEOUT;
+    while let Err(error) = upgrade::check_nodes(&kv.cluster, &nodes).await {
+        if error.reason == Reason::NotEnabled || Instant::now() >= give_up {
+            tracing::warn!(%error, "the cluster begins without the features of this version");
+            return Ok(());
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    upgrade::enable(kv, deadline).await
 }
 
 /// The last record of a founding is the keyspace `default`.

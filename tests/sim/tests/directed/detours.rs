@@ -1,0 +1,70 @@
+//! A node that cannot accept local writes sends them to another replica.
+
+use anyhow::{Context, Result, ensure};
+use latitude_client::{Level, NodeId, RangeId, Reason, wire};
+use latitude_sim::cluster::Crash;
+use latitude_types::Kind;
+use tokio::time::sleep;
+
+use super::script::{SECOND, Script, command, play, put, regions, split_at};
+
+const A_LITTLE: u64 = 1 << 20;
+
+/// Checks both kinds of client at n3. One that routes its own requests tries the next replica after `Unavailable`.
+async fn writes_go_elsewhere(script: &Script) -> Result<()> {
+    sleep(5 * SECOND).await;
+    for level in [Level::Causal, Level::Eventual] {
+        script.send(3, level, put("k", "forwarded")).await?;
+        let routed = wire::Command { no_forward: true, ..command(level, put("k", "routed")) };
+        let error = script.host.send(3, routed).await.err().context("n3 accepted the write")?;
+        ensure!(error.kind() == Kind::Unavailable && !error.may_have_applied(), "{error:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn local_writes_avoid_full_disks_until_all_are_full() {
+    play(regions(1), split_at(&[]), async |script| {
+        for node in [3, 1] {
+            script.on(move |cluster| cluster.set_free_space(node, A_LITTLE)).await;
+            writes_go_elsewhere(script).await?;
+        }
+        script.on(|cluster| cluster.set_free_space(2, A_LITTLE)).await;
+        sleep(5 * SECOND).await;
+        for no_forward in [false, true] {
+            let write = wire::Command { no_forward, ..command(Level::Causal, put("k", "v")) };
+            let sent = script.host.now();
+            let error = script.host.send(3, write).await.err().context("it was accepted")?;
+            ensure!(error.reason == Reason::DiskFull && !error.may_have_applied(), "{error:?}");
+            ensure!(script.host.now() - sent < SECOND, "the node tried more than one round");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn local_writes_avoid_a_quarantined_replica() {
+    play(regions(2), split_at(&[]), async |script| {
+        let range = RangeId(script.range_of("k").await?.range_id);
+        script.host.client.admin().pause_rebalancer(true).await?;
+        let damage = script.on(move |cluster| {
+            // Without a quorum the replica is not rebuilt.
+            cluster.crash(2, Crash::Killed);
+            cluster.crash(3, Crash::Killed);
+            assert!(cluster.damage_log(3, range, 1));
+            cluster.restart(3);
+        });
+        damage.await;
+        sleep(5 * SECOND).await;
+        writes_go_elsewhere(script).await
+    });
+}
+
+#[test]
+fn local_writes_avoid_a_sealed_node() {
+    play(regions(3), split_at(&[]), async |script| {
+        let range = RangeId(script.range_of("k").await?.range_id);
+        script.host.client.admin().seal(range, NodeId(3), 30 * SECOND).await?;
+        writes_go_elsewhere(script).await
+    });
+}
