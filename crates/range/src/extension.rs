@@ -16,6 +16,8 @@ pub(crate) const TTL: u16 = 16;
 pub(crate) const EXPIRY: u16 = 17;
 /// In an operation: a [`Transaction`].
 pub(crate) const TRANSACTION: u16 = 18;
+/// In an operation: a hash of the client's command, as 8 big-endian bytes.
+pub(crate) const FINGERPRINT: u16 = 19;
 
 /// Data that an operation, a delta or a row may have in addition to its fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -40,6 +42,11 @@ impl Extension {
     /// The conditions and writes of an [`Op::Transact`](crate::Op::Transact).
     pub fn transaction(transaction: &Transaction) -> Self {
         Self { kind: TRANSACTION, body: codec::encode_between(&[], transaction, 0).into() }
+    }
+
+    /// The fingerprint of a log write, which distinguishes a retry from another write with the same id.
+    pub fn fingerprint(fingerprint: u64) -> Self {
+        Self::of_number(FINGERPRINT, fingerprint)
     }
 
     fn of_number(kind: u16, number: u64) -> Self {

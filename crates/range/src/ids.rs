@@ -16,6 +16,9 @@
 //! Copies may arrive in any order. A sequence below `answered_below` is refused even if no copy of it was
 //! seen before. Its client has confirmed that it will not send it again, so this is a late copy of a write
 //! that failed elsewhere or was abandoned.
+//!
+//! Forked processes may share a client id and its sequences. So a write counts as a retry only if it also has
+//! the birth and the fingerprint of the stored one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +28,10 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, DecodeError};
 use crate::range::WriteResult;
 
+/// A window without fingerprints. Every version writes it alike, so their replicas stay equal (INV-9).
 const VERSION: u8 = 1;
+/// A window, followed by the fingerprints of its results.
+const VERSION_WITH_FINGERPRINTS: u8 = 2;
 
 /// The ids of log writes of one range.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -49,12 +55,48 @@ impl Window {
     fn expires_at(&self) -> Timestamp {
         expires_at(self.newest_birth)
     }
+
+    fn encode(&self) -> Vec<u8> {
+        let fingerprints =
+            || self.answers.values().map(|stored| stored.fingerprint.map(u64::to_be_bytes));
+        if fingerprints().all(|fingerprint| fingerprint.is_none()) {
+            return codec::encode(VERSION, self);
+        }
+        codec::encode(VERSION_WITH_FINGERPRINTS, &(self, fingerprints().collect::<Vec<_>>()))
+    }
+
+    fn decode(row: &[u8]) -> Result<Self, DecodeError> {
+        let what = "id window";
+        if row.first() == Some(&VERSION) {
+            return codec::decode(what, VERSION, row);
+        }
+        let (mut window, fingerprints): (Self, Vec<Option<[u8; 8]>>) =
+            codec::decode(what, VERSION_WITH_FINGERPRINTS, row)?;
+        if fingerprints.len() != window.answers.len() {
+            let message = "its numbers of results and fingerprints differ".into();
+            return Err(DecodeError::Damaged { what, message });
+        }
+        for (stored, fingerprint) in window.answers.values_mut().zip(fingerprints) {
+            stored.fingerprint = fingerprint.map(u64::from_be_bytes);
+        }
+        Ok(window)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Stored {
     birth: Timestamp,
     answer: StoredResult,
+    #[serde(skip)]
+    fingerprint: Option<u64>,
+}
+
+impl Stored {
+    /// A missing fingerprint matches any, because a retry may span the upgrade that enables them.
+    fn is_same_write(&self, birth: Timestamp, fingerprint: Option<u64>) -> bool {
+        self.birth == birth
+            && self.fingerprint.zip(fingerprint).is_none_or(|(stored, sent)| stored == sent)
+    }
 }
 
 fn expires_at(birth: Timestamp) -> Timestamp {
@@ -77,15 +119,20 @@ pub enum Lookup {
     Known(StoredResult),
     /// The client has confirmed its reply, so the result was dropped.
     Retired,
+    /// Another write has taken effect with its client and sequence.
+    Reused,
 }
 
 impl IdTable {
-    /// Returns the state of `id`.
-    pub fn look_up(&self, id: &OperationId) -> Lookup {
+    /// Returns the state of `id`, for a write with this fingerprint.
+    pub fn look_up(&self, id: &OperationId, fingerprint: Option<u64>) -> Lookup {
         match self.windows.get(&id.client) {
             Some(window) if id.sequence < window.answered_below => Lookup::Retired,
             Some(window) => match window.answers.get(&id.sequence) {
-                Some(stored) => Lookup::Known(stored.answer.clone()),
+                Some(stored) if stored.is_same_write(id.birth, fingerprint) => {
+                    Lookup::Known(stored.answer.clone())
+                }
+                Some(_) => Lookup::Reused,
                 None => Lookup::New,
             },
             None => Lookup::New,
@@ -94,11 +141,17 @@ impl IdTable {
 
     /// Records that `id` has taken effect with this result, and that the client has its replies to every
     /// sequence below `answered_below`.
-    pub fn record(&mut self, id: &OperationId, answered_below: u64, answer: StoredResult) {
+    pub fn record(
+        &mut self,
+        id: &OperationId,
+        fingerprint: Option<u64>,
+        answered_below: u64,
+        answer: StoredResult,
+    ) {
         let window = self.windows.entry(id.client).or_default();
         self.by_expiry.remove(&(window.expires_at(), id.client));
         window.newest_birth = window.newest_birth.max(id.birth);
-        window.answers.insert(id.sequence, Stored { birth: id.birth, answer });
+        window.answers.insert(id.sequence, Stored { birth: id.birth, answer, fingerprint });
         // Never retire this operation itself: its client has no reply yet.
         window.answered_below = window.answered_below.max(answered_below.min(id.sequence));
         while let Some(first) = window.answers.first_entry()
@@ -131,7 +184,7 @@ impl IdTable {
         std::mem::take(&mut self.dirty).into_iter().map(move |client| {
             let row = self.windows.get_mut(&client).map(|window| {
                 window.answers.retain(|_, stored| now <= expires_at(stored.birth));
-                codec::encode(VERSION, window)
+                window.encode()
             });
             (client, row)
         })
@@ -144,7 +197,7 @@ impl IdTable {
 
     /// Loads a row of the base.
     pub(crate) fn load(&mut self, client: ClientId, row: &[u8]) -> Result<(), DecodeError> {
-        let window: Window = codec::decode("id window", VERSION, row)?;
+        let window = Window::decode(row)?;
         self.by_expiry.insert((window.expires_at(), client));
         self.windows.insert(client, window);
         Ok(())
@@ -189,32 +242,32 @@ mod tests {
     #[test]
     fn a_result_is_kept_until_the_client_confirms_it() {
         let mut ids = IdTable::default();
-        ids.record(&id(1, 1, 10), 1, answer(10));
-        ids.record(&id(1, 2, 11), 1, answer(11));
-        assert_eq!(ids.look_up(&id(1, 1, 10)), Lookup::Known(answer(10)));
-        ids.record(&id(1, 3, 12), 2, answer(12));
-        assert_eq!(ids.look_up(&id(1, 1, 10)), Lookup::Retired);
-        assert_eq!(ids.look_up(&id(1, 2, 11)), Lookup::Known(answer(11)));
-        assert_eq!(ids.look_up(&id(1, 4, 13)), Lookup::New);
+        ids.record(&id(1, 1, 10), None, 1, answer(10));
+        ids.record(&id(1, 2, 11), None, 1, answer(11));
+        assert_eq!(ids.look_up(&id(1, 1, 10), None), Lookup::Known(answer(10)));
+        ids.record(&id(1, 3, 12), None, 2, answer(12));
+        assert_eq!(ids.look_up(&id(1, 1, 10), None), Lookup::Retired);
+        assert_eq!(ids.look_up(&id(1, 2, 11), None), Lookup::Known(answer(11)));
+        assert_eq!(ids.look_up(&id(1, 4, 13), None), Lookup::New);
     }
 
     #[test]
     fn an_operation_never_retires_itself() {
         let mut ids = IdTable::default();
-        ids.record(&id(1, 5, 10), u64::MAX, answer(10));
-        assert_eq!(ids.look_up(&id(1, 5, 10)), Lookup::Known(answer(10)));
+        ids.record(&id(1, 5, 10), None, u64::MAX, answer(10));
+        assert_eq!(ids.look_up(&id(1, 5, 10), None), Lookup::Known(answer(10)));
     }
 
     #[test]
     fn a_window_expires_ten_minutes_after_its_newest_birth() {
         let mut ids = IdTable::default();
-        ids.record(&id(1, 1, 10), 1, answer(10));
-        ids.record(&id(2, 1, 1_000), 1, answer(1_000));
+        ids.record(&id(1, 1, 10), None, 1, answer(10));
+        ids.record(&id(2, 1, 1_000), None, 1, answer(1_000));
         ids.expire(Timestamp::from_ms(600_010));
         assert_eq!(ids.clients(), 2, "an id is accepted up to its last instant");
         ids.expire(Timestamp::from_ms(600_011));
-        assert_eq!(ids.look_up(&id(1, 1, 10)), Lookup::New);
-        assert_eq!(ids.look_up(&id(2, 1, 1_000)), Lookup::Known(answer(1_000)));
+        assert_eq!(ids.look_up(&id(1, 1, 10), None), Lookup::New);
+        assert_eq!(ids.look_up(&id(2, 1, 1_000), None), Lookup::Known(answer(1_000)));
     }
 
     #[test]
@@ -223,7 +276,7 @@ mod tests {
         for minute in 0..60 {
             let now = Timestamp::from_ms(minute * 60_000);
             ids.expire(now);
-            ids.record(&id(1, minute + 1, now.ms()), 0, answer(now.ms()));
+            ids.record(&id(1, minute + 1, now.ms()), None, 0, answer(now.ms()));
             ids.take_dirty(now).for_each(drop);
         }
         let (_, _, sequences) = ids.kept().next().unwrap();
@@ -234,36 +287,62 @@ mod tests {
     #[test]
     fn a_late_first_copy_below_the_confirmed_sequence_is_refused() {
         let mut ids = IdTable::default();
-        ids.record(&id(1, 5, 10), 4, answer(10));
-        assert_eq!(ids.look_up(&id(1, 3, 9)), Lookup::Retired);
-        assert_eq!(ids.look_up(&id(1, 4, 9)), Lookup::New, "late, but its client waits for it");
+        ids.record(&id(1, 5, 10), None, 4, answer(10));
+        assert_eq!(ids.look_up(&id(1, 3, 9), None), Lookup::Retired);
+        assert_eq!(
+            ids.look_up(&id(1, 4, 9), None),
+            Lookup::New,
+            "late, but its client waits for it"
+        );
     }
 
     /// The bytes on disk. If they change, [`VERSION`] must change.
     #[test]
     fn the_layout_of_version_1_never_changes() {
         let mut ids = IdTable::default();
-        ids.record(&id(1, 3, 5), 2, answer(9));
-        ids.record(&id(1, 4, 6), 2, StoredResult { done: WriteResult::Mismatch { found: None } });
+        ids.record(&id(1, 3, 5), None, 2, answer(9));
+        ids.record(
+            &id(1, 4, 6),
+            None,
+            2,
+            StoredResult { done: WriteResult::Mismatch { found: None } },
+        );
         let (_, row) = ids.take_dirty(Timestamp::from_ms(9)).next().unwrap();
         let hex = hex::encode(row.unwrap());
         assert_eq!(hex, "01028080800c02038080800a0080808012010100048080800c0100");
+    }
+
+    #[test]
+    fn the_layout_of_version_2_never_changes() {
+        let mut ids = IdTable::default();
+        ids.record(&id(1, 3, 5), None, 2, answer(9));
+        let mismatch = StoredResult { done: WriteResult::Mismatch { found: None } };
+        ids.record(&id(1, 4, 6), Some(0x1122_3344_5566_7788), 2, mismatch);
+        let (client, row) = ids.take_dirty(Timestamp::from_ms(9)).next().unwrap();
+        let window = "02028080800c02038080800a0080808012010100048080800c0100";
+        assert_eq!(hex::encode(row.as_ref().unwrap()), format!("{window}0200011122334455667788"));
+        let mut loaded = IdTable::default();
+        loaded.load(client, &row.unwrap()).unwrap();
+        assert_eq!(loaded, ids);
+        assert!(loaded.load(client, &hex::decode(format!("{window}0100")).unwrap()).is_err());
     }
 
     proptest! {
         #[test]
         fn a_damaged_row_never_panics(row in prop::collection::vec(any::<u8>(), 0..100)) {
             let _ = IdTable::default().load(ClientId([1; 16]), &row);
-            let _ = IdTable::default().load(ClientId([1; 16]), &[&[VERSION], &row[..]].concat());
+            for version in [VERSION, VERSION_WITH_FINGERPRINTS] {
+                let _ = IdTable::default().load(ClientId([1; 16]), &[&[version], &row[..]].concat());
+            }
         }
     }
 
     #[test]
     fn a_table_loaded_from_its_rows_is_the_same_table() {
         let mut ids = IdTable::default();
-        ids.record(&id(1, 1, 10), 1, answer(10));
-        ids.record(&id(1, 2, 11), 2, answer(11));
-        ids.record(&id(2, 9, 12), 9, answer(12));
+        ids.record(&id(1, 1, 10), None, 1, answer(10));
+        ids.record(&id(1, 2, 11), None, 2, answer(11));
+        ids.record(&id(2, 9, 12), None, 9, answer(12));
         let mut loaded = IdTable::default();
         for (client, row) in ids.take_dirty(Timestamp::from_ms(12)) {
             loaded.load(client, &row.unwrap()).unwrap();

@@ -104,7 +104,8 @@ pub enum Refusal {
     IdFromFuture,
     /// The client has confirmed the reply to this id, so its result was dropped.
     IdRetired,
-
+    /// Another write has used the id.
+    IdReused,
     /// Local writes that the operation needs in the base are not folded yet.
     NotFolded,
     /// The type of the range's values has no such operation.
@@ -141,7 +142,11 @@ impl Refusal {
                 Reason::IdFromFuture,
                 "the write id's birth is ahead of the cluster's clock: derive births from the clock in replies",
             ),
-
+            Self::IdReused => Error::new(
+                Reason::IdReused,
+                "the write was not applied because another write has used its id: two processes share a \
+                 client id, as after a fork. Write again with a new client id",
+            ),
             Self::NotFolded => Error::new(
                 Reason::NotFolded,
                 "the session's local writes are not folded into the range's log yet: retry",
@@ -252,7 +257,7 @@ impl Range {
             Body::Write(write) => &write.operations,
             _ => &[],
         };
-        let known = [extension::TTL, extension::TRANSACTION];
+        let known = [extension::TTL, extension::TRANSACTION, extension::FINGERPRINT];
         let is_known =
             |of: &Operation| extension::check("operation", &of.extensions, &known).is_ok();
         if !operations.iter().all(is_known) {
@@ -473,7 +478,8 @@ impl Range {
         staged: &mut Staged<'_>,
     ) -> Result<Reply, ApplyError> {
         let id = &operation.id;
-        match self.ids.look_up(id) {
+        let fingerprint = extension::number(&operation.extensions, extension::FINGERPRINT);
+        match self.ids.look_up(id, fingerprint) {
             Lookup::Known(answer) => {
                 Mark::DuplicateAnswered.hit();
                 let (result, deps) = (Ok(answer.done), Dependencies::default());
@@ -483,6 +489,8 @@ impl Range {
                 Mark::IdRetired.hit();
                 return Ok(Reply::refused(Refusal::IdRetired));
             }
+            // Like a duplicate, this changes no state. So replicas that do not compare births stay equal.
+            Lookup::Reused => return Ok(Reply::refused(Refusal::IdReused)),
             Lookup::New => {}
         }
         if let Some(refusal) = refuse_id(id.birth, id.expires_at(), commit_ts.time) {
@@ -515,7 +523,12 @@ impl Range {
             // the entry's.
             deps.join(&self.meta.gc_deps);
         }
-        self.ids.record(id, operation.answered_below, StoredResult { done: done.clone() });
+        self.ids.record(
+            id,
+            fingerprint,
+            operation.answered_below,
+            StoredResult { done: done.clone() },
+        );
         Ok(Reply { result: Ok(done), duplicate: false, deps })
     }
 

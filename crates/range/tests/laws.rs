@@ -206,7 +206,7 @@ proptest! {
                     Err(Refusal::IdFromFuture) => prop_assert!(now < id.birth),
                     Err(Refusal::IdExpired) => prop_assert!(now > id.expires_at()),
                     Err(Refusal::Moved) => prop_assert!(false, "the range holds every key"),
-
+                    Err(Refusal::IdReused) => prop_assert!(false, "all copies have one birth"),
                     Err(Refusal::NotFolded) => prop_assert!(false, "nothing needs to be folded"),
                     Err(Refusal::InvalidOp) => prop_assert!(false, "these are operations of registers"),
                     Err(Refusal::Full) => prop_assert!(false, "a register is never full"),

@@ -32,6 +32,7 @@
 //! - `if absent`, `if value=1`, `if version=10@1#0`: a condition.
 //! - `must_fold=2:40`: the writes of node 2 up to 40 must be folded first.
 //! - `birth=`: the id's birth; by default the commit timestamp's time.
+//! - `fingerprint=7`: the hash of the command; by default none.
 //! - `below=`: the client has its replies to all sequences below this; by default 0.
 //!
 //! An id is `c1/7`: client and sequence. An operation without one gets an id that is never retried, and whose
@@ -52,9 +53,9 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Command, Context};
 use latitude_range::{
-    AUDIT_FORMAT, Admission, Applied, Audit, Audited, Body, Content, Delta, Entry, Expected, Op,
-    Operation, Origin, OriginState, RangeMeta, Reply, ScanRequest, Segment, SegmentDelta, Sweep,
-    Value, ValueRow, ValueType, Write, WriteResult,
+    AUDIT_FORMAT, Admission, Applied, Audit, Audited, Body, Content, Delta, Entry, Expected,
+    Extension, Op, Operation, Origin, OriginState, RangeMeta, Reply, ScanRequest, Segment,
+    SegmentDelta, Sweep, Value, ValueRow, ValueType, Write, WriteResult,
 };
 use latitude_storage::key::base::{Row, RowKind, decode};
 use latitude_types::{
@@ -424,7 +425,7 @@ impl Script {
             }
             _ => return Err(format!("{text}: unknown operation").into()),
         };
-        let (mut expected, mut removed_ids) = (None, Vec::new());
+        let (mut expected, mut removed_ids, mut extensions) = (None, Vec::new(), Vec::new());
         let mut must_fold = OriginTimestamps::default();
         while let Some(word) = words.next() {
             match (word, word.split_once('=')) {
@@ -442,6 +443,9 @@ impl Script {
                 (_, Some(("removes", ids))) => {
                     removed_ids =
                         ids.split(',').map(|id| self.local_id(id)).collect::<Result<_>>()?;
+                }
+                (_, Some(("fingerprint", hash))) => {
+                    extensions.push(Extension::fingerprint(hash.parse()?))
                 }
                 (_, Some(("below", sequence))) => answered_below = sequence.parse()?,
                 _ => return Err(format!("{text}: unknown argument {word}").into()),
@@ -462,7 +466,7 @@ impl Script {
             removed_ids,
             must_fold,
             deps: Dependencies::default(),
-            extensions: Vec::new(),
+            extensions,
         })
     }
 

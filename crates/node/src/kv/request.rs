@@ -1,5 +1,6 @@
 //! A client's command, parsed, validated and planned once.
 
+mod fingerprint;
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use latitude_types::{
 };
 use tokio::time::Instant;
 
+use self::fingerprint::fingerprint;
 use self::write::parse_write;
 use crate::kv::lookup::{DEFAULT, LOCKS};
 
@@ -86,6 +88,8 @@ pub(crate) struct Request {
     pub(crate) level_asked: Level,
     /// `None` for a read, or if the client sent no id.
     pub(crate) id: Option<WriteId>,
+    /// The hash of a log write that arrived with an id.
+    pub(crate) fingerprint: Option<u64>,
     pub(crate) deadline: Instant,
     pub(crate) receipt: v1::ReceiptDetail,
     /// The range and epoch the client routed by.
@@ -211,6 +215,8 @@ impl Request {
             }),
             _ => None,
         };
+        let fingerprint = (id.is_some() && plan.level.writes_through_log())
+            .then(|| fingerprint(keyspace.id, &command));
         let timeout = timeout_of(&command, default_timeout);
         let receipt = match command.receipt() {
             v1::ReceiptDetail::Unspecified => v1::ReceiptDetail::Short,
@@ -221,6 +227,7 @@ impl Request {
             plan,
             level_asked: level.unwrap_or(plan.level),
             id,
+            fingerprint,
             deadline: now + timeout,
             receipt,
             routed_by: (command.range_id != 0)

@@ -124,6 +124,10 @@ impl Streams {
         let gone = || Error::new(Reason::RangeNotHere, "the replica has just left this node");
         let overlay = overlays.get_mut(&draft.range).ok_or_else(gone)?;
         if let Some(known) = overlay.of_id(&draft.id) {
+            // The other fields depend on the session or on the origin's state, so they can differ in a retry.
+            if known.key != draft.key || known.op != draft.op {
+                return Err(Refusal::IdReused.into_error());
+            }
             return Ok(Attempt::Known(Arc::clone(known)));
         }
         // Check for a seal under the lock that also fixes the timestamp at which this node stopped (INV-5).

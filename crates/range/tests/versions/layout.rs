@@ -64,6 +64,11 @@ fn the_layouts_of_a_transaction_and_of_its_failure_never_change() {
 }
 
 #[test]
+fn the_layout_of_a_fingerprint_never_changes() {
+    assert_eq!(hex_of(&Extension::fingerprint(0x1122_3344_5566_7788)), "13081122334455667788");
+}
+
+#[test]
 fn the_layout_of_a_position_never_changes() {
     let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
     let span = |start: &str| KeySpan::new(start.as_bytes(), None).unwrap();

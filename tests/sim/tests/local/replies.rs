@@ -188,6 +188,43 @@ fn a_copy_of_a_write_that_comes_after_its_client_had_the_answer_is_refused() {
     });
 }
 
+/// Forked processes send equal ids. Neither may get the result of the other's write.
+#[test]
+fn a_reused_id_is_refused_and_a_retry_is_not() {
+    let mut cluster = cluster(66);
+    let leader = leader_of(&mut cluster, KEYSPACE, KEYS[0]);
+    let follower = others(leader)[0];
+    run_near(&mut cluster, leader, move |host| async move {
+        for (sequence, level, retry_level, node) in [
+            (1, Level::Strict, Level::Sequential, leader),
+            (2, Level::Causal, Level::Eventual, follower),
+        ] {
+            let id = new_id(&host, sequence);
+            let write = |level, value, birth| wire::Command {
+                id: Some(wire::OperationId { birth, ..id.clone() }),
+                no_forward: false,
+                ..command(KEYSPACE, level, put(KEYS[0], value))
+            };
+            // Together, because an origin compares a local write only until it is folded.
+            let send = |value| host.send(node, write(level, value, id.birth));
+            let (value, first, refused) = match tokio::join!(biased; send("a"), send("b")) {
+                (Ok(first), Err(refused)) => ("a", first, refused),
+                (Err(refused), Ok(first)) => ("b", first, refused),
+                both => anyhow::bail!("{level}: {both:?}"),
+            };
+            ensure!(refused.reason == Reason::IdReused && !refused.may_have_applied(), "{refused}");
+            let retry = wire::Command { token: first.token, ..write(retry_level, value, id.birth) };
+            ensure!(host.send(follower, retry).await?.result == first.result, "{level}");
+            if level == Level::Strict {
+                let refused =
+                    host.send(follower, write(level, value, id.birth + 1)).await.unwrap_err();
+                ensure!(refused.reason == Reason::IdReused, "{refused}");
+            }
+        }
+        Ok(())
+    });
+}
+
 /// A keyspace of counters, which every node knows.
 fn counters(cluster: &mut Cluster) {
     run_near(cluster, 1, |host| async move {

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use latitude_directory::REGIONS_LEVEL;
 use latitude_probe::InjectedBug;
-use latitude_range::{Op, Operation as LogOperation, Reader, Refusal};
+use latitude_range::{Extension, Op, Operation as LogOperation, Reader, Refusal};
 use latitude_rpc::pb::v1;
-use latitude_types::{Dependencies, Error, Key, OperationKind, OriginTimestamps, Reason};
+use latitude_types::{Dependencies, Error, Key, OperationKind, OriginTimestamps, RangeId, Reason};
 use tokio::time::timeout_at;
 
 use super::{Accepted, result_of, version_of};
@@ -70,7 +71,7 @@ impl Serving<'_> {
             removed_ids: context.to_vec(),
             must_fold: must_fold.clone(),
             deps: deps.clone(),
-            extensions: request.operation.extensions(),
+            extensions: self.log_extensions(),
         };
         // Once the write is with the proposer, its outcome is unknown until a quorum returns.
         if let Some(error) = self.missing_quorum() {
@@ -123,6 +124,18 @@ impl Serving<'_> {
             session
         });
         Ok(Answer { result, receipt, session })
+    }
+
+    /// The extensions of the write, with its fingerprint once every node can apply that. The meta range needs
+    /// none, because only nodes write to it.
+    fn log_extensions(&self) -> Vec<Extension> {
+        let mut extensions = self.request.operation.extensions();
+        if self.handle.id() != RangeId::META
+            && self.kv.cluster.catalog.current().enabled_level() >= REGIONS_LEVEL
+        {
+            extensions.extend(self.request.fingerprint.map(Extension::fingerprint));
+        }
+        extensions
     }
 
     /// The time for which a client holds the lock that it takes or renews. Its TTL counts on the clock of this
