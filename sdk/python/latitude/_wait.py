@@ -7,6 +7,7 @@ The logic is written once, as coroutines that await only a `Waiter`. A blocking 
 import asyncio
 import contextlib
 import functools
+import sys
 import threading
 import time
 from collections import deque
@@ -15,11 +16,15 @@ from typing import Any, Generic, Protocol, TypeVar
 
 T = TypeVar("T")
 
-_BOOT_TIME: int | None = getattr(time, "CLOCK_BOOTTIME", None)
+
+def _clock(platform: str) -> Callable[[], float]:
+    """`time.monotonic` stops while Linux or macOS sleeps. On macOS, `CLOCK_MONOTONIC` does not."""
+    clock = getattr(time, "CLOCK_MONOTONIC" if platform == "darwin" else "CLOCK_BOOTTIME", None)
+    return time.monotonic if clock is None else functools.partial(time.clock_gettime, clock)
 
 
-# Monotonic seconds. Where possible they include the time that the machine sleeps.
-now: Callable[[], float] = time.monotonic if _BOOT_TIME is None else functools.partial(time.clock_gettime, _BOOT_TIME)
+# Monotonic seconds, including the time that the machine sleeps.
+now = _clock(sys.platform)
 # The wait for a first attempt ends at a multiple of this time, so that calls share timers.
 _TICK_SECONDS = 0.02
 

@@ -1,6 +1,6 @@
 //! A stopwatch that keeps running while the machine sleeps.
 //!
-//! HAZARD: Tokio's clock stops while Linux is suspended, but a lock expires meanwhile. So the stopwatch also reads
+//! HAZARD: Tokio's clock stops while Linux or macOS sleeps, but a lock expires meanwhile. So the stopwatch also reads
 //! the boot clock, and the faster of the two counts.
 
 use std::time::Duration;
@@ -21,7 +21,11 @@ pub(crate) struct Stopwatch {
 
 impl Stopwatch {
     pub(crate) fn start(client: &Inner) -> Self {
-        let since_boot = if client.is_simulated { None } else { since_boot() };
+        Self::new(client.is_simulated)
+    }
+
+    pub(crate) fn new(is_simulated: bool) -> Self {
+        let since_boot = if is_simulated { None } else { since_boot() };
         Self { started: Instant::now(), since_boot }
     }
 
@@ -52,12 +56,18 @@ fn since_boot() -> Option<Duration> {
     rustix::time::clock_gettime(rustix::time::ClockId::Boottime).try_into().ok()
 }
 
-#[cfg(not(target_os = "linux"))]
+/// On macOS, `CLOCK_MONOTONIC` includes sleep. `Instant` uses `CLOCK_UPTIME_RAW`, which does not.
+#[cfg(target_os = "macos")]
+fn since_boot() -> Option<Duration> {
+    rustix::time::clock_gettime(rustix::time::ClockId::Monotonic).try_into().ok()
+}
+
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
 fn since_boot() -> Option<Duration> {
     None
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(all(test, any(target_os = "linux", target_os = "macos")))]
 mod tests {
     use super::*;
     use crate::Client;
