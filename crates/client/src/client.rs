@@ -105,7 +105,7 @@ impl Client {
     }
 
     /// Returns the client id, which is part of the id of every write. The child process of a fork gets a new
-    /// one.
+    /// one, and so does a client whose ids were rejected as reused or as ahead of the cluster's clock.
     pub fn id(&self) -> ClientId {
         self.inner.ids.client()
     }
@@ -339,7 +339,7 @@ impl Builder {
             Some(seed) => SmallRng::seed_from_u64(seed),
             None => system_rng(),
         };
-        let ids = Arc::new(Ids::new(ClientId(rng.random())));
+        let ids = Arc::new(Ids::new(ClientId(rng.random()), self.random_seed.is_some()));
         let inner = Inner {
             seeds: self.seeds,
             region: self.region,

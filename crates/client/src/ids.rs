@@ -1,25 +1,21 @@
 //! Generates the operation ids of this client's writes.
 //!
 //! ```text
-//!   clock of a reply ──▶ anchor (cluster time, own monotonic time) ──▶ birth = anchor + elapsed
+//!   clock of a reply ──▶ estimate of the cluster's clock ──▶ birth
 //!   sequences:  1 ✓  2 ✓  3 …  4 ✓  5 …        answered_below = 3: the lowest unfinished one
 //! ```
 //!
 //! Invariants:
 //!
-//! - Births never decrease from one sequence number to the next, because both are assigned under one lock.
+//! - The births of one client id never decrease, because births and sequences are assigned under one lock.
 //! - A birth is above every timestamp that its session has seen, so a write never loses to a value that the
 //!   session has read (pitfall B5).
 //! - `answered_below` never passes a sequence number that may still be retried.
-//!
-//! HAZARD: if the client adopted a clock that runs far ahead, the cluster would reject all its later births.
-//! So a clock far above the estimate is accepted only if a second node confirms the jump, or if no node has
-//! recently reported a plausible clock. The very first clock is always accepted, because there is nothing to
-//! compare it with.
+
+mod estimate;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_rpc::pb::v1;
@@ -27,20 +23,19 @@ use latitude_types::{ClientId, Error, Reason, Result, Timestamp};
 use rand::rngs::{SmallRng, SysRng};
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
+use self::estimate::{Estimate, jump_limit};
 use crate::lock;
+use crate::locks::stopwatch::Stopwatch;
 
-/// After this time, a new clock reading replaces the anchor even if it is lower. Otherwise a client whose
-/// monotonic clock runs fast would drift ahead of the cluster until its ids were rejected.
-const ANCHOR_AGE_MAX: Duration = Duration::from_secs(10);
-
-/// How far a session, or the clock of a single node, may be ahead of the estimate: twice the default maximum
-/// clock offset.
-const JUMP_MAX: Duration = Duration::from_secs(1);
-
-/// After this time without a reply, the client reads the cluster's clock before it assigns an id. In this
-/// time a drift of 200 ppm adds up to 60 ms, far less than the cluster tolerates.
-const IDLE_MAX: Duration = Duration::from_secs(300);
+/// A node's clock, which it read between these two times.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reading {
+    pub(crate) clock: Timestamp,
+    pub(crate) sent: Instant,
+    pub(crate) received: Instant,
+}
 
 /// The id generator of a client.
 #[derive(Debug)]
@@ -53,13 +48,10 @@ struct State {
     client: ClientId,
     /// The id of the process that generated `client`.
     process: u32,
-    /// A reading of the cluster's clock and when it arrived. `None` before the first reply.
-    anchor: Option<(Timestamp, Instant)>,
-    /// When a node last reported a clock that is not far above the estimate.
-    agreed: Option<Instant>,
-    /// The node that reported a clock far above the estimate since the anchor was set. The jump needs a
-    /// second node.
-    jumped: Option<Arc<str>>,
+    is_simulated: bool,
+    stopwatch: Stopwatch,
+    /// `None` before the first reply.
+    estimate: Option<Estimate>,
     last_birth: Timestamp,
     next_sequence: u64,
     /// Sequence numbers that are assigned and not finished.
@@ -79,20 +71,29 @@ impl State {
         }
     }
 
-    fn estimate(&self, now: Instant) -> Option<Timestamp> {
-        let (clock, seen) = self.anchor?;
-        Some(clock.plus_ms(now.saturating_duration_since(seen).as_millis() as u64))
+    /// Takes a new client id. Writes in flight keep the old one.
+    fn replace_client(&mut self) {
+        // A copy of this process has the same generators, so only the system's is safe.
+        let mut rng = match self.is_simulated {
+            true => SmallRng::seed_from_u64(xxh3_64(&self.client.0)),
+            false => system_rng(),
+        };
+        self.client = ClientId(rng.random());
+    }
+
+    fn now(&self) -> Option<Timestamp> {
+        Some(self.estimate.as_ref()?.get(self.stopwatch.elapsed()))
     }
 }
 
 impl Ids {
-    pub(crate) fn new(client: ClientId) -> Self {
+    pub(crate) fn new(client: ClientId, is_simulated: bool) -> Self {
         let state = State {
             client,
             process: std::process::id(),
-            anchor: None,
-            agreed: None,
-            jumped: None,
+            is_simulated,
+            stopwatch: Stopwatch::new(is_simulated),
+            estimate: None,
             last_birth: Timestamp::ZERO,
             next_sequence: 1,
             outstanding: BTreeSet::new(),
@@ -107,52 +108,74 @@ impl Ids {
         state.client
     }
 
-    /// Records the clock reported by the node at address `node`. The largest clock wins, so that a lagging
-    /// node does not hold births back. Zero means that the node has no clock yet.
+    /// Takes a new client id, because another process uses this one.
+    pub(crate) fn replace_client(&self) {
+        lock(&self.state).replace_client();
+    }
+
+    /// Records the clock reported by the node at address `node`. Zero means that the node has no clock yet.
     pub(crate) fn observe(&self, node: &str, clock: Timestamp) {
         if clock == Timestamp::ZERO {
             return;
         }
-        let now = Instant::now();
         let mut state = lock(&self.state);
-        let is_recent = |seen: Option<Instant>| {
-            seen.is_some_and(|seen| now.saturating_duration_since(seen) <= ANCHOR_AGE_MAX)
+        let now = state.stopwatch.elapsed();
+        match &mut state.estimate {
+            Some(estimate) => estimate.observe(node, clock, now),
+            None => state.estimate = Some(Estimate::new(Some(node), clock, now)),
+        }
+    }
+
+    /// Takes the median of several nodes' clocks. It lowers the estimate only if a birth `was_rejected` as
+    /// ahead, and most of these nodes confirm that.
+    pub(crate) fn settle(&self, readings: &[Reading], was_rejected: bool) {
+        let median = |since: fn(&Reading) -> Instant| {
+            let advanced = |reading: &Reading| {
+                reading.clock.plus_ms(since(reading).elapsed().as_millis() as u64)
+            };
+            let mut clocks: Vec<_> = readings.iter().map(advanced).collect();
+            clocks.sort_unstable();
+            clocks.get(clocks.len() / 2).copied()
         };
-        let estimate = state.estimate(now);
-        if estimate.is_none_or(|estimate| clock <= jump_limit(estimate)) {
-            state.agreed = Some(now);
-        } else if state.jumped.as_deref().is_none_or(|other| other == node)
-            && is_recent(state.agreed)
-        {
-            // Not accepted yet, but a second node may confirm the jump.
-            state.jumped = Some(node.into());
-            return;
+        let bounds = median(|reading| reading.received).zip(median(|reading| reading.sent));
+        let Some((earliest, latest)) = bounds else { return };
+        let mut state = lock(&self.state);
+        let mut clock = state.now().unwrap_or_default().max(earliest);
+        // Both sides are rounded down to milliseconds.
+        if was_rejected && clock.max(state.last_birth) > latest.plus_ms(2) {
+            // The births of one client id never decrease.
+            state.replace_client();
+            (clock, state.last_birth) = (earliest, Timestamp::ZERO);
         }
-        let old = !is_recent(state.anchor.map(|(_, seen)| seen));
-        if old || estimate.is_none_or(|estimate| estimate < clock) {
-            state.anchor = Some((clock, now));
-            state.jumped = None;
-        }
+        state.estimate = Some(Estimate::new(None, clock, state.stopwatch.elapsed()));
+    }
+
+    /// Whether the estimate rests on the clock of one node.
+    pub(crate) fn has_sole_source(&self) -> bool {
+        lock(&self.state).estimate.as_ref().is_some_and(Estimate::has_sole_source)
+    }
+
+    /// Whether the estimate rests on one node, and a reply contradicts it.
+    pub(crate) fn is_disputed(&self) -> bool {
+        lock(&self.state).estimate.as_ref().is_some_and(Estimate::is_disputed)
     }
 
     /// Discards the estimate, so that the next clock is accepted however far it jumps. Called when the
     /// cluster rejects a birth as expired, which means that this process was suspended.
     pub(crate) fn reset_clock(&self) {
-        let mut state = lock(&self.state);
-        state.anchor = None;
-        state.agreed = None;
+        lock(&self.state).estimate = None;
     }
 
     /// Whether the client must read the cluster's clock before it can assign a birth above `above`.
     pub(crate) fn needs_clock_for(&self, above: Timestamp) -> bool {
-        let reached =
-            lock(&self.state).estimate(Instant::now()).is_some_and(|now| above <= jump_limit(now));
+        let reached = lock(&self.state).now().is_some_and(|now| above <= jump_limit(now));
         !reached || self.needs_clock()
     }
 
     /// Whether the client has no reading of the cluster's clock, or only an old one.
     pub(crate) fn needs_clock(&self) -> bool {
-        lock(&self.state).anchor.is_none_or(|(_, seen)| seen.elapsed() > IDLE_MAX)
+        let state = lock(&self.state);
+        state.estimate.as_ref().is_none_or(|estimate| estimate.is_old(state.stopwatch.elapsed()))
     }
 
     /// Assigns the id of a new write, with a birth above `above`.
@@ -164,7 +187,7 @@ impl Ids {
     pub(crate) fn begin(self: &Arc<Self>, above: Timestamp) -> Result<Ticket> {
         let mut state = lock(&self.state);
         state.detect_fork();
-        let Some(estimate) = state.estimate(Instant::now()) else {
+        let Some(estimate) = state.now() else {
             let message = "cannot assign a write id: no node has reported its clock yet";
             return Err(Error::new(Reason::ClockUnsynced, message));
         };
@@ -188,11 +211,6 @@ impl Ids {
 /// A generator seeded by the operating system. The thread's own generator would repeat itself after a fork.
 pub(crate) fn system_rng() -> SmallRng {
     SmallRng::try_from_rng(&mut SysRng).expect("the operating system provides random numbers")
-}
-
-/// The highest clock that is accepted from a single node.
-fn jump_limit(estimate: Timestamp) -> Timestamp {
-    estimate.plus_ms(JUMP_MAX.as_millis() as u64)
 }
 
 /// The id of one write, held from its first attempt until its last.
@@ -234,10 +252,12 @@ impl Drop for Ticket {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn ids() -> Arc<Ids> {
-        Arc::new(Ids::new(ClientId([7; 16])))
+        Arc::new(Ids::new(ClientId([7; 16]), true))
     }
 
     fn begin(ids: &Arc<Ids>) -> Result<Ticket> {
@@ -308,7 +328,32 @@ mod tests {
         ids.observe("a", Timestamp::from_ms(11_500));
         assert_eq!(begin(&ids).unwrap().birth, Timestamp::from_ms(12_000));
         tokio::time::advance(Duration::from_millis(600)).await;
-        assert_eq!(begin(&ids).unwrap().birth, Timestamp::from_ms(12_100));
+        assert_eq!(begin(&ids).unwrap().birth, Timestamp::from_ms(12_550));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn most_nodes_overrule_a_first_clock_that_is_ahead_or_behind() {
+        // In the last case the estimate is right, and a node that is behind has rejected the birth.
+        for (first, wrong, was_rejected) in
+            [(90_000, 90_000, true), (1_000, 1_000, false), (50_000, 1_000, true)]
+        {
+            let ids = ids();
+            ids.observe("a", Timestamp::from_ms(first));
+            let before = begin(&ids).unwrap();
+            ids.observe("b", Timestamp::from_ms(50_000));
+            assert_eq!(ids.is_disputed(), !was_rejected);
+            let (sent, received) = (Instant::now(), Instant::now());
+            let readings = [wrong, 50_000, 50_000].map(|ms| Reading {
+                clock: Timestamp::from_ms(ms),
+                sent,
+                received,
+            });
+            ids.settle(&readings, was_rejected);
+            ids.observe("a", Timestamp::from_ms(wrong));
+            let after = begin(&ids).unwrap();
+            assert_eq!((after.birth.ms(), ids.is_disputed()), (50_000, false));
+            assert_eq!(after.client == before.client, after.birth >= before.birth);
+        }
     }
 
     /// Pitfall B5, second half: a write must not lose to a value that its session has read.

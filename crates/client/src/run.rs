@@ -7,7 +7,7 @@
 //!                               │                           │
 //!                               ├─ Redirect    ─▶ retry elsewhere immediately; back off after a few in a row
 //!                               ├─ Unavailable ─▶ retry elsewhere if possible; back off
-//!                               ├─ Exhausted   ─▶ wait for `retry_after`
+//!                               ├─ Exhausted   ─▶ wait for `retry_after`; a local write first tries the other replicas
 //!                               ├─ TOKEN_FROM_FUTURE ─▶ retry elsewhere; fail if all replicas reject it
 //!                               └─ any other   ─▶ fail
 //! ```
@@ -181,6 +181,10 @@ struct Run<'a> {
     detours: usize,
     /// Whether the write was given a second id.
     has_new_id: bool,
+    /// The error that has put the birth of the last id in doubt. The next id then needs a poll of the clocks.
+    clock_doubt: Option<Reason>,
+    /// The refusal of a replica without room, while this round tries the other replicas.
+    no_room: Option<Error>,
     /// The number of range lookups.
     located: usize,
     /// The node for the next attempt, from a leader hint.
@@ -310,6 +314,8 @@ impl Inner {
             written_to: None,
             detours: 0,
             has_new_id: false,
+            clock_doubt: None,
+            no_room: None,
             located: 0,
             next: None,
             tried: BTreeSet::new(),
@@ -347,7 +353,7 @@ impl Run<'_> {
     async fn run(&mut self) -> Result<Served> {
         loop {
             if Instant::now() >= self.deadline {
-                return Err(self.timed_out());
+                return Err(self.no_room.take().unwrap_or_else(|| self.timed_out()));
             }
             let step = match self.attempt().await {
                 Ok(served) => return Ok(served),

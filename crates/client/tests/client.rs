@@ -487,13 +487,16 @@ async fn births_never_decrease_and_follow_the_clusters_clock() {
         zones.put("a", "1").await.unwrap();
         tokio::time::sleep(ms(900)).await;
         if round == 10 {
-            cluster.set_clock_back(5_000);
+            cluster.set_clock_back(400);
         }
     }
     let births: Vec<_> = cluster.seen().iter().map(|seen| seen.id().birth >> 22).collect();
     assert!(births.is_sorted(), "{births:?}");
     assert_eq!(births[1] - births[0], 900);
-    assert!(births[19] < 1_000_000 + 20 * 900, "the client follows a clock set back: {births:?}");
+    assert!(
+        births[19] < births[0] + 19 * 900 - 200,
+        "the client follows a clock set back: {births:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -30,6 +30,8 @@ impl Run<'_> {
     /// This attempt's share of the remaining time. `None` if no other replica could serve the operation.
     pub(super) fn share(&self, route: &Route, node: NodeId, left: Duration) -> Option<Duration> {
         let others = self.untried(route).filter(|other| *other != node).count() as u32;
+        // A replica without room keeps a share, because it may have room again.
+        let others = others + u32::from(self.no_room.is_some());
         (others > 0 && !self.wants_leader(route)).then(|| left / (others + 1))
     }
 

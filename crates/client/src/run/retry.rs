@@ -47,6 +47,9 @@ impl Run<'_> {
 
     fn decide(&mut self, error: &Error, place: &Place) -> Step {
         let keyspace = self.call.keyspace.name();
+        if self.repair_id(error.reason) {
+            return Step::AtOnce;
+        }
         match (error.reason, place) {
             (Reason::TokenFromFuture, Place::Node { node, route }) => {
                 return self.on_token_from_future(error, *node, route);
@@ -66,6 +69,13 @@ impl Run<'_> {
             }
             kind => kind,
         };
+        if let Place::Node { node, route } = place
+            && self.call.write
+            && !self.wants_leader(route)
+            && let Some(step) = self.try_other_origins(error, kind, *node, route)
+        {
+            return step;
+        }
         match kind {
             Kind::Invalid
             | Kind::Unimplemented
@@ -148,16 +158,44 @@ impl Run<'_> {
                 }
                 Step::Wait(error.retry_after)
             }
-            Kind::Exhausted => {
-                self.client.hedges.iter().for_each(Budget::forfeit);
-                let left = self.deadline.saturating_duration_since(Instant::now());
-                match error.retry_after {
-                    // No retry fits before the deadline, so return the server's error immediately.
-                    Some(wait) if wait >= left => Step::Fail(error.clone()),
-                    wait => Step::Wait(wait),
-                }
-            }
+            Kind::Exhausted => self.wait_for_capacity(error),
         }
+    }
+
+    fn wait_for_capacity(&self, error: &Error) -> Step {
+        self.client.hedges.iter().for_each(Budget::forfeit);
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        match error.retry_after {
+            // No retry fits before the deadline, so return the server's error immediately.
+            Some(wait) if wait >= left => Step::Fail(error.clone()),
+            wait => Step::Wait(wait),
+        }
+    }
+
+    /// Sends a local write to the other replicas if one has no room for it, or is behind its birth. If none
+    /// accepts it, the lack of room decides the next step. `None` leaves the decision to the error's kind.
+    fn try_other_origins(
+        &mut self,
+        error: &Error,
+        kind: Kind,
+        node: NodeId,
+        route: &Route,
+    ) -> Option<Step> {
+        match error.reason {
+            Reason::DiskFull | Reason::UnfoldedQuota => {
+                self.no_room.get_or_insert_with(|| error.clone());
+            }
+            Reason::IdFromFuture => {}
+            _ if kind == Kind::Unavailable && self.no_room.is_some() => {}
+            _ => return None,
+        }
+        self.tried.insert(node);
+        // An attempt at a silent replica would only make the outcome unknown.
+        if self.untried(route).any(|other| !self.client.distance(other).suspect) {
+            return Some(Step::AtOnce);
+        }
+        self.tried.clear();
+        self.no_room.take().map(|refusal| self.wait_for_capacity(&refusal))
     }
 
     /// Resets the client's default session after its token was rejected, and returns whether the operation
