@@ -33,6 +33,8 @@ type call struct {
 	weaker []pb.Level
 	// Whether an attempt of a write may have been applied.
 	isUnknown bool
+	// How often a node has rejected the birth as ahead of its clock.
+	futureBirths int
 }
 
 // execute retries a command until the deadline, and modifies it. A write keeps its id, so it is
@@ -62,20 +64,29 @@ func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
 	began, pause := time.Now(), 10*time.Millisecond
 	var last *pb.Error
 	for ctx.Err() == nil && time.Now().Before(c.deadline) {
-		if err := c.beginID(ctx); err != nil {
-			return nil, err
+		var reply *pb.Reply
+		// Connect first, so that the birth is above the clock of a new node.
+		from, failure := c.nodes.connect(ctx, c.deadline)
+		if failure == nil {
+			if err := c.beginID(ctx); err != nil {
+				return nil, err
+			}
+			reply, from, failure = c.attempt(ctx, from)
 		}
-		reply, from, failure := c.attempt(ctx)
 		if failure == nil {
 			c.unblockSession()
 			return reply, nil
 		}
 		c.isUnknown = c.isUnknown || c.isWrite && failure.Outcome != pb.Outcome_OUTCOME_NOT_APPLIED
 		// The last attempt is short, so an earlier one tells more.
-		if last == nil || time.Until(c.deadline) > 100*time.Millisecond {
+		// So does a full node's error, if no other node can replace it.
+		if last == nil || time.Until(c.deadline) > 100*time.Millisecond && !(lacksRoom(last) && isOfTheNode(failure)) {
 			last = failure
 		}
 		if c.resetsSession(failure) || c.fallsBack(failure) {
+			continue
+		}
+		if from != nil && (c.repairsID(from, failure) || c.leavesFullNode(from, failure)) {
 			continue
 		}
 		if !isTemporary(failure) {
@@ -96,11 +107,7 @@ func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
 
 // attempt sends the command once. It returns the link too, unless the command was not sent or
 // timed out.
-func (c *call) attempt(ctx context.Context) (*pb.Reply, *link, *pb.Error) {
-	l, failure := c.nodes.connect(ctx, c.deadline)
-	if failure != nil {
-		return nil, nil, failure
-	}
+func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Error) {
 	sent := time.Now()
 	left := c.deadline.Sub(sent)
 	c.command.TimeoutMs = uint32(max(min(c.patience, left).Milliseconds(), 1))
@@ -135,8 +142,7 @@ func (c *call) judgeNode(l *link, failure *pb.Error, began time.Time) {
 		c.nodes.avoid(l)
 		return
 	}
-	switch failure.Reason {
-	case "SHUTTING_DOWN", "REPLICA_BEHIND", "CLOCK_UNSYNCED", "TOKEN_FROM_FUTURE":
+	if isOfTheNode(failure) {
 		c.nodes.avoid(l)
 	}
 }
@@ -147,14 +153,14 @@ func (c *call) beginID(ctx context.Context) error {
 		return nil
 	}
 	c.nodes.mu.Lock()
-	if c.session.needsClock || !c.nodes.ids.hasClock() {
+	for c.session.epoch != c.nodes.ids.epoch(time.Now()) {
 		c.nodes.mu.Unlock()
 		if err := c.join(ctx, c.deadline); err != nil {
 			return err
 		}
 		c.nodes.mu.Lock()
 	}
-	c.command.Id = c.nodes.ids.begin()
+	c.command.Id = c.nodes.ids.begin(time.Now())
 	c.nodes.mu.Unlock()
 	return nil
 }
@@ -166,6 +172,40 @@ func (c *call) endID() {
 		c.nodes.ids.end(c.command.Id)
 		c.command.Id = nil
 	}
+}
+
+// repairsID keeps the fault of an id from later writes. It reports whether to retry at once.
+func (c *call) repairsID(l *link, failure *pb.Error) bool {
+	switch failure.Reason {
+	case "ID_REUSED", "ID_RETIRED":
+		// This process has not retired the id, so another one shares the client id.
+		c.nodes.mu.Lock()
+		c.nodes.ids.replaceClient()
+		c.nodes.mu.Unlock()
+	case "CLOCK_UNSYNCED":
+		// The birth may come from this node's clock.
+		if !c.isUnknown {
+			c.endID()
+		}
+	case "ID_FROM_FUTURE":
+		if c.futureBirths++; c.futureBirths == 1 && len(c.nodes.target.seeds) > 1 {
+			// This node's clock may be behind, so a second node decides.
+			l.leave()
+			return true
+		}
+		c.nodes.mu.Lock()
+		c.nodes.ids.discardClock(c.command.Id)
+		c.nodes.mu.Unlock()
+		c.endID()
+		return !c.isUnknown && c.futureBirths <= 2
+	}
+	return false
+}
+
+func (c *call) leavesFullNode(l *link, failure *pb.Error) bool {
+	// Every node forwards a log write to the same leader.
+	usesLog := c.command.Level == pb.Level_LEVEL_STRICT || c.command.Level == pb.Level_LEVEL_SEQUENTIAL
+	return lacksRoom(failure) && !usesLog && c.nodes.leaveFull(l)
 }
 
 func (c *call) fallsBack(failure *pb.Error) bool {
@@ -186,7 +226,7 @@ func (c *call) resetsSession(failure *pb.Error) bool {
 	c.nodes.mu.Lock()
 	defer c.nodes.mu.Unlock()
 	switch failure.Reason {
-	case "REPLICA_BEHIND", "NOT_FOLDED":
+	case "REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE":
 		// Failures that are far apart do not add up.
 		if time.Since(s.blocked.until) > blockedMax {
 			s.blocked = blockage{keyspace: c.command.Keyspace, level: c.command.Level, since: time.Now()}

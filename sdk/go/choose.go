@@ -28,9 +28,9 @@ func (c candidate) discard() {
 	}
 }
 
-// choose greets all seeds. It prefers another node than the last one, then the client's region,
-// then the first reply. known is the greeting of an earlier node, or nil.
-func choose(ctx context.Context, t *target, last string, known *pb.HelloReply) candidate {
+// choose greets all seeds. It prefers another node than the last one, then one with room, then
+// the client's region, then the first reply. known is the greeting of an earlier node, or nil.
+func choose(ctx context.Context, t *target, last string, isFull func(string) bool, known *pb.HelloReply) candidate {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
 	candidates := make(chan candidate)
@@ -39,6 +39,9 @@ func choose(ctx context.Context, t *target, last string, known *pb.HelloReply) c
 	}
 	penalty := func(c candidate) (sum int) {
 		if c.conn.address == last {
+			sum += 4
+		}
+		if isFull(c.conn.address) {
 			sum += 2
 		}
 		if !t.isHome(c.hello.Region) {

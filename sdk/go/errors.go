@@ -119,3 +119,16 @@ func isTemporary(failure *pb.Error) bool {
 	// Another node may accept a token that is ahead of this one's clock.
 	return failure.Reason == "TOKEN_FROM_FUTURE"
 }
+
+// isOfTheNode reports whether another node may serve the command at once.
+func isOfTheNode(failure *pb.Error) bool {
+	switch failure.Reason {
+	case "SHUTTING_DOWN", "REPLICA_BEHIND", "CLOCK_UNSYNCED", "TOKEN_FROM_FUTURE", "NOT_ORIGIN", "REPLICA_QUARANTINED":
+		return true
+	}
+	return false
+}
+
+func lacksRoom(failure *pb.Error) bool {
+	return failure.Reason == "DISK_FULL" || failure.Reason == "UNFOLDED_QUOTA"
+}

@@ -218,7 +218,11 @@ func (l *link) deliver(replies []*pb.Reply) {
 	attempts, clock := make([]*attempt, len(replies)), uint64(0)
 	l.mu.Lock()
 	for i, reply := range replies {
-		attempts[i], clock = l.finish(reply.Tag, reply.Token), max(clock, reply.Clock)
+		attempts[i] = l.finish(reply.Tag, reply.Token)
+		// An error shows the session nothing, and may come from a node whose clock is wrong.
+		if reply.GetError() == nil {
+			clock = max(clock, reply.Clock)
+		}
 	}
 	l.heard = time.Now()
 	l.ids.observe(clock, l.heard)

@@ -25,6 +25,8 @@ type nodes struct {
 	link     *link
 	search   *search
 	searched time.Time
+	// Until when each address counts as full.
+	fullUntil map[string]time.Time
 	// The greeting of the last node, which identifies the cluster.
 	hello *pb.HelloReply
 }
@@ -38,7 +40,7 @@ type search struct {
 
 func newNodes(t *target) *nodes {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &nodes{target: t, ctx: ctx, cancel: cancel, ids: newIDs()}
+	return &nodes{target: t, ctx: ctx, cancel: cancel, ids: newIDs(), fullUntil: map[string]time.Time{}}
 }
 
 // connect returns the current link, or waits for a new one.
@@ -75,7 +77,7 @@ func (n *nodes) replace(old *link, s *search) {
 		last = old.conn.address
 	}
 	// Only one search runs at a time, and only it uses n.hello.
-	found := choose(n.ctx, n.target, last, n.hello)
+	found := choose(n.ctx, n.target, last, n.isFull, n.hello)
 
 	n.mu.Lock()
 	keepsOld := old != nil && old.failure == nil && (found.failure != nil || !n.target.isHome(found.hello.Region))
@@ -111,6 +113,26 @@ func (n *nodes) avoid(l *link) {
 	if len(n.target.seeds) > 1 && time.Since(l.opened) > 100*time.Millisecond {
 		l.leave()
 	}
+}
+
+// leaveFull leaves a node without room, but only once in a while, because all may be full. It
+// reports whether the node is left.
+func (n *nodes) leaveFull(l *link) bool {
+	if len(n.target.seeds) > 1 && !n.isFull(l.conn.address) {
+		n.mu.Lock()
+		n.fullUntil[l.conn.address] = time.Now().Add(returnInterval)
+		n.mu.Unlock()
+		l.leave()
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return l.failure != nil
+}
+
+func (n *nodes) isFull(address string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return time.Now().Before(n.fullUntil[address])
 }
 
 func (n *nodes) close() {

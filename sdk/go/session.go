@@ -19,10 +19,10 @@ type session struct {
 	damaged string
 
 	token []byte
-	// True until the client's clock is known to be above all that the session has seen.
-	needsClock bool
-	blocked    blockage
-	slot       *slot
+	// The epoch in which the client's births are known to be above all that the session has seen, or -1.
+	epoch   int
+	blocked blockage
+	slot    *slot
 }
 
 // A blockage is a run of calls that no node could serve, with the keyspace and level of the first.
@@ -38,8 +38,12 @@ func (c *Client) Session(token string) *Client {
 	handle := *c
 	if decoded, err := decodeToken(token); err != nil {
 		handle.session = &session{damaged: token}
+	} else if len(decoded) > 0 {
+		handle.session = &session{token: decoded, epoch: -1}
 	} else {
-		handle.session = &session{token: decoded, needsClock: len(decoded) > 0}
+		c.nodes.mu.Lock()
+		defer c.nodes.mu.Unlock()
+		handle.session = &session{epoch: c.nodes.ids.confirmedEpoch}
 	}
 	return &handle
 }
@@ -69,13 +73,16 @@ func (c *Client) Join(ctx context.Context, tokens ...string) error {
 
 // join merges tokens into the session. It also gives the client a clock above the session's.
 func (c *Client) join(ctx context.Context, deadline time.Time, tokens ...[]byte) error {
+	c.nodes.mu.Lock()
+	epoch := c.nodes.ids.epoch(time.Now())
+	c.nodes.mu.Unlock()
 	command := &pb.Command{Operation: &pb.Command_Join{Join: &pb.Join{Tokens: tokens}}}
 	if _, err := c.execute(ctx, command, deadline); err != nil {
 		return err
 	}
 	c.nodes.mu.Lock()
 	defer c.nodes.mu.Unlock()
-	c.session.needsClock = false
+	c.session.epoch, c.nodes.ids.confirmedEpoch = epoch, epoch
 	return nil
 }
 

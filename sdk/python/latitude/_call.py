@@ -3,6 +3,7 @@
 import random
 from dataclasses import dataclass
 
+from . import _fork
 from ._link import Link, Session
 from ._nodes import Nodes
 from ._wait import Waiter, Waiters, now
@@ -15,8 +16,16 @@ _PATIENCE_SECONDS = 1.0
 # How long a client's own session may be blocked before it begins again.
 _BLOCKED_SECONDS_MAX = 30.0
 # Another node may serve these at once.
-_OF_THE_NODE = ("SHUTTING_DOWN", "REPLICA_BEHIND", "CLOCK_UNSYNCED", "TOKEN_FROM_FUTURE")
-_OF_THE_SESSION = ("REPLICA_BEHIND", "NOT_FOLDED")
+_OF_THE_NODE = (
+    "SHUTTING_DOWN",
+    "REPLICA_BEHIND",
+    "CLOCK_UNSYNCED",
+    "TOKEN_FROM_FUTURE",
+    "NOT_ORIGIN",
+    "REPLICA_QUARANTINED",
+)
+_OF_THE_SESSION = ("REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE")
+_NO_ROOM = ("DISK_FULL", "UNFOLDED_QUOTA")
 _READS = ("get", "get_many", "scan", "query", "join")
 
 
@@ -36,8 +45,11 @@ class Context:
 
     async def join(self, tokens: list[bytes], deadline: float) -> None:
         """Merges tokens into the session. It also gives the client a clock above the session's."""
+        _fork.check()
+        with self.nodes.lock:
+            epoch = self.nodes.ids.epoch()
         await self.execute(pb.Command(join=pb.Join(tokens=tokens)), deadline)
-        self.session.is_clocked = True
+        self.session.epoch = self.nodes.ids.confirmed_epoch = epoch
 
 
 class Call:
@@ -54,6 +66,7 @@ class Call:
         self._ids = context.nodes.ids
         self._patience = _PATIENCE_SECONDS
         self._is_unknown = False
+        self._future_births = 0
         self._attempt: tuple[Link, int, Waiter[pb.Reply], float] | types.Error | None = None
 
     async def send(self) -> None:
@@ -64,11 +77,12 @@ class Call:
         if isinstance(link, types.Error):
             self._attempt = link
             return
-        if self._is_write and not command.HasField("id"):
-            if not (session.is_clocked and self._ids.has_clock()):
-                await context.join([], self._deadline)
+        while self._is_write and not command.HasField("id"):
             with nodes.lock:
-                self._ids.begin(command.id)
+                if session.epoch == self._ids.epoch():
+                    self._ids.begin(command.id)
+                    break
+            await context.join([], self._deadline)
         started, waiter = now(), context.waiters()
         command.timeout_ms = max(int(min(self._patience, self._deadline - started) * 1000), 1)
         tag = link.send(command, session, waiter)
@@ -112,9 +126,11 @@ class Call:
                 return outcome
             self._is_unknown |= self._is_write and outcome.outcome != types.OUTCOME_NOT_APPLIED
             # The last attempt is short, so an earlier one tells more.
-            if last is None or now() < self._deadline - 0.1:
+            if last is None or (now() < self._deadline - 0.1 and not _follows_from(last, outcome)):
                 last = outcome
             if self._resets_session(outcome) or self._falls_back(outcome):
+                continue
+            if link is not None and (self._repairs_id(link, outcome) or self._leaves_full_node(link, outcome)):
                 continue
             if not is_temporary(outcome):
                 raise LatitudeError(outcome.reason, outcome.message)
@@ -175,9 +191,41 @@ class Call:
                 session.token, session.slot, session.blocked = b"", None, None
         return now() < self._deadline
 
+    def _repairs_id(self, link: Link, error: types.Error) -> bool:
+        """Keeps the fault of an id from later writes. Returns whether to retry at once."""
+        nodes = self._context.nodes
+        if error.reason in ("ID_REUSED", "ID_RETIRED"):
+            # This process has not retired the id, so another one shares the client id.
+            with nodes.lock:
+                self._ids.replace_client()
+        elif error.reason == "CLOCK_UNSYNCED" and not self._is_unknown:
+            # The birth may come from this node's clock.
+            self.close()
+        elif error.reason == "ID_FROM_FUTURE":
+            self._future_births += 1
+            if self._future_births == 1 and len(nodes.url.seeds) > 1:
+                # This node's clock may be behind, so a second node decides.
+                link.leave()
+                return True
+            with nodes.lock:
+                self._ids.discard_clock(self._command.id)
+            self.close()
+            return not self._is_unknown and self._future_births <= 2
+        return False
+
+    def _leaves_full_node(self, link: Link, error: types.Error) -> bool:
+        # Every node forwards a log write to the same leader.
+        uses_log = self._command.level in (types.LEVEL_STRICT, types.LEVEL_SEQUENTIAL)
+        return error.reason in _NO_ROOM and not uses_log and self._context.nodes.leave_full(link)
+
     def _falls_back(self, error: types.Error) -> bool:
         if not self._weaker or self._is_unknown or error.reason not in ("NO_QUORUM", "NO_LEADER"):
             return False
         self.close()
         self._command.level = self._weaker.pop(0)
         return True
+
+
+def _follows_from(earlier: types.Error, later: types.Error) -> bool:
+    """Whether the later error only shows that no other node can replace a full one."""
+    return earlier.reason in _NO_ROOM and later.reason in _OF_THE_NODE

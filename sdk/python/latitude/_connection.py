@@ -14,7 +14,7 @@ import grpc
 from google.protobuf import any_pb2, empty_pb2, unknown_fields
 from google.protobuf.message import DecodeError
 
-from . import _wait
+from . import _fork, _wait
 from ._url import Url
 from .errors import unreachable
 from .v1 import types_pb2 as types
@@ -30,6 +30,8 @@ Outcome = bytes | types.Error
 
 _opening = threading.RLock()
 _open: set["Connection"] = set()
+# The parent's connections. Closing or freeing one would shut down the socket that the parent still uses.
+_inherited: list["Connection"] = []
 _threads: set[threading.Thread] = set()
 
 
@@ -77,10 +79,12 @@ class Connection:
 
     @property
     def is_closed(self) -> bool:
+        _fork.check()
         return self not in _open
 
     def close(self) -> None:
         """Ends the calls. It does not wait."""
+        _fork.check()
         with _opening:
             if self in _open:
                 _open.remove(self)
@@ -126,6 +130,7 @@ def _start(target: Callable[[], None]) -> None:
 
 
 def _before_fork() -> None:
+    _fork.check()
     _opening.acquire()
     for connection in list(_open):
         connection.close()
@@ -134,13 +139,22 @@ def _before_fork() -> None:
         thread.join(max(until - _wait.now(), 0))
 
 
+def close_all() -> None:
+    """Prepares for a fork that will run no hook."""
+    _before_fork()
+    _opening.release()
+
+
 def _in_child() -> None:
     global _opening
     _opening = threading.RLock()
     _threads.clear()
+    _inherited.extend(_open)
+    _open.clear()
     _keep_grpc_running.cache_clear()
     _wait.after_fork()
 
 
+_fork.in_child(_in_child)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_parent=lambda: _opening.release(), after_in_child=_in_child)
+    os.register_at_fork(before=_before_fork, after_in_parent=lambda: _opening.release())

@@ -1,4 +1,4 @@
-"""The ids of writes, which make retries safe."""
+"""The ids of writes, which make retries safe. `docs/internals/clocks.md` explains the estimate of the clock."""
 
 import os
 
@@ -6,33 +6,53 @@ from ._wait import now
 from .v1 import types_pb2 as types
 
 _COUNTER_BITS = 22
-# After this many seconds without a reply, the estimate of the cluster's clock may have drifted too far.
-_CLOCK_AGE_MAX = 300
+# After this long without a usable reading, the client reads the clock before it writes.
+_AGE_MS_MAX = 300_000
+# A reading further below the estimate comes from a late reply or a wrong clock.
+_BEHIND_MS_MAX = 500
+# Any other lowers the estimate by at most this share of the elapsed time, and by at most this step.
+_SLEW, _STEP_MS_MAX = 1 / 32, 50
+# The most by which this machine's clock runs fast.
+_DRIFT = 1 / 2000
 
 
 class Ids:
-    """The ids of one client in one process. The caller holds the client's lock."""
+    """The ids of one client. The caller holds the client's lock."""
 
     def __init__(self) -> None:
         self._client = os.urandom(16)
         self._sequence = 0
         self._birth = 0
-        self._clock = 0
-        self._clock_read = 0.0
+        # The estimate of the cluster's clock, and the time at which it held.
+        self._clock_ms, self._at = 0.0, now()
         # The sequence numbers that may still be sent, in ascending order.
         self._open: dict[int, None] = {}
+        self._epoch = 0
+        # The last epoch in which any session has read the clock.
+        self.confirmed_epoch = 0
 
     def observe(self, clock: int) -> None:
         """Takes the clock of a reply. Later births are above it."""
-        if clock:
-            self._clock, self._clock_read, self._birth = clock, now(), max(self._birth, clock + 1)
+        if not clock:
+            return
+        self._birth = max(self._birth, clock + 1)
+        self.epoch()
+        at = now()
+        elapsed_ms = (at - self._at) * 1000
+        estimate_ms, reading_ms = self._clock_ms + elapsed_ms, clock >> _COUNTER_BITS
+        if reading_ms >= estimate_ms - _BEHIND_MS_MAX:
+            self._clock_ms, self._at = max(reading_ms, estimate_ms - min(elapsed_ms * _SLEW, _STEP_MS_MAX)), at
 
-    def has_clock(self) -> bool:
-        return self._clock > 0 and now() - self._clock_read < _CLOCK_AGE_MAX
+    def epoch(self) -> int:
+        """Increases when the estimate is old or discarded. Each session then reads the clock before it writes."""
+        at = now()
+        if (elapsed_ms := (at - self._at) * 1000) > _AGE_MS_MAX:
+            self._clock_ms, self._at = self._clock_ms + elapsed_ms * (1 - _DRIFT), at
+            self._epoch += 1
+        return self._epoch
 
     def begin(self, into: types.OperationId) -> None:
-        elapsed_ms = int((now() - self._clock_read) * 1000)
-        self._birth = max(self._birth, self._clock + (elapsed_ms << _COUNTER_BITS))
+        self._birth = max(self._birth, int(self._clock_ms + (now() - self._at) * 1000) << _COUNTER_BITS)
         self._sequence += 1
         self._open[self._sequence] = None
         into.birth, into.client, into.sequence = self._birth, self._client, self._sequence
@@ -40,3 +60,14 @@ class Ids:
 
     def end(self, sequence: int) -> None:
         self._open.pop(sequence, None)
+
+    def replace_client(self) -> None:
+        """Takes a new client id. Writes in flight keep the old one."""
+        self._client, self._open = os.urandom(16), {}
+
+    def discard_clock(self, rejected: types.OperationId) -> None:
+        """Discards an estimate that is ahead. The births of one client id never decrease, so the id changes too."""
+        if rejected.client == self._client:
+            self.replace_client()
+            self._birth, self._clock_ms = 0, 0.0
+            self._epoch += 1

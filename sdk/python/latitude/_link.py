@@ -30,8 +30,8 @@ class Slot:
 @dataclass(eq=False, slots=True)
 class Session:
     token: bytes = b""
-    # Whether the client's clock is known to be above all that the session has seen.
-    is_clocked: bool = True
+    # The epoch in which the client's births are known to be above all that the session has seen.
+    epoch: int | None = 0
     # A client's own session begins again if no node can serve it.
     resets: bool = False
     # The keyspace and level of calls that no node can serve, and the times of their first and last failure.
@@ -151,7 +151,8 @@ class Link:
         replies = list(pb.ReplyFrame.FromString(outcome).replies)
         with self._lock:
             self.heard = now()
-            self._on_clock(max((reply.clock for reply in replies), default=0))
+            # An error shows the session nothing, and may come from a node whose clock is wrong.
+            self._on_clock(max((reply.clock for reply in replies if not reply.HasField("error")), default=0))
             waiters = [self._finish(reply.tag, reply.token) for reply in replies]
         for waiter, reply in zip(waiters, replies, strict=True):
             if waiter is not None:

@@ -2,13 +2,13 @@
 
 import contextlib
 import functools
-import os
 import queue
 import threading
 import weakref
 
 from google.protobuf.message import DecodeError
 
+from . import _fork
 from ._connection import Connection, Outcome
 from ._ids import Ids
 from ._link import Link
@@ -31,7 +31,11 @@ class Nodes:
     """The state that all handles of one client share."""
 
     def __init__(self, url: Url) -> None:
+        _fork.check()
         self.url = url
+        self.ids = Ids()
+        # Until when each address counts as full.
+        self._full_until: dict[str, float] = {}
         self.is_closed = False
         self._cluster: tuple[bytes, int] | None = None
         self.begin_process()
@@ -40,12 +44,13 @@ class Nodes:
     def begin_process(self) -> None:
         """A forked process needs its own ids: with its parent's, it would get the results of the parent's writes."""
         self.lock = threading.Lock()
-        self.ids = Ids()
+        self.ids.replace_client()
         self.link: Link | None = None
         self._waiting: list[Waiter[Link | types.Error]] | None = None
         self._searched = 0.0
 
     def usable_link(self) -> Link | None:
+        _fork.check()
         if self.is_closed:
             raise LatitudeError("CLIENT_CLOSED", "the client is closed")
         link = self.link
@@ -68,7 +73,19 @@ class Nodes:
         if len(self.url.seeds) > 1 and now() - link.opened > 0.1:
             link.leave()
 
+    def leave_full(self, link: Link) -> bool:
+        """Leaves a node without room, but only once in a while, because all may be full. Returns whether it is left."""
+        address = link.connection.address
+        if len(self.url.seeds) > 1 and not self._is_full(address):
+            self._full_until[address] = now() + _RETURN_SECONDS
+            link.leave()
+        return link.failure is not None
+
+    def _is_full(self, address: str) -> bool:
+        return now() < self._full_until.get(address, 0)
+
     def close(self) -> None:
+        _fork.check()
         with self.lock:
             self.is_closed = True
         if self.link is not None:
@@ -118,7 +135,7 @@ class Nodes:
         return Link(connection, hello, self.lock, self.ids.observe)
 
     def _choose(self, last: str | None) -> tuple[Connection, pb.HelloReply] | types.Error:
-        """Greets all seeds. Prefers another node than the last one, then the own region, then the first reply."""
+        """Greets all seeds. Prefers a node other than the last, then one with room, the own region, an early reply."""
         replies: queue.SimpleQueue[tuple[Connection, Outcome]] = queue.SimpleQueue()
         connections = [Connection(self.url, address) for address in self.url.seeds]
         request = pb.HelloRequest(region=self.url.region).SerializeToString()
@@ -126,8 +143,9 @@ class Nodes:
             done = functools.partial(lambda of, outcome: replies.put((of, outcome)), connection)
             connection.unary("Latitude/Hello", request, _HELLO_SECONDS, done)
 
-        def rank(candidate: tuple[Connection, pb.HelloReply]) -> tuple[bool, bool]:
-            return candidate[0].address == last, self.url.region not in ("", candidate[1].region)
+        def rank(candidate: tuple[Connection, pb.HelloReply]) -> tuple[bool, bool, bool]:
+            address = candidate[0].address
+            return address == last, self._is_full(address), self.url.region not in ("", candidate[1].region)
 
         usable: list[tuple[Connection, pb.HelloReply]] = []
         failures: list[types.Error] = []
@@ -141,7 +159,7 @@ class Nodes:
                     continue
                 usable.append((connection, hello))
                 until = min(until, now() + _CHOICE_SECONDS)
-                if rank(usable[-1]) == (False, False):
+                if not any(rank(usable[-1])):
                     break
         best = min(usable, key=rank, default=None)
         for connection in connections:
@@ -179,5 +197,4 @@ def _in_child() -> None:
         nodes.begin_process()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_in_child)
+_fork.in_child(_in_child)

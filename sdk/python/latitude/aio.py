@@ -10,7 +10,7 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Self, TypedDict, Unpack
 
-from . import _url, ops
+from . import _connection, _fork, _url, ops
 from ._call import Call, Context
 from ._link import Session
 from ._lock import Guard
@@ -76,6 +76,8 @@ class Client:
         except BaseException:
             client.close()
             raise
+        if _fork.is_expected():
+            _connection.close_all()
         return client
 
     def close(self) -> None:
@@ -97,7 +99,7 @@ class Client:
     def session(self, token: str | None = None) -> Self:
         """A handle with another session: a new one, or the one that `token` continues."""
         handle = copy.copy(self)
-        session = Session(_decode_token(token or ""), is_clocked=not token)
+        session = Session(_decode_token(token or ""), epoch=None if token else self._context.nodes.ids.confirmed_epoch)
         handle._context = dataclasses.replace(self._context, session=session)
         return handle
 

@@ -11,7 +11,7 @@ import sys
 import threading
 
 import latitude
-from latitude import _call, _link, _nodes, ops
+from latitude import _call, _fork, _ids, _link, ops
 
 mode, *faults, url = sys.argv[1:]
 sessions, watches, guards = {}, {}, {}
@@ -27,14 +27,7 @@ def plant(fault):
         finish = _link.Link._finish
         _link.Link._finish = lambda link, tag, token: finish(link, tag, b"")
     elif fault == "shared-id":
-        begin = _nodes.Nodes.begin_process
-
-        def keep_ids(nodes):
-            ids = getattr(nodes, "ids", None)
-            begin(nodes)
-            nodes.ids = ids or nodes.ids
-
-        _nodes.Nodes.begin_process = keep_ids
+        _ids.Ids.replace_client = lambda ids: None
 
 
 async def done(result):
@@ -87,6 +80,9 @@ def in_child(args, options):
     """Adds to a counter in a forked process, with the parent's client. Returns the exit code."""
     pid = os.fork()
     if pid == 0:
+        if options.get("from_c"):
+            # Undoes the SDK's hook, which a fork from C does not run. A real one can hang this busy interpreter.
+            _fork._pid = os.getppid()
         code = 1
 
         async def add():

@@ -20,8 +20,16 @@ const PATIENCE_MS_MAX = 300_000;
 // How long a client's own session may be blocked before it begins again.
 const BLOCKED_MS_MAX = 30_000;
 // Another node may serve these at once.
-const OF_THE_NODE = ["SHUTTING_DOWN", "REPLICA_BEHIND", "CLOCK_UNSYNCED", "TOKEN_FROM_FUTURE"];
-const OF_THE_SESSION = ["REPLICA_BEHIND", "NOT_FOLDED"];
+const OF_THE_NODE = [
+  "SHUTTING_DOWN",
+  "REPLICA_BEHIND",
+  "CLOCK_UNSYNCED",
+  "TOKEN_FROM_FUTURE",
+  "NOT_ORIGIN",
+  "REPLICA_QUARANTINED",
+];
+const OF_THE_SESSION = ["REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE"];
+const NO_ROOM = ["DISK_FULL", "UNFOLDED_QUOTA"];
 export const OF_THE_TOKEN = ["TOKEN_FOREIGN", "TOKEN_INVALID"];
 const READS = ["get", "getMany", "scan", "query", "join"];
 
@@ -40,8 +48,9 @@ export class Context {
 
   /** Merges tokens into the session. It also gives the client a clock above the session's. */
   async join(tokens: Uint8Array[], deadline: number, signal?: AbortSignal): Promise<void> {
+    const epoch = this.nodes.ids.epoch();
     await this.execute({ operation: { case: "join", value: { tokens } } }, deadline, signal);
-    this.session.isClocked = true;
+    this.session.epoch = this.nodes.ids.confirmedEpoch = epoch;
   }
 }
 
@@ -57,6 +66,7 @@ class Call {
   #id: OperationId | undefined;
   #patienceMs = PATIENCE_MS;
   #isUnknown = false;
+  #futureBirths = 0;
   /** The token of the last attempt. */
   #token = EMPTY;
   /** The link that has replied to the last attempt, or has failed during it. */
@@ -98,8 +108,11 @@ class Call {
         }
         this.#isUnknown ||= this.#isWrite && outcome.mayHaveApplied;
         // The last attempt is short, so an earlier one tells more.
-        if (!last || now() < this.deadline - 100) last = outcome;
+        // So does a full node's error, if no other node can replace it.
+        const followsFromLast = last && NO_ROOM.includes(last.reason) && OF_THE_NODE.includes(outcome.reason);
+        if (!last || (now() < this.deadline - 100 && !followsFromLast)) last = outcome;
         if (this.#resetsSession(outcome) || this.#fallsBack(outcome)) continue;
+        if (this.#repairsId(outcome) || this.#leavesFullNode(outcome)) continue;
         if (!outcome.isTemporary) throw outcome.toError();
         this.#judgeNode(outcome, began);
         const waitMs = Math.max(outcome.retryAfterMs, pauseMs) * (1 + Math.random() / 2);
@@ -121,7 +134,7 @@ class Call {
     const link = nodes.usableLink() ?? (await nodes.connect(deadline, signal));
     if (link instanceof Failure) return link;
     if (this.#isWrite && !this.#id) {
-      if (!session.isClocked || !nodes.ids.hasClock) await context.join([], deadline, signal);
+      while (session.epoch !== nodes.ids.epoch()) await context.join([], deadline, signal);
       this.#id = nodes.ids.begin();
     }
     if (signal?.aborted) throw cancelled(signal);
@@ -175,6 +188,30 @@ class Call {
     }
     if (Buffer.compare(session.token, this.#token) === 0) session.reset();
     return now() < this.deadline;
+  }
+
+  /** Keeps the fault of an id from later writes. Returns whether to retry at once. */
+  #repairsId({ reason }: Failure): boolean {
+    const { ids, url } = this.context.nodes;
+    // This process has not retired the id, so another one shares the client id.
+    if (reason === "ID_REUSED" || reason === "ID_RETIRED") ids.replaceClient();
+    // The birth may come from this node's clock.
+    if (reason === "CLOCK_UNSYNCED" && !this.#isUnknown) this.#endId();
+    if (reason !== "ID_FROM_FUTURE" || !this.#id) return false;
+    if (++this.#futureBirths === 1 && url.seeds.length > 1) {
+      // This node's clock may be behind, so a second node decides.
+      this.#link?.leave();
+      return true;
+    }
+    ids.discardClock(this.#id);
+    this.#endId();
+    return !this.#isUnknown && this.#futureBirths <= 2;
+  }
+
+  #leavesFullNode({ reason }: Failure): boolean {
+    // Every node forwards a log write to the same leader.
+    if (!this.#link || this.#level === Level.STRICT || this.#level === Level.SEQUENTIAL) return false;
+    return NO_ROOM.includes(reason) && this.context.nodes.leaveFull(this.#link);
   }
 
   #fallsBack({ reason }: Failure): boolean {

@@ -80,7 +80,7 @@ export class Client {
 
   /** A handle with another session: a new one, or the one that `token` continues. */
   session(token?: string): Client {
-    const session = new Session(false, decodeToken(token ?? ""));
+    const session = new Session(false, decodeToken(token ?? ""), this.#context.nodes.ids.confirmedEpoch);
     return new Client(new Context(this.#context.nodes, session), this.#keyspace, this.#defaults);
   }
 

@@ -1,4 +1,4 @@
-/** The ids of writes, which make retries safe. */
+/** The ids of writes, which make retries safe. `docs/internals/clocks.md` explains the estimate of the clock. */
 
 import { randomBytes } from "node:crypto";
 
@@ -8,36 +8,59 @@ import { type OperationId, OperationIdSchema } from "./generated/latitude/v1/typ
 import { Moment, now } from "./wait.js";
 
 const COUNTER_BITS = 22n;
-// After this long without a reply, the estimate of the cluster's clock may have drifted too far.
+// After this long without a usable reading, the client reads the clock before it writes.
 const CLOCK_AGE_MS_MAX = 300_000;
 // If the wall clock gains this much on the monotonic one, the machine may have slept.
 const SLEEP_MS = 100;
+// A reading further below the estimate comes from a late reply or a wrong clock.
+const BEHIND_MS_MAX = 500;
+// Any other lowers the estimate by at most this share of the elapsed time, and by at most this step.
+const SLEW = 1 / 32;
+const STEP_MS_MAX = 50;
+// The most by which this machine's clock runs fast.
+const DRIFT = 1 / 2000;
 
 /** The ids of one client. */
 export class Ids {
-  readonly #client = randomBytes(16);
+  /** The last epoch in which any session has read the clock. */
+  confirmedEpoch = 0;
+  #epoch = 0;
+  #client = randomBytes(16);
   /** The sequence numbers that may still be sent, in ascending order. */
   readonly #open = new Set<bigint>();
   #sequence = 0n;
   #birth = 0n;
-  #clock = 0n;
-  #clockRead = new Moment();
+  /** The estimate of the cluster's clock, and the time at which it held. */
+  #clockMs = 0;
+  #at = new Moment();
 
   /** Takes the clock of a reply. Later births are above it. */
   observe(clock: bigint): void {
     if (!clock) return;
-    this.#clock = clock;
-    this.#clockRead = new Moment();
     if (clock >= this.#birth) this.#birth = clock + 1n;
+    this.epoch();
+    const at = new Moment();
+    const elapsedMs = at.monotonic - this.#at.monotonic;
+    const [estimateMs, readingMs] = [this.#clockMs + elapsedMs, Number(clock >> COUNTER_BITS)];
+    if (readingMs < estimateMs - BEHIND_MS_MAX) return;
+    this.#clockMs = Math.max(readingMs, estimateMs - Math.min(elapsedMs * SLEW, STEP_MS_MAX));
+    this.#at = at;
   }
 
-  get hasClock(): boolean {
-    const { age, monotonic } = this.#clockRead;
-    return this.#clock > 0n && age < Math.min(CLOCK_AGE_MS_MAX, now() - monotonic + SLEEP_MS);
+  /** Increases when the estimate is old or discarded, or after a sleep. Sessions then read the clock before writing. */
+  epoch(): number {
+    const { age, monotonic } = this.#at;
+    const elapsedMs = now() - monotonic;
+    if (age > Math.min(CLOCK_AGE_MS_MAX, elapsedMs + SLEEP_MS)) {
+      this.#clockMs += elapsedMs * (1 - DRIFT);
+      this.#at = new Moment();
+      this.#epoch++;
+    }
+    return this.#epoch;
   }
 
   begin(): OperationId {
-    const estimate = this.#clock + (BigInt(Math.floor(now() - this.#clockRead.monotonic)) << COUNTER_BITS);
+    const estimate = BigInt(Math.floor(this.#clockMs + now() - this.#at.monotonic)) << COUNTER_BITS;
     if (estimate > this.#birth) this.#birth = estimate;
     const sequence = ++this.#sequence;
     const [answeredBelow] = this.#open.add(sequence);
@@ -46,5 +69,19 @@ export class Ids {
 
   end(id: OperationId): void {
     this.#open.delete(id.sequence);
+  }
+
+  /** Takes a new client id. Writes in flight keep the old one. */
+  replaceClient(): void {
+    this.#client = randomBytes(16);
+  }
+
+  /** Discards an estimate that is ahead. The births of one client id never decrease, so the id changes too. */
+  discardClock(rejected: OperationId): void {
+    if (!this.#client.equals(rejected.client)) return;
+    this.replaceClient();
+    this.#birth = 0n;
+    this.#clockMs = 0;
+    this.#epoch++;
   }
 }

@@ -122,7 +122,9 @@ export class Link {
       return this.#fail(Failure.unanswered(`${this.connection.address} has sent a malformed reply`));
     }
     this.#heard = now();
-    this.#ids.observe(replies.reduce((highest, { clock }) => (clock > highest ? clock : highest), 0n));
+    // An error shows the session nothing, and may come from a node whose clock is wrong.
+    const served = replies.filter(({ result }) => result.case !== "error");
+    this.#ids.observe(served.reduce((highest, { clock }) => (clock > highest ? clock : highest), 0n));
     for (const reply of replies) {
       const outcome = reply.result.case === "error" ? Failure.of(reply.result.value) : reply;
       this.#finish(reply.tag, reply.token)?.resolve(outcome);

@@ -35,6 +35,8 @@ export class Nodes {
   #cluster: pb.HelloReply | undefined;
   #search: Promise<Link | Failure> | undefined;
   #searched = 0;
+  /** Until when each address counts as full. */
+  readonly #fullUntil = new Map<string, number>();
 
   constructor(readonly url: Url) {}
 
@@ -56,9 +58,23 @@ export class Nodes {
     if (this.url.seeds.length > 1 && now() - link.opened > STAY_MS) link.leave();
   }
 
+  /** Leaves a node without room, but only once in a while, because all may be full. Returns whether it is left. */
+  leaveFull(link: Link): boolean {
+    const { address } = link.connection;
+    if (this.url.seeds.length > 1 && !this.#isFull(address)) {
+      this.#fullUntil.set(address, now() + RETURN_MS);
+      link.leave();
+    }
+    return link.hasFailed;
+  }
+
   close(): void {
     this.#closing.abort();
     this.#link?.leave();
+  }
+
+  #isFull(address: string): boolean {
+    return now() < (this.#fullUntil.get(address) ?? 0);
   }
 
   #isNear(node: { region: string }): boolean {
@@ -88,9 +104,10 @@ export class Nodes {
     return (this.#link = new Link(connection, hello, this.ids));
   }
 
-  /** Greets all seeds. Prefers another node than the last one, then the own region, then the first reply. */
+  /** Greets all seeds. Prefers a node other than the last, then one with room, the own region, an early reply. */
   async #choose(last: string | undefined): Promise<Candidate | Failure> {
-    const rank = (of: Candidate) => (of.connection.address === last ? 2 : 0) + (this.#isNear(of.hello) ? 0 : 1);
+    const rank = ({ connection: { address }, hello }: Candidate) =>
+      (address === last ? 4 : 0) + (this.#isFull(address) ? 2 : 0) + (this.#isNear(hello) ? 0 : 1);
     const connections = this.url.seeds.map((address) => new Connection(this.url, address));
     const greetings = new Map(connections.map((of) => [of, this.#greet(of).then((hello) => ({ of, hello }))]));
     const forget = onAbort(this.closed, () => connections.forEach((of) => of.close()));

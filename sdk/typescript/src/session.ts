@@ -13,8 +13,8 @@ export interface Slot {
 }
 
 export class Session {
-  /** Whether the client's clock is known to be above all that the session has seen. */
-  isClocked: boolean;
+  /** The epoch in which the client's births are known to be above all that the session has seen. */
+  epoch: number | undefined;
   /** The keyspace and level of calls that no node can serve, and the times of their first and last failure. */
   blocked: { scope: string; since: number; until: number } | undefined;
   slot: Slot | undefined;
@@ -23,8 +23,9 @@ export class Session {
     /** A client's own session begins again if no node can serve it. */
     readonly resets: boolean,
     public token = EMPTY,
+    confirmedEpoch = 0,
   ) {
-    this.isClocked = token.length === 0;
+    this.epoch = token.length ? undefined : confirmedEpoch;
   }
 
   reset(): void {

@@ -1,5 +1,7 @@
 //! The rules for clients, checked against two nodes whose replies the test writes.
 
+mod recovery;
+
 use std::pin::pin;
 use std::time::Duration;
 
@@ -350,15 +352,20 @@ async fn a_clients_own_session_is_reset_after_30_s() -> Result<()> {
 
 async fn a_forked_process_has_its_own_ids(mut scene: Scene) -> Result<()> {
     let mut clients = Vec::new();
-    for op in ["add", "fork", "add"] {
-        let result = scene.adapter.call(json!({"op": op, "args": ["k", 1]}));
+    let add = json!({"op": "add", "args": ["k", 1]});
+    let fork = |from_c: bool| json!({"op": "fork", "args": ["k", 1], "from_c": from_c});
+    for call in [add.clone(), fork(false), fork(true), add] {
+        let result = scene.adapter.call(call);
         let add = scene.next().await?;
         clients.push(add.id()?.client);
         add.succeed("");
         let result = result.await?;
         ensure!(result == 0 || result["applied"] == true, "{result}");
     }
-    ensure!(clients[0] == clients[2] && clients[0] != clients[1], "the processes share an id");
+    ensure!(
+        clients[0] == clients[3] && !clients[1..3].contains(&clients[0]),
+        "the processes share an id"
+    );
     Ok(())
 }
 

@@ -1,0 +1,30 @@
+"""Tests of the clock that need control of time. The conformance suite runs them."""
+
+import time
+import unittest
+from unittest.mock import patch
+
+from latitude import _ids, _wait
+from latitude.v1.types_pb2 import OperationId
+
+START = 1_000_000
+
+
+class Clock(unittest.TestCase):
+    def test_a_lower_reading_moves_the_estimate_only_a_little(self):
+        for after, behind, lowered in (320, 500, 10), (60_000, 500, 50), (60_000, 501, 0), (400_000, 60_000, 200):
+            with patch.object(_ids, "now", return_value=0) as now:
+                ids, write = _ids.Ids(), OperationId()
+                ids.observe(START << 22)
+                now.return_value = after / 1000
+                ids.observe((START + after - behind) << 22)
+                ids.begin(write)
+                self.assertEqual((write.birth >> 22, ids.epoch()), (START + after - lowered, int(after > 300_000)))
+
+    def test_macos_gets_the_clock_that_counts_sleep(self):
+        with patch.object(time, "clock_gettime") as read:
+            _wait._clock("darwin")()
+        read.assert_called_once_with(time.CLOCK_MONOTONIC)
+
+
+unittest.main()
