@@ -100,6 +100,15 @@ struct Read<'a> {
 
 type Pieces = Vec<(KeySpan, Since)>;
 
+/// A round of polls in a read at one moment.
+#[derive(Clone, Copy)]
+enum Round<'a> {
+    /// Reads the rows from replicas that cover this session.
+    Rows(&'a Token),
+    /// Reads the later changes in the ranges that are behind the moment.
+    CatchUp,
+}
+
 impl Read<'_> {
     async fn at_one_moment(
         &self,
@@ -161,9 +170,9 @@ impl Read<'_> {
         let is_fresh = level == Level::Strict || self.request.staleness_max.is_some();
         let pieces = spans.iter().map(|span| (span.clone(), Since::Start)).collect();
         let close = if is_fresh { Close::Now } else { Close::No };
-        let parts = self.poll_all(pieces, close, Some(required)).await?;
+        let parts = self.poll_all(pieces, close, Round::Rows(required)).await?;
         if parts.iter().any(|part| part.has_more) {
-            check_size(usize::MAX)?;
+            return Err(too_large());
         }
         let changes = parts.iter().flat_map(|part| &part.changes);
         let mut rows: BTreeMap<_, _> =
@@ -180,7 +189,7 @@ impl Read<'_> {
         }
         behind.sort();
         // This node's clock has passed the moment, and each leader's does so when it receives the request.
-        for part in self.poll_all(behind, Close::Now, None).await? {
+        for part in self.poll_all(behind, Close::Now, Round::CatchUp).await? {
             let hides_versions = |change: &Arc<Change>| {
                 change.cause == Cause::Merged && change.commit_ts.time > moment
             };
@@ -204,7 +213,7 @@ impl Read<'_> {
         &self,
         mut pieces: Pieces,
         close: Close,
-        session: Option<&Token>,
+        round: Round<'_>,
     ) -> Result<Vec<Polled>, Error> {
         let (mut queued, mut running) = (Vec::new(), FuturesUnordered::new());
         let directory = self.kv.cluster.catalog.current();
@@ -214,9 +223,12 @@ impl Read<'_> {
             let first = pieces.partition_point(|(span, _)| span.start() < range.span.start());
             queued.push(pieces.split_off(first));
         }
-        // One range needs no second round, so it need not record its changes.
-        let purpose =
-            if queued.len() == 1 && session.is_some() { Purpose::Read } else { Purpose::Moment };
+        let (purpose, token) = match round {
+            // One range needs no second round, so it need not record its changes.
+            Round::Rows(session) if queued.len() == 1 => (Purpose::Read, Some(session.encode())),
+            Round::Rows(session) => (Purpose::Moment, Some(session.encode())),
+            Round::CatchUp => (Purpose::Moment, None),
+        };
         let (mut parts, mut bytes) = (Vec::new(), 0);
         loop {
             while running.len() < CONCURRENT_MAX
@@ -229,7 +241,7 @@ impl Read<'_> {
                     purpose,
                     budget: Budget::About(BYTES_MAX),
                     close,
-                    token: session.map(Token::encode),
+                    token: token.clone(),
                     is_session_implicit: self.request.session.is_none()
                         && self.request.plan.level == Level::Sequential,
                     clock: Timestamp::ZERO,
@@ -238,7 +250,7 @@ impl Read<'_> {
             }
             let Some(result) = running.next().await else { return Ok(parts) };
             let (mut pieces, part) = result?;
-            if session.is_some() {
+            if matches!(round, Round::Rows(_)) {
                 bytes += part.changes.iter().map(|change| change.size()).sum::<usize>();
                 check_size(bytes)?;
             }
@@ -346,10 +358,11 @@ impl Read<'_> {
 }
 
 fn check_size(bytes: usize) -> Result<(), Error> {
-    if bytes <= BYTES_MAX {
-        return Ok(());
-    }
+    if bytes <= BYTES_MAX { Ok(()) } else { Err(too_large()) }
+}
+
+fn too_large() -> Error {
     let message =
         format!("the values have more than {BYTES_MAX} bytes together: read fewer keys at once");
-    Err(Error::new(Reason::BatchTooLarge, message))
+    Error::new(Reason::BatchTooLarge, message)
 }
