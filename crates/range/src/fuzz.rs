@@ -287,17 +287,32 @@ fn rows_of_the_base() {
     });
 }
 
-/// The input is the head of a position, or a continuation, without its checksum.
 #[test]
 fn positions_of_watches() {
+    positions(false);
+}
+
+#[test]
+fn positions_with_unfolded_deltas() {
+    positions(true);
+}
+
+/// The input is the head of a position, or a continuation, without its checksum.
+fn positions(encodes_unfolded: bool) {
     let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
     let span = |start: &[u8], end: &[u8]| KeySpan::new(start, Some(end)).unwrap();
     let mut position = Position::new(cluster, KEYSPACE, span(b"a", b"m"), Since::Start);
+    position.encodes_unfolded = encodes_unfolded;
     position.set(&span(b"d", b"f"), Since::Now, Default::default());
     let head = position.encode();
     let mut seen = OriginTimestamps::default();
     seen.advance(NodeId(2), commit_ts(8).time);
-    position.set(&span(b"b", b"d"), Since::After(commit_ts(9).time), seen);
+    position.set_with_unfolded(
+        &span(b"b", b"d"),
+        Since::After(commit_ts(9).time),
+        seen.clone(),
+        seen,
+    );
     let continuation = position.encode_continuation([&span(b"b", b"e")]);
     let unsealed = |bytes: &[u8]| bytes[..bytes.len() - 4].to_vec();
     fuzz([unsealed(&head[1..]), unsealed(&continuation)], |body| {
@@ -309,6 +324,7 @@ fn positions_of_watches() {
             assert_eq!(Position::decode(&position.encode()).as_ref(), Ok(position));
             assert_eq!(position.within(&KeySpan::all()).len(), position.mark_count());
             position.seen_within(&KeySpan::all());
+            position.unfolded_within(&KeySpan::all());
         }
         !positions.is_empty()
     });

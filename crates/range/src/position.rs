@@ -8,6 +8,8 @@
 //!
 //! A position names no range, so it stays valid through splits and moves. Later marks replace earlier ones. So a
 //! watch of many ranges sends only the marks that have changed, and the client appends them.
+//!
+//! In version 2, each mark also lists the local writes that were reported before their fold.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -22,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::codec;
 
 const VERSION: u8 = 1;
+const VERSION_WITH_UNFOLDED: u8 = 2;
 const CHECKSUM_LEN: usize = 4;
 /// The limits of a position that a client sends.
 const LEN_MAX: usize = 4 << 20;
@@ -51,8 +54,32 @@ impl Since {
     }
 }
 
-/// The progress of a watch for some keys, with the origin timestamps up to which it has reported their deltas.
-type Mark = (Since, OriginTimestamps);
+/// The progress of a watch for some keys.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Mark {
+    since: Since,
+    /// All deltas up to these origin timestamps were reported.
+    seen: OriginTimestamps,
+    /// The last reported delta of each origin, until it is known to be folded.
+    unfolded: OriginTimestamps,
+}
+
+/// A mark in version 1.
+type ShortMark = (Since, OriginTimestamps);
+
+impl From<ShortMark> for Mark {
+    fn from((since, seen): ShortMark) -> Self {
+        Self { since, seen, unfolded: OriginTimestamps::default() }
+    }
+}
+
+/// A mark as one of the versions encodes it.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Encoded<'a> {
+    Short(Since, &'a OriginTimestamps),
+    Whole(&'a Mark),
+}
 
 /// The progress of a watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -61,12 +88,14 @@ pub struct Position {
     pub cluster: ClusterIdentity,
     /// The watched keyspace.
     pub keyspace: KeyspaceId,
+    /// Whether the encoding includes the unfolded deltas. Nodes below feature level 6 cannot decode that.
+    pub encodes_unfolded: bool,
     span: KeySpan,
     /// Each entry holds up to the next one. The first is at the start of the span, and neighbours differ.
     marks: BTreeMap<Vec<u8>, Mark>,
 }
 
-type Head = (ClusterIdentity, KeyspaceId, KeySpan, Vec<(Vec<u8>, Mark)>);
+type Head<M> = (ClusterIdentity, KeyspaceId, KeySpan, Vec<(Vec<u8>, M)>);
 
 impl Position {
     /// The position of a watch that has sent nothing.
@@ -76,8 +105,9 @@ impl Position {
         span: KeySpan,
         since: Since,
     ) -> Self {
-        let marks = BTreeMap::from([(span.start().to_vec(), (since, OriginTimestamps::default()))]);
-        Self { cluster, keyspace, span, marks }
+        let marks =
+            BTreeMap::from([(span.start().to_vec(), (since, OriginTimestamps::default()).into())]);
+        Self { cluster, keyspace, encodes_unfolded: false, span, marks }
     }
 
     /// The watched keys.
@@ -107,7 +137,7 @@ impl Position {
 
     /// The marks of the watched keys in a span, in key order.
     pub fn within(&self, span: &KeySpan) -> Vec<(KeySpan, Since)> {
-        self.marks_within(span).into_iter().map(|(span, (since, _))| (span, *since)).collect()
+        self.marks_within(span).into_iter().map(|(span, mark)| (span, mark.since)).collect()
     }
 
     /// The origin timestamps up to which the deltas of all keys in a span were reported. Keys without a mark do not
@@ -115,7 +145,7 @@ impl Position {
     pub fn seen_within(&self, span: &KeySpan) -> OriginTimestamps {
         let marks = self.marks_within(span);
         let all = || {
-            marks.iter().filter(|(_, (since, _))| since.mark().is_some()).map(|(_, (_, seen))| seen)
+            marks.iter().filter(|(_, mark)| mark.since.mark().is_some()).map(|(_, mark)| &mark.seen)
         };
         let mut least = OriginTimestamps::default();
         for (origin, _) in all().next().iter().flat_map(|first| first.by_node.iter()) {
@@ -124,10 +154,31 @@ impl Position {
         least
     }
 
+    /// The last reported delta of each origin in a span, unless it is known to be folded.
+    pub fn unfolded_within(&self, span: &KeySpan) -> OriginTimestamps {
+        let mut unfolded = OriginTimestamps::default();
+        self.marks_within(span).iter().for_each(|(_, mark)| unfolded.join(&mark.unfolded));
+        unfolded
+    }
+
     /// Sets the mark of the watched keys in a span, and the origin timestamps up to which their deltas were reported.
     pub fn set(&mut self, span: &KeySpan, since: Since, seen: OriginTimestamps) {
+        self.replace(span, (since, seen).into());
+    }
+
+    /// Like [`Self::set`], for keys whose events include deltas that may not be folded.
+    pub fn set_with_unfolded(
+        &mut self,
+        span: &KeySpan,
+        since: Since,
+        seen: OriginTimestamps,
+        unfolded: OriginTimestamps,
+    ) {
+        self.replace(span, Mark { since, seen, unfolded });
+    }
+
+    fn replace(&mut self, span: &KeySpan, mark: Mark) {
         let Some(span) = span.intersection(&self.span) else { return };
-        let mark = (since, seen);
         let after = span.end().and_then(|end| Some((end, self.at(end)?.clone())));
         let replaced = self.marks.range::<[u8], _>(inside(&span)).map(|(at, _)| at.clone());
         replaced.collect::<Vec<_>>().iter().for_each(|at| _ = self.marks.remove(at));
@@ -144,14 +195,24 @@ impl Position {
 
     /// Encodes the whole position.
     pub fn encode(&self) -> Vec<u8> {
-        seal(&[VERSION], &(self.cluster, self.keyspace, &self.span, &self.marks))
+        let version = if self.encodes_unfolded { VERSION_WITH_UNFOLDED } else { VERSION };
+        let marks: Vec<_> =
+            self.marks.iter().map(|(start, mark)| (start, self.encoded(mark))).collect();
+        seal(&[version], &(self.cluster, self.keyspace, &self.span, marks))
     }
 
     /// Encodes the marks of some spans, as bytes that a client appends to an earlier position.
     pub fn encode_continuation<'a>(&self, spans: impl IntoIterator<Item = &'a KeySpan>) -> Vec<u8> {
-        let marks: BTreeMap<_, _> =
-            spans.into_iter().flat_map(|span| self.marks_within(span)).collect();
+        let marks = spans.into_iter().flat_map(|span| self.marks_within(span));
+        let marks: BTreeMap<_, _> = marks.map(|(span, mark)| (span, self.encoded(mark))).collect();
         seal(&[], &marks)
+    }
+
+    fn encoded<'a>(&self, mark: &'a Mark) -> Encoded<'a> {
+        match self.encodes_unfolded {
+            true => Encoded::Whole(mark),
+            false => Encoded::Short(mark.since, &mark.seen),
+        }
     }
 
     /// Decodes a position with its continuations.
@@ -159,37 +220,48 @@ impl Position {
     /// # Errors
     /// [`Reason::PositionInvalid`].
     pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
-        Self::parse(bytes).ok_or_else(|| {
+        let position = match bytes {
+            _ if bytes.len() > LEN_MAX => None,
+            [VERSION, rest @ ..] => Self::parse::<ShortMark>(rest, false),
+            [VERSION_WITH_UNFOLDED, rest @ ..] => Self::parse::<Mark>(rest, true),
+            _ => None,
+        };
+        position.ok_or_else(|| {
             let message = "the position is corrupt or truncated: pass it exactly as the watch returned \
                  it, or start a new watch with the initial content";
             Error::new(Reason::PositionInvalid, message)
         })
     }
 
-    fn parse(bytes: &[u8]) -> Option<Self> {
-        let mut rest = bytes.strip_prefix(&[VERSION]).filter(|_| bytes.len() <= LEN_MAX)?;
-        let (cluster, keyspace, span, marks): Head = unseal(&mut rest)?;
-        let marks: BTreeMap<_, _> = marks.into_iter().collect();
+    fn parse<M: DeserializeOwned + Into<Mark>>(
+        mut rest: &[u8],
+        encodes_unfolded: bool,
+    ) -> Option<Self> {
+        let (cluster, keyspace, span, marks): Head<M> = unseal(&mut rest)?;
+        let marks: BTreeMap<_, Mark> =
+            marks.into_iter().map(|(start, mark)| (start, mark.into())).collect();
         if !marks.contains_key(span.start())
             || !marks.keys().all(|at| span.contains(at))
             || marks.values().any(has_too_many)
         {
             return None;
         }
-        let mut position = Self { cluster, keyspace, span, marks };
+        let mut position = Self { cluster, keyspace, encodes_unfolded, span, marks };
         while !rest.is_empty() {
-            let marks: Vec<(KeySpan, Mark)> = unseal(&mut rest)?;
-            if marks.iter().any(|(_, mark)| has_too_many(mark)) {
-                return None;
+            for (span, mark) in unseal::<Vec<(KeySpan, M)>>(&mut rest)? {
+                let mark: Mark = mark.into();
+                if has_too_many(&mark) {
+                    return None;
+                }
+                position.replace(&span, mark);
             }
-            marks.into_iter().for_each(|(span, (since, seen))| position.set(&span, since, seen));
         }
         (position.marks.len() <= MARKS_MAX).then_some(position)
     }
 }
 
-fn has_too_many((_, seen): &Mark) -> bool {
-    seen.by_node.len() > ORIGINS_MAX
+fn has_too_many(mark: &Mark) -> bool {
+    mark.seen.by_node.len().max(mark.unfolded.by_node.len()) > ORIGINS_MAX
 }
 
 /// The bounds of a span without its start.

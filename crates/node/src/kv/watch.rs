@@ -15,6 +15,7 @@ pub(crate) mod keeper;
 mod local;
 pub(crate) mod poll;
 mod step;
+mod unfolded;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consistency::Token;
-use latitude_directory::KeyspaceRecord;
+use latitude_directory::{KeyspaceRecord, REGIONS_LEVEL};
 use latitude_range::{Position, Since};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
@@ -120,6 +121,8 @@ impl Watch {
             position = Position::new(cluster, keyspace.id, span.clone(), Since::Start);
             next.events.push(values::reset(&span));
         }
+        position.encodes_unfolded |= !level.writes_through_log()
+            && kv.cluster.catalog.current().enabled_level() >= REGIONS_LEVEL;
         let session = match &request.token[..] {
             [] => Token::new(cluster),
             token if Token::decode(token).is_ok_and(|old| cluster.succeeds(old.cluster)) => {
@@ -264,7 +267,6 @@ impl Watch {
         }
         next.scanned += polled.scanned;
         for (span, mark) in &polled.marks {
-            self.position.set(span, Since::After(*mark), polled.seen.clone());
             next.marked.insert(span.clone());
             if polled.scanned > 0 {
                 next.merged_to = next.merged_to.max(*mark);
@@ -274,7 +276,24 @@ impl Watch {
             next.has_new_token = true;
             polled.observe(&mut self.session, self.level);
         }
+        polled.marks.iter().for_each(|(span, mark)| self.advance(span, *mark, polled));
         Ok(())
+    }
+
+    /// Gives keys their new mark, or resets them if their events include a write that is lost.
+    fn advance(&mut self, span: &KeySpan, mark: Timestamp, polled: &Polled) {
+        let mut unfolded = self.position.unfolded_within(span);
+        if let Some(folds) = &polled.folds {
+            folds.update(&mut unfolded);
+            if folds
+                .may_have_lost(&unfolded, |node| self.kv.cluster.catalog.current().is_gone(node))
+            {
+                self.next.events.push(values::reset(span));
+                self.position.set(span, Since::Start, Default::default());
+                return;
+            }
+        }
+        self.position.set_with_unfolded(span, Since::After(mark), polled.seen.clone(), unfolded);
     }
 
     fn take_frame(&mut self) -> (v1::WatchFrame, usize) {

@@ -84,3 +84,21 @@ fn the_layout_of_a_position_never_changes() {
     );
     assert_eq!(hex::encode([head, continuation].concat()), layout);
 }
+
+#[test]
+fn the_layout_of_a_position_with_unfolded_deltas_never_changes() {
+    let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
+    let mut position = Position::new(cluster, KEYSPACE, KeySpan::all(), Since::Now);
+    position.encodes_unfolded = true;
+    let (head, mut unfolded) = (position.encode(), latitude_types::OriginTimestamps::default());
+    unfolded.advance(latitude_types::NodeId(2), time(8));
+    let span = KeySpan::new(b"c", None).unwrap();
+    position.set_with_unfolded(&span, Since::After(time(9)), Default::default(), unfolded);
+    let bytes = [head, position.encode_continuation([&span])].concat();
+    let layout = format!(
+        "02{}01100000010000000000004da9563f010163000280808012000001028080801000170e8762",
+        "07".repeat(16)
+    );
+    assert_eq!(hex::encode(&bytes), layout);
+    assert_eq!(Position::decode(&bytes), Ok(position));
+}

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use latitude_client::{Level, wire};
+use latitude_client::{Level, NodeId, wire};
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
@@ -340,6 +340,69 @@ fn a_watch_that_opens_without_a_quorum_is_stalled_before_it_is_caught_up() {
         assert!(watcher.is_stalled);
         script.on(Cluster::heal).await;
         watcher.until(|watcher| !watcher.is_stalled).await?;
+        Ok(())
+    });
+}
+
+/// Forgets a node, after watches have reported its local write. Returns the later events of four watches: at causal
+/// and eventual, with the write as a change and in the initial content.
+async fn forget_an_origin(script: &Script, loses_write: bool) -> Result<Vec<Vec<String>>> {
+    let [leader, _, origin] = script.nodes_of("k").await?;
+    script.strict().put("k", "base").await?;
+    sleep(5 * SECOND).await;
+    let mut watchers = Vec::new();
+    for level in [Level::Causal, Level::Eventual] {
+        watchers.push(Watcher::open(script, origin, level).await?);
+    }
+    script.on(move |cluster| cluster.isolate(origin)).await;
+    script.send(origin, Level::Causal, put("k", "local")).await?;
+    let mut moved = Vec::new();
+    for live in watchers {
+        let initial =
+            wire::WatchRequest { initial: true, position: Default::default(), ..live.position() };
+        for mut watcher in [live, Watcher::resume(script, origin, initial).await?] {
+            watcher.up_to("k=local").await?;
+            // The position passes through a replica that lacks the write.
+            let mut watcher = Watcher::resume(script, leader, watcher.close()).await?;
+            watcher.read_frame().await?;
+            moved.push(watcher.close());
+        }
+    }
+    if !loses_write {
+        script.on(Cluster::heal).await;
+        sleep(10 * SECOND).await;
+    }
+    script.on(move |cluster| cluster.crash(origin, Crash::Killed)).await;
+    sleep(5 * SECOND).await;
+    script.host.client.admin().set_node(NodeId(origin), wire::NodeState::Gone).await?;
+    sleep(15 * SECOND).await;
+    let nodes = script.on(|cluster| cluster.nodes()).await;
+    let mut events = Vec::new();
+    for (position, node) in
+        moved.into_iter().zip(nodes.iter().filter(|node| **node != origin).cycle())
+    {
+        let mut watcher = Watcher::resume(script, *node, position).await?;
+        events.push(watcher.until(|watcher| watcher.caught_up).await?);
+    }
+    Ok(events)
+}
+
+#[test]
+fn a_watch_resets_its_keys_when_a_reported_write_is_lost_with_its_node() {
+    // With five nodes, the log removes the sealed origin, and one watch polls another node.
+    for nodes in [3, 5] {
+        play(layout(14, nodes), split_at(&[]), async |script| {
+            assert_eq!(forget_an_origin(script, true).await?, [["reset", "k=base merged"]; 4]);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_watch_resets_no_key_when_the_writes_of_a_forgotten_node_are_folded() {
+    play(layout(15, 3), split_at(&[]), async |script| {
+        let events = forget_an_origin(script, false).await?.concat();
+        assert!(events.iter().all(|event| event.starts_with("k=local")), "{events:?}");
         Ok(())
     });
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use latitude_range::{
-    Budget, Cause, Change, ENTRY_CHANGES_MAX, OriginState, Reader, Since, VisibleDeltas,
+    Budget, Cause, Change, ENTRY_CHANGES_MAX, OriginState, Reader, Since, Unfolded, VisibleDeltas,
 };
 use latitude_types::{Error, Key, KeySpan, NodeId, Reason, Timestamp};
 
@@ -116,7 +116,7 @@ pub(super) async fn merge(
         deltas.push((delta.origin, delta.origin_ts, needed));
     }
     let count = changed.keys.len();
-    let changes = read(kv, handle, poll, plan, changed.keys, from_log).await?;
+    let (changes, merged) = read(kv, handle, poll, plan, changed.keys, from_log).await?;
     if changes.len() < from_log {
         // The values are too large. A poll with a larger budget returns them, or else a scan does.
         polled.has_more = true;
@@ -135,6 +135,7 @@ pub(super) async fn merge(
         }
     }
     polled.has_more |= !polled.has_all_deltas;
+    polled.folds.iter_mut().for_each(|folds| folds.show(&merged));
     for (change, hidden) in changes.into_iter().flatten() {
         polled.hidden = polled.hidden.max(hidden);
         polled.changes.push(Arc::new(change));
@@ -143,7 +144,7 @@ pub(super) async fn merge(
 }
 
 /// Reads the first keys, as far as the budget allows: the first `required` ones are either all read, or too large.
-/// Each result has the time at which the key was hidden, or zero.
+/// Each result has the time at which the key was hidden, or zero. Also returns the unfolded deltas of the keys.
 async fn read(
     kv: &Kv,
     handle: &Replica,
@@ -151,9 +152,9 @@ async fn read(
     plan: &Plan,
     keys: Vec<(Key, Cause)>,
     required: usize,
-) -> Result<Vec<Option<(Change, Timestamp)>>, Error> {
+) -> Result<(Vec<Option<(Change, Timestamp)>>, Unfolded), Error> {
     if keys.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Default::default());
     }
     let spans: Vec<_> = keys.iter().map(|(key, _)| KeySpan::of_key(key)).collect();
     let shown = Shown::of(kv, handle, poll, spans.iter());
@@ -187,7 +188,7 @@ async fn read(
             }
             changes.push(change);
         }
-        Ok(changes)
+        Ok((changes, reader.unfolded()))
     })
     .await
 }

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::step::{Step, step};
+use super::unfolded::Folds;
 use crate::cluster::Cluster;
 use crate::kv::{Kv, quorum, router, serve};
 use crate::replica::closed_timestamps::gone;
@@ -122,6 +123,10 @@ pub(crate) struct Polled {
     pub(crate) is_stalled: bool,
     /// The bytes that scans have read.
     pub(crate) scanned: usize,
+    /// Set if the poll shows deltas. In a message it follows the result, where nodes below feature level 6 neither
+    /// write nor read it.
+    #[serde(skip)]
+    pub(crate) folds: Option<Folds>,
 }
 
 impl Polled {
@@ -178,7 +183,12 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
         () = is_lost => return Err(unreachable(format!("{node} is unreachable"))),
     };
     let reply = reply.map_err(|error| unreachable(error.0))?;
-    postcard::from_bytes(&reply).map_err(|error| unreachable(format!("{node}: {error}")))?
+    let malformed = |error: postcard::Error| unreachable(format!("{node}: {error}"));
+    let (polled, rest) =
+        postcard::take_from_bytes::<Result<Polled, Error>>(&reply).map_err(malformed)?;
+    let folds =
+        if rest.is_empty() { None } else { postcard::from_bytes(rest).map_err(malformed)? };
+    Ok(Polled { folds, ..polled? })
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {
@@ -199,7 +209,8 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
         }
     };
     let polled = serve(kv, poll).await;
-    let reply = encode(&polled);
+    let folds = polled.as_ref().ok().and_then(|polled| polled.folds.as_ref());
+    let reply = encode(&(&polled, folds));
     // A longer message would end the connection.
     if reply.len() > MESSAGE_MAX
         && let Some(largest) = polled.iter().flat_map(|of| &of.changes).max_by_key(|of| of.size())

@@ -10,6 +10,7 @@ use latitude_types::{Error, KeySpan, Reason, Timestamp};
 
 use super::local;
 use super::poll::{Close, Poll, Polled, Purpose};
+use super::unfolded::Folds;
 use crate::kv::Kv;
 use crate::kv::serve::internal;
 use crate::replica::closed_timestamps::gone;
@@ -95,6 +96,7 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
         has_more: false,
         is_stalled: false,
         scanned: 0,
+        folds: deltas.is_some().then(|| Folds::new(&plan.meta.origins)),
     };
     match deltas {
         Some(deltas) => local::merge(kv, handle, poll, deltas, &mut plan, &mut polled).await?,
@@ -146,11 +148,12 @@ async fn scan(
                 reader.changed_since(keys, *since, &mut page, bytes_max).map_err(internal)?;
             }
         }
-        Ok((page, reader.meta().last_commit_ts.time))
+        Ok((page, reader.meta().last_commit_ts.time, reader.unfolded()))
     };
     // Long scans use the engine's threads even if they would hit the cache.
     let is_short = matches!(poll.purpose, Purpose::Read | Purpose::Moment);
-    let (page, mark) = read_base(kv, handle, is_short, read).await?;
+    let (page, mark, merged) = read_base(kv, handle, is_short, read).await?;
+    polled.folds.iter_mut().for_each(|folds| folds.show(&merged));
     polled.has_more |= !page.scanned.iter().eq(all.iter().map(|(span, _)| span));
     // The buffer reaches the snapshot's entry a moment later.
     polled.has_more |= !is_short && mark > polled.applied;
