@@ -667,7 +667,10 @@ type Receipt struct {
 	Capped []*Capped `protobuf:"bytes,23,rep,name=capped,proto3" json:"capped,omitempty"`
 	// True if the write was accepted but loses to a write with a higher timestamp that this replica holds.
 	// False does not prove that the write wins.
-	Superseded    bool `protobuf:"varint,24,opt,name=superseded,proto3" json:"superseded,omitempty"`
+	Superseded bool `protobuf:"varint,24,opt,name=superseded,proto3" json:"superseded,omitempty"`
+	// For a causal get, the last commit timestamp at which the Raft log may have changed the key, also if the key
+	// does not exist. Two gets with equal `changed` and `unfolded` have read the same writes.
+	Changed       uint64 `protobuf:"fixed64,25,opt,name=changed,proto3" json:"changed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -868,6 +871,13 @@ func (x *Receipt) GetSuperseded() bool {
 		return x.Superseded
 	}
 	return false
+}
+
+func (x *Receipt) GetChanged() uint64 {
+	if x != nil {
+		return x.Changed
+	}
+	return 0
 }
 
 // A sealed origin: a node that has stopped accepting local writes for a range.
@@ -1287,7 +1297,7 @@ const file_latitude_v1_types_proto_rawDesc = "" +
 	"\x06writer\"7\n" +
 	"\vLogPosition\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\x8f\a\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xa9\a\n" +
 	"\aReceipt\x123\n" +
 	"\vlevel_asked\x18\x01 \x01(\x0e2\x12.latitude.v1.LevelR\n" +
 	"levelAsked\x123\n" +
@@ -1322,7 +1332,8 @@ const file_latitude_v1_types_proto_rawDesc = "" +
 	"\x06capped\x18\x17 \x03(\v2\x13.latitude.v1.CappedR\x06capped\x12\x1e\n" +
 	"\n" +
 	"superseded\x18\x18 \x01(\bR\n" +
-	"supersededB\x0f\n" +
+	"superseded\x12\x18\n" +
+	"\achanged\x18\x19 \x01(\x06R\achangedB\x0f\n" +
 	"\r_staleness_ms\"0\n" +
 	"\x06Capped\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x12\n" +

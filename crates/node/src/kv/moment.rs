@@ -109,6 +109,23 @@ enum Round<'a> {
     CatchUp,
 }
 
+/// The result of a get. At causal, the other fields identify the writes that it includes.
+struct Got {
+    result: v1::GetResult,
+    changed: u64,
+    unfolded: Vec<v1::Unfolded>,
+}
+
+impl Got {
+    /// Equal results are not enough: the key may have been written and deleted again.
+    fn is_unchanged_since(&self, earlier: &Self) -> bool {
+        self.changed == earlier.changed
+            && self.unfolded == earlier.unfolded
+            && self.result.version == earlier.result.version
+            && self.result.typed == earlier.result.typed
+    }
+}
+
 impl Read<'_> {
     async fn at_one_moment(
         &self,
@@ -142,7 +159,7 @@ impl Read<'_> {
             // A strict get has a register expired if it is due by the leader's clock.
             if is_strict
                 && value_type == ValueType::Register
-                && self.gets(&due, session).await?.iter().any(|got| got.value.is_none())
+                && self.gets(&due, session).await?.iter().any(|got| got.result.value.is_none())
             {
                 continue;
             }
@@ -301,28 +318,34 @@ impl Read<'_> {
         }
     }
 
-    /// Reads keys with single gets. A causal result is closed if it has no dependency that its gets did not wait for.
+    /// Reads keys with single gets, and at causal repeats them until no key changes.
+    ///
+    /// A repeat sees all dependencies of the previous results, because it has their session. So those results are
+    /// closed if it finds the same. An unchanged session would not prove that: a reply omits the dependencies that
+    /// all replicas have by then, and an earlier get may have missed them.
     async fn by_gets(
         &self,
         keys: &[Key],
         session: &mut Token,
         receipt: &mut v1::Receipt,
     ) -> Result<Vec<v1::GetResult>, Error> {
-        let mut repeats = 0;
-        loop {
-            let waited_for = session.deps().clone();
-            let results = self.gets(keys, session).await?;
-            let is_causal = self.request.plan.level == Level::Causal;
-            receipt.not_closed = is_causal && keys.len() > 1 && *session.deps() != waited_for;
-            if !receipt.not_closed || repeats == CAUSAL_REPEATS_MAX {
-                return Ok(results);
+        let mut latest = self.gets(keys, session).await?;
+        let mut is_closed = self.request.plan.level != Level::Causal || keys.len() == 1;
+        for _ in 0..CAUSAL_REPEATS_MAX {
+            if is_closed {
+                break;
             }
-            repeats += 1;
+            let repeated = self.gets(keys, session).await?;
+            is_closed =
+                repeated.iter().zip(&latest).all(|(got, earlier)| got.is_unchanged_since(earlier));
+            latest = repeated;
         }
+        receipt.not_closed = !is_closed;
+        Ok(latest.into_iter().map(|got| got.result).collect())
     }
 
     /// Gets each key at the request's level, and adds the replies to the session.
-    async fn gets(&self, keys: &[Key], session: &mut Token) -> Result<Vec<v1::GetResult>, Error> {
+    async fn gets(&self, keys: &[Key], session: &mut Token) -> Result<Vec<Got>, Error> {
         let (mut results, mut bytes, sent) = (Vec::new(), 0, session.clone());
         for keys in keys.chunks(CONCURRENT_MAX) {
             for reply in try_join_all(keys.iter().map(|key| self.get(key, &sent))).await? {
@@ -332,7 +355,8 @@ impl Read<'_> {
                 session.join(&Token::decode(&reply.token)?)?;
                 bytes += prost::Message::encoded_len(&result);
                 check_size(bytes)?;
-                results.push(result);
+                let v1::Receipt { changed, unfolded, .. } = reply.receipt.unwrap_or_default();
+                results.push(Got { result, changed, unfolded });
             }
         }
         Ok(results)
@@ -340,7 +364,7 @@ impl Read<'_> {
 
     async fn get(&self, key: &Key, session: &Token) -> Result<v1::Reply, Error> {
         let get = v1::Get { key: Bytes::copy_from_slice(key.as_bytes()) };
-        let command = v1::Command {
+        let mut command = v1::Command {
             keyspace: self.keyspace.name.clone(),
             keyspace_id: self.keyspace.id.0,
             level: self.request.plan.level.to_wire(),
@@ -350,6 +374,9 @@ impl Read<'_> {
             operation: Some(v1::command::Operation::Get(get)),
             ..v1::Command::default()
         };
+        if self.request.plan.level == Level::Causal {
+            command.set_receipt(v1::ReceiptDetail::Full);
+        }
         let now = Instant::now();
         let mut request = router::parse(&self.kv.cluster, command.clone(), self.keyspace, now)?;
         request.deadline = self.request.deadline;

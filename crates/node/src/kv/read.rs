@@ -160,6 +160,9 @@ impl Serving<'_> {
                 let expires = row.as_ref().filter(|row| row.exists()).and_then(ValueRow::expires);
                 result.expiry = expires.map(|at| values::expiry(at, self.kv.host.clock.estimate()));
                 receipt.version.clone_from(&result.version);
+                if evidence.session_effect == SessionEffect::Causal && self.wants_full_receipt() {
+                    receipt.changed = observed.stamps.time.0;
+                }
                 (v1::reply::Result::Get(result), reader.unfolded())
             }
             Operation::Scan(scan) => {

@@ -108,9 +108,10 @@ class Rate(_message.Message):
     def __init__(self, count: _Optional[int] = ..., period_ms: _Optional[int] = ..., burst: _Optional[int] = ...) -> None: ...
 
 class Receipt(_message.Message):
-    __slots__ = ["as_of", "capped", "closed", "covers_session", "duplicate", "durable_on", "fallback_reason", "keyspace_id", "level_asked", "level_given", "log", "node", "not_closed", "proof", "range_epoch", "range_id", "region", "retry_safe", "role", "server_us", "staleness_ms", "superseded", "unfolded", "version"]
+    __slots__ = ["as_of", "capped", "changed", "closed", "covers_session", "duplicate", "durable_on", "fallback_reason", "keyspace_id", "level_asked", "level_given", "log", "node", "not_closed", "proof", "range_epoch", "range_id", "region", "retry_safe", "role", "server_us", "staleness_ms", "superseded", "unfolded", "version"]
     AS_OF_FIELD_NUMBER: _ClassVar[int]
     CAPPED_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
     COVERS_SESSION_FIELD_NUMBER: _ClassVar[int]
     DUPLICATE_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +136,7 @@ class Receipt(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     as_of: int
     capped: _containers.RepeatedCompositeFieldContainer[Capped]
+    changed: int
     closed: int
     covers_session: bool
     duplicate: Duplicate
@@ -157,7 +159,7 @@ class Receipt(_message.Message):
     superseded: bool
     unfolded: _containers.RepeatedCompositeFieldContainer[Unfolded]
     version: Version
-    def __init__(self, level_asked: _Optional[_Union[Level, str]] = ..., level_given: _Optional[_Union[Level, str]] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., role: _Optional[_Union[Role, str]] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., version: _Optional[_Union[Version, _Mapping]] = ..., log: _Optional[_Union[LogPosition, _Mapping]] = ..., as_of: _Optional[int] = ..., proof: _Optional[_Union[Proof, str]] = ..., duplicate: _Optional[_Union[Duplicate, str]] = ..., durable_on: _Optional[_Iterable[int]] = ..., retry_safe: bool = ..., staleness_ms: _Optional[int] = ..., covers_session: bool = ..., not_closed: bool = ..., server_us: _Optional[int] = ..., fallback_reason: _Optional[str] = ..., closed: _Optional[int] = ..., unfolded: _Optional[_Iterable[_Union[Unfolded, _Mapping]]] = ..., capped: _Optional[_Iterable[_Union[Capped, _Mapping]]] = ..., superseded: bool = ...) -> None: ...
+    def __init__(self, level_asked: _Optional[_Union[Level, str]] = ..., level_given: _Optional[_Union[Level, str]] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., role: _Optional[_Union[Role, str]] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., version: _Optional[_Union[Version, _Mapping]] = ..., log: _Optional[_Union[LogPosition, _Mapping]] = ..., as_of: _Optional[int] = ..., proof: _Optional[_Union[Proof, str]] = ..., duplicate: _Optional[_Union[Duplicate, str]] = ..., durable_on: _Optional[_Iterable[int]] = ..., retry_safe: bool = ..., staleness_ms: _Optional[int] = ..., covers_session: bool = ..., not_closed: bool = ..., server_us: _Optional[int] = ..., fallback_reason: _Optional[str] = ..., closed: _Optional[int] = ..., unfolded: _Optional[_Iterable[_Union[Unfolded, _Mapping]]] = ..., capped: _Optional[_Iterable[_Union[Capped, _Mapping]]] = ..., superseded: bool = ..., changed: _Optional[int] = ...) -> None: ...
 
 class Unfolded(_message.Message):
     __slots__ = ["count", "highest", "node"]

@@ -10,7 +10,7 @@ use latitude_client::{Level, Operation, Reason, TransactOutcome, Transaction, wi
 use latitude_sim::Cluster;
 use tokio::time::sleep;
 
-use super::script::{SECOND, Script, get, layout, play, split_at};
+use super::script::{SECOND, Script, command, get, layout, play, split_at};
 
 /// Reads `a` and `x` at node 1, at one moment.
 async fn read_both(script: &Script) -> Result<Vec<Option<Bytes>>> {
@@ -123,6 +123,70 @@ fn a_group_stays_in_one_range_and_its_transactions_are_all_or_nothing() {
         let entries = seats.get_many(["7/last", "7/seat", "8/seat"]).await?.value;
         let names: Vec<_> = entries.iter().map(|entry| entry.as_ref()?.bytes().cloned()).collect();
         assert_eq!(names, [Some("anna".into()), Some("anna".into()), None]);
+        Ok(())
+    });
+}
+
+/// Reads the keys `g/100` to `g/227` at causal, at node 1, which is far from their replicas. Starts `meanwhile`
+/// between the gets of the first key and of the last. Returns the values that exist, and `not_closed`.
+async fn read_slowly(
+    script: &Script,
+    meanwhile: impl Future<Output = Result<()>>,
+) -> Result<(Vec<Bytes>, bool)> {
+    script.place("g/100", [2, 3, 4]).await?;
+    script.on(|cluster| (2..=4).for_each(|node| cluster.delay(1, node, SECOND / 3))).await;
+    sleep(10 * SECOND).await;
+    let keys = (100..228).map(|number| format!("g/{number}").into()).collect();
+    let mut read = command(Level::Causal, Command::GetMany(wire::GetMany { keys }));
+    read.timeout_ms = 60_000;
+    read.set_receipt(wire::ReceiptDetail::Short);
+    let meanwhile = async {
+        sleep(SECOND * 4 / 5).await;
+        meanwhile.await
+    };
+    let (reply, written) = tokio::join!(biased; script.host.send(1, read), meanwhile);
+    written?;
+    let reply = reply?;
+    let Some(wire::reply::Result::GetMany(many)) = reply.result else {
+        bail!("not the result of a GetMany")
+    };
+    let values = many.results.into_iter().filter_map(|result| result.value).collect();
+    Ok((values, reply.receipt.unwrap().not_closed))
+}
+
+#[test]
+fn a_slow_causal_read_has_all_writes_of_a_transaction() {
+    play(layout(5, 4), grouped(wire::ValueType::Register), async |script| {
+        let write_both = async {
+            script.on(|cluster| (2..=4).for_each(|node| cluster.hold(1, node))).await;
+            script
+                .strict()
+                .transact(Transaction::new().put("g/100", "a").put("g/227", "z"))
+                .await?;
+            // Tokens omit the transaction once all replicas have reported it.
+            sleep(5 * SECOND).await;
+            script.on(Cluster::release_all).await;
+            Ok(())
+        };
+        assert_eq!(
+            Box::pin(read_slowly(script, write_both)).await?,
+            (vec!["a".into(), "z".into()], false)
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn a_causal_read_is_not_closed_while_an_absent_key_keeps_changing() {
+    play(layout(6, 4), grouped(wire::ValueType::Register), async |script| {
+        let keep_deleting = async {
+            for _ in 0..20 {
+                script.strict().delete("g/150").await?;
+                sleep(SECOND / 2).await;
+            }
+            Ok(())
+        };
+        assert_eq!(Box::pin(read_slowly(script, keep_deleting)).await?, (Vec::new(), true));
         Ok(())
     });
 }
