@@ -27,17 +27,22 @@ pub(super) fn new_deltas(
     if poll.level.writes_through_log() || !handle.has_streams() {
         return Ok(None);
     }
-    let own = handle.group.replica().node;
-    let origins = Arc::clone(&handle.group.origins().borrow());
-    // A replica that is not an origin stops receiving deltas.
-    if !origins.iter().any(|origin| origin.node == own && origin.state == OriginState::Active) {
-        return Err(Error::new(Reason::NotOrigin, "the replica is not an origin of its range"));
-    }
+    check_origin(handle)?;
     let is_wanted = |key: &[u8]| {
         let below = &poll.pieces[..poll.pieces.partition_point(|(span, _)| span.start() <= key)];
         below.last().is_some_and(|(span, since)| span.contains(key) && since.mark().is_some())
     };
     Ok(Some(kv.streams.new_deltas(handle.id(), poll.level, &poll.seen, is_wanted)))
+}
+
+/// A replica that is not an origin stops receiving deltas, and drops those that it has.
+fn check_origin(handle: &Replica) -> Result<(), Error> {
+    let own = handle.group.replica().node;
+    let origins = Arc::clone(&handle.group.origins().borrow());
+    if !origins.iter().any(|origin| origin.node == own && origin.state == OriginState::Active) {
+        return Err(Error::new(Reason::NotOrigin, "the replica is not an origin of its range"));
+    }
+    Ok(())
 }
 
 /// The additions to the base that a read at some level sees.
@@ -54,12 +59,17 @@ impl Shown {
         handle: &Replica,
         poll: &Poll,
         spans: impl Iterator<Item = &'a KeySpan>,
-    ) -> Self {
+    ) -> Result<Self, Error> {
         if poll.level.writes_through_log() {
-            return Self::default();
+            return Ok(Self::default());
         }
         let now = kv.expiry_time(poll.clock);
-        Self { deltas: kv.streams.deltas_in(handle.id(), poll.level, spans), now }
+        let deltas = kv.streams.deltas_in(handle.id(), poll.level, spans);
+        if handle.has_streams() {
+            // The origin may have been sealed during an earlier read of this poll.
+            check_origin(handle)?;
+        }
+        Ok(Self { deltas, now })
     }
 
     pub(super) fn apply<'r>(&self, reader: Reader<'r>) -> Reader<'r> {
@@ -157,7 +167,7 @@ async fn read(
         return Ok(Default::default());
     }
     let spans: Vec<_> = keys.iter().map(|(key, _)| KeySpan::of_key(key)).collect();
-    let shown = Shown::of(kv, handle, poll, spans.iter());
+    let shown = Shown::of(kv, handle, poll, spans.iter())?;
     let (epoch, budget) = (plan.meta.epoch, poll.budget);
     read_base(kv, handle, true, move |reader| {
         if reader.meta().epoch != epoch {

@@ -136,7 +136,7 @@ async fn scan(
 ) -> Result<(), Error> {
     // The oldest marks come first. Otherwise a client that is too slow for the buffer would repeat its first page.
     pieces.sort_by_key(|(_, since)| *since);
-    let shown = local::Shown::of(kv, handle, poll, pieces.iter().map(|(span, _)| span));
+    let shown = local::Shown::of(kv, handle, poll, pieces.iter().map(|(span, _)| span))?;
     let (span, all) = (polled.span.clone(), pieces.clone());
     let read = move |reader: Reader<'_>| {
         if reader.meta().span != span && !InjectedBug::MarkPastSplit.is_on() {
