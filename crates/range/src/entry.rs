@@ -51,6 +51,8 @@ pub enum EntryKind {
     Expire = 15,
     /// A sweep that keeps tombstones for longer than late writes require.
     KeepingSweep = 16,
+    /// Raises the range's feature level.
+    RaiseLevel = 17,
 }
 
 /// A log entry.
@@ -90,6 +92,8 @@ pub enum Body {
     Split(Split),
     /// Kind [`EntryKind::Expire`]: removes those of these keys that are due.
     Expire(Expire),
+    /// Kind [`EntryKind::RaiseLevel`]: later entries are applied by the rules of at least this level.
+    RaiseLevel(u32),
 }
 
 /// A node's admission as an origin. Entries that change an origin carry it, so that a late entry has no
@@ -216,6 +220,7 @@ impl Entry {
             Body::Expire(_) => EntryKind::Expire,
             Body::Audit(_) => EntryKind::Audit,
             Body::Split(_) => EntryKind::Split,
+            Body::RaiseLevel(_) => EntryKind::RaiseLevel,
         };
         let head = (kind as u8, header);
         let bytes = match &self.body {
@@ -230,6 +235,7 @@ impl Entry {
             Body::Sweep(sweep) => codec::encode(VERSION, &(head, sweep)),
             Body::Audit(audit) => codec::encode(VERSION, &(head, audit)),
             Body::Split(split) => codec::encode(VERSION, &(head, split)),
+            Body::RaiseLevel(level) => codec::encode(VERSION, &(head, level)),
         };
         bytes.into()
     }
@@ -252,10 +258,12 @@ impl Entry {
         const AUDIT: u8 = EntryKind::Audit as u8;
         const EXPIRE: u8 = EntryKind::Expire as u8;
         const KEEPING: u8 = EntryKind::KeepingSweep as u8;
+        const RAISE: u8 = EntryKind::RaiseLevel as u8;
         match bytes {
             [
                 VERSION,
-                kind @ (WRITE | ADMIT | SEAL | SEALED | SPLIT | SWEEP | AUDIT | EXPIRE | KEEPING),
+                kind @ (WRITE | ADMIT | SEAL | SEALED | SPLIT | SWEEP | AUDIT | EXPIRE | KEEPING
+                | RAISE),
                 rest @ ..,
             ] => {
                 let (header, rest) = postcard::take_from_bytes::<Header>(rest).map_err(damaged)?;
@@ -269,6 +277,7 @@ impl Entry {
                         Body::Sweep(Sweep { keep_deletes_ms, ..sweep })
                     }
                     EXPIRE => Body::Expire(codec::decode_to_end("log entry", rest)?),
+                    RAISE => Body::RaiseLevel(codec::decode_to_end("log entry", rest)?),
                     AUDIT => Body::Audit(codec::decode_to_end("log entry", rest)?),
                     SEAL => Body::Seal(codec::decode_to_end("log entry", rest)?),
                     SEALED => {

@@ -125,8 +125,13 @@ mod tests {
             deps,
         };
         let at = WritePosition { commit_ts: CommitTimestamp::ZERO, ordinal: FOLDED };
-        MergeContext { keyspace: KEYSPACE, value_type: ValueType::Register, at }
-            .fold(&delta, staged)
+        MergeContext {
+            keyspace: KEYSPACE,
+            value_type: ValueType::Register,
+            feature_level: crate::FEATURE_LEVEL,
+            at,
+        }
+        .fold(&delta, staged)
     }
 
     #[test]

@@ -165,6 +165,7 @@ fn entries() -> Vec<Entry> {
         Body::Expire(Expire { keys: vec![Key::new(b"k").unwrap()] }),
         write(extended()),
         Body::Audit(Audit { format: 1 }),
+        Body::RaiseLevel(crate::LOSING_FOLDS_LEVEL),
     ]);
     bodies.into_iter().map(|body| entry(1_000, body)).collect()
 }

@@ -65,7 +65,7 @@ pub use image::{ImageChecksum, image_spans};
 pub use latitude_crdt::{
     Content, Element, Expected, LockOp, Op, OpError, Returns, Sibling, Traits, Value, ValueType,
 };
-pub use meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
+pub use meta::{FEATURE_LEVEL, LOSING_FOLDS_LEVEL, Origin, OriginState, RangeMeta};
 pub use overlay::{Overlay, Unfolded, VisibleDeltas};
 pub use position::{Position, Since};
 pub use query::{Query, Reduction};

@@ -16,7 +16,7 @@ use crate::delta::Delta;
 use crate::entry::Operation;
 use crate::expiry::Lifetime;
 use crate::id_rows::StagedIds;
-use crate::meta::RangeMeta;
+use crate::meta::{LOSING_FOLDS_LEVEL, RangeMeta};
 use crate::range::{ApplyError, Refusal, WriteResult};
 use crate::row::{FOLDED, ValueRow};
 use crate::staged::Staged;
@@ -26,6 +26,8 @@ use crate::staged::Staged;
 pub(crate) struct MergeContext {
     pub(crate) keyspace: KeyspaceId,
     pub(crate) value_type: ValueType,
+    /// The range's feature level at this position.
+    pub(crate) feature_level: u32,
     pub(crate) at: WritePosition,
 }
 
@@ -154,6 +156,16 @@ impl MergeContext {
         self.value_type == ValueType::Register && write.logged.is_some() && replaces_value
     }
 
+    /// Whether a write leaves the row as it is: the fold of a register's older write, or of a second copy of its
+    /// latest one. Watches, backups and conditions would take a new commit timestamp for a change. No reader of the
+    /// row sees an effect of this fold, so none needs its dependencies.
+    fn keeps(&self, row: &ValueRow, write: &Write<'_>) -> bool {
+        self.feature_level >= LOSING_FOLDS_LEVEL
+            && self.value_type == ValueType::Register
+            && write.logged.is_none()
+            && write.time() <= row.version
+    }
+
     fn merge(
         &self,
         key: &Key,
@@ -173,6 +185,10 @@ impl MergeContext {
         let found = match self.overwrites(write) || superseded.is_some() {
             true => None,
             false => self.current(key, staged)?,
+        };
+        let found = match found {
+            Some(row) if self.keeps(&row, write) => return Ok(Merged::Into(row)),
+            found => found,
         };
         // A write with a TTL needs the old expiry even if it overwrites, or each refresh would add a hint.
         let before = match ttl_ms.is_some() && self.overwrites(write) {
@@ -234,7 +250,7 @@ impl MergeContext {
         if let Some(expires) = row.expires() {
             self.hint(key, expires, before.expires, staged);
         }
-        // A fold that loses changes nothing that a watcher can see.
+        // Below `LOSING_FOLDS_LEVEL`, a fold that loses gets here. It changes no value.
         if self.value_type != ValueType::Register || before.version != Some(row.version) {
             staged.record(key, &row, self.at.commit_ts, cause);
         }
@@ -269,14 +285,14 @@ impl Delta {
             // An origin is removed only after its last write is folded.
             None => self.admitted <= meta.last_commit_ts,
         };
-        let RangeMeta { keyspace, value_type, .. } = *meta;
+        let RangeMeta { keyspace, value_type, feature_level, .. } = *meta;
         if is_folded || keyspace != self.keyspace || !meta.span.contains(self.key.as_bytes()) {
             return Ok(());
         }
         let commit_ts =
             meta.last_commit_ts.max(CommitTimestamp { time: self.origin_ts, node: self.origin });
-        MergeContext { keyspace, value_type, at: WritePosition { commit_ts, ordinal: FOLDED } }
-            .fold(self, staged)
+        let at = WritePosition { commit_ts, ordinal: FOLDED };
+        MergeContext { keyspace, value_type, feature_level, at }.fold(self, staged)
     }
 }
 

@@ -12,7 +12,12 @@ use crate::entry::Admission;
 const VERSION: u8 = 1;
 
 /// The highest feature level this version knows. A range's own level only rises through its log.
-pub const FEATURE_LEVEL: u32 = 1;
+pub const FEATURE_LEVEL: u32 = LOSING_FOLDS_LEVEL;
+/// The level of a new range. Each node creates its replica on its own, so all versions must agree on it (INV-9).
+const FIRST_LEVEL: u32 = 1;
+/// From this level of a range on, a fold that does not win a register leaves its row as it is. Below it, the row
+/// gets the fold's commit timestamp and dependencies.
+pub const LOSING_FOLDS_LEVEL: u32 = 2;
 
 /// A range's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -43,7 +48,7 @@ pub struct RangeMeta {
     pub gc_commit_ts: CommitTimestamp,
     /// The dependencies of the dropped tombstones.
     pub gc_deps: Dependencies,
-    /// Determines which entry kinds may be proposed.
+    /// Selects the rules by which entries are applied. It is not the feature level of the cluster.
     pub feature_level: u32,
 }
 
@@ -115,7 +120,7 @@ impl RangeMeta {
             origins: Vec::new(),
             gc_commit_ts: CommitTimestamp::ZERO,
             gc_deps: Dependencies::default(),
-            feature_level: FEATURE_LEVEL,
+            feature_level: FIRST_LEVEL,
         }
     }
 

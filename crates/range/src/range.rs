@@ -299,6 +299,10 @@ impl Range {
                     let with_ids = |meta| Self { meta, ids: self.ids.copied(), failed: None };
                     child = split.divide(&mut self.meta).map(with_ids).map(Box::new);
                 }
+                Body::RaiseLevel(level) => {
+                    self.meta.feature_level = self.meta.feature_level.max(*level);
+                    self.check_can_apply()?;
+                }
                 // The caller audits the state after this entry.
                 Body::Audit(_) => {}
             }
@@ -313,8 +317,13 @@ impl Range {
     }
 
     fn merge_context(&self, commit_ts: CommitTimestamp, ordinal: u32) -> MergeContext {
-        let RangeMeta { keyspace, value_type, .. } = self.meta;
-        MergeContext { keyspace, value_type, at: WritePosition { commit_ts, ordinal } }
+        let RangeMeta { keyspace, value_type, feature_level, .. } = self.meta;
+        MergeContext {
+            keyspace,
+            value_type,
+            feature_level,
+            at: WritePosition { commit_ts, ordinal },
+        }
     }
 
     /// Admits a node, which may accept local writes above this commit timestamp. No effect on a node that is

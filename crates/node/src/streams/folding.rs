@@ -17,8 +17,11 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::{LeaderToken, LogPosition};
+use latitude_directory::REGIONS_LEVEL;
 use latitude_probe::InjectedBug;
-use latitude_range::{Body, FoldCursor, Origin, OriginState, Segment};
+use latitude_range::{
+    Body, FoldCursor, LOSING_FOLDS_LEVEL, Origin, OriginState, Segment, ValueType,
+};
 use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -61,7 +64,7 @@ struct FoldState {
     in_flight: usize,
     /// Set when a proposal fails. Proposals resume once none is in flight and this instant has passed.
     failed: Option<Instant>,
-    /// A change of the range's origins is in flight.
+    /// A change of the range's origins or feature level is in flight.
     changing: bool,
     /// The last proposal reached the size limit, so more deltas may be waiting.
     is_behind: bool,
@@ -75,7 +78,7 @@ struct FoldState {
     proposed: Option<Instant>,
     /// The range's deltas, as of their last growth or the last visit.
     backlog: Backlog,
-    /// An origin is missing or sealing.
+    /// An origin is missing or sealing, or the feature level must be raised.
     has_origin_work: bool,
     /// The replica has changed, or a large backlog has grown.
     needs_visit: bool,
@@ -260,7 +263,9 @@ impl FoldState {
         }
         let may_propose = self.failed.is_none();
         let mut need = OriginTimestamps::default();
-        let mut change = missing_origin(handle, &origins).map(Body::Admit);
+        let mut change = missing_origin(handle, &origins)
+            .map(Body::Admit)
+            .or_else(|| missing_level(cluster, handle).map(Body::RaiseLevel));
         self.has_origin_work = change.is_some();
         for origin in origins.iter().filter(|origin| origin.state == OriginState::Sealing) {
             // A sealing origin reports through its stream where it stopped.
@@ -323,6 +328,15 @@ impl FoldState {
         self.requests = waiting;
         pending
     }
+}
+
+/// Returns the feature level that a range needs for its folds, if it lacks that level and all nodes support it.
+fn missing_level(cluster: &Cluster, handle: &Replica) -> Option<u32> {
+    let is_missing = handle.has_streams()
+        && handle.record.value_type == ValueType::Register
+        && handle.group.summary()?.meta.feature_level < LOSING_FOLDS_LEVEL
+        && cluster.catalog.current().enabled_level() >= REGIONS_LEVEL;
+    is_missing.then_some(LOSING_FOLDS_LEVEL)
 }
 
 /// Returns one of the range's first replicas that is not an origin yet. The controller admits later replicas,

@@ -1,9 +1,11 @@
 //! Finding the changes after a mark by a scan of the base.
 
-use latitude_range::{ChangePage, Op, Since, ValueType};
+use latitude_range::{
+    Body, ChangePage, Delta, FEATURE_LEVEL, LOSING_FOLDS_LEVEL, Op, Since, ValueType,
+};
 use latitude_types::KeySpan;
 
-use super::{Log, put, sweep, time};
+use super::{Log, delta, entry, put, sweep, time};
 
 /// Later than the default lifetime of the tombstones in these tests.
 const LATE: u64 = 700_000;
@@ -73,4 +75,34 @@ fn a_sweep_keeps_tombstones_for_as_long_as_its_entry_demands() {
     assert_eq!((changes(&kept), kept.resets.len()), (vec![(&b"b"[..], false)], 0));
     log.apply(LATE + 50, sweep(LATE));
     assert_eq!(log.row("b"), None);
+}
+
+#[test]
+fn a_fold_that_loses_or_repeats_the_winner_is_no_change() {
+    for op in [put("new"), Op::Delete] {
+        let mut log = Log::new(ValueType::Register);
+        log.apply(2, Body::RaiseLevel(LOSING_FOLDS_LEVEL));
+        let winner = delta(20, op, None);
+        log.fold(30, std::slice::from_ref(&winner));
+        let row = log.row("k");
+        let older = Delta { origin_ts: time(31), ..delta(10, put("old"), Some(5)) };
+        log.fold(40, &[older, Delta { origin_ts: time(32), ..winner }]);
+        assert_eq!(log.row("k"), row);
+        assert_eq!(changes(&page(&log, b"", Since::After(time(30)), 1 << 20)), []);
+    }
+}
+
+/// INV-9: older versions have applied such entries, or still do.
+#[test]
+fn a_fold_that_loses_sets_the_commit_timestamp_until_the_log_raises_the_level() {
+    let mut log = Log::new(ValueType::Register);
+    log.write(20, "k", put("new"), None);
+    log.fold(30, &[delta(10, put("old"), None)]);
+    assert_eq!(log.row("k").unwrap().commit_ts.time, time(30));
+}
+
+#[test]
+fn a_replica_stops_at_a_level_that_it_does_not_know() {
+    let mut log = Log::new(ValueType::Register);
+    assert!(log.0.apply(&[entry(2, Body::RaiseLevel(FEATURE_LEVEL + 1))]).is_err());
 }

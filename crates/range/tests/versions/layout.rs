@@ -102,3 +102,10 @@ fn the_layout_of_a_position_with_unfolded_deltas_never_changes() {
     assert_eq!(hex::encode(&bytes), layout);
     assert_eq!(Position::decode(&bytes), Ok(position));
 }
+
+#[test]
+fn the_layout_of_a_raised_level_never_changes() {
+    let raise = entry(9, Body::RaiseLevel(2));
+    assert_eq!(hex::encode(raise.encode()), "0111808080120104011002");
+    assert_eq!(latitude_range::Entry::decode(&raise.encode()), Ok(raise));
+}

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use latitude_client::{Level, NodeId, wire};
+use latitude_client::{Level, NodeId, Transaction, wire};
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
@@ -386,6 +386,29 @@ fn a_watch_resets_no_key_when_the_writes_of_a_forgotten_node_are_folded() {
     play(layout(15, 3), split_at(&[]), async |script| {
         let events = forget_an_origin(script, false).await?.concat();
         assert!(events.iter().all(|event| event.starts_with("k=local")), "{events:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_fold_that_loses_repeats_no_event_and_fails_no_condition() {
+    play(layout(16, 3), split_at(&[]), async |script| {
+        let [leader, _, cut_off] = script.nodes_of("k").await?;
+        script.on(move |cluster| cluster.isolate(cut_off)).await;
+        script.send(cut_off, Level::Causal, put("k", "old")).await?;
+        sleep(SECOND).await;
+        let mut watcher = Watcher::open(script, leader, Level::Sequential).await?;
+        script.strict().put("k", "new").await?;
+        watcher.up_to("k=new").await?;
+        let position = watcher.close();
+        let read = script.strict().get_many(["k"]).await?.value.remove(0).context("k is absent")?;
+        sleep(BUFFERS_DROPPED).await;
+        script.on(Cluster::heal).await;
+        sleep(10 * SECOND).await;
+        let mut watcher = Watcher::resume(script, leader, position).await?;
+        assert_eq!(watcher.until(|watcher| watcher.caught_up).await?, [""; 0]);
+        let update = Transaction::new().if_changed_at("k", read.changed).put("k", "newer");
+        assert!(script.strict().transact(update).await?.value.is_applied());
         Ok(())
     });
 }

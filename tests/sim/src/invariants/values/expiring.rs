@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use latitude_range::{Delta, LockOp, Op, Precondition, ValueRow, ValueType, WriteResult};
+use latitude_range::{
+    Delta, LOSING_FOLDS_LEVEL, LockOp, Op, Precondition, ValueRow, ValueType, WriteResult,
+};
 use latitude_types::{CommitTimestamp, OperationId, Timestamp, WriteTime};
 
 use super::Model;
@@ -42,11 +44,19 @@ impl Expiring {
 
     /// Folds a local write in an entry with this time. Returns whether it wins a register, and the value that
     /// it leaves there.
-    pub(super) fn fold(&mut self, delta: &Delta, now: Timestamp) -> Option<Option<Bytes>> {
+    pub(super) fn fold(
+        &mut self,
+        delta: &Delta,
+        now: Timestamp,
+        range_level: u32,
+    ) -> Option<Option<Bytes>> {
         self.model.fold(delta);
         let is_first = self.spent.insert(delta.id);
         self.spent.extend(&delta.removed_ids);
-        self.wrote(delta.time(), delta.ttl_ms().filter(|_| is_first), now);
+        let loses = matches!(self.model, Model::Register(_)) && self.latest >= Some(delta.time());
+        if !loses || range_level < LOSING_FOLDS_LEVEL {
+            self.wrote(delta.time(), delta.ttl_ms().filter(|_| is_first), now);
+        }
         self.expire_register(now);
         match &self.model {
             Model::Register(Some((time, left))) if *time == delta.time() => Some(left.clone()),
