@@ -189,7 +189,13 @@ impl Node {
 
     /// The node's current watermarks of local writes. `None` until it has joined a cluster.
     pub fn local_marks(&self) -> Option<LocalWatermarks> {
-        self.services.control.get().ok().map(|control| control.streams.watermarks())
+        let mut marks = self.services.control.get().ok()?.streams.watermarks();
+        // A replica that was closed for its rebuild keeps its overlay, but serves no read and delays no delta.
+        marks.held.retain(|(range, ..)| {
+            self.services.replicas.get(*range).is_some()
+                || !self.services.replicas.is_quarantined(*range)
+        });
+        Some(marks)
     }
 
     /// How many of the node's replicas are quiet.
