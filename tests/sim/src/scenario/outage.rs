@@ -260,7 +260,7 @@ fn end_moves(cluster: &mut Cluster) -> Result<()> {
     let ended = cluster.run_client(4 * SERVED_WITHIN, |host| async move {
         let admin = host.client.admin();
         admin.pause_rebalancer(true).await?;
-        while !admin.moves().await?.moves.is_empty() {
+        while admin.moves().await?.moves.iter().any(|status| status.ended_unix_ms == 0) {
             sleep(10 * PAUSE).await;
         }
         Ok(())
