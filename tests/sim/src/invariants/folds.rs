@@ -85,10 +85,11 @@ impl Folds {
         after: &RangeMeta,
         deltas: &Deltas,
     ) -> Option<Violation> {
-        let known = self.ranges.entry(after.id).or_default();
         for origin in &after.origins {
+            let known = self.ranges.entry(after.id).or_default();
             let node = origin.node;
             let was = before.origins.iter().find(|origin| origin.node == node);
+            let is_admission = was.is_none();
             let was = was.map(|origin| origin.folded).unwrap_or_default();
             if origin.folded < was {
                 let message = format!(
@@ -112,7 +113,10 @@ impl Folds {
                 d.keyspace == before.keyspace && before.span.contains(d.key.as_bytes())
             });
             for delta in accepted {
-                if !known.effects.contains_key(&(node, delta.origin_ts)) {
+                // A node that returns to a range may have earlier writes that its parent folded before the split.
+                let mut ranges =
+                    self.ranges.iter().filter(|(id, _)| is_admission || **id == after.id);
+                if !ranges.any(|(_, known)| known.effects.contains_key(&(node, delta.origin_ts))) {
                     return Some(Check::Ids.found(format!(
                         "{} has folded {node} up to {}, but the local write at {} was in none of entries \
                          {} to {to}",
