@@ -181,8 +181,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Returns the session token in standard base64, at most a few hundred characters. `None` if the session
-    /// is empty.
+    /// Returns the session token in standard base64, usually about 100 characters and about 3,000 for hundreds of
+    /// ranges. `None` if the session is empty.
     ///
     /// A session created with [`Session::from_token`] sees every operation that has finished here so far.
     pub fn token(&self) -> Option<String> {

@@ -225,7 +225,7 @@ async fn concurrent_operations_lose_no_dependency() {
     assert!(results.iter().all(Result::is_ok));
     zones.get("a").await.unwrap();
     let known = token_of(&cluster.seen()[2]);
-    let ranges: Vec<_> = known.deps().log.iter().map(|(range, ..)| range.0).collect();
+    let ranges: Vec<_> = known.deps().log.iter().map(|entry| entry.range.0).collect();
     assert_eq!(ranges, [7, 8]);
 
     // Also from many tasks at once.

@@ -4,6 +4,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod feed;
+pub(crate) mod floors;
 pub(crate) mod hints;
 pub(crate) mod point_read;
 pub(crate) mod spans;

@@ -53,6 +53,7 @@ mod wire;
 
 pub use apply::audit::AuditOutcome;
 pub use apply::feed::{ChangeBuffers, Feed, FeedView, Waiter};
+pub use apply::floors::FloorsInUse;
 pub use apply::hints::{Hints, Unhinted};
 pub use apply::point_read::{Base, Summary};
 pub use apply::spans::Bases;

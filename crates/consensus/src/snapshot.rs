@@ -49,6 +49,7 @@ pub(crate) use pace::Pace;
 pub use steps::{Failpoints, NoFailpoints, Step};
 
 use crate::apply::feed::ChangeBuffers;
+use crate::apply::floors::FloorsInUse;
 use crate::apply::hints::Hints;
 use crate::apply::spans::Bases;
 use crate::log::{CacheBudget, LogBudget};
@@ -174,6 +175,7 @@ pub struct Snapshots {
     pub(crate) recent: Arc<latitude_range::FoldCacheTable>,
     change_buffers: ChangeBuffers,
     hints: Arc<Hints>,
+    floors_in_use: Arc<FloorsInUse>,
     pub(crate) log_cache: Arc<CacheBudget>,
     pub(crate) log_budget: Arc<LogBudget>,
     pub(crate) recipients: recipients::Recipients,
@@ -215,6 +217,7 @@ impl Snapshots {
             recent: Arc::default(),
             change_buffers: ChangeBuffers::default(),
             hints: Arc::default(),
+            floors_in_use: Arc::default(),
             log_cache: Arc::new(CacheBudget::new(settings.log_cache_bytes)),
             log_budget: Arc::new(LogBudget::new(settings.log_bytes_total())),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
@@ -230,6 +233,11 @@ impl Snapshots {
     /// The change buffers of all replicas.
     pub fn change_buffers(&self) -> &ChangeBuffers {
         &self.change_buffers
+    }
+
+    /// The floors in the rows of all replicas.
+    pub fn floors_in_use(&self) -> &FloorsInUse {
+        &self.floors_in_use
     }
 
     /// The expiry hints of all replicas.

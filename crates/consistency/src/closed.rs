@@ -82,6 +82,11 @@ impl ClosedTimes {
         }
     }
 
+    /// Whether a closed timestamp is known that the last call of [`Self::reached`] could not use yet.
+    pub fn has_unreached(&self) -> bool {
+        !self.ahead.is_empty()
+    }
+
     /// The largest closed timestamp that a replica which has applied up to `applied` has reached.
     pub fn reached(&mut self, applied: AppliedPosition) -> Option<Closed> {
         let count = self.ahead.partition_point(|closed| closed.at <= applied);

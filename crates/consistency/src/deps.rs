@@ -1,6 +1,6 @@
 //! Computes the log entries that a replica of one range needs to satisfy a set of dependencies.
 
-use latitude_types::{CommitTimestamp, Dependencies, RangeId};
+use latitude_types::{CommitTimestamp, Dependencies, KeyspaceId, RangeId};
 
 /// The log entries that a replica must have before data with these dependencies becomes visible.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -18,15 +18,17 @@ pub struct RequiredEntries {
 /// know. In both cases the entry counts as a floor (pitfall B11).
 pub fn required_entries(
     deps: &Dependencies,
+    keyspace: KeyspaceId,
     range: RangeId,
     shares_keys: impl Fn(RangeId) -> Option<bool>,
 ) -> RequiredEntries {
-    let mut demand = RequiredEntries { own: CommitTimestamp::ZERO, floor: deps.log_floor };
-    for (of, _, commit_ts) in &deps.log {
-        if *of == range {
-            demand.own = *commit_ts;
-        } else if shares_keys(*of) != Some(false) {
-            demand.floor = demand.floor.max(*commit_ts);
+    let mut demand =
+        RequiredEntries { own: CommitTimestamp::ZERO, floor: deps.floors.of(keyspace) };
+    for entry in &deps.log {
+        if entry.range == range {
+            demand.own = entry.commit_ts;
+        } else if shares_keys(entry.range) != Some(false) {
+            demand.floor = demand.floor.max(entry.commit_ts);
         }
     }
     demand
@@ -57,7 +59,10 @@ mod tests {
     #[test]
     fn b11_an_entry_of_an_unknown_range_counts_for_every_range() {
         for shares_keys in [None, Some(true)] {
-            let needed = required_entries(&deps(&[(RIGHT, 2, 310)]), LEFT, |_| shares_keys);
+            let needed =
+                required_entries(&deps(&[(RIGHT, 2, 310)]), KeyspaceId::DEFAULT, LEFT, |_| {
+                    shares_keys
+                });
             assert_eq!(
                 needed,
                 RequiredEntries { own: CommitTimestamp::ZERO, floor: commit_ts(310) }
@@ -68,7 +73,7 @@ mod tests {
     #[test]
     fn an_entry_of_a_range_that_shares_no_key_is_not_waited_for() {
         let deps = deps(&[(LEFT, 2, 310), (RIGHT, 1, 200)]);
-        let needed = required_entries(&deps, RIGHT, |_| Some(false));
+        let needed = required_entries(&deps, KeyspaceId::DEFAULT, RIGHT, |_| Some(false));
         assert_eq!(needed, RequiredEntries { own: commit_ts(200), floor: CommitTimestamp::ZERO });
     }
 }

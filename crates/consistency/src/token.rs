@@ -2,7 +2,7 @@
 //! operation after them. It is opaque to clients: servers create and read it, and client libraries join it.
 //!
 //! ```text
-//!   version │ cluster, incarnation │ clock │ s │ seen, floor │ log × 16, floor │ own, floor │ key id │ checksum
+//!   version │ cluster, incarnation │ clock │ s │ seen, floor │ log, and floors │ own, floor │ key id │ checksum
 //!      1           16 + 4              8     └─ everything here relative to the clock ────────┘      16
 //! ```
 //!
@@ -17,8 +17,8 @@
 //! The checksum detects damage, not forgery. The key id leaves room for a message authentication code.
 
 use latitude_types::{
-    ClusterId, ClusterIdentity, CommitTimestamp, Dependencies, Epoch, Error, NodeId,
-    OriginTimestamps, RangeId, Reason, Timestamp,
+    ClusterId, ClusterIdentity, CommitTimestamp, Dependencies, Epoch, Error, KeyspaceId, NodeId,
+    OriginTimestamps, RangeId, Reason, SESSION_RANGES_MAX, Timestamp,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -27,6 +27,11 @@ const VERSION: u8 = 1;
 /// code.
 const CHECKSUM: u8 = 0;
 const TAG_LEN: usize = 1 + 16;
+/// The floor of a keyspace is encoded as an entry of the range with this id plus the keyspace's. So older SDKs can read
+/// it, and older nodes count it for all ranges, as they do with every unknown range (pitfall B11).
+const KEYSPACE_FLOORS: u64 = u64::MAX - u32::MAX as u64;
+/// More entries and floors than any valid token has. It bounds the time to decode a forged one.
+const LOG_ITEMS_MAX: u64 = 600;
 /// Longer than any valid token.
 pub const TOKEN_LEN_MAX: usize = 64 * 1024;
 
@@ -132,6 +137,14 @@ impl Token {
         self.deps.forget_stable(stable, is_applied);
     }
 
+    /// Drops the entries that the floor of their keyspace covers, and keeps at most [`SESSION_RANGES_MAX`].
+    pub fn shorten(&mut self, keyspace_of: impl Fn(RangeId) -> Option<KeyspaceId>) {
+        if self.deps.log.len() > SESSION_RANGES_MAX || !self.deps.floors.by_keyspace().is_empty() {
+            self.deps.name_keyspaces(keyspace_of);
+            self.deps.limit(SESSION_RANGES_MAX);
+        }
+    }
+
     /// Joins two tokens of one session.
     ///
     /// # Errors
@@ -158,10 +171,8 @@ impl Token {
         seen.by_node.retain(|(node, origin_ts)| {
             *origin_ts > sent.seen.of(*node) || *origin_ts <= replied.seen.of(*node)
         });
-        log.retain(|(range, _, commit_ts)| {
-            let is_in = |deps: &Dependencies| {
-                deps.log.iter().any(|(of, _, at)| of == range && at >= commit_ts)
-            };
+        log.retain(|entry| {
+            let is_in = |deps: &Dependencies| deps.exact(entry.range) >= entry.commit_ts;
             !is_in(sent) || is_in(replied)
         });
         self.join(reply)
@@ -169,22 +180,15 @@ impl Token {
 
     /// Encodes the token.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer { bytes: Vec::with_capacity(96), clock: self.clock };
+        let mut out =
+            Writer { bytes: Vec::with_capacity(96 + 8 * self.deps.log.len()), clock: self.clock };
         out.bytes.push(VERSION);
         out.bytes.extend_from_slice(&self.cluster.id.0);
         out.number(u64::from(self.cluster.incarnation));
         out.bytes.extend_from_slice(&self.clock.0.to_le_bytes());
         out.commit_ts(self.session_ts);
         out.origin_timestamps(&self.deps.seen);
-        out.number(self.deps.log.len() as u64);
-        let mut before = 0;
-        for (range, epoch, commit_ts) in &self.deps.log {
-            out.number(range.0 - before);
-            before = range.0;
-            out.number(u64::from(epoch.0));
-            out.commit_ts(*commit_ts);
-        }
-        out.commit_ts(self.deps.log_floor);
+        out.log(&self.deps);
         out.origin_timestamps(&self.own);
         let sum = xxh3_128(&out.bytes);
         out.bytes.push(CHECKSUM);
@@ -271,6 +275,25 @@ impl Writer {
         self.number(u64::from(commit_ts.node.0));
     }
 
+    fn log(&mut self, Dependencies { log, floors, .. }: &Dependencies) {
+        // Only a row that was written with a forged token can name a range among the floors.
+        let log = &log[..log.partition_point(|entry| entry.range.0 < KEYSPACE_FLOORS)];
+        self.number((log.len() + floors.by_keyspace().len()) as u64);
+        let exact = log.iter().map(|entry| (entry.range.0, entry.epoch.0, entry.commit_ts));
+        let of_keyspaces = floors
+            .by_keyspace()
+            .iter()
+            .map(|(keyspace, floor)| (KEYSPACE_FLOORS + u64::from(keyspace.0), 0, *floor));
+        let mut before = 0;
+        for (range, epoch, commit_ts) in exact.chain(of_keyspaces) {
+            self.number(range - before);
+            before = range;
+            self.number(u64::from(epoch));
+            self.commit_ts(commit_ts);
+        }
+        self.commit_ts(floors.common());
+    }
+
     fn origin_timestamps(&mut self, origin_timestamps: &OriginTimestamps) {
         self.number(origin_timestamps.by_node.len() as u64);
         for (node, origin_ts) in &origin_timestamps.by_node {
@@ -296,14 +319,15 @@ fn read(body: &[u8]) -> Option<Token> {
     let seen = reader.origin_timestamps()?;
     let mut deps = Dependencies { seen, ..Dependencies::default() };
     let mut before = 0u64;
-    for _ in 0..reader.number()? {
+    for _ in 0..reader.number().filter(|count| *count <= LOG_ITEMS_MAX)? {
         before = before.checked_add(reader.number()?)?;
-        let range = RangeId(before);
         let epoch = Epoch(u32::try_from(reader.number()?).ok()?);
-        deps.add_log(range, epoch, reader.commit_ts()?);
+        match before.checked_sub(KEYSPACE_FLOORS) {
+            Some(keyspace) => deps.floors.raise(KeyspaceId(keyspace as u32), reader.commit_ts()?),
+            None => deps.add_log(RangeId(before), epoch, reader.commit_ts()?),
+        }
     }
-    let log_floor = reader.commit_ts()?;
-    deps.join(&Dependencies { log_floor, ..Dependencies::default() });
+    deps.add_common_floor(reader.commit_ts()?);
     let own = reader.origin_timestamps()?;
     let cluster = ClusterIdentity { id: ClusterId(*id), incarnation };
     reader.rest.is_empty().then_some(Token { cluster, clock: reader.clock, session_ts, deps, own })
@@ -499,6 +523,38 @@ mod tests {
         }
         let base64 = token.encode().len().div_ceil(3) * 4;
         assert!(base64 <= 400, "{base64} bytes");
+    }
+
+    #[test]
+    fn a_token_of_any_number_of_ranges_fits_in_a_cookie() {
+        let mut token = Token::new(CLUSTER);
+        for range in 1..=1000 {
+            let time = Timestamp::from_ms(90_000_000_000 + range * 600_000);
+            token.observe_entry(
+                RangeId(range * 3),
+                Epoch(3),
+                CommitTimestamp { time, node: NodeId(7) },
+            );
+            token.shorten(|range| Some(KeyspaceId(16 + range.0 as u32 % 8)));
+            assert_eq!(token.deps.floors.is_empty(), range <= 256);
+        }
+        assert_eq!(token.deps.floors.common(), CommitTimestamp::ZERO);
+        let base64 = token.encode().len().div_ceil(3) * 4;
+        assert!(base64 <= 3000, "{base64} bytes");
+    }
+
+    #[test]
+    fn the_floor_of_a_keyspace_has_the_layout_of_an_entry() {
+        let mut token = token(&[Step::Entry(4, 1, 100, 2)]);
+        token
+            .deps
+            .floors
+            .raise(KeyspaceId(20), CommitTimestamp { time: Timestamp(90), node: NodeId(3) });
+        let bytes = token.encode();
+        let log: String =
+            bytes[31..bytes.len() - TAG_LEN - 2].iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(log, ["02", "0401016402", "90808080f0ffffffff0100015a03", "0000"].concat());
+        assert_eq!(Token::decode(&bytes), Ok(token));
     }
 
     /// Tokens outlive servers. If their bytes change, [`VERSION`] must change.

@@ -33,9 +33,11 @@ pub(crate) mod watch;
 pub(crate) mod write;
 pub(crate) mod write_ids;
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use latitude_consistency::Token;
+use latitude_directory::REGIONS_LEVEL;
 use latitude_types::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -96,10 +98,18 @@ impl Kv {
         of_session.max(self.host.clock.estimate())
     }
 
-    /// Drops the dependencies of a session that all replicas have.
+    /// Drops the dependencies of a session that all replicas have, and limits the rest. The node then closes timestamps
+    /// up to the session's floors in the background.
     fn forget_stable(&self, session: &mut Token) {
         let replicas = self.streams.applied_by_all();
         let is_applied = |range, _, commit_ts| replicas.have(range, commit_ts);
         session.forget_stable(&self.streams.all_stable(), is_applied);
+        let directory = LazyCell::new(|| self.cluster.catalog.current());
+        session.shorten(|range| {
+            let record =
+                directory.range(range).filter(|_| directory.enabled_level() >= REGIONS_LEVEL)?;
+            Some(record.keyspace)
+        });
+        self.replicas.snapshots.floors_in_use().add(&session.deps().floors);
     }
 }

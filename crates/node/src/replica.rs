@@ -10,6 +10,7 @@
 pub(crate) mod catalog_sync;
 pub(crate) mod changes;
 pub(crate) mod closed_timestamps;
+mod floors;
 pub(crate) mod handle;
 pub(crate) mod proposer;
 pub(crate) mod quarantine;
@@ -18,7 +19,7 @@ pub(crate) mod single_flight;
 pub(crate) mod stored;
 mod tasks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use latitude_consensus::{Registry, Snapshots};
@@ -27,6 +28,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use self::changes::Changes;
+use self::floors::MetFloors;
 use self::handle::Replica;
 use crate::cluster::Cluster;
 use crate::host::Host;
@@ -45,6 +47,9 @@ pub(crate) struct Replicas {
     pub(crate) reconcile: Notify,
     /// The replicas whose leader, members or origins have changed.
     pub(crate) changes: Changes,
+    /// The ranges with a closed timestamp that is not stored yet.
+    newly_closed: Mutex<BTreeSet<RangeId>>,
+    met_floors: MetFloors,
     open: RwLock<BTreeMap<RangeId, Replica>>,
 }
 
@@ -58,6 +63,8 @@ impl Replicas {
             quarantined: Mutex::default(),
             reconcile: Notify::new(),
             changes: Changes::default(),
+            newly_closed: Mutex::default(),
+            met_floors: MetFloors::default(),
             open: RwLock::default(),
         }
     }
@@ -74,6 +81,8 @@ impl Replicas {
             closed_timestamps::REFRESH_EVERY,
             closed_timestamps::refresher(Arc::clone(self)),
         );
+        tasks.spawn("store closed timestamps", closed_timestamps::stored::run(Arc::clone(self)));
+        tasks.every("floors", floors::CLOSE_EVERY, floors::closer(Arc::clone(self)));
     }
 
     /// The open replica of a range.
@@ -101,6 +110,7 @@ impl Replicas {
     pub(crate) fn insert(&self, replica: Replica) {
         let range = replica.id();
         self.open.write().insert(range, replica);
+        self.met_floors.invalidate();
         if range == RangeId::META {
             self.cluster.catalog.set_local(true);
         }

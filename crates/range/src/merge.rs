@@ -232,6 +232,7 @@ impl MergeContext {
         if let Some(found) = found {
             merged_deps.join(&found);
         }
+        staged.fit_in_row(&mut merged_deps);
         let row = ValueRow {
             commit_ts: self.at.commit_ts,
             ordinal: self.at.ordinal,

@@ -422,6 +422,7 @@ impl Range {
                     // metadata.
                     self.meta.gc_commit_ts = self.meta.gc_commit_ts.max(commit_ts);
                     self.meta.gc_deps.join(&deps);
+                    staged.fit_in_row(&mut self.meta.gc_deps);
                     staged.release(&row);
                     staged.delete(row);
                 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Result, View};
-use latitude_types::{CommitTimestamp, Key, Timestamp};
+use latitude_types::{CommitTimestamp, Dependencies, EXACT_RANGES_MAX, Floors, Key, Timestamp};
 
 use crate::changes::{Cause, Change, Recording};
 use crate::fold_cache::FoldCache;
@@ -26,6 +26,7 @@ pub struct Staged<'a> {
     pub(crate) first_hint: Option<Timestamp>,
     /// `None` if the range has no watch, or if the changes were too large.
     recording: Option<Recording>,
+    floors: Floors,
 }
 
 impl<'a> Staged<'a> {
@@ -40,6 +41,7 @@ impl<'a> Staged<'a> {
             hints: Vec::new(),
             first_hint: None,
             recording: None,
+            floors: Floors::default(),
         }
     }
 
@@ -76,6 +78,17 @@ impl<'a> Staged<'a> {
     /// The earliest expiry among the hints written.
     pub fn first_hint(&self) -> Option<Timestamp> {
         self.first_hint
+    }
+
+    /// Limits dependencies to the size that a row may have, and records their floors.
+    pub(crate) fn fit_in_row(&mut self, deps: &mut Dependencies) {
+        deps.limit(EXACT_RANGES_MAX);
+        self.floors.join(&deps.floors);
+    }
+
+    /// The floors among the dependencies of the rows written.
+    pub fn floors(&self) -> &Floors {
+        &self.floors
     }
 
     /// The row, including the writes so far.

@@ -436,8 +436,34 @@ fn origin_timestamps() -> impl Strategy<Value = OriginTimestamps> {
 
 fn deps() -> impl Strategy<Value = Dependencies> {
     let exact = (any::<u64>().prop_map(RangeId), any::<u32>().prop_map(Epoch), commit_ts());
-    (origin_timestamps(), prop::collection::vec(exact, 0..3), commit_ts())
-        .prop_map(|(seen, log, log_floor)| Dependencies { seen, log, log_floor })
+    (origin_timestamps(), prop::collection::vec(exact, 0..6), commit_ts()).prop_map(
+        |(seen, log, floor)| {
+            let mut deps = Dependencies { seen, ..Dependencies::default() };
+            log.into_iter().for_each(|(range, epoch, at)| deps.add_log(range, epoch, at));
+            deps.add_common_floor(floor);
+            deps.name_keyspaces(|range| {
+                [None, Some(KeyspaceId(16)), Some(KeyspaceId(17))][range.0 as usize % 3]
+            });
+            deps.limit(2);
+            deps
+        },
+    )
+}
+
+/// Stores have these bytes.
+#[test]
+fn the_layout_of_dependencies_with_keyspaces_never_changes() {
+    let mut deps = Dependencies::default();
+    for range in 4..=7 {
+        let commit_ts = CommitTimestamp { time: Timestamp(range * 10), node: NodeId(3) };
+        deps.add_log(RangeId(range), Epoch(2), commit_ts);
+    }
+    deps.name_keyspaces(|range| (range.0 < 7).then_some(KeyspaceId(14 + range.0 as u32 / 2)));
+    deps.limit(3);
+    let items = [[7, 2, 70, 3], [0, 16, 40, 3], [5, 2, 50, 3], [0, 17, 0, 0], [6, 2, 60, 3]];
+    let bytes = [&[0u8, 0, 5], items.as_flattened(), &[0, 0]].concat();
+    assert_eq!(postcard::to_stdvec(&deps).unwrap(), bytes);
+    assert_eq!(postcard::from_bytes(&bytes), Ok(deps));
 }
 
 fn extensions() -> impl Strategy<Value = Vec<Extension>> {

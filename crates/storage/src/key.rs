@@ -35,6 +35,7 @@
 //!          [15], range u64                                            keys of a replica that may have garbage
 //!          [16], expiry u64, keyspace u32, key                        hint that a key may expire at that time
 //!          [17], range u64, epoch u32                                 keys from a snapshot that have no hints yet
+//!          [18], range u64                                            closed timestamp that a replica has reached
 //! ```
 //!
 //! Data keys contain no range id, so a split moves no rows. A range's own rows are in keyspace 0

@@ -325,7 +325,7 @@ impl Node {
         visible.advance_own(here, frontier.durable());
         let applied = |range| logs.get(&range).copied().unwrap_or_default();
         visible.advance(here, watermarks, |deps| {
-            deps.log.iter().all(|(range, _, commit_ts)| commit_ts.time <= applied(*range))
+            deps.log.iter().all(|entry| entry.commit_ts.time <= applied(entry.range))
         });
         for origin in watermarks.origins() {
             let now = visible.of(origin);
@@ -396,8 +396,7 @@ fn deps(text: &str) -> Result<Dependencies> {
 
 fn show_deps(deps: &Dependencies) -> String {
     let seen = deps.seen.by_node.iter().map(|(node, at)| format!("{}@{}", name(*node), at.0));
-    let log =
-        deps.log.iter().map(|(range, _, commit_ts)| format!("r{}@{}", range.0, commit_ts.time.0));
+    let log = deps.log.iter().map(|entry| format!("r{}@{}", entry.range.0, entry.commit_ts.time.0));
     seen.chain(log).collect::<Vec<_>>().join(", ")
 }
 

@@ -2,20 +2,31 @@
 //! timestamps.
 //!
 //! ```text
-//!   Dependencies ─┬─ seen: {node: origin_ts} + floor                local writes
-//!                 └─ log:  (range, epoch, commit_ts) × 16 + floor   log entries: exact, or one bound for the rest
+//!   Dependencies ─┬─ seen:   {node: origin_ts} + floor         local writes
+//!                 ├─ log:    {range: commit_ts}                log entries, exactly
+//!                 └─ floors: {keyspace: commit_ts} + common    bounds for the log entries that are not listed
 //! ```
 //!
-//! Both are lattices: [`Dependencies::join`] is commutative, associative and idempotent, and its result
-//! includes every dependency of both arguments. A floor may overstate the dependencies, but never understates
-//! them. This keeps the set small however many ranges a session uses.
+//! The result of [`Dependencies::join`] includes every dependency of both arguments. [`Dependencies::limit`] keeps a set
+//! small however many ranges a session uses: a floor may overstate the dependencies, but never understates them.
+
+mod floors;
+mod stored;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{CommitTimestamp, Epoch, NodeId, RangeId, Timestamp};
+pub use self::floors::Floors;
+use crate::{CommitTimestamp, Epoch, KeyspaceId, NodeId, RangeId, Timestamp};
 
-/// The maximum number of ranges that a dependency set tracks exactly.
+/// The most ranges that the dependencies of a row or a log write list exactly.
 pub const EXACT_RANGES_MAX: usize = 16;
+
+/// The most ranges that a node lists exactly in a token, or in the dependencies of a causal write.
+pub const SESSION_RANGES_MAX: usize = 256;
+
+/// The most ranges in any set. It is higher than [`SESSION_RANGES_MAX`], because a client that joins tokens knows no
+/// keyspaces, and could only make a floor that covers all of them.
+const JOINED_RANGES_MAX: usize = 2 * SESSION_RANGES_MAX;
 
 /// An origin timestamp for each listed origin, and a floor for all other origins.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -75,39 +86,115 @@ impl OriginTimestamps {
     }
 }
 
+/// A dependency on the log of one range.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogDependency {
+    /// The range.
+    pub range: RangeId,
+    /// Its epoch at the entry.
+    pub epoch: Epoch,
+    /// The commit timestamp of the entry.
+    pub commit_ts: CommitTimestamp,
+    /// The range's keyspace, if it is known: see [`Dependencies::name_keyspaces`].
+    pub keyspace: Option<KeyspaceId>,
+}
+
+impl LogDependency {
+    fn is_above(&self, floors: &Floors) -> bool {
+        self.commit_ts > self.keyspace.map_or(floors.common(), |keyspace| floors.of(keyspace))
+    }
+}
+
 /// The causal dependencies of an operation.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Dependencies {
     /// Local writes.
     pub seen: OriginTimestamps,
-    /// The exact log dependencies as (range, epoch, commit timestamp), sorted by range. All are above the
-    /// floor.
-    pub log: Vec<(RangeId, Epoch, CommitTimestamp)>,
-    /// The commit timestamp for every other range.
-    pub log_floor: CommitTimestamp,
+    /// The exact log dependencies, sorted by range.
+    pub log: Vec<LogDependency>,
+    /// The bounds for all other log dependencies.
+    pub floors: Floors,
 }
 
 impl Dependencies {
     /// The approximate memory of its lists, in bytes.
     pub fn size(&self) -> usize {
-        self.log.len() * 24 + self.seen.by_node.len() * 16
+        size_of_val(&self.log[..])
+            + size_of_val(self.floors.by_keyspace())
+            + size_of_val(&self.seen.by_node[..])
+    }
+
+    /// The commit timestamp of a range's exact entry, or zero.
+    pub fn exact(&self, range: RangeId) -> CommitTimestamp {
+        let at = self.log.binary_search_by_key(&range, |entry| entry.range);
+        at.map_or(CommitTimestamp::ZERO, |at| self.log[at].commit_ts)
     }
 
     /// Adds an entry of a range's log. The commit timestamp must be that of an entry that was seen: any other may block
     /// readers forever.
     pub fn add_log(&mut self, range: RangeId, epoch: Epoch, commit_ts: CommitTimestamp) {
-        self.advance_log(range, epoch, commit_ts);
-        self.trim_log();
+        if range == stored::HEADING {
+            // Only a forged token has this id. Like every unknown range, it counts for all ranges.
+            return self.add_common_floor(commit_ts);
+        }
+        self.advance_log(LogDependency { range, epoch, commit_ts, keyspace: None });
+        self.limit(JOINED_RANGES_MAX);
+    }
+
+    /// Adds all log entries of all keyspaces up to `floor`.
+    pub fn add_common_floor(&mut self, floor: CommitTimestamp) {
+        self.floors.raise_common(floor);
+        self.drop_below_floors();
     }
 
     /// Adds the dependencies of `other`.
     pub fn join(&mut self, other: &Self) {
         self.seen.join(&other.seen);
-        self.log_floor = self.log_floor.max(other.log_floor);
-        for (range, epoch, commit_ts) in &other.log {
-            self.advance_log(*range, *epoch, *commit_ts);
+        self.floors.join(&other.floors);
+        other.log.iter().for_each(|entry| self.advance_log(*entry));
+        self.drop_below_floors();
+        self.limit(JOINED_RANGES_MAX);
+    }
+
+    /// Keeps at most `ranges_max` exact entries, and replaces the lowest ones with floors. A floor from the highest ones
+    /// would make every reader wait for the current time (pitfall B15).
+    pub fn limit(&mut self, ranges_max: usize) {
+        let Some(last_excess) = self.log.len().checked_sub(ranges_max + 1) else { return };
+        let mut timestamps: Vec<_> = self.log.iter().map(|entry| entry.commit_ts).collect();
+        let cut = *timestamps.select_nth_unstable(last_excess).1;
+        for entry in self.log.extract_if(.., |entry| entry.commit_ts <= cut) {
+            match entry.keyspace {
+                Some(keyspace) => self.floors.raise(keyspace, entry.commit_ts),
+                None => self.floors.raise_common(entry.commit_ts),
+            }
         }
-        self.trim_log();
+        debug_assert!(self.log.len() <= ranges_max);
+    }
+
+    /// Records the keyspace of each exact entry, so that a floor which replaces it covers no other keyspace.
+    pub fn name_keyspaces(&mut self, keyspace_of: impl Fn(RangeId) -> Option<KeyspaceId>) {
+        for entry in &mut self.log {
+            entry.keyspace = entry.keyspace.or_else(|| keyspace_of(entry.range));
+        }
+        self.drop_below_floors();
+    }
+
+    /// Converts the set to the form that nodes below feature level 6 store: 16 ranges, and one floor for all keyspaces.
+    pub fn downgrade(&mut self) {
+        self.log.iter_mut().for_each(|entry| entry.keyspace = None);
+        self.add_common_floor(self.floors.highest());
+        self.limit(EXACT_RANGES_MAX);
+    }
+
+    /// The dependencies that `known` does not include.
+    pub fn beyond(&self, known: &Self) -> Self {
+        let mut seen = self.seen.clone();
+        seen.drop_up_to(&known.seen);
+        let is_new = |entry: &&LogDependency| {
+            entry.commit_ts > known.exact(entry.range) && entry.is_above(&known.floors)
+        };
+        let log = self.log.iter().filter(is_new).copied().collect();
+        Self { seen, log, floors: self.floors.beyond(&known.floors) }
     }
 
     /// Drops local writes at or below `stable`, and entries for which `is_applied` returns true: every
@@ -118,43 +205,38 @@ impl Dependencies {
         is_applied: impl Fn(RangeId, Epoch, CommitTimestamp) -> bool,
     ) {
         self.seen.drop_up_to(stable);
-        self.log.retain(|(range, epoch, commit_ts)| !is_applied(*range, *epoch, *commit_ts));
+        self.log.retain(|entry| !is_applied(entry.range, entry.epoch, entry.commit_ts));
     }
 
     /// The largest commit timestamp that it contains.
     pub fn log_highest(&self) -> CommitTimestamp {
-        self.log
-            .iter()
-            .map(|(_, _, commit_ts)| *commit_ts)
-            .fold(self.log_floor, CommitTimestamp::max)
+        self.log.iter().map(|entry| entry.commit_ts).fold(self.floors.highest(), Ord::max)
     }
 
-    fn advance_log(&mut self, range: RangeId, epoch: Epoch, commit_ts: CommitTimestamp) {
-        if commit_ts <= self.log_floor {
+    fn advance_log(&mut self, entry: LogDependency) {
+        if !entry.is_above(&self.floors) {
             return;
         }
-        match self.log.binary_search_by_key(&range, |(range, _, _)| *range) {
+        // Decoded entries arrive in order.
+        if self.log.last().is_none_or(|last| last.range < entry.range) {
+            return self.log.push(entry);
+        }
+        match self.log.binary_search_by_key(&entry.range, |known| known.range) {
             Ok(at) => {
-                let (_, known_epoch, known) = &mut self.log[at];
+                let known = &mut self.log[at];
                 // A range's epoch rises with its commit timestamps, so the larger commit timestamp has the later epoch.
-                (*known, *known_epoch) = (*known, *known_epoch).max((commit_ts, epoch));
+                (known.commit_ts, known.epoch) =
+                    (known.commit_ts, known.epoch).max((entry.commit_ts, entry.epoch));
+                known.keyspace = known.keyspace.or(entry.keyspace);
             }
-            Err(at) => self.log.insert(at, (range, epoch, commit_ts)),
+            Err(at) => self.log.insert(at, entry),
         }
     }
 
-    /// Replaces the lowest commit timestamps with the floor. Using the highest ones would make every reader
-    /// wait for the current time.
-    fn trim_log(&mut self) {
-        if self.log.len() > EXACT_RANGES_MAX {
-            let mut timestamps: Vec<_> =
-                self.log.iter().map(|(_, _, commit_ts)| *commit_ts).collect();
-            timestamps.sort_unstable();
-            self.log_floor =
-                self.log_floor.max(timestamps[timestamps.len() - 1 - EXACT_RANGES_MAX]);
+    fn drop_below_floors(&mut self) {
+        if !self.floors.is_empty() {
+            self.log.retain(|entry| entry.is_above(&self.floors));
         }
-        let floor = self.log_floor;
-        self.log.retain(|(_, _, commit_ts)| *commit_ts > floor);
     }
 }
 
@@ -184,20 +266,45 @@ mod tests {
                 let commit_ts = CommitTimestamp { time: Timestamp(time), node: NodeId(node) };
                 deps.add_log(RangeId(range), Epoch(epoch), commit_ts);
             }
+            deps.limit(EXACT_RANGES_MAX);
             deps
         })
+    }
+
+    /// Spreads the ranges over more keyspaces than can have a floor.
+    fn keyspace_of(range: RangeId) -> KeyspaceId {
+        KeyspaceId(16 + range.0 as u32 % 11)
+    }
+
+    /// Generates sets with floors of keyspaces, in which only some entries name their keyspace.
+    fn named_sets() -> impl Strategy<Value = Dependencies> {
+        (dependency_sets(), 0u64..30, 0usize..16).prop_map(|(mut deps, known, ranges_max)| {
+            deps.name_keyspaces(|range| (range.0 < known).then(|| keyspace_of(range)));
+            deps.limit(ranges_max);
+            deps
+        })
+    }
+
+    /// One entry in each of these ranges, with rising commit timestamps from 101.
+    fn in_ranges(count: u64) -> Dependencies {
+        let mut deps = Dependencies::default();
+        for range in 1..=count {
+            let commit_ts = CommitTimestamp { time: Timestamp(100 + range), node: NodeId(1) };
+            deps.add_log(RangeId(range), Epoch(1), commit_ts);
+        }
+        deps
     }
 
     fn joined(a: &Dependencies, b: &Dependencies) -> Dependencies {
         let mut joined = a.clone();
         joined.join(b);
+        joined.limit(EXACT_RANGES_MAX);
         joined
     }
 
     /// The commit timestamp that a dependency set requires of a range.
     fn demand(deps: &Dependencies, range: RangeId) -> CommitTimestamp {
-        let exact = deps.log.iter().find(|(known, _, _)| *known == range);
-        exact.map_or(deps.log_floor, |(_, _, commit_ts)| *commit_ts)
+        deps.exact(range).max(deps.floors.of(keyspace_of(range)))
     }
 
     proptest! {
@@ -209,7 +316,7 @@ mod tests {
         }
 
         #[test]
-        fn a_join_includes_the_dependencies_of_both(a in dependency_sets(), b in dependency_sets()) {
+        fn a_join_includes_the_dependencies_of_both(a in named_sets(), b in named_sets()) {
             let both = joined(&a, &b);
             for range in (1..26).map(RangeId) {
                 prop_assert!(demand(&both, range) >= demand(&a, range).max(demand(&b, range)));
@@ -218,7 +325,29 @@ mod tests {
                 prop_assert_eq!(both.seen.of(node), a.seen.of(node).max(b.seen.of(node)));
             }
             prop_assert!(both.log.len() <= EXACT_RANGES_MAX);
-            prop_assert!(both.log.iter().all(|(_, _, commit_ts)| *commit_ts > both.log_floor));
+            prop_assert!(both.log.iter().all(|entry| entry.is_above(&both.floors)));
+        }
+
+        #[test]
+        fn a_shorter_form_loses_no_dependency(deps in named_sets(), ranges_max in 0usize..16) {
+            let (mut limited, mut downgraded) = (deps.clone(), deps.clone());
+            limited.name_keyspaces(|range| Some(keyspace_of(range)));
+            limited.limit(ranges_max);
+            downgraded.downgrade();
+            for range in (1..26).map(RangeId) {
+                prop_assert!(demand(&limited, range).min(demand(&downgraded, range)) >= demand(&deps, range));
+            }
+            prop_assert!(downgraded.floors.by_keyspace().is_empty());
+            prop_assert!(downgraded.log.iter().all(|entry| entry.keyspace.is_none()));
+        }
+
+        #[test]
+        fn each_dependency_is_known_or_beyond_the_known(deps in named_sets(), known in named_sets()) {
+            let new = deps.beyond(&known);
+            for range in (1..26).map(RangeId) {
+                prop_assert!(demand(&new, range).max(demand(&known, range)) >= demand(&deps, range));
+            }
+            prop_assert_eq!(deps.beyond(&deps), Dependencies::default());
         }
 
         #[test]
@@ -243,13 +372,29 @@ mod tests {
     /// Pitfall B15: with the highest commit timestamps in the floor, every later reader would wait for the present.
     #[test]
     fn the_lowest_stamps_go_into_the_floor() {
-        let mut deps = Dependencies::default();
-        for range in 1..=20 {
-            let commit_ts = CommitTimestamp { time: Timestamp(100 + range), node: NodeId(1) };
-            deps.add_log(RangeId(range), Epoch(1), commit_ts);
-        }
-        assert_eq!(deps.log_floor.time, Timestamp(104));
+        let mut deps = in_ranges(20);
+        deps.limit(EXACT_RANGES_MAX);
+        assert_eq!(deps.floors.common().time, Timestamp(104));
         assert_eq!(deps.log.len(), EXACT_RANGES_MAX);
-        assert_eq!(deps.log[0].0, RangeId(5));
+        assert_eq!(deps.log[0].range, RangeId(5));
+    }
+
+    #[test]
+    fn only_the_ninth_keyspace_makes_a_floor_for_all() {
+        for (keyspaces, common) in [(8, 0), (9, 101)] {
+            let mut deps = in_ranges(keyspaces);
+            deps.name_keyspaces(|range| Some(keyspace_of(range)));
+            deps.limit(0);
+            assert_eq!(deps.floors.of(keyspace_of(RangeId(8))).time, Timestamp(108));
+            assert_eq!(deps.floors.of(KeyspaceId::DEFAULT).time, Timestamp(common));
+            assert_eq!(deps.floors.of(KeyspaceId::META), CommitTimestamp::ZERO);
+        }
+    }
+
+    #[test]
+    fn no_set_lists_more_than_512_ranges() {
+        assert!(in_ranges(512).floors.is_empty());
+        let deps = in_ranges(513);
+        assert_eq!((deps.log.len(), deps.floors.common().time), (512, Timestamp(101)));
     }
 }

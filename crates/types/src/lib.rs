@@ -19,7 +19,9 @@ mod rate;
 mod time;
 
 pub use aggregate::{Aggregate, Number};
-pub use dependencies::{Dependencies, EXACT_RANGES_MAX, OriginTimestamps};
+pub use dependencies::{
+    Dependencies, EXACT_RANGES_MAX, Floors, LogDependency, OriginTimestamps, SESSION_RANGES_MAX,
+};
 pub use error::{Error, Kind, LeaderHint, MissingQuorum, Outcome, Reason, Result};
 pub use id::{
     ClientId, ClusterId, ClusterIdentity, Epoch, Generation, KeyspaceId, NodeId, ParseIdError,

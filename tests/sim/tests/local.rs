@@ -11,6 +11,7 @@ mod helpers;
 mod laggards;
 mod latency;
 mod limits;
+mod many_ranges;
 mod no_quorum;
 mod observed_removes;
 mod origins;

@@ -115,10 +115,13 @@ fn session_text(token: &Token) -> String {
     add_line("incarnation", token.cluster.incarnation.to_string());
     add_line("clock", time(token.clock()));
     add_line("session timestamp", stamp(token.session_ts()));
-    for (range, epoch, met) in &deps.log {
-        add_line("log", format!("{range}{epoch} {}", stamp(*met)));
+    for entry in &deps.log {
+        add_line("log", format!("{}{} {}", entry.range, entry.epoch, stamp(entry.commit_ts)));
     }
-    add_line("log, others", stamp(deps.log_floor));
+    for (keyspace, floor) in deps.floors.by_keyspace() {
+        add_line("log, keyspace", format!("{keyspace} {}", stamp(*floor)));
+    }
+    add_line("log, others", stamp(deps.floors.common()));
     for (label, positions) in [("seen", &deps.seen), ("own writes", token.own())] {
         for (node, position) in &positions.by_node {
             add_line(label, format!("{node} {}", time(*position)));
@@ -135,9 +138,13 @@ fn session_json(token: &Token) -> Json {
     let log: Vec<_> = deps
         .log
         .iter()
-        .map(|(range, epoch, stamp)| {
-            json!({ "range": range.0, "epoch": epoch.0, "stamp": stamp_json(*stamp) })
+        .map(|entry| {
+            json!({ "range": entry.range.0, "epoch": entry.epoch.0, "stamp": stamp_json(entry.commit_ts) })
         })
+        .collect();
+    let floors = deps.floors.by_keyspace().iter();
+    let floors: Vec<_> = floors
+        .map(|(keyspace, floor)| json!({ "keyspace_id": keyspace.0, "stamp": stamp_json(*floor) }))
         .collect();
     json!({
         "cluster": token.cluster.id.to_string(),
@@ -145,7 +152,8 @@ fn session_json(token: &Token) -> Json {
         "clock": time_json(token.clock()),
         "stands_at": stamp_json(token.session_ts()),
         "log": log,
-        "log_others": stamp_json(deps.log_floor),
+        "log_keyspaces": floors,
+        "log_others": stamp_json(deps.floors.common()),
         "seen": positions_json(&deps.seen),
         "own_writes": positions_json(token.own()),
     })

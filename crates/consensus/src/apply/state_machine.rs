@@ -170,7 +170,13 @@ impl StateMachine {
             feed: watched.feed.clone(),
         };
         machine.publish(machine.applied_row());
+        machine.bound_unread_floors();
         Ok((machine, watched))
+    }
+
+    /// Reports the floors of rows that this process has not applied. A row's floors are below its commit timestamp.
+    fn bound_unread_floors(&self) {
+        self.store.snapshots.floors_in_use().add_common(self.range.last_commit_ts());
     }
 
     fn applied_row(&self) -> Bytes {
@@ -290,6 +296,7 @@ impl StateMachine {
             Mark::BatchApplied.hit();
         }
         let (released, changes) = (staged.take_released(), staged.take_changes());
+        self.store.snapshots.floors_in_use().add(staged.floors());
         let first_hint = staged.first_hint();
         let mut batch: Batch = staged.into_batch();
         self.stage_garbage(&mut batch);
@@ -490,6 +497,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.log.record_purge(header.last);
         (self.range, self.applied, self.membership) = read(&*self.engine, self.id)?;
         self.folded_up_to = self.range.last_commit_ts().time;
+        self.bound_unread_floors();
         (self.garbage, self.garbage_row) = (Garbage::unknown(self.range.last_commit_ts()), None);
         let changes = InjectedBug::BufferKeptOverSnapshot.is_on().then(Vec::new);
         self.feed.publish(self.publish(self.applied_row()), changes);

@@ -11,9 +11,10 @@
 use std::time::Duration;
 
 use latitude_consistency::{Route, Token};
+use latitude_directory::REGIONS_LEVEL;
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Dependencies, Error, Outcome, Reason};
+use latitude_types::{Dependencies, EXACT_RANGES_MAX, Error, Outcome, Reason, SESSION_RANGES_MAX};
 use tokio::time::Instant;
 
 use super::Kv;
@@ -75,6 +76,9 @@ pub(crate) async fn serve(
     meters::count(kv, handle, request);
     if let Some(session) = &mut answer.session {
         kv.forget_stable(session);
+        if request.plan.route == Route::CausalRead {
+            serving.wait_for_causes(session).await?;
+        }
     }
     Ok(answer)
 }
@@ -97,6 +101,18 @@ impl Serving<'_> {
         deps.forget_stable(&here.all_stable(), |range, _, commit_ts| {
             replicas.have(range, commit_ts)
         });
+        if deps.log.is_empty() && deps.floors.is_empty() {
+            return deps;
+        }
+        let directory = self.kv.cluster.catalog.current();
+        if directory.enabled_level() < REGIONS_LEVEL {
+            deps.downgrade();
+            return deps;
+        }
+        deps.name_keyspaces(|range| Some(directory.range(range)?.keyspace));
+        // A new floor in a delta would make its key unreadable in a region that is cut off.
+        let is_local = self.request.plan.route == Route::LocalWrite;
+        deps.limit(if is_local { SESSION_RANGES_MAX } else { EXACT_RANGES_MAX });
         deps
     }
 

@@ -10,6 +10,8 @@
 //! sequential reads need not wait. The requests of all due ranges are sent together, in one frame per node.
 //! An idle range costs nothing.
 
+pub(super) mod stored;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +22,7 @@ use latitude_types::{CommitTimestamp, Error, RangeId, Reason, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
+use self::stored::StoredClosed;
 use super::Replicas;
 use crate::replica::proposer::not_leader;
 use crate::replica::single_flight::SingleFlight;
@@ -41,6 +44,7 @@ const UNREAD_MAX: usize = 16;
 pub(crate) struct ClosedTimestamps {
     requests: SingleFlight<Closed, Error>,
     state: Arc<Mutex<State>>,
+    stored: Option<StoredClosed>,
 }
 
 #[derive(Default)]
@@ -69,22 +73,32 @@ impl ClosedTimestamps {
         range: RangeId,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let state: Arc<Mutex<State>> = Arc::default();
+        let stored = StoredClosed::load(&replicas, range);
         let learn = Arc::clone(&state);
         let (requests, run) = SingleFlight::new(gone(), move || {
             let (replicas, learn) = (Arc::clone(&replicas), Arc::clone(&learn));
             async move {
                 let closed = request_from_leader(&replicas, range).await?;
                 learn.lock().times.learn(closed);
+                if range != RangeId::META {
+                    replicas.newly_closed.lock().insert(range);
+                }
                 Ok(closed)
             }
             .boxed()
         });
-        (Self { requests, state }, run)
+        (Self { requests, state, stored }, run)
     }
 
     /// The closed timestamp that a replica which has applied up to `applied` has reached.
     pub(crate) fn reached(&self, applied: LogPosition) -> Option<Closed> {
         self.state().times.reached(place(applied))
+    }
+
+    /// Like [`Self::reached`], but includes the timestamp that was stored before the replica opened.
+    pub(super) fn reached_or_stored(&self, applied: LogPosition) -> Option<Timestamp> {
+        let stored = self.stored.and_then(|stored| stored.reached(place(applied)));
+        self.reached(applied).map(|closed| closed.time).max(stored)
     }
 
     /// Returns a closed timestamp from a request that starts after this call.

@@ -88,6 +88,19 @@ impl Replica {
         }
     }
 
+    /// Whether this replica has applied every entry that will ever commit at or below `commit_ts`.
+    pub(crate) fn has_entries_up_to(&self, commit_ts: CommitTimestamp) -> bool {
+        commit_ts <= self.group.applied_position().1 || commit_ts <= self.complete_up_to()
+    }
+
+    /// The highest commit timestamp for which [`Self::has_entries_up_to`] holds.
+    pub(super) fn complete_up_to(&self) -> CommitTimestamp {
+        let (at, applied) = self.group.applied_position();
+        let Some(time) = self.closed_timestamps.reached_or_stored(at) else { return applied };
+        self.group.rely_on_closed(time);
+        applied.max(CommitTimestamp { time, node: NodeId(u32::MAX) })
+    }
+
     /// The replica's Raft role, in wire form.
     pub(crate) fn role(&self) -> v1::Role {
         match self.group.role() {

@@ -138,6 +138,7 @@ impl StoredReplicas {
     pub(crate) fn stage_delete(&self, range: RangeId, directory: &Directory, batch: &mut Batch) {
         batch.delete(Column::Node, key::node::replica(range));
         batch.delete(Column::Node, key::node::garbage(range));
+        batch.delete(Column::Node, key::node::closed(range));
         self.stage_version(directory, batch);
     }
 

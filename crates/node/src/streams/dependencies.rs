@@ -1,14 +1,13 @@
 //! Checks dependencies on Raft logs: those of a delta before it becomes visible, and those of a session
 //! before it reads or writes.
 
-use std::cell::OnceCell;
 use std::pin::pin;
 use std::sync::Arc;
 
-use latitude_consistency::{RequiredEntries, closed_up_to, required_entries};
+use latitude_consistency::{RequiredEntries, required_entries};
 use latitude_directory::{Directory, RangeRecord};
 use latitude_range::Origin;
-use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan, RangeId};
+use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan};
 
 use super::Streams;
 use crate::replica::Replicas;
@@ -16,19 +15,31 @@ use crate::replica::handle::Replica;
 
 /// Returns the replicas on this node whose logs do not meet the dependencies yet.
 pub(crate) fn unmet_logs(replicas: &Replicas, deps: &Dependencies) -> Vec<Replica> {
-    if deps.log.is_empty() && deps.log_floor == CommitTimestamp::ZERO {
+    if deps.log.is_empty() && deps.floors.is_empty() {
         return Vec::new();
     }
-    Logs::here(replicas).unmet(deps).collect()
+    Logs::here(replicas).unmet(deps)
 }
 
-/// Returns the entries that the dependencies require of one replica's log.
+/// Returns the commit timestamp up to which the dependencies require the entries of one replica's log.
 pub(crate) fn demand_of(
     replicas: &Replicas,
     handle: &Replica,
     deps: &Dependencies,
-) -> RequiredEntries {
-    Logs::here(replicas).demand(handle, deps)
+) -> CommitTimestamp {
+    let directory = replicas.cluster.catalog.current();
+    let shares_keys = |range| match directory.range(range) {
+        Some(record) => Some(may_be_child(record) && has_start(handle, record)),
+        None => replicas.get(range).map(|_| false),
+    };
+    let RequiredEntries { own, floor } =
+        required_entries(deps, handle.record.keyspace, handle.id(), shares_keys);
+    own.max(floor)
+}
+
+/// Whether another range may once have had the keys of this one.
+fn may_be_child(record: &RangeRecord) -> bool {
+    record.epoch != Epoch(1)
 }
 
 /// Whether a replica has the first key of a range. That key never changes.
@@ -40,90 +51,57 @@ fn has_start(handle: &Replica, record: &RangeRecord) -> bool {
 struct Logs<'a> {
     replicas: &'a Replicas,
     directory: Arc<Directory>,
-    /// All replicas on this node, loaded when a dependency set first needs them.
-    all: OnceCell<Vec<Replica>>,
 }
 
 impl<'a> Logs<'a> {
     fn here(replicas: &'a Replicas) -> Self {
-        Self { replicas, directory: replicas.cluster.catalog.current(), all: OnceCell::new() }
+        Self { replicas, directory: replicas.cluster.catalog.current() }
     }
 
     fn are_met(&self, deps: &Dependencies) -> bool {
-        self.unmet(deps).next().is_none()
+        self.unmet(deps).is_empty()
     }
 
-    fn unmet<'b>(&'b self, deps: &'b Dependencies) -> Box<dyn Iterator<Item = Replica> + 'b> {
-        let replicas = self.replicas;
-        let is_placed = |range: RangeId| match self.directory.range(range) {
-            // No other replica on this node has the keys of a range that was never a child, or of a range
-            // that is on this node.
-            Some(record) if record.epoch == Epoch(1) => true,
-            _ if replicas.get(range).is_some() => true,
-            Some(record) => !self.is_in_parent(record),
-            None => false,
-        };
-        if deps.log_floor == CommitTimestamp::ZERO
-            && deps.log.iter().all(|(range, ..)| is_placed(*range))
-        {
-            let here = deps
-                .log
-                .iter()
-                .filter_map(move |(range, _, commit_ts)| Some((replicas.get(*range)?, *commit_ts)));
-            let unmet = here.filter(|(handle, commit_ts)| {
-                !has_logs(handle, RequiredEntries { own: *commit_ts, floor: CommitTimestamp::ZERO })
+    fn unmet(&self, deps: &Dependencies) -> Vec<Replica> {
+        let (mut unmet, mut floors) = (Vec::new(), deps.floors.clone());
+        for entry in &deps.log {
+            // At most one replica on this node has the entry's keys (INV-10).
+            let holder = self.replicas.get(entry.range).or_else(|| {
+                let Some(record) = self.directory.range(entry.range) else {
+                    // An unknown range may have split off any replica (pitfall B11).
+                    floors.raise_common(entry.commit_ts);
+                    return None;
+                };
+                self.unsplit_parent(record)
             });
-            return Box::new(unmet.map(|(handle, _)| handle));
+            unmet.extend(holder.filter(|handle| !handle.has_entries_up_to(entry.commit_ts)));
         }
-        let all = self.all.get_or_init(|| replicas.all()).iter();
-        Box::new(all.filter(move |handle| !has_logs(handle, self.demand(handle, deps))).cloned())
+        unmet.extend(self.replicas.below(&floors));
+        unmet.sort_by_key(Replica::id);
+        unmet.dedup_by_key(|handle| handle.id());
+        unmet
     }
 
-    /// Whether the nearest preceding replica on this node still has the range's keys, because it has not
-    /// applied the split.
-    fn is_in_parent(&self, record: &RangeRecord) -> bool {
-        let Some(below) = KeySpan::new(&[], Some(record.span.start())) else { return false };
+    /// The nearest preceding replica on this node, if it still has the range's keys because it has not applied the split.
+    fn unsplit_parent(&self, record: &RangeRecord) -> Option<Replica> {
+        if !may_be_child(record) {
+            return None;
+        }
+        let below = KeySpan::new(&[], Some(record.span.start()))?;
         let mut below = self.directory.ranges_in(record.keyspace, &below).rev();
         below
             .find_map(|other| self.replicas.get(other.id))
-            .is_some_and(|handle| has_start(&handle, record))
-    }
-
-    fn demand(&self, handle: &Replica, deps: &Dependencies) -> RequiredEntries {
-        required_entries(deps, handle.id(), |range| match self.directory.range(range) {
-            Some(record) => Some(has_start(handle, record)),
-            None => self.replicas.get(range).map(|_| false),
-        })
+            .filter(|handle| has_start(handle, record))
     }
 }
 
 /// Returns the replicas that are behind the commit timestamp that this node reported earlier. Dependency sets
 /// may omit the entries up to that timestamp.
 pub(crate) fn behind_reported(streams: &Streams, replicas: &Replicas) -> Vec<Replica> {
-    let reported = streams.reported_commit_timestamps().into_iter();
-    let reported = reported.filter_map(|(range, reported)| Some((replicas.get(range)?, reported)));
-    reported
-        .filter(|(handle, reported)| {
-            !has_logs(handle, RequiredEntries { own: *reported, floor: CommitTimestamp::ZERO })
-        })
-        .map(|(handle, _)| handle)
-        .collect()
-}
-
-/// Whether a replica has applied every entry up to the required commit timestamps. A closed timestamp can
-/// prove that no further entry precedes them.
-pub(crate) fn has_logs(handle: &Replica, RequiredEntries { own, floor }: RequiredEntries) -> bool {
-    let needed = own.max(floor);
-    let (at, applied) = handle.group.applied_position();
-    if needed <= applied {
-        return true;
-    }
-    let closed = handle.closed_timestamps.reached(at);
-    let met = needed <= closed_up_to(applied, closed);
-    if met && let Some(closed) = closed {
-        handle.group.rely_on_closed(closed.time);
-    }
-    met
+    let is_behind = |(range, reported)| {
+        replicas.get(range).filter(|handle| !handle.has_entries_up_to(reported))
+    };
+    streams.reported_commit_timestamps().into_iter().filter_map(is_behind).collect()
 }
 
 impl Streams {

@@ -21,6 +21,7 @@ const GAP: u8 = 14;
 const GARBAGE: u8 = 15;
 const EXPIRY: u8 = 16;
 const UNHINTED: u8 = 17;
+const CLOSED: u8 = 18;
 
 /// The node's identity: its id, cluster, store.
 pub fn ident() -> Vec<u8> {
@@ -122,6 +123,11 @@ pub fn all_applied() -> Span {
 /// Decodes the key of an [`applied`] row. `None` for any other row.
 pub fn decode_applied(row: &[u8]) -> Option<RangeId> {
     decode_of_range(APPLIED, row)
+}
+
+/// The closed timestamp that a range's replica has reached.
+pub fn closed(range: RangeId) -> Vec<u8> {
+    of_range(CLOSED, range)
 }
 
 /// The snapshot that is being installed in a range's replica.

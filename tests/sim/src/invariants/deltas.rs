@@ -44,7 +44,7 @@ pub(crate) struct Disk {
 /// A host's base of a range.
 #[derive(Clone)]
 pub(crate) struct Base {
-    keyspace: KeyspaceId,
+    pub(super) keyspace: KeyspaceId,
     span: KeySpan,
     folded: BTreeMap<NodeId, Timestamp>,
     pub(crate) last_commit_ts: CommitTimestamp,

@@ -109,11 +109,10 @@ impl HostState<'_> {
         }
         let ranges: BTreeSet<_> = served.iter().map(|(range, _)| range).collect();
         ranges.into_iter().find_map(|range| {
-            let exact = delta.deps.log.iter().find(|(of, ..)| of == range);
-            let exact = exact.map(|(.., commit_ts)| *commit_ts).unwrap_or_default();
-            let needed =
-                last_commit_ts(*range, delta.deps.log_floor).unwrap_or_default().max(exact);
-            let applied = disk.base(*range)?.last_commit_ts;
+            let base = disk.base(*range)?;
+            let below_floor = last_commit_ts(*range, delta.deps.floors.of(base.keyspace));
+            let needed = below_floor.unwrap_or_default().max(delta.deps.exact(*range));
+            let applied = base.last_commit_ts;
             (applied < needed).then(|| {
                 found(format!("it depends on entry {needed} of {range}, which is at {applied}"))
             })
@@ -181,7 +180,7 @@ mod tests {
         let after = |effect: &mut Delta| effect.deps.add_log(RANGE, Epoch(1), commit_ts(7));
         assert_eq!(shows(0, 20, after, 6), Some(Check::Shown));
         assert_eq!(shows(0, 20, after, 7), None);
-        let floor = |effect: &mut Delta| effect.deps.log_floor = commit_ts(8);
+        let floor = |effect: &mut Delta| effect.deps.add_common_floor(commit_ts(8));
         assert_eq!(shows(0, 20, floor, 5), Some(Check::Shown));
         assert_eq!(shows(0, 20, floor, 6), None, "there is no other up to the floor");
         let elsewhere =

@@ -89,7 +89,7 @@ fn the_reply_to_a_retry_depends_on_the_admission_of_the_first_origin() {
         ensure!(second.duplicate() == wire::Duplicate::Yes, "{second:?}");
         let admitted = |token: &Token| {
             let mut entries = token.deps().log.iter();
-            entries.find(|(of, ..)| *of == range).map(|(.., commit_ts)| *commit_ts)
+            entries.find(|entry| entry.range == range).map(|entry| entry.commit_ts)
         };
         ensure!(again.own() == token.own(), "{again:?}, {token:?}");
         ensure!(admitted(&token).is_some(), "{token:?}");

@@ -32,7 +32,9 @@ pub(super) fn stage(view: &dyn View, plan: &StorePlan) -> io::Result<Batch> {
             delete(&mut removals, Column::Base, key::local::span_of(range));
         }
         delete(&mut removals, Column::Log, key::log::span_of_range(range));
-        for row in [key::node::replica, key::node::garbage, key::node::installing] {
+        for row in
+            [key::node::replica, key::node::garbage, key::node::installing, key::node::closed]
+        {
             removals.delete(Column::Node, row(range));
         }
     }

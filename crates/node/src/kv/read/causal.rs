@@ -8,6 +8,7 @@
 //!
 //! An eventual read has no dependencies. It returns the state that is durable on this node.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use crate::kv::read::{ReadEvidence, SessionEffect};
 use crate::kv::request::Operation;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::handle::Replica;
-use crate::streams::{behind_reported, demand_of, has_logs, unmet_logs};
+use crate::streams::{behind_reported, demand_of, unmet_logs};
 
 /// The evidence for a read whose dependencies are covered by this replica's watermarks.
 fn by_watermarks() -> ReadEvidence {
@@ -36,6 +37,63 @@ enum Unmet {
     Stream(NodeId),
     /// Log entries of these ranges, or the proof that there are none.
     Logs(Vec<Replica>),
+}
+
+/// The subjects of [`Unmet::error`].
+const SESSION: &str = "the session";
+const RESULT: &str = "the result of this read";
+
+/// The most ranges that an error names.
+const NAMED_RANGES_MAX: usize = 8;
+
+impl Unmet {
+    fn error(&self, dependent: &str) -> Error {
+        let what = match self {
+            Self::Stream(origin) => {
+                format!("local writes from {origin} that have not reached this node")
+            }
+            Self::Logs(ranges) => {
+                let named = ranges.iter().take(NAMED_RANGES_MAX);
+                let mut names =
+                    named.map(|handle| handle.id().to_string()).collect::<Vec<_>>().join(", ");
+                if ranges.len() > NAMED_RANGES_MAX {
+                    names += &format!(" and {} more", ranges.len() - NAMED_RANGES_MAX);
+                }
+                format!("log entries of range {names} that this node may not have applied yet")
+            }
+        };
+        Error::new(
+            Reason::ReplicaBehind,
+            format!("{dependent} depends on {what}: try another replica"),
+        )
+    }
+}
+
+/// Waits until the ranges have reached new closed timestamps, or until `unmet` lacks no log any more. The missing entries
+/// are usually in flight, and arrive a round trip before a closed timestamp. Returns false after a failure.
+async fn advance_logs(ranges: &[Replica], unmet: &impl Fn() -> Option<Unmet>) -> bool {
+    let mut closed = pin!(futures::future::join_all(ranges.iter().map(|handle| async move {
+        let closed = handle.closed_timestamps.demand().await.ok()?;
+        handle.group.applied(closed.at.index).await.ok()
+    })));
+    // All ranges must advance, so it is enough to watch one at a time.
+    let mut watched = ranges[0].clone();
+    loop {
+        // Read before the check, so that no entry is missed.
+        let next = watched.group.applied_position().0.index + 1;
+        let Some(Unmet::Logs(mut left)) = unmet() else { return true };
+        if left[0].id() != watched.id() {
+            watched = left.swap_remove(0);
+            continue;
+        }
+        tokio::select! {
+            biased;
+            closed = &mut closed => return closed.iter().all(Option::is_some),
+            applied = watched.group.applied(next) => if applied.is_err() {
+                return false;
+            }
+        }
+    }
 }
 
 impl Serving<'_> {
@@ -62,7 +120,7 @@ impl Serving<'_> {
             self.own_origin(self.short_deadline()).await?;
         }
         let session = self.request.session.as_ref();
-        self.wait_until_met(|| self.unmet_in_range(session)).await?;
+        self.wait_until_met(SESSION, || self.unmet_in_range(session)).await?;
         let age = self.ensure_fresh(true).await?;
         if self.handle.has_streams() {
             // The origin may have been sealed during the wait. Its deltas are dropped soon after that.
@@ -105,18 +163,46 @@ impl Serving<'_> {
     pub(crate) async fn wait_for_deps(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
-            let mut logs = unmet_logs(&self.kv.replicas, session.deps());
-            logs.extend(behind_reported(&self.kv.streams, &self.kv.replicas));
-            if !logs.is_empty() {
-                return Some(Unmet::Logs(logs));
+            let behind = behind_reported(&self.kv.streams, &self.kv.replicas);
+            if !behind.is_empty() {
+                return Some(Unmet::Logs(behind));
             }
-            for (range, ..) in &session.deps().log {
-                self.kv.replicas.get(*range).iter().for_each(|handle| self.sync_origins(handle));
-            }
-            let unseen = self.kv.streams.unreadable(None, &session.deps().seen);
-            unseen.map(|unseen| Unmet::Stream(unseen.origin))
+            self.unmet_logs_on_node(session.deps())
+                .or_else(|| self.unmet_streams_on_node(session.deps()))
         };
-        self.wait_until_met(unmet).await
+        self.wait_until_met(SESSION, unmet).await
+    }
+
+    /// Waits until this node meets the dependencies that a read adds to its session. Otherwise a cut between a row and
+    /// its cause would block all later writes of the session. This way only the read fails.
+    pub(crate) async fn wait_for_causes(&self, after: &Token) -> Result<(), Error> {
+        let added = match &self.request.session {
+            Some(before) => after.deps().beyond(before.deps()),
+            None => after.deps().clone(),
+        };
+        let has_local_writes = added.seen != OriginTimestamps::default();
+        let unmet = || {
+            self.unmet_logs_on_node(&added)
+                .or_else(|| has_local_writes.then(|| self.unmet_streams_on_node(&added))?)
+        };
+        if unmet().is_none() {
+            return Ok(());
+        }
+        Box::pin(self.wait_until_met(RESULT, unmet)).await
+    }
+
+    fn unmet_logs_on_node(&self, deps: &Dependencies) -> Option<Unmet> {
+        let logs = unmet_logs(&self.kv.replicas, deps);
+        (!logs.is_empty()).then_some(Unmet::Logs(logs))
+    }
+
+    /// The logs must be met, because they define the set of origins (pitfall 12).
+    fn unmet_streams_on_node(&self, deps: &Dependencies) -> Option<Unmet> {
+        for entry in &deps.log {
+            self.kv.replicas.get(entry.range).iter().for_each(|handle| self.sync_origins(handle));
+        }
+        let unseen = self.kv.streams.unreadable(None, &deps.seen);
+        unseen.map(|unseen| Unmet::Stream(unseen.origin))
     }
 
     /// Checks INV-7 for this range: its origins' streams are visible as far as the session has seen, and its
@@ -135,10 +221,10 @@ impl Serving<'_> {
         let handle = self.handle;
 
         // Check the log first, because it defines the set of origins (pitfall 12).
-        let mut demand = demand_of(&self.kv.replicas, handle, deps);
+        let demand = demand_of(&self.kv.replicas, handle, deps);
         // Include the entries that tokens may omit.
-        demand.own = demand.own.max(self.kv.streams.reported_commit_ts(handle.id()));
-        if !has_logs(handle, demand) {
+        let demand = demand.max(self.kv.streams.reported_commit_ts(handle.id()));
+        if !handle.has_entries_up_to(demand) {
             return Some(Unmet::Logs(vec![handle.clone()]));
         }
         self.sync_origins(handle);
@@ -155,7 +241,7 @@ impl Serving<'_> {
                 lacked.map(Unmet::Stream)
             })
         };
-        self.wait_until_met(unmet).await
+        self.wait_until_met(SESSION, unmet).await
     }
 
     /// Passes the origins in a range's applied log to the streams. Call this before relying on the set of
@@ -170,7 +256,11 @@ impl Serving<'_> {
         self.unmet_in_range(self.request.session.as_ref()).is_none()
     }
 
-    async fn wait_until_met(&self, unmet: impl Fn() -> Option<Unmet>) -> Result<(), Error> {
+    async fn wait_until_met(
+        &self,
+        dependent: &str,
+        unmet: impl Fn() -> Option<Unmet>,
+    ) -> Result<(), Error> {
         let give_up = self.short_deadline();
         let mut nudged: Option<NodeId> = None;
         loop {
@@ -188,7 +278,7 @@ impl Serving<'_> {
                         nudged = Some(*origin);
                     }
                     if timeout_at(give_up, changes.changed()).await.is_err() {
-                        return Err(self.missing_deps_error(&missing));
+                        return Err(missing.error(dependent));
                     }
                     self.kv.streams.advance_visible(&self.kv.replicas);
                 }
@@ -196,49 +286,22 @@ impl Serving<'_> {
                     let has_no_quorum =
                         |handle: &Replica| quorum::missing(&self.kv.cluster, handle).is_some();
                     if self.request.may_fall_back() && ranges.iter().any(has_no_quorum) {
-                        return Err(self.missing_deps_error(&missing));
+                        return Err(missing.error(dependent));
                     }
-                    let closed =
-                        futures::future::join_all(ranges.iter().map(|handle| async move {
-                            let closed = handle.closed_timestamps.demand().await?;
-                            let gone = |_| {
-                                Error::new(
-                                    Reason::RangeNotHere,
-                                    "the replica was just removed from this node",
-                                )
-                            };
-                            handle.group.applied(closed.at.index).await.map_err(gone)
-                        }));
-                    let Ok(closed) = timeout_at(give_up, closed).await else {
-                        return Err(self.missing_deps_error(&missing));
+                    let Ok(advanced) = timeout_at(give_up, advance_logs(ranges, &unmet)).await
+                    else {
+                        return Err(missing.error(dependent));
                     };
-                    if closed.iter().any(Result::is_err) {
+                    if !advanced {
                         let pause = Instant::now() + Duration::from_millis(20);
                         if pause >= give_up {
-                            return Err(self.missing_deps_error(&missing));
+                            return Err(missing.error(dependent));
                         }
                         tokio::time::sleep_until(pause).await;
                     }
                 }
             }
         }
-    }
-
-    fn missing_deps_error(&self, missing: &Unmet) -> Error {
-        let what = match missing {
-            Unmet::Stream(origin) => {
-                format!("local writes from {origin} that have not reached this node")
-            }
-            Unmet::Logs(ranges) => {
-                let ranges: Vec<_> = ranges.iter().map(|handle| handle.id().to_string()).collect();
-                format!(
-                    "log entries of range {} that this node may not have applied yet",
-                    ranges.join(", ")
-                )
-            }
-        };
-        let message = format!("the session depends on {what}: try another replica");
-        Error::new(Reason::ReplicaBehind, message)
     }
 
     async fn answer_with(

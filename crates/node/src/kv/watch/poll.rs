@@ -375,13 +375,15 @@ async fn prepare(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<(), Error> {
         token: Bytes::copy_from_slice(token),
         timeout_ms: limit.as_millis() as u32,
         no_forward: true,
+        receipt: v1::ReceiptDetail::None as i32,
         operation: Some(v1::command::Operation::Scan(scan)),
         ..v1::Command::default()
     };
     let (directory, started) = (kv.cluster.catalog.current(), Instant::now());
     let keyspace = directory.keyspace(&poll.keyspace.0, Some(poll.keyspace.1))?;
     let mut request = router::parse(&kv.cluster, command, keyspace, started)?;
-    request.session_is_implicit = poll.is_session_implicit;
+    // A causal read that returns no token does not wait for the causes of its row, which the watch may not need.
+    request.session_is_implicit = poll.is_session_implicit || level == Level::Causal;
     serve::serve(kv, handle, &request, started).await.map(drop)
 }
 

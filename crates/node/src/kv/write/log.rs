@@ -121,6 +121,10 @@ impl Serving<'_> {
         let session = self.session().map(|mut session| {
             session.observe_entry(handle.id(), handle.group.epoch(), commit_ts);
             session.observe_deps(&result_deps);
+            // The row has these floors anyway, and they keep the token short.
+            if !deps.floors.is_empty() {
+                session.observe_deps(&deps);
+            }
             session
         });
         Ok(Answer { result, receipt, session })
