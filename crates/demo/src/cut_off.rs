@@ -2,7 +2,7 @@
 //! these writes after the partition heals.
 //!
 //! ```text
-//!   ap   ─ put (causal) ─ get ─────────────── healed ─────────▶ in the log
+//!   ap   ─ gets ─ put (causal) ─ get ──────── healed ─────────▶ in the log
 //!   eu         get: not found, at any level       │   get ──▶ the value
 //!              ✂ no message gets in or out of ap ─┘
 //! ```
@@ -10,7 +10,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use latitude_client::{Keyspace, Level, ReceiptDetail};
+use latitude_client::wire::CreateKeyspaceRequest;
+use latitude_client::{Keyspace, Level, NodeId, Operation, ReceiptDetail, Session};
 use tokio::time::{Instant, sleep};
 
 use crate::ledger::{Write, put};
@@ -21,6 +22,9 @@ pub(crate) const REGION: &str = "ap";
 /// The pause after the cut. Requests that were in flight have failed by its end.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(10);
+/// A keyspace with one key and one range for each hour. That is more ranges than a row can list in its dependencies.
+const HOURS: &str = "hours";
+pub(crate) const HOUR_COUNT: usize = 24;
 
 /// One row of the timeline.
 pub(crate) struct Event {
@@ -58,13 +62,18 @@ pub(crate) async fn show(
     let range = ranges.iter().find(outside).context("all leaders are in the region to cut off")?;
     let key = format!("{}#cut-off", range.zones[0].name);
     let value = format!("written in {REGION} while it was cut off");
+    let session = Session::new();
     let keyspace = |site: usize, level: Level| -> Keyspace {
-        world.sites[site].keyspace(level).with_receipt(ReceiptDetail::Full)
+        let keyspace = world.sites[site].keyspace(level).with_receipt(ReceiptDetail::Full);
+        if site == cut { keyspace.with_session(session.clone()) } else { keyspace }
     };
+    write_hours(world, far).await?;
+    let hours = world.sites[cut].client.keyspace(HOURS).with_level(Level::Causal);
+    read_hours(&hours.with_session(session.clone()), world.sites[cut].node).await?;
     // Open connections and learn routes before the cut.
     for at in [cut, far] {
         for level in [Level::Causal, Level::Strict] {
-            keyspace(at, level).get(&key).await?;
+            world.sites[at].keyspace(level).get(&key).await?;
         }
     }
     let mut timeline = Timeline { started: Instant::now(), events: Vec::new() };
@@ -104,7 +113,46 @@ pub(crate) async fn show(
             Some(took),
         );
     }
+    world.sites[far].client.admin().drop_keyspace(HOURS).await?;
     Ok((key, timeline.events))
+}
+
+fn hour_keys() -> impl Iterator<Item = String> {
+    (0..HOUR_COUNT).map(|hour| format!("{hour:02}:00"))
+}
+
+/// Creates [`HOURS`], and writes each key twice in one session. The second writes depend on all ranges.
+async fn write_hours(world: &World, site: usize) -> Result<()> {
+    let client = &world.sites[site].client;
+    let split_at = hour_keys().skip(1).map(Into::into).collect();
+    let request =
+        CreateKeyspaceRequest { name: HOURS.into(), split_at, ..CreateKeyspaceRequest::default() };
+    client.admin().create_keyspace(request).await.context("cannot create the keyspace of hours")?;
+    let hours = client.keyspace(HOURS).with_level(Level::Strict).with_session(Session::new());
+    for state in ["planned", "open"] {
+        for result in hours.batch(hour_keys().map(|key| Operation::put(key, state)).collect()).await
+        {
+            result?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads every range of [`HOURS`], until this node returns the second write.
+async fn read_hours(hours: &Keyspace, node: NodeId) -> Result<()> {
+    let started = Instant::now();
+    for key in hour_keys() {
+        loop {
+            let answer = hours.clone().with_receipt(ReceiptDetail::Full).get(&key).await?;
+            let is_local = answer.receipt.is_some_and(|receipt| receipt.node == node);
+            if is_local && answer.value.is_some_and(|value| value.bytes == "open") {
+                break;
+            }
+            ensure!(started.elapsed() < WAIT_MAX, "{node} misses {key} after {WAIT_MAX:?}");
+            sleep(POLL).await;
+        }
+    }
+    Ok(())
 }
 
 /// Runs the requests during the cut.

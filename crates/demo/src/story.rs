@@ -171,7 +171,7 @@ async fn cut_off(
     screen: &mut Screen,
 ) -> Result<()> {
     screen.heading(&format!("{} is cut off and keeps serving", cut_off::REGION))?;
-    screen.progress("blocking all traffic to and from the region")?;
+    screen.progress("reading many ranges, then blocking all traffic to and from the region")?;
     let (key, events) = cut_off::show(world, ranges, ledger).await?;
     let rows = events.into_iter().map(|event| {
         let cut_off::Event { at, region, action, answer, took } = event;
@@ -181,7 +181,8 @@ async fn cut_off(
     screen.space()?;
     screen.text(format!(
         "The client's own region accepted the write of {key} and served it. After the\n\
-         partition healed, the write entered the range's Raft log, and strict reads in all regions saw it."
+         partition healed, the write entered the range's Raft log, and strict reads in all regions saw it.\n\
+         The client used one session, which had read {} ranges before the cut.", cut_off::HOUR_COUNT
     ))?;
     Ok(())
 }
