@@ -7,6 +7,7 @@ use latitude_client::{Error, Level, Operation, Reason, Session, wire};
 use latitude_consistency::Token;
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
+use latitude_types::RangeId;
 
 use super::helpers::{command, create, decoded, put};
 use crate::common::run_near;
@@ -205,7 +206,8 @@ fn a_session_that_used_a_dropped_keyspace_writes_in_a_cut() {
     let (mut cluster, mut visitor) = (wide_cluster(6, 2, &[]), Visitor::default());
     create(&mut cluster, "old", wire::ValueType::Register);
     let write = command("old", Level::Strict, put("key", "value"));
-    visitor.send(&mut cluster, wire::Command { no_forward: false, ..write }).unwrap();
+    let reply = visitor.send(&mut cluster, wire::Command { no_forward: false, ..write }).unwrap();
+    cluster.range_dropped(RangeId(reply.receipt.unwrap().range_id));
     run_near(&mut cluster, HOME, |host| async move {
         Ok(host.client.admin().drop_keyspace("old").await?)
     });
