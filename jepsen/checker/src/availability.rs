@@ -16,6 +16,9 @@ use std::time::Duration;
 use crate::problem::{exercised, violation};
 use crate::{Level, Problem};
 
+/// The most ranges that a row can depend on without a floor.
+const ROW_RANGES_MAX: u32 = 16;
+
 /// The nodes that a healthy node can reach.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reach {
@@ -185,7 +188,13 @@ impl Probe {
         failure: &Failure,
     ) -> Result<(), Problem> {
         let failing_for = sent - *self.failing_since.get_or_insert(sent);
-        let limit = if self.level.is_log() { promise.log_within } else { promise.local_within };
+        // A majority folds the write, and its row then has a floor. Meeting that can take an election (contract 1.1).
+        let waits_for_floor = (self.level, self.step) == (Level::Causal, Step::ReadOwn)
+            && promise.reach == Reach::Majority
+            && self.ranges > ROW_RANGES_MAX
+            && failure.reason == "REPLICA_BEHIND";
+        let needs_leaders = self.level.is_log() || waits_for_floor;
+        let limit = if needs_leaders { promise.log_within } else { promise.local_within };
         if failing_for < limit {
             return Ok(());
         }
