@@ -253,12 +253,13 @@ fn a_session_that_reads_a_log_write_inherits_its_dependencies() {
         }
         let (got, _) = get_at(&host, z, Level::Eventual, cause, &[]).await?;
         ensure!(got.is_none(), "the cause arrived too early for this test: {got:?}");
-        let (got, reply) = get_at(&host, z, Level::Causal, effect, &[]).await?;
+        // A causal read would itself wait for the cause.
+        let (got, reply) = get_at(&host, z, Level::Sequential, effect, &[]).await?;
         ensure!(got.as_deref() == Some("b"), "{got:?}");
         // The same through a session's token, as another client would use it.
         let keyspace = host.client.keyspace(KEYSPACE).with_session(Session::new());
         let causal = keyspace.with_level(Level::Causal).with_receipt(ReceiptDetail::Full);
-        let got = causal.get(effect).await?;
+        let got = causal.clone().with_level(Level::Sequential).get(effect).await?;
         ensure!(got.receipt.is_some_and(|receipt| receipt.node == NodeId(z)));
         let there = get_at(&host, z, Level::Causal, cause, &reply.token);
         let (there, moved_on) = tokio::join!(there, causal.get(cause));
