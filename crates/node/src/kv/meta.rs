@@ -22,7 +22,7 @@ use crate::cluster::Cluster;
 use crate::cluster::catalog::meta_keyspace;
 use crate::cluster::startup::StartupPhase;
 use crate::kv::quorum;
-use crate::kv::router::{id_to_wire, parse, route};
+use crate::kv::router::{id_to_wire, parse, route_boxed};
 use crate::kv::write_ids::OwnId;
 use crate::replica::Replicas;
 
@@ -302,7 +302,7 @@ pub(crate) async fn execute_on_meta(kv: &Kv, command: v1::Command) -> Result<v1:
     let request = parse(&kv.cluster, command.clone(), &keyspace, started)?;
     let mut unknown = false;
     loop {
-        let result = route(kv, &command, &request, &keyspace, started).await;
+        let result = route_boxed(kv, &command, &request, &keyspace, started).await;
         let error = match result {
             Ok(v1::Reply { result: Some(reply::Result::Error(wire)), .. }) => {
                 Error::from_wire(wire)?

@@ -380,7 +380,7 @@ impl Read<'_> {
         let now = Instant::now();
         let mut request = router::parse(&self.kv.cluster, command.clone(), self.keyspace, now)?;
         request.deadline = self.request.deadline;
-        router::route(self.kv, &command, &request, self.keyspace, now).await
+        router::route_boxed(self.kv, &command, &request, self.keyspace, now).await
     }
 }
 

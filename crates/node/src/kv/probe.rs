@@ -38,7 +38,7 @@ pub(crate) async fn wait_until_served(kv: &Kv, name: &str, deadline: Instant) ->
 
 async fn probe(kv: &Kv, keyspace: String, key: Bytes, deadline: Instant) -> Result<(), Error> {
     loop {
-        let mut command = v1::Command {
+        let command = v1::Command {
             keyspace: keyspace.clone(),
             level: Level::Strict.to_wire(),
             timeout_ms: 2_000,
@@ -47,8 +47,8 @@ async fn probe(kv: &Kv, keyspace: String, key: Bytes, deadline: Instant) -> Resu
         };
         let (started, asked) = (Instant::now(), CommandLabels::of(&command));
         let read = async {
-            let (keyspace, mut request) = kv.parse(&command, started).await?;
-            kv.execute(&mut command, &mut request, &keyspace, started).await
+            let (keyspace, request) = kv.parse(&command, started).await?;
+            super::router::route_boxed(kv, &command, &request, &keyspace, started).await
         };
         let reply = read.await.unwrap_or_else(|error| error_reply(&error));
         kv.host.metrics.observe_reply(asked, &reply, started.elapsed());

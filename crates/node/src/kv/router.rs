@@ -13,12 +13,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use latitude_consistency::Token;
 use latitude_directory::{Directory, KeyspaceRecord, RangeRecord};
 use latitude_range::{Origin, OriginState};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, KeySpan, KeyspaceId, Kind, Level, Reason, ReplicaId, RoutingKey};
+use latitude_types::{
+    Error, KeySpan, KeyspaceId, Kind, Level, RangeId, Reason, ReplicaId, RoutingKey,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
@@ -175,9 +178,30 @@ async fn route_with_fallback(
     }
 }
 
+/// [`route`] for the node's own requests. The compiler would copy an async function into each module that awaits it.
+pub(super) fn route_boxed<'a>(
+    kv: &'a Kv,
+    command: &'a v1::Command,
+    request: &'a Request,
+    keyspace: &'a KeyspaceRecord,
+    started: Instant,
+) -> BoxFuture<'a, Result<v1::Reply, Error>> {
+    Box::pin(route(kv, command, request, keyspace, started))
+}
+
+/// [`serve::serve`](super::serve::serve), compiled beside [`route_boxed`] for the same reason.
+pub(super) fn serve_boxed<'a>(
+    kv: &'a Kv,
+    handle: &'a Replica,
+    request: &'a Request,
+    started: Instant,
+) -> BoxFuture<'a, Result<Answer, Error>> {
+    Box::pin(super::serve::serve(kv, handle, request, started))
+}
+
 /// Serves a request on this node. Unless the client does its own routing, forwards the request when
 /// necessary.
-pub(super) async fn route(
+async fn route(
     kv: &Kv,
     command: &v1::Command,
     request: &Request,
@@ -202,28 +226,40 @@ pub(super) async fn route(
     local_replica::check_route(&record, request)?;
     let here = local_replica::replica(kv, &record, request)
         .ok_or_else(|| not_here(kv, &record, request))?;
-    let served = serve(kv, &here, request, started).await;
-    let served = match served {
-        Err(error) if error.reason == Reason::NoLeader => {
-            // An election is in progress. This node learns the result sooner than the client would retry.
-            match next_leader(&here, request.deadline).await {
-                Some(leader) if leader == here.group.replica() => {
-                    serve(kv, &here, request, started).await
-                }
-                Some(leader) => Err(not_leader(record.id, Some(leader))),
-                None => Err(error),
-            }
+    let error = match serve(kv, &here, request, started).await {
+        Ok(answer) => return Ok(answer.into_reply()),
+        Err(error) => error,
+    };
+    match error.reason {
+        Reason::NoLeader => {
+            // Boxed, so that this rare path does not enlarge the future of every command.
+            Box::pin(serve_after_election(kv, &here, request, started, record.id, error))
+                .await
+                .map(Answer::into_reply)
         }
-        Err(error)
-            if error.reason == Reason::DiskFull && has_room_elsewhere(kv, &here, request) =>
-        {
+        Reason::DiskFull if has_room_elsewhere(kv, &here, request) => {
             // After `DISK_FULL`, clients of earlier releases retry at the same node.
             let message = "free disk space on this node is below the minimum: try another replica";
             Err(Error::new(Reason::NotOrigin, message))
         }
-        served => served,
-    };
-    served.map(Answer::into_reply)
+        _ => Err(error),
+    }
+}
+
+/// Waits for an election in progress: this node learns the result sooner than the client would retry.
+async fn serve_after_election(
+    kv: &Kv,
+    here: &Replica,
+    request: &Request,
+    started: Instant,
+    range: RangeId,
+    no_leader: Error,
+) -> Result<Answer, Error> {
+    match next_leader(here, request.deadline).await {
+        Some(leader) if leader == here.group.replica() => serve(kv, here, request, started).await,
+        Some(leader) => Err(not_leader(range, Some(leader))),
+        None => Err(no_leader),
+    }
 }
 
 /// Whether the request is a local write, and another reachable origin has disk space for it.

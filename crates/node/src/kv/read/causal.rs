@@ -288,8 +288,8 @@ impl Serving<'_> {
                     if self.request.may_fall_back() && ranges.iter().any(has_no_quorum) {
                         return Err(missing.error(dependent));
                     }
-                    let Ok(advanced) = timeout_at(give_up, advance_logs(ranges, &unmet)).await
-                    else {
+                    let advanced = Box::pin(advance_logs(ranges, &unmet));
+                    let Ok(advanced) = timeout_at(give_up, advanced).await else {
                         return Err(missing.error(dependent));
                     };
                     if !advanced {

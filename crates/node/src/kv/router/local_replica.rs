@@ -75,8 +75,13 @@ pub(super) async fn serve(
                 Error::new(Reason::ReplicaBehind, message)
             })?;
         }
-        match serve::serve(kv, &handle, request, started).await {
-            Err(error) if error.reason == Reason::RangeMoved => {
+        // Only the error lives across the waits below. The whole result would enlarge the future of every command.
+        let error = match serve::serve(kv, &handle, request, started).await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        match error.reason {
+            Reason::RangeMoved => {
                 // A split is applied to the base shortly before it is published.
                 let mut origins = handle.group.origins();
                 let published =
@@ -86,16 +91,11 @@ pub(super) async fn serve(
                     return Err(error);
                 }
             }
-            Err(error)
-                if error.reason == Reason::NoLeader
-                    && !error.may_have_applied()
-                    && !has_waited
-                    && is_new(&handle) =>
-            {
+            Reason::NoLeader if !error.may_have_applied() && !has_waited && is_new(&handle) => {
                 has_waited = true;
                 next_leader(&handle, request.deadline).await.ok_or(error)?;
             }
-            served => return served,
+            _ => return Err(error),
         }
     }
 }

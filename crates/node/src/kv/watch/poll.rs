@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::step::{Step, step};
 use super::unfolded::Folds;
 use crate::cluster::Cluster;
-use crate::kv::{Kv, quorum, router, serve};
+use crate::kv::{Kv, quorum, router};
 use crate::replica::closed_timestamps::gone;
 use crate::replica::handle::Replica;
 
@@ -384,7 +384,7 @@ async fn prepare(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<(), Error> {
     let mut request = router::parse(&kv.cluster, command, keyspace, started)?;
     // A causal read that returns no token does not wait for the causes of its row, which the watch may not need.
     request.session_is_implicit = poll.is_session_implicit || level == Level::Causal;
-    serve::serve(kv, handle, &request, started).await.map(drop)
+    router::serve_boxed(kv, handle, &request, started).await.map(drop)
 }
 
 /// Waits until the replica has all entries that were committed before this call.
