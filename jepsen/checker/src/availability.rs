@@ -270,6 +270,22 @@ mod tests {
     }
 
     #[test]
+    fn only_a_majority_with_many_ranges_may_read_its_own_write_after_an_election() {
+        for (reach, ranges, limit) in
+            [(Reach::Majority, 17, 9), (Reach::Majority, 16, 3), (Reach::Minority, 17, 3)]
+        {
+            let probe = &mut Probe::all_at(1, 3, ranges)[Level::Causal as usize];
+            probe.step = Step::ReadOwn;
+            let is_found = |second: &u64| {
+                probe
+                    .record(&promise(reach), Duration::from_secs(*second), failure(BEHIND))
+                    .is_err()
+            };
+            assert_eq!((0..100).find(is_found), Some(limit));
+        }
+    }
+
+    #[test]
     fn a_quota_excuses_only_local_writes() {
         let found = |level| found_after(level, promise(Reach::All), Step::Write, "UNFOLDED_QUOTA");
         assert_eq!((found(Level::Causal), found(Level::Strict)), (None, Some(9)));
