@@ -191,7 +191,7 @@ impl<'a> Reader<'a> {
         let base = row.as_ref().map(ValueRow::state).unwrap_or_default();
         let otherwise = first.time();
         let mut lifetime = Lifetime::of(row.as_ref());
-        let mut deps = row.map(|row| row.deps).unwrap_or_default();
+        let mut deps = Dependencies::default();
         let writes = deltas.map(|delta| {
             deps.join(&delta.deps);
             deps.seen.advance(delta.origin, delta.origin_ts);
@@ -203,6 +203,12 @@ impl<'a> Reader<'a> {
         let state =
             base.with_deltas(self.meta.value_type, &ids, writes).map_err(into_apply_error)?;
         let version = state.version.unwrap_or(otherwise);
+        // A register shows nothing of an overwritten value, so its reader needs none of that value's causes. A node
+        // that lacks them could otherwise not read its own write.
+        let is_register = self.meta.value_type == ValueType::Register;
+        if let Some(row) = row.filter(|row| !is_register || row.version == version) {
+            deps.join(&row.deps);
+        }
         let extensions = Vec::new();
         let row =
             ValueRow { commit_ts, ordinal, version, content: state.content, extensions, deps };

@@ -54,7 +54,11 @@ pub(crate) fn status(
         snapshots_installed: replicas.snapshots.stats().installed(),
         not_serving: replicas.cluster.not_serving().unwrap_or_default(),
         health,
-        warnings: warnings(auth).into_iter().chain(kv.and_then(late_expiry)).collect(),
+        warnings: warnings(auth)
+            .into_iter()
+            .chain(kv.and_then(late_expiry))
+            .chain(unmet_floors(replicas))
+            .collect(),
     }
 }
 
@@ -92,6 +96,20 @@ fn unfinished_upgrade(cluster: &Cluster) -> Option<String> {
     };
     let older = older.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     Some(format!("upgrade the older version on {older}: {effect}"))
+}
+
+/// Reports the replicas that are below a floor and cannot close a timestamp.
+fn unmet_floors(replicas: &Replicas) -> Option<String> {
+    let mut below = replicas.below(&replicas.snapshots.floors_in_use().get());
+    below.retain(|handle| !handle.has_live_leader(&replicas.cluster));
+    let ranges = match (below.first()?.id(), below.len() - 1) {
+        (first, 0) => first.to_string(),
+        (first, others) => format!("{first} and {others} more"),
+    };
+    Some(format!(
+        "causal reads of recent rows may fail with REPLICA_BEHIND on this node until it reaches a leader of range \
+         {ranges}: eventual reads still return them"
+    ))
 }
 
 fn late_expiry(kv: &Kv) -> Option<String> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use latitude_client::{Error, Level, Operation, Reason, Session, wire};
 use latitude_consistency::Token;
 use latitude_sim::cluster::Crash;
@@ -137,14 +138,50 @@ fn every_row_of_64_ranges_is_served_in_a_cut_and_after_a_restart_in_it() {
     assert!(visitor.send(&mut cluster, bounded).is_err(), "a stored timestamp proves no age");
 }
 
-#[test]
-fn a_row_whose_causes_may_be_missing_fails_its_reads_and_blocks_no_session() {
+/// Cuts the node off as soon as it has the row `index`, and so before it meets that row's floor.
+fn cut_below_a_floor() -> (Cluster, Visitor) {
     let (mut cluster, mut visitor) = (wide_cluster(2, 40, &[]), Visitor::default());
     import(&mut cluster, 40);
     let eventual = wire::Command { level: wire::Level::Eventual as i32, ..get("index") };
     while visitor.send(&mut cluster, eventual.clone()).unwrap().receipt.unwrap().version.is_none() {
     }
     cluster.isolate(HOME);
+    (cluster, visitor)
+}
+
+fn warns_of_causal_reads(cluster: &mut Cluster) -> bool {
+    let status =
+        run_near(
+            cluster,
+            HOME,
+            |host| async move { Ok(host.client.status_of("node-1:7400").await?) },
+        );
+    status.warnings.iter().any(|warning| warning.contains("REPLICA_BEHIND"))
+}
+
+#[test]
+fn a_row_whose_causes_may_be_missing_can_be_watched_and_overwritten() {
+    let (mut cluster, mut visitor) = cut_below_a_floor();
+    assert!(visitor.get(&mut cluster, "index").is_err());
+    run_near(&mut cluster, HOME, |host| async move {
+        let request = wire::WatchRequest {
+            keyspace: WIDE.into(),
+            level: wire::Level::Causal as i32,
+            end: Some(key(1).into()),
+            initial: true,
+            ..wire::WatchRequest::default()
+        };
+        let mut frames = host.watch(HOME, request).await?;
+        while frames.try_next().await?.unwrap().events.is_empty() {}
+        Ok(())
+    });
+    visitor.send(&mut cluster, command(WIDE, Level::Causal, put("index", "none"))).unwrap();
+    assert_eq!(visitor.get(&mut cluster, "index").unwrap(), "none");
+}
+
+#[test]
+fn a_row_whose_causes_may_be_missing_fails_its_reads_and_blocks_no_session() {
+    let (mut cluster, mut visitor) = cut_below_a_floor();
     let scan = command(WIDE, Level::Causal, wire::command::Operation::Scan(wire::Scan::default()));
     for read in [get("index"), scan] {
         let error = visitor.send(&mut cluster, read).unwrap_err();
@@ -152,9 +189,12 @@ fn a_row_whose_causes_may_be_missing_fails_its_reads_and_blocks_no_session() {
     }
     visitor.reads_all_ranges(&mut cluster, 40);
     visitor.writes(&mut cluster, "in the cut");
+    wait(&mut cluster, 10);
+    assert!(warns_of_causal_reads(&mut cluster));
 
     cluster.heal();
     wait(&mut cluster, 10);
+    assert!(!warns_of_causal_reads(&mut cluster));
     assert_eq!(visitor.get(&mut cluster, "index").unwrap(), "all");
 }
 
