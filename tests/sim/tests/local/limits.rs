@@ -138,3 +138,24 @@ const SLOWED_MAX: Duration = Duration::from_millis(100);
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
+
+/// The node has lost its peers, but its clients have not.
+#[test]
+fn a_client_writes_at_another_replica_once_the_nearest_has_reached_its_quota() {
+    let mut layout = Layout::three_regions(73);
+    layout.limits.unfolded_bytes_max = QUOTA;
+    let mut cluster = cluster_of(layout);
+    for other in others(3) {
+        cluster.partition(3, other);
+    }
+    cluster.run_for(Duration::from_secs(3)).unwrap();
+    let nodes = run_near(&mut cluster, 3, |host| async move {
+        let near = host.client.keyspace(KEYSPACE).with_level(Level::Eventual).with_timeout(TIMEOUT);
+        let mut nodes = Vec::new();
+        for at in 0..=QUOTA / VALUE_LEN {
+            nodes.push(near.put(key(at), value(at)).await?.receipt.context("no receipt")?.node);
+        }
+        Ok(nodes)
+    });
+    assert!(nodes.contains(&NodeId(3)) && nodes.last() != Some(&NodeId(3)), "{nodes:?}");
+}
