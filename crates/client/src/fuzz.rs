@@ -13,13 +13,14 @@ use latitude_types::{
 };
 use prost::Message;
 
-use crate::answer::Outcome;
-use crate::operation::{Expected, Operation};
-use crate::receipt::Receipt;
-use crate::routes::{Routes, Target};
-use crate::scan::{Row, Scan};
-use crate::session::Session;
-use crate::watch::Cursor;
+use crate::api::scan::Scan;
+use crate::api::watch::Cursor;
+use crate::model::answer::Outcome;
+use crate::model::entry::Row;
+use crate::model::operation::{Expected, Operation};
+use crate::model::receipt::Receipt;
+use crate::model::session::Session;
+use crate::net::routes::{Routes, Target};
 use crate::{Event, KeyState, Position};
 
 fn version() -> v1::Version {

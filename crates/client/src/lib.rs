@@ -43,6 +43,9 @@
 //!                   link (one per node) ══ one stream, many commands per frame ══▶ node
 //! ```
 //!
+//! The modules form four layers. From the bottom, they are `model`, `net`, `api` and `recipes`. Each uses only the
+//! layers below it.
+//!
 //! Connections come from the [`Net`] trait, time from Tokio's clock and randomness from one seed, so the SDK
 //! runs unchanged in a simulation. It depends only on the protocol in `/proto` and the token format, not on
 //! server internals.
@@ -51,46 +54,23 @@
 //! Kejriwal, Matsushita, Ousterhout: *Implementing Linearizability at Large Scale and Low Latency* (SOSP
 //! 2015).
 
-mod admin;
-mod aggregate;
-mod answer;
-mod cache;
-mod client;
-mod connection;
-mod consumer;
-mod entry;
-mod feature;
+mod api;
 #[cfg(test)]
 mod fuzz;
-mod gateway;
-mod ids;
-mod keyspace;
-mod limit;
-mod link;
-mod locate;
-mod locks;
-mod operation;
-mod race;
-mod receipt;
-mod routes;
-mod run;
-mod scan;
-mod session;
-mod transaction;
-mod transport;
-mod typed;
-mod update;
-mod url;
-mod watch;
+mod model;
+mod net;
+mod recipes;
 
-pub use admin::Admin;
-pub use aggregate::{Missing, Reduce};
-pub use answer::{Answer, CasOutcome, Outcome, Value};
-pub use cache::CacheStats;
-pub use client::{Builder, Client, Cluster};
-pub use consumer::{Batch, Consumer, ConsumerStatus, Consumers, DeadLetter, HandlerError};
-pub use entry::{Entry, EntryPage, EntryValue, Expiry, KeyState};
-pub use keyspace::Keyspace;
+pub use api::admin::Admin;
+pub use api::aggregate::{Missing, Reduce};
+pub use api::cache::CacheStats;
+pub use api::client::{Builder, Client, Cluster};
+pub use api::entries::EntryPage;
+pub use api::keyspace::Keyspace;
+pub use api::scan::{Page, Scan};
+pub use api::transaction::{TransactOutcome, Transaction};
+pub use api::url::Url;
+pub use api::watch::{Changes, Event, Position, Watch, WatchBuilder};
 pub use latitude_rpc::Credentials;
 pub use latitude_rpc::net::{Net, Tcp};
 /// The protobuf messages that [`Admin`] accepts and returns.
@@ -100,15 +80,14 @@ pub use latitude_types::{
     Aggregate, Allowance, ClientId, ClusterIdentity, Error, Kind, Level, NodeId, Number, RangeId,
     Rate, Reason, Result, Timestamp, WriteTime,
 };
-pub use locks::{Guard, Leader, Observer};
-pub use operation::{Expected, Operation};
-pub use receipt::{Duplicate, Proof, Receipt, ReceiptDetail, Role, Unfolded};
-pub use scan::{Page, Row, Scan};
-pub use session::Session;
-pub use transaction::{TransactOutcome, Transaction};
-pub use typed::{AddOutcome, Added, Held, Sibling, Siblings, TypedValue};
-pub use url::Url;
-pub use watch::{Changes, Event, Position, Watch, WatchBuilder};
+pub use model::answer::{Answer, CasOutcome, Outcome, Value};
+pub use model::entry::{Entry, EntryValue, Expiry, KeyState, Row};
+pub use model::operation::{Expected, Operation};
+pub use model::receipt::{Duplicate, Proof, Receipt, ReceiptDetail, Role, Unfolded};
+pub use model::session::Session;
+pub use model::typed::{AddOutcome, Added, Held, Sibling, Siblings, TypedValue};
+pub use recipes::consumer::{Batch, Consumer, ConsumerStatus, Consumers, DeadLetter, HandlerError};
+pub use recipes::locks::{Guard, Leader, Observer};
 
 /// Locks a mutex whose critical sections neither block nor panic.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -242,7 +242,7 @@ fn step(event: Event, at: Duration) -> Result<Step> {
     }))
 }
 
-/// The server's marks in a position of the SDK, whose layout is in `crates/client/src/watch/position.rs`.
+/// The server's marks in a position of the SDK, whose layout is in `crates/client/src/api/watch/position.rs`.
 fn marks(position: &Position) -> Result<Vec<(KeySpan, Since)>> {
     let of_server = || {
         let (token_len, rest) = position.as_bytes().get(1..)?.split_first_chunk()?;

@@ -1,0 +1,107 @@
+//! Looks up the range of a key that is not in the route cache.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, Reason, Result};
+use tokio::time::{Instant, timeout_at};
+
+use crate::api::client::Inner;
+use crate::lock;
+use crate::net::link::{Link, attempt_timeout};
+use crate::net::race::race;
+use crate::net::routes::{Route, Target};
+
+impl Inner {
+    /// Requests the target's range from the known nodes and seeds, nearest first, and concurrently if they
+    /// are slow. `turn` counts the operation's earlier lookups. Each lookup starts at another node, because a
+    /// lagging node would return the same stale routes again.
+    pub(crate) async fn locate(
+        &self,
+        keyspace: &str,
+        target: &Target,
+        turn: usize,
+        deadline: Instant,
+    ) -> Result<Arc<Route>> {
+        let located = timeout_at(deadline, async {
+            // Only one lookup runs at a time. Waiting operations continue as soon as it has cached their
+            // routes.
+            let _guard = loop {
+                let routes_updated = self.routes_updated.notified();
+                if let Some(route) = lock(&self.routes).find(keyspace, target) {
+                    return Ok(route);
+                }
+                tokio::select! {
+                    biased;
+                    () = routes_updated => {}
+                    guard = self.locating.lock() => break guard,
+                }
+            };
+            if let Some(route) = lock(&self.routes).find(keyspace, target) {
+                return Ok(route);
+            }
+            let mut links = self.candidate_links()?;
+            let first = turn % links.len();
+            links.rotate_left(first);
+            let tried = links.iter().map(|link| self.locate_at(link, keyspace, target));
+            match race(tried.collect()).await {
+                Ok(route) => {
+                    self.routes_updated.notify_waiters();
+                    Ok(route)
+                }
+                // A node's own error is more useful than "unreachable". All nodes were tried, because one may
+                // not know a new keyspace yet.
+                Err(failures) => {
+                    let error = failures.iter().find(|failure| !failure.is_retryable());
+                    let error = error.or(failures.first()).cloned();
+                    Err(error.expect("at least one node was tried"))
+                }
+            }
+        });
+        located.await.unwrap_or_else(|_| {
+            let links = self.candidate_links()?;
+            let tried: Vec<_> = links.iter().take(3).map(|link| link.address()).collect();
+            let message = format!("no reply in time from {}", tried.join(", "));
+            Err(Error::new(Reason::Unreachable, message))
+        })
+    }
+
+    async fn locate_at(&self, link: &Link, keyspace: &str, target: &Target) -> Result<Arc<Route>> {
+        let timeout = attempt_timeout(link, 0);
+        if self.ids.needs_clock() {
+            link.hello(timeout).await?;
+        }
+        // For a keyspace without cached routes, fetch as many ranges as one reply holds.
+        let (mut start, end, limit) = match target {
+            Target::At(_) if !lock(&self.routes).knows(keyspace) => (Bytes::new(), None, 0),
+            Target::At(key) => (key.clone(), None, 16),
+            Target::Below { start, end } => (start.clone(), end.clone(), 0),
+        };
+        loop {
+            let request = v1::LocateRequest {
+                keyspace: keyspace.to_string(),
+                start: start.clone(),
+                end: end.clone(),
+                region: self.region.clone(),
+                limit,
+            };
+            let reply = link.locate(request, timeout).await?;
+            let reached = reply.ranges.last().and_then(|range| range.end.clone());
+            lock(&self.routes).learn(keyspace, reply)?;
+            self.check_alias(link);
+            if let Some(route) = lock(&self.routes).find(keyspace, target) {
+                return Ok(route);
+            }
+            // The reply did not reach the target. Continue after its last range, or directly at the key.
+            start = match (reached, target) {
+                (Some(reached), Target::At(key)) if *key >= reached && *key > start => key.clone(),
+                (Some(reached), Target::Below { .. }) if reached > start => reached,
+                _ => {
+                    let message = "the lookup found no range that holds the key";
+                    return Err(Error::new(Reason::RangeNotHere, message));
+                }
+            };
+        }
+    }
+}

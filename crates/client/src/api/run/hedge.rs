@@ -1,0 +1,123 @@
+//! Hedged reads: a read that takes unusually long also goes to the next replica, and the first success wins.
+//!
+//! After Dean and Barroso: *The Tail at Scale* (CACM 2013).
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use latitude_rpc::OperationClass;
+use latitude_rpc::pb::v1;
+use latitude_types::{NodeId, Result};
+use tokio::time::{Instant, sleep};
+
+use super::Run;
+use crate::net::link::{Link, Reach};
+use crate::net::routes::Route;
+
+/// A read is hedged after this multiple of its usual time, but not before the minimum.
+const DELAY_FACTOR: u32 = 3;
+const DELAY_MIN: Duration = Duration::from_millis(5);
+/// This many reads pay for one hedge, so hedges add at most 5 % of requests.
+const READS_PER_HEDGE: u32 = 20;
+/// The most hedges that a client can save up.
+const SAVED_MAX: u32 = 256;
+/// These are kept for reads that have waited twice the delay. Otherwise jitter could use up the budget, and leave
+/// none for a replica that stops.
+const RESERVED: u32 = 64;
+
+/// The reads that have not paid for a hedge yet.
+#[derive(Debug, Default)]
+pub(crate) struct Budget(AtomicU32);
+
+impl Budget {
+    fn earn(&self) {
+        if self.0.load(Relaxed) < SAVED_MAX * READS_PER_HEDGE {
+            self.0.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Pays for a hedge, if `kept` more remain afterwards.
+    fn spend(&self, kept: u32) -> bool {
+        let pay = |reads: u32| {
+            reads.checked_sub(READS_PER_HEDGE).filter(|left| *left >= kept * READS_PER_HEDGE)
+        };
+        self.0.fetch_update(Relaxed, Relaxed, pay).is_ok()
+    }
+
+    /// Hedges would deepen an overload, so a refusal for load forfeits them.
+    pub(super) fn forfeit(&self) {
+        self.0.store(0, Relaxed);
+    }
+}
+
+impl Run<'_> {
+    /// Whether this is the first attempt of a read that any replica can serve.
+    pub(super) fn may_hedge(&self, route: &Route) -> bool {
+        self.client.hedges.is_some()
+            && self.attempts == 1
+            && !self.call.write
+            && !self.wants_leader(route)
+    }
+
+    /// Sends a read to `node`, and to the next replica if it is slow. Only `node` can make it fail.
+    pub(super) async fn send_hedged(
+        &self,
+        command: impl Fn() -> v1::Command,
+        (node, link): (NodeId, &Link),
+        route: &Route,
+        timeout: Duration,
+    ) -> Result<v1::Reply> {
+        let (first, began, frames) = (command(), Instant::now(), link.frames_received());
+        let is_get =
+            first.operation.as_ref().is_some_and(|it| it.traits().class == OperationClass::Get);
+        let usual = if is_get { &link.pace.gets } else { &link.pace.pages };
+        let hedge = async {
+            let budget = self.client.hedges.as_ref()?;
+            budget.earn();
+            let delay = (usual.get()? * DELAY_FACTOR).max(DELAY_MIN);
+            sleep(delay).await;
+            let others = self.untried(route).filter(|other| *other != node);
+            let other = others.min_by_key(|other| self.rank(*other))?;
+            let to =
+                self.client.link_of(other).ok().filter(|to| to.reach(other) != Reach::Fails)?;
+            if !budget.spend(RESERVED) {
+                sleep(delay).await;
+                budget.spend(0).then_some(())?;
+            }
+            // Boxed, so that the future of a read stays small.
+            let reply =
+                Box::pin(to.send(command(), Some(other), timeout, self.deadline)).await.ok()?;
+            Some(reply).filter(|reply| !matches!(reply.result, Some(v1::reply::Result::Error(_))))
+        };
+        let first = pin!(link.send(first, Some(node), timeout, self.deadline));
+        let reply = tokio::select! {
+            biased;
+            reply = first => reply,
+            Some(reply) = hedge => {
+                link.pace.lost_after.store(frames + 1, Relaxed);
+                Ok(reply)
+            }
+        };
+        usual.observe(began.elapsed());
+        reply
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hedges_are_at_most_a_twentieth_of_the_reads() {
+        let budget = Budget::default();
+        let read = |kept| {
+            budget.earn();
+            budget.spend(kept)
+        };
+        assert_eq!((0..10_000).filter(|_| read(RESERVED)).count(), 500 - RESERVED as usize);
+        assert!(budget.spend(0));
+        budget.forfeit();
+        assert_eq!((0..1_000).filter(|_| read(0)).count(), 50);
+    }
+}

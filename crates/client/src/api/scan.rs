@@ -1,0 +1,364 @@
+//! Scans, which read rows in key order across ranges.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use latitude_rpc::FromWire;
+use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::command::Operation as Wire;
+use latitude_types::{Error, KeySpan, KeyspaceId, Level, Reason, Result};
+use tokio::time::Instant;
+
+use crate::api::keyspace::{Keyspace, receipt};
+use crate::api::run::{Call, Served};
+use crate::model::answer::{Answer, unexpected_reply};
+use crate::model::entry::{Entry, Row};
+use crate::model::receipt::{Receipt, ReceiptDetail};
+use crate::model::session::Session;
+use crate::net::routes::{Route, Target};
+
+/// The default number of rows in a page.
+const LIMIT_DEFAULT: usize = 1000;
+/// The maximum number of rows in one reply.
+const PART_ROWS_MAX: usize = 10_000;
+
+/// The span and options of a scan. Run it with [`Keyspace::scan`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Scan {
+    start: Bytes,
+    end: Option<Bytes>,
+    limit: usize,
+    page_bytes: usize,
+    reverse: bool,
+    keys_only: bool,
+    filter: Vec<String>,
+    origin: Origin,
+}
+
+/// The name and id of the keyspace that earlier pages came from, if there were any.
+#[derive(Debug, Clone, Default)]
+struct Origin(Option<(String, KeyspaceId)>);
+
+/// Scans are equal if they request the same rows, wherever they came from.
+impl PartialEq for Origin {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Origin {}
+
+impl Scan {
+    /// Scans all keys.
+    pub fn all() -> Self {
+        Self::of(&KeySpan::all())
+    }
+
+    /// Scans the keys that start with `prefix`.
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        Self::of(&KeySpan::prefix(prefix.as_ref()))
+    }
+
+    /// Scans the keys from `start` (inclusive) to `end` (exclusive). If `end` is not greater than `start`,
+    /// the scan fails with [`Reason::ScanSpanEmpty`].
+    pub fn span(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
+        let end = Some(Bytes::copy_from_slice(end.as_ref()));
+        Self { start: Bytes::copy_from_slice(start.as_ref()), end, ..Self::all() }
+    }
+
+    fn of(span: &KeySpan) -> Self {
+        Self {
+            start: Bytes::copy_from_slice(span.start()),
+            end: span.end().map(Bytes::copy_from_slice),
+            limit: LIMIT_DEFAULT,
+            page_bytes: usize::MAX,
+            reverse: false,
+            keys_only: false,
+            filter: Vec::new(),
+            origin: Origin::default(),
+        }
+    }
+
+    /// Sets the maximum number of rows in a page. The default is 1000, and the minimum is 1.
+    #[must_use]
+    pub fn limit(self, rows: usize) -> Self {
+        Self { limit: rows.max(1), ..self }
+    }
+
+    /// Ends a page once its keys and values reach this size. By default there is no limit.
+    ///
+    /// The limit is soft: the page includes the whole server reply that crosses it, which adds at most 8 MiB
+    /// and one row.
+    #[must_use]
+    pub fn page_bytes(self, bytes: usize) -> Self {
+        Self { page_bytes: bytes.max(1), ..self }
+    }
+
+    /// Scans in descending key order.
+    #[must_use]
+    pub fn reverse(self) -> Self {
+        Self { reverse: true, ..self }
+    }
+
+    /// Omits the values. [`Row::value`] is then empty, and [`Row::typed`] is `None`.
+    #[must_use]
+    pub fn keys_only(self) -> Self {
+        Self { keys_only: true, ..self }
+    }
+
+    /// Keeps only the rows for which a comparison holds, such as `/total>100`. Up to eight calls add up. Nodes
+    /// evaluate them, and reject an invalid one with [`Reason::ArgumentInvalid`].
+    ///
+    /// A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>` and `>=`, and a constant. The field is a JSON
+    /// pointer into a register or a map, or empty for the whole value. The constant is a JSON number, string,
+    /// boolean or null, and otherwise plain text.
+    ///
+    /// The handle's timeout then applies to each request, because a page may need many.
+    #[must_use]
+    pub fn filter(mut self, comparison: impl Into<String>) -> Self {
+        self.filter.push(comparison.into());
+        self
+    }
+
+    pub(crate) fn bounds(&self) -> (Bytes, Option<Bytes>) {
+        (self.start.clone(), self.end.clone())
+    }
+
+    fn key_span(&self) -> Result<KeySpan> {
+        let span = KeySpan::new(&self.start, self.end.as_deref());
+        span.ok_or_else(|| empty_span(&self.start, self.end.as_deref().unwrap_or_default()))
+    }
+
+    pub(crate) async fn first_route(&self, keyspace: &Keyspace) -> Result<Arc<Route>> {
+        let (target, deadline) =
+            (Target::At(self.start.clone()), keyspace.deadline(Instant::now()));
+        keyspace.client().inner.locate(keyspace.name(), &target, 0, deadline).await
+    }
+
+    /// Divides the keys into a forward scan for each range. After a failed lookup, the last scan has all the rest.
+    pub(crate) async fn by_range(self, keyspace: &Keyspace) -> Result<Vec<Self>> {
+        self.key_span()?;
+        let (mut pieces, mut rest) = (Vec::new(), Self { reverse: false, ..self });
+        while let Ok(route) = rest.first_route(keyspace).await
+            && let Some(end) =
+                route.end.clone().filter(|end| rest.end.as_ref().is_none_or(|last| end < last))
+        {
+            pieces.push(Self { end: Some(end.clone()), ..rest.clone() });
+            rest.start = end;
+        }
+        pieces.push(rest);
+        Ok(pieces)
+    }
+
+    /// Reads the next page from the handle's cache. `None` is a miss.
+    pub(crate) fn read_cached(
+        &self,
+        keyspace: &Keyspace,
+    ) -> Option<Answer<(Vec<Entry>, Option<Self>)>> {
+        if keyspace.options().cache.is_none()
+            || self.reverse
+            || self.keys_only
+            || !self.filter.is_empty()
+        {
+            return None;
+        }
+        let hit = keyspace.scan_cached(&self.key_span().ok()?, self.limit.saturating_add(1))?;
+        Some(hit.map(|mut entries| {
+            let next = entries.split_off(self.limit.min(entries.len())).pop();
+            (entries, next.map(|first| Self { start: first.key, ..self.clone() }))
+        }))
+    }
+
+    /// Requests up to `rows` rows, or their aggregate, from the range that holds the next ones.
+    pub(crate) async fn read_part(
+        &self,
+        keyspace: &Keyspace,
+        rows: usize,
+        reduce: Option<&v1::Reduction>,
+        started: Instant,
+    ) -> Result<(Served, v1::ScanResult)> {
+        let is_query = reduce.is_some() || !self.filter.is_empty();
+        let operation = |route: &Route| match self.part(route, rows) {
+            scan if is_query => Wire::Query(v1::Query {
+                scan: Some(scan),
+                filter: self.filter.clone(),
+                reduce: reduce.cloned(),
+            }),
+            scan => Wire::Scan(scan),
+        };
+        let call =
+            Call { target: self.target(), ..Call::read("scan", keyspace, &self.start, &operation) };
+        let served = keyspace.client().inner.run(&call, started, keyspace.deadline(started)).await;
+        let mut served = served.map_err(|error| match error.reason {
+            // An older node does not know the operation.
+            Reason::Malformed if is_query => Error::new(
+                Reason::NotEnabled,
+                "a node runs a version without filters and aggregates: upgrade all nodes of the cluster",
+            ),
+            _ => error,
+        })?;
+        match served.reply.result.take() {
+            Some(v1::reply::Result::Scan(page)) if page.rows.len() <= rows => Ok((served, page)),
+            _ => Err(unexpected_reply("scan", false)),
+        }
+    }
+
+    /// The range that holds the next rows.
+    pub(crate) fn target(&self) -> Target {
+        if self.reverse {
+            Target::Below { start: self.start.clone(), end: self.end.clone() }
+        } else {
+            Target::At(self.start.clone())
+        }
+    }
+
+    /// The part of the scan that a range holds.
+    pub(crate) fn part(&self, route: &Route, rows: usize) -> v1::Scan {
+        let end = match (&self.end, &route.end) {
+            (Some(a), Some(b)) => Some(a.min(b).clone()),
+            (a, b) => a.clone().or_else(|| b.clone()),
+        };
+        v1::Scan {
+            start: self.start.clone().max(route.start.clone()),
+            end,
+            limit: rows.min(PART_ROWS_MAX) as u32,
+            reverse: self.reverse,
+            keys_only: self.keys_only,
+            max_bytes: 0,
+            report_folded: false,
+        }
+    }
+
+    /// Returns the rest of the scan after the reply to `part`, or `None` if the scan is complete. `resume` is
+    /// set if the server stopped before the end of the part.
+    ///
+    /// # Errors
+    /// If `resume` is outside the part, which would repeat or skip rows.
+    pub(crate) fn after(&self, part: &v1::Scan, resume: Option<Bytes>) -> Result<Option<Self>> {
+        let is_in_part = |resume: &Bytes| {
+            part.start <= *resume && part.end.as_ref().is_none_or(|end| resume <= end)
+        };
+        if !resume.as_ref().is_none_or(is_in_part) {
+            return Err(unexpected_reply("scan", false));
+        }
+        let mut rest = self.clone();
+        if self.reverse {
+            let reached = resume.unwrap_or_else(|| part.start.clone());
+            // Nothing is left once the scan reaches its lower bound.
+            let has_more = reached > self.start;
+            rest.end = Some(reached);
+            return Ok(has_more.then_some(rest));
+        }
+        let Some(reached) = resume.or_else(|| part.end.clone()) else { return Ok(None) };
+        let has_more = self.end.as_ref().is_none_or(|end| reached < *end);
+        rest.start = reached;
+        Ok(has_more.then_some(rest))
+    }
+}
+
+/// One page of a scan's rows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page {
+    /// The rows in scan order, up to [`Scan::limit`] and [`Scan::page_bytes`].
+    pub rows: Vec<Row>,
+    /// The scan for the next page, or `None` if the scan is complete. The next page may be empty.
+    pub next: Option<Scan>,
+}
+
+/// The error for a span without keys.
+pub(crate) fn empty_span(start: &[u8], end: &[u8]) -> Error {
+    let (start, end) = (start.escape_ascii(), end.escape_ascii());
+    let message = format!("the end \"{end}\" is not greater than the start \"{start}\": swap them");
+    Error::new(Reason::ScanSpanEmpty, message)
+}
+
+/// Reads range after range until the page is full or the span ends. One deadline applies to the whole page.
+/// Returns the converted rows, the scan for the next page, and the number of rows that its filter has skipped.
+pub(crate) async fn run<T>(
+    keyspace: &Keyspace,
+    scan: Scan,
+    convert: impl Fn(Row, Option<v1::Expiry>) -> Result<T>,
+) -> Result<Answer<(Vec<T>, Option<Scan>, u64)>> {
+    let started = Instant::now();
+    let pinned = match &scan.origin.0 {
+        Some((name, id)) if name == keyspace.name() => keyspace.clone().pinned_to(*id),
+        _ => keyspace.clone().pinned(),
+    };
+    let keyspace = &pinned;
+    // The parts are consecutive reads, so they share a session, a temporary one if the handle has none. At
+    // the causal level, a part may have dependencies in the next range that this region lacks. The receipt
+    // then reports `not_closed`.
+    let may_be_local = |level: &Level| matches!(level, Level::Causal | Level::Eventual);
+    let options = keyspace.options();
+    let own_session = options.session.is_none() && !options.accept.iter().any(may_be_local);
+    let mut of_parts = match own_session {
+        true => keyspace.clone().with_session(Session::new()),
+        false => keyspace.clone(),
+    };
+    let is_requested = !own_session || keyspace.options().receipt != ReceiptDetail::None;
+    scan.key_span()?;
+    let (limit, page_bytes) = (scan.limit, scan.page_bytes);
+    let mut rows: Vec<T> = Vec::new();
+    let mut bytes = 0usize;
+    let (mut attempts, mut skipped) = (0, 0);
+    let mut so_far: Option<Receipt> = None;
+    let mut rest = scan;
+    loop {
+        let wanted = limit - rows.len();
+        let began = if rest.filter.is_empty() { started } else { Instant::now() };
+        let (served, result) = rest.read_part(&of_parts, wanted, None, began).await?;
+        skipped += result.skipped;
+        attempts += served.attempts;
+        let level = keyspace.options().level.or(served.route.default_level);
+        if own_session && level.is_some_and(|level| may_be_local(&level)) {
+            of_parts = keyspace.clone();
+        }
+        so_far = match (so_far, receipt(served.reply.receipt)) {
+            (Some(so_far), Some(part)) => Some(so_far.with_part(part)),
+            (_, part) => part,
+        };
+        let had = rows.len();
+        for row in result.rows {
+            let expiry = row.expiry;
+            let row = Row::from_wire(row)?;
+            bytes = bytes.saturating_add(row.key.len() + row.size());
+            rows.push(convert(row, expiry)?);
+        }
+        let next = rest.after(&rest.part(&served.route, wanted), result.resume)?;
+        let page_ends = rows.len() == limit || bytes >= page_bytes || next.is_none();
+        if page_ends {
+            let origin = Origin(Some((keyspace.name().to_owned(), served.route.keyspace)));
+            let next = next.map(|next| Scan { origin, ..next });
+            return Ok(Answer {
+                value: (rows, next, skipped),
+                receipt: so_far.filter(|_| is_requested),
+                token: if is_requested { served.reply.token } else { Bytes::new() },
+                attempts,
+                latency: started.elapsed(),
+            });
+        }
+        let next = next.expect("the page has not ended");
+        if next == rest && rows.len() == had {
+            // Without progress, the loop would never end.
+            return Err(unexpected_reply("scan", false));
+        }
+        rest = next;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_resumes_within_its_span_or_fails() {
+        let part = v1::Scan { start: "d".into(), end: Some("m".into()), ..v1::Scan::default() };
+        let next = |scan: Scan, resume: &'static str| scan.after(&part, Some(resume.into()));
+        let (forward, reverse) = (Scan::span("d", "z"), Scan::span("a", "m").reverse());
+        assert_eq!(next(forward.clone(), "g"), Ok(Some(Scan::span("g", "z"))));
+        assert_eq!(next(reverse.clone(), "g"), Ok(Some(Scan::span("a", "g").reverse())));
+        for scan in [forward, reverse] {
+            assert!(next(scan.clone(), "c").is_err() && next(scan, "n").is_err());
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Watches, which report the changes of a span of keys.
+//!
+//! ```text
+//!   node ══ frames ══▶ reader task ── updates (bounded) ──▶ Watch::next
+//!                        │ position after the last frame      │ position after the last result
+//!                        └─ reopens the call at any node
+//! ```
+
+mod builder;
+mod event;
+mod nodes;
+mod position;
+mod reader;
+
+use std::collections::VecDeque;
+
+use latitude_types::{Error, KeySpan, Reason, Result};
+use tokio::time::{Instant, timeout_at};
+
+pub use self::builder::WatchBuilder;
+pub use self::event::{Changes, Event};
+pub(crate) use self::position::Cursor;
+pub use self::position::Position;
+use self::reader::{Reader, Update};
+use crate::api::keyspace::Keyspace;
+use crate::model::session::Sent;
+
+/// The changes of a span of keys. Get one from [`Keyspace::watch`]. Dropping it ends the watch.
+///
+/// A watch survives failovers, splits and moves: it resumes from its position at any node. While no node is
+/// reachable, it keeps trying and reports its whole span as [stalled](Changes::stalled).
+///
+/// A watch buffers about 4 MiB of unread events. Then it pauses, and resumes when you have read them. It may
+/// then report only the newest state of each key.
+#[derive(Debug)]
+pub struct Watch {
+    keyspace: Keyspace,
+    reader: Reader,
+    /// Updates that were received and not returned yet.
+    held: VecDeque<Update>,
+    /// The position after the last result.
+    cursor: Cursor,
+    /// The last result without its events.
+    status: Changes,
+    /// The error that ended the watch.
+    ended: Option<Error>,
+}
+
+impl Watch {
+    fn start(keyspace: Keyspace, span: KeySpan, cursor: Cursor, initial: bool) -> Self {
+        let reader = Reader::start(keyspace.clone(), span, cursor.clone(), initial);
+        let (held, status) = (VecDeque::new(), Changes::default());
+        Self { keyspace, reader, held, cursor, status, ended: None }
+    }
+
+    /// Waits for events, or for a change of another field of [`Changes`]. It is cancel-safe.
+    ///
+    /// # Errors
+    /// Only permanent ones, such as a revoked right or a dropped keyspace. Later calls return the same error.
+    pub async fn next(&mut self) -> Result<Changes> {
+        loop {
+            let update = match self.held.pop_front() {
+                Some(update) => update,
+                None => self.receive().await?,
+            };
+            let before = self.status.clone();
+            let changes = self.accept(update);
+            if changes != before {
+                return Ok(changes);
+            }
+        }
+    }
+
+    /// Returns the position after the last result. A watch of the same keys resumes from it with
+    /// [`WatchBuilder::from`], in any process.
+    pub fn position(&self) -> Position {
+        self.cursor.position()
+    }
+
+    /// Returns the next events, up to a point at which the watch has reported every strict or sequential write
+    /// that was acknowledged before this call. It needs a quorum in each range of the span.
+    ///
+    /// It fails after the timeout of the handle. No event is lost if it fails or is cancelled:
+    /// [`Watch::next`] returns them.
+    pub async fn barrier(&mut self) -> Result<Vec<Event>> {
+        let deadline = self.keyspace.deadline(Instant::now());
+        let barrier = self.reader.request_barrier();
+        loop {
+            let update = self.receive_until(deadline, "barrier").await?;
+            let is_last = update.changes.caught_up && update.barrier == barrier;
+            self.held.push_back(update);
+            if is_last {
+                let held = std::mem::take(&mut self.held);
+                return Ok(held
+                    .into_iter()
+                    .flat_map(|update| self.accept(update).events)
+                    .collect());
+            }
+        }
+    }
+
+    /// Like [`Watch::barrier`], but returns at once, so that memory stays bounded. [`Watch::next`] returns the events,
+    /// and then [`Changes::complete_to`]. That never comes while a range has no quorum.
+    pub fn start_barrier(&mut self) {
+        self.reader.request_barrier();
+    }
+
+    /// Waits until a node has accepted the watch. One that begins now also waits until all its ranges have a
+    /// position, and skips the events up to there.
+    async fn establish(&mut self, begins_now: bool) -> Result<()> {
+        let deadline = self.keyspace.deadline(Instant::now());
+        loop {
+            let update = self.receive_until(deadline, "watch").await?;
+            let is_last = if begins_now { update.changes.caught_up } else { update.step.is_some() };
+            if is_last && !begins_now {
+                self.held.push_back(update);
+            } else {
+                self.accept(update);
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Advances the position and the session past an update.
+    fn accept(&mut self, update: Update) -> Changes {
+        let Update { changes, step, .. } = update;
+        if let Some(step) = step {
+            self.cursor.advance(&step);
+            if let Some(session) = &self.keyspace.options().session
+                && !step.token.is_empty()
+            {
+                session.observe(&Sent::default(), &step.token, None);
+            }
+        }
+        self.status.caught_up = changes.caught_up;
+        self.status.stalled.clone_from(&changes.stalled);
+        changes
+    }
+
+    async fn receive(&mut self) -> Result<Update> {
+        if let Some(error) = &self.ended {
+            return Err(error.clone());
+        }
+        self.reader.next().await.inspect_err(|error| self.ended = Some(error.clone()))
+    }
+
+    async fn receive_until(&mut self, deadline: Instant, name: &str) -> Result<Update> {
+        // A busy watch always has an update ready, which the timeout would not interrupt.
+        if Instant::now() < deadline
+            && let Ok(received) = timeout_at(deadline, self.receive()).await
+        {
+            return received;
+        }
+        let (keyspace, timeout) = (self.keyspace.name(), self.keyspace.options().timeout);
+        let message = format!("the {name} in keyspace {keyspace:?} timed out after {timeout:?}");
+        let status = self.held.back().map_or(&self.status, |update| &update.changes);
+        Err(match self.reader.failure() {
+            Some(cause) => Error { message: format!("{message}: {}", cause.message), ..cause },
+            None if status.stalled.is_empty() => Error::new(Reason::DeadlineExceeded, message),
+            None => Error::new(
+                Reason::NoQuorum,
+                format!("{message}: a range of its keys has no reachable leader"),
+            ),
+        })
+    }
+}

@@ -1,0 +1,111 @@
+//! The results of a watch.
+
+use bytes::Bytes;
+use latitude_rpc::FromWire;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, Reason, Result, Timestamp, WriteTime};
+
+use crate::model::answer::unexpected_reply;
+use crate::model::entry::{Entry, Row};
+
+/// One result of [`Watch::next`](super::Watch::next).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Changes {
+    /// The events. Apply them in this order.
+    pub events: Vec<Event>,
+    /// Whether all keys have been reported up to the start of the watch, including the initial content. It is
+    /// false again while the watch catches up after an interruption.
+    pub caught_up: bool,
+    /// The spans whose changes cannot be followed now, as inclusive start and exclusive end. Their ranges have
+    /// no reachable leader, or the client reaches no node. The watch reports their changes later.
+    pub stalled: Vec<(Bytes, Option<Bytes>)>,
+    /// Set once for each [`Watch::start_barrier`](super::Watch::start_barrier), at strict and sequential: every
+    /// change up to this commit timestamp has been reported, in all ranges.
+    pub complete_to: Option<Timestamp>,
+    /// Set if these events may omit changes up to this commit timestamp, because later ones replaced them.
+    pub merged_to: Option<Timestamp>,
+}
+
+/// A change of the watched keys.
+///
+/// An event that is `merged` has the key's newest state, and earlier changes may have been omitted. That
+/// happens in the initial content, after a reset, for a slow client, and after a resume at another replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Event {
+    /// A key has a new value. For types other than register, it is the whole value.
+    Put {
+        /// The key and its value.
+        entry: Entry,
+        /// Whether earlier changes of the key may have been omitted.
+        merged: bool,
+    },
+    /// A key does not exist any more.
+    Delete {
+        /// The key.
+        key: Bytes,
+        /// The version of the deletion.
+        version: WriteTime,
+        /// The commit timestamp of the key's last change in the Raft log.
+        changed: Timestamp,
+        /// Whether the key's TTL has passed. A merged event does not distinguish an expiry from a delete.
+        expired: bool,
+        /// Whether earlier changes of the key may have been omitted.
+        merged: bool,
+    },
+    /// The deletions since the position are no longer known. Forget all keys of the span. Those that exist
+    /// are reported next.
+    Reset {
+        /// The start of the span, inclusive.
+        start: Bytes,
+        /// The end of the span, exclusive. `None`: no upper bound.
+        end: Option<Bytes>,
+    },
+}
+
+impl Event {
+    /// The key and the time of its change. `None` for a reset.
+    pub(crate) fn id(&self) -> Option<(&Bytes, Timestamp)> {
+        match self {
+            Self::Put { entry, .. } => Some((&entry.key, entry.changed)),
+            Self::Delete { key, changed, .. } => Some((key, *changed)),
+            Self::Reset { .. } => None,
+        }
+    }
+
+    /// The approximate memory that the event holds, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Put { entry, .. } => entry.size(),
+                Self::Delete { key, .. } => key.len(),
+                Self::Reset { start, end } => start.len() + end.as_ref().map_or(0, Bytes::len),
+            }
+    }
+}
+
+impl FromWire<v1::Event> for Event {
+    fn from_wire(wire: v1::Event) -> Result<Self> {
+        let kind = wire.kind();
+        let v1::Event { key, end, value, typed, version, expiry, changed, merged, .. } = wire;
+        let changed = Timestamp(changed);
+        Ok(match kind {
+            v1::EventKind::Put => {
+                let row = Row::from_wire(v1::Row { key, value, version, typed, expiry: None })?;
+                Self::Put { entry: Entry { changed, ..Entry::of_row(row, expiry)? }, merged }
+            }
+            v1::EventKind::Delete | v1::EventKind::Expire => {
+                let version = version.ok_or_else(|| unexpected_reply("watch", false))?;
+                let version = WriteTime::from_wire(&version)?;
+                let expired = kind == v1::EventKind::Expire;
+                Self::Delete { key, version, changed, expired, merged }
+            }
+            v1::EventKind::Reset => Self::Reset { start: key, end },
+            v1::EventKind::Unspecified => {
+                let message = "the watch received an unknown kind of event: upgrade this client";
+                return Err(Error::new(Reason::Malformed, message));
+            }
+        })
+    }
+}

@@ -1,0 +1,8 @@
+//! The values that callers pass and receive, and their wire forms. This layer does no I/O.
+
+pub(crate) mod answer;
+pub(crate) mod entry;
+pub(crate) mod operation;
+pub(crate) mod receipt;
+pub(crate) mod session;
+pub(crate) mod typed;

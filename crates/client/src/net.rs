@@ -1,0 +1,11 @@
+//! Links to nodes, routes, write ids and timing. This layer knows no client or keyspace handle.
+
+pub(crate) mod connection;
+pub(crate) mod feature;
+pub(crate) mod ids;
+pub(crate) mod link;
+pub(crate) mod pace;
+pub(crate) mod race;
+pub(crate) mod routes;
+pub(crate) mod stopwatch;
+pub(crate) mod transport;

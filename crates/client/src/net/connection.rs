@@ -1,0 +1,151 @@
+//! One connection, and the check of the node at its other end.
+//!
+//! An address proves nothing: behind a tunnel or a published port, the address that a node advertises may belong to
+//! another node or another cluster. So a link sends `Hello` on each connection before it sends anything else. A gRPC
+//! channel reconnects silently, which would skip that check. The channel of a checked connection refuses to reconnect.
+
+use std::io;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use latitude_rpc::net::{self, Incoming, Net};
+use latitude_types::{Error, NodeId, Reason, Result};
+
+use crate::lock;
+use crate::net::transport::{Channel, Transport};
+
+/// A connection to one address, opened by its first call. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Connection {
+    channel: Channel,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Set by the first successful dial. It has no strong references once the socket is closed.
+    socket: Option<Weak<()>>,
+    /// Whether the channel tried to replace that socket.
+    redialed: bool,
+    /// The node at the other end, once it has passed the check.
+    node: Option<NodeId>,
+    /// The feature level of that node.
+    feature_level: u32,
+}
+
+impl Connection {
+    pub(crate) fn new(transport: &Transport, address: &str) -> Result<Self> {
+        let state = Arc::default();
+        let dialer = Dialer { net: Arc::clone(&transport.net), state: Arc::clone(&state) };
+        Ok(Self { channel: transport.channel(Arc::new(dialer), address)?, state })
+    }
+
+    pub(crate) fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
+    /// The node at the other end, if it has passed the check.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        lock(&self.state).node
+    }
+
+    /// The feature level of the node at the other end. 0 until it has passed the check.
+    pub(crate) fn feature_level(&self) -> u32 {
+        lock(&self.state).feature_level
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        let state = lock(&self.state);
+        state.redialed || state.socket.as_ref().is_some_and(|socket| socket.strong_count() == 0)
+    }
+
+    /// Records the node that replied to `Hello`. Returns false if the reply may have come from an earlier
+    /// socket.
+    pub(crate) fn confirm(&self, node: NodeId, feature_level: u32) -> bool {
+        let mut state = lock(&self.state);
+        if !state.redialed {
+            state.node = Some(node);
+            state.feature_level = feature_level;
+        }
+        state.node.is_some()
+    }
+}
+
+/// The network of one [`Connection`].
+struct Dialer {
+    net: Arc<dyn Net>,
+    state: Arc<Mutex<State>>,
+}
+
+impl Net for Dialer {
+    fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<net::Connection>> {
+        let mut state = lock(&self.state);
+        state.redialed = state.socket.is_some();
+        // An unchecked connection may dial again, so that its call fails with the real cause, such as a TLS alert.
+        if state.node.is_some() {
+            let closed = io::Error::new(io::ErrorKind::NotConnected, "the connection was closed");
+            return Box::pin(async move { Err(closed) });
+        }
+        drop(state);
+        let (dialed, state) = (self.net.dial(address), Arc::clone(&self.state));
+        Box::pin(async move {
+            let socket = dialed.await?;
+            lock(&state).socket = Some(socket.watch());
+            Ok(socket)
+        })
+    }
+
+    fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<(String, Incoming)>> {
+        self.net.listen(address)
+    }
+
+    fn reset_stream_duration(&self) -> Option<Duration> {
+        self.net.reset_stream_duration()
+    }
+}
+
+/// The cluster that a client is bound to. The first seed that replies as a cluster member sets it, and it
+/// never changes.
+#[derive(Clone, Default)]
+pub(crate) struct OwnCluster {
+    id: Arc<OnceLock<Bytes>>,
+    /// The highest incarnation that a node has reported.
+    incarnation: Arc<AtomicU32>,
+}
+
+impl OwnCluster {
+    /// Binds the client to a seed's cluster, unless it is already bound.
+    pub(crate) fn adopt(&self, id: &[u8]) {
+        self.id.get_or_init(|| Bytes::copy_from_slice(id));
+    }
+
+    pub(crate) fn is_known(&self) -> bool {
+        self.id.get().is_some()
+    }
+
+    /// Fails for a node from before a recovery that the client has seen. Lost nodes may return with a quorum.
+    pub(crate) fn check_incarnation(&self, address: &str, incarnation: u32) -> Result<()> {
+        if incarnation >= self.incarnation.fetch_max(incarnation, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let message = format!(
+            "the node at {address} is from before the cluster's recovery: stop it, and erase its store"
+        );
+        Err(Error::new(Reason::Unreachable, message))
+    }
+
+    /// Fails if the client has a cluster, and the node at `address` belongs to another one.
+    pub(crate) fn check(&self, address: &str, id: &[u8]) -> Result<()> {
+        let Some(own) = self.id.get().filter(|own| own[..] != *id) else { return Ok(()) };
+        let hex = |id: &[u8]| hex::encode(&id[..id.len().min(16)]);
+        let (found, own) = (hex(id), hex(own));
+        let message = format!(
+            "the node at {address} belongs to another cluster ({found}) than this client ({own}): check the address, \
+             or start a new client if the cluster was replaced"
+        );
+        Err(Error::new(Reason::Unreachable, message))
+    }
+}

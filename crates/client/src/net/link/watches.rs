@@ -1,0 +1,120 @@
+//! The connections that carry the watches of a link.
+//!
+//! A node accepts 1,024 streams on a connection, and all streams share one flow-control window. So watches have
+//! connections of their own, and never delay commands.
+
+use std::sync::{Arc, Mutex};
+
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, Reason, Result};
+use tokio::time::timeout;
+use tonic::{Code, Status, Streaming};
+
+use super::{Link, Shared, client};
+use crate::lock;
+use crate::net::connection::Connection;
+use crate::net::feature::{VERSIONS_LEVEL, not_enabled};
+use crate::net::transport::OPEN_TIMEOUT;
+
+/// The most watches on one connection.
+const WATCHES_MAX: usize = 512;
+
+/// The open connections. Each reference to one, except the pool's, is a watch.
+#[derive(Default)]
+pub(super) struct Pool(Mutex<Vec<Arc<Pooled>>>);
+
+struct Pooled {
+    connection: Connection,
+    /// Held during the check, so that watches that start together send one `Hello`.
+    checking: tokio::sync::Mutex<()>,
+}
+
+/// The place of one watch on a checked connection.
+pub(crate) struct WatchSlot {
+    shared: Arc<Shared>,
+    pooled: Arc<Pooled>,
+}
+
+impl Link {
+    /// Finds or opens a connection that has room for a watch.
+    pub(crate) async fn watch_slot(&self) -> Result<WatchSlot> {
+        let slot = WatchSlot { shared: Arc::clone(&self.shared), pooled: self.shared.pooled()? };
+        let checked = timeout(OPEN_TIMEOUT, async {
+            let _turn = slot.pooled.checking.lock().await;
+            self.shared.check(&slot.pooled.connection, OPEN_TIMEOUT).await
+        });
+        match checked.await {
+            Ok(checked) => checked?,
+            Err(_) => return Err(slot.abandon()),
+        }
+        if slot.pooled.connection.node().is_none() {
+            let message = format!("the node at {} has not joined the cluster", self.address());
+            return Err(Error::new(Reason::Unreachable, message));
+        }
+        Ok(slot)
+    }
+}
+
+impl Shared {
+    fn pooled(&self) -> Result<Arc<Pooled>> {
+        let mut pool = lock(&self.watches.0);
+        pool.retain(|pooled| !pooled.connection.is_closed());
+        // The first connection stays open for the next watch.
+        while pool.len() > 1 && pool.pop_if(|last| Arc::strong_count(last) == 1).is_some() {}
+        if let Some(pooled) = pool.iter().find(|pooled| Arc::strong_count(pooled) <= WATCHES_MAX) {
+            return Ok(Arc::clone(pooled));
+        }
+        let connection = Connection::new(&self.transport, &self.address)?;
+        let pooled = Arc::new(Pooled { connection, checking: tokio::sync::Mutex::default() });
+        pool.push(Arc::clone(&pooled));
+        Ok(pooled)
+    }
+}
+
+impl WatchSlot {
+    pub(crate) fn address(&self) -> &str {
+        &self.shared.address
+    }
+
+    /// Starts the call. It has no timeout.
+    pub(crate) async fn open(
+        &self,
+        request: v1::WatchRequest,
+    ) -> Result<Streaming<v1::WatchFrame>> {
+        if self.pooled.connection.feature_level() < VERSIONS_LEVEL {
+            return Err(not_enabled(self.address(), "watches"));
+        }
+        let opened = client(&self.pooled.connection).watch(request).await;
+        opened.map(tonic::Response::into_inner).map_err(|status| self.explain(&status))
+    }
+
+    /// Waits for the next frame. A stream never ends without an error. It is cancel-safe.
+    pub(crate) async fn next(
+        &self,
+        frames: &mut Streaming<v1::WatchFrame>,
+    ) -> Result<v1::WatchFrame> {
+        frames.message().await.map_err(|status| self.explain(&status))?.ok_or_else(|| {
+            Error::new(Reason::Unreachable, format!("{} closed the watch", self.address()))
+        })
+    }
+
+    /// Keeps later watches off a connection that has gone silent, and returns the error for that.
+    pub(crate) fn abandon(&self) -> Error {
+        lock(&self.shared.watches.0).retain(|pooled| !Arc::ptr_eq(pooled, &self.pooled));
+        Error::new(Reason::Unreachable, format!("{} did not reply in time", self.address()))
+    }
+
+    fn explain(&self, status: &Status) -> Error {
+        let error = self.shared.explain(status);
+        // A status without details comes from the gRPC library or a proxy.
+        match status.code() {
+            Code::Unimplemented if status.details().is_empty() => {
+                not_enabled(self.address(), "watches")
+            }
+            Code::Internal if status.details().is_empty() => {
+                Error::new(Reason::Unreachable, format!("{}: {}", self.address(), error.message))
+            }
+            _ => Error { outcome: latitude_types::Outcome::NotApplied, ..error },
+        }
+    }
+}

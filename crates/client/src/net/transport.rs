@@ -1,0 +1,80 @@
+//! Builds gRPC channels that use the client's network and send its credentials with every call.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_rpc::Credentials;
+use latitude_rpc::net::{self, Net};
+use latitude_types::{Error, Reason, Result};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Request, Status};
+
+use crate::net::connection::OwnCluster;
+
+/// The timeout for opening a connection.
+pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A channel to one node.
+pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Authorization>;
+
+/// The network, credentials and cluster that all links of a client share.
+#[derive(Clone)]
+pub(crate) struct Transport {
+    pub(crate) net: Arc<dyn Net>,
+    pub(crate) credentials: Option<Credentials>,
+    pub(crate) cluster: OwnCluster,
+}
+
+impl Transport {
+    /// A channel that connects through `dialer` when it is first used.
+    pub(crate) fn channel(&self, dialer: Arc<dyn Net>, address: &str) -> Result<Channel> {
+        if may_hold_password(address) {
+            return Err(invalid(
+                "write the address of a node as host:port, without a scheme or a user: parse a URL with `Url`",
+            ));
+        }
+        let authorization = Authorization(self.header()?);
+        let channel = net::channel(dialer, address, OPEN_TIMEOUT);
+        let channel = channel.map_err(|error| {
+            invalid(format!("{address:?} is not an address (host:port): {error}"))
+        })?;
+        Ok(InterceptedService::new(channel, authorization))
+    }
+
+    fn header(&self) -> Result<Option<AsciiMetadataValue>> {
+        let Some(credentials) = &self.credentials else { return Ok(None) };
+        if !self.net.is_encrypted() {
+            let message = "passwords and tokens are sent only over TLS: name the certificate authority (--ca)";
+            return Err(invalid(message));
+        }
+        let header = AsciiMetadataValue::try_from(credentials.to_header());
+        let mut header =
+            header.map_err(|_| invalid("the login token contains invalid characters"))?;
+        header.set_sensitive(true);
+        Ok(Some(header))
+    }
+}
+
+/// Whether a text that should be `host:port` looks like a URL. No message may quote it.
+pub(crate) fn may_hold_password(address: &str) -> bool {
+    address.contains(['@', '/'])
+}
+
+fn invalid(message: impl Into<String>) -> Error {
+    Error::new(Reason::ArgumentInvalid, message)
+}
+
+/// Adds the header `authorization`.
+#[derive(Clone)]
+pub(crate) struct Authorization(Option<AsciiMetadataValue>);
+
+impl Interceptor for Authorization {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(header) = &self.0 {
+            request.metadata_mut().insert("authorization", header.clone());
+        }
+        Ok(request)
+    }
+}

@@ -1,0 +1,6 @@
+//! Features that combine requests and watches: the near cache, consumers, locks and updates.
+
+mod cache;
+pub(crate) mod consumer;
+pub(crate) mod locks;
+mod update;

@@ -1,0 +1,211 @@
+//! The keys of a consumer, which are one group in the keyspace `consumers`.
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `NAME/lock` | the label of the runner |
+//! | `NAME/state` | [`State`] |
+//! | `NAME/retry` | empty; it requests a retry of the dead letters |
+//! | `NAME/dead/HASH` | [`Letter`], under a hash of its key, because a key may be too long to append |
+
+use bytes::Bytes;
+use latitude_rpc::pb::v1;
+use latitude_rpc::{FromWire, ToWire};
+use latitude_types::{Error, Level, Reason, Result, Timestamp, WriteTime};
+use prost::Message;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{CONSUMERS, Consumer};
+use crate::api::client::Client;
+use crate::api::keyspace::Keyspace;
+use crate::api::scan::Scan;
+use crate::api::watch::{Event, Position};
+use crate::model::entry::Row;
+
+const NAME_LEN_MAX: usize = 64;
+
+/// The stored state of a consumer, as a protobuf message.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct State {
+    #[prost(string, tag = "1")]
+    pub(super) keyspace: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) prefix: Bytes,
+    /// Empty: before the existing keys.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) position: Bytes,
+    /// Why the consumer makes no progress, or empty.
+    #[prost(string, tag = "4")]
+    pub(super) error: String,
+}
+
+/// A stored dead letter, as a protobuf message.
+#[derive(Clone, PartialEq, Message)]
+struct Letter {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(fixed64, tag = "2")]
+    changed: u64,
+    #[prost(message, tag = "3")]
+    version: Option<v1::Version>,
+    #[prost(string, tag = "4")]
+    status: String,
+    #[prost(bool, tag = "5")]
+    is_deletion: bool,
+}
+
+/// An event that the handler has rejected. It has no value, because the keyspace `consumers` has other readers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetter {
+    /// The event's key.
+    pub key: Bytes,
+    /// The commit timestamp of the change.
+    pub changed: Timestamp,
+    /// The version of the value or of the deletion.
+    pub version: WriteTime,
+    /// The handler's reason.
+    pub status: String,
+    /// Whether the event was a deletion or an expiry.
+    pub is_deletion: bool,
+}
+
+impl State {
+    /// Checks that a runner follows the same keys.
+    pub(super) fn check(&self, consumer: &Consumer) -> Result<()> {
+        if self.keyspace == consumer.keyspace.name() && self.prefix == consumer.prefix {
+            return Ok(());
+        }
+        let message = format!(
+            "the consumer {} follows the prefix \"{}\" in the keyspace {:?}: use another name, or drop it first",
+            consumer.name,
+            self.prefix.escape_ascii(),
+            self.keyspace
+        );
+        Err(Error::new(Reason::ArgumentInvalid, message))
+    }
+
+    pub(super) fn position(&self) -> Result<Option<Position>> {
+        (!self.position.is_empty()).then(|| Position::from_bytes(&self.position)).transpose()
+    }
+}
+
+impl DeadLetter {
+    /// `None` for a reset, which has no key.
+    pub(super) fn of(event: &Event, status: String) -> Option<Self> {
+        let (key, changed, version) = match event {
+            Event::Put { entry, .. } => (&entry.key, entry.changed, entry.version),
+            Event::Delete { key, changed, version, .. } => (key, *changed, *version),
+            Event::Reset { .. } => return None,
+        };
+        let is_deletion = matches!(event, Event::Delete { .. });
+        Some(Self { key: key.clone(), changed, version, status, is_deletion })
+    }
+
+    pub(super) fn encode(self) -> Vec<u8> {
+        let Self { key, changed, version, status, is_deletion } = self;
+        Letter { key, changed: changed.0, version: Some(version.to_wire()), status, is_deletion }
+            .encode_to_vec()
+    }
+
+    pub(super) fn decode(row: &Row) -> Result<Self> {
+        let Letter { key, changed, version, status, is_deletion } = decode(&row.key, &row.value)?;
+        let version = WriteTime::from_wire(&version.unwrap_or_default())?;
+        Ok(Self { key, changed: Timestamp(changed), version, status, is_deletion })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Store {
+    pub(super) keys: Keyspace,
+    pub(super) name: String,
+}
+
+impl Store {
+    pub(super) fn new(client: &Client, name: &str) -> Result<Self> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if name.is_empty() || name.len() > NAME_LEN_MAX || !name.bytes().all(is_allowed) {
+            let message = format!(
+                "\"{name:.80}\" is not the name of a consumer: use 1 to {NAME_LEN_MAX} letters, digits, '-', '_' and '.'"
+            );
+            return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
+        Ok(Self { keys: Self::keyspace(client), name: name.to_owned() })
+    }
+
+    pub(super) fn keyspace(client: &Client) -> Keyspace {
+        client.keyspace(CONSUMERS).with_level(Level::Strict).without_session()
+    }
+
+    pub(super) fn key(&self, suffix: &str) -> String {
+        format!("{}/{suffix}", self.name)
+    }
+
+    pub(super) fn letter_key(&self, key: &[u8]) -> String {
+        self.key(&format!("dead/{:032x}", xxh3_128(key)))
+    }
+
+    pub(super) fn letters(&self) -> Scan {
+        Scan::prefix(self.key("dead/"))
+    }
+
+    /// `None` if the consumer has never run.
+    pub(super) async fn state(&self) -> Result<Option<State>> {
+        let key = self.key("state");
+        match self.keys.get(&key).await {
+            Ok(answer) => {
+                answer.value.map(|value| decode(key.as_bytes(), &value.bytes)).transpose()
+            }
+            Err(error) if error.reason == Reason::KeyspaceUnknown => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The version of the lock that has this fence. Writes require it, so that a former runner changes nothing.
+    pub(super) async fn lock_version(&self, fence: u64) -> Result<WriteTime> {
+        let lock = self.keys.get(self.key("lock")).await?.value;
+        lock.map(|lock| lock.version)
+            .filter(|version| version.time.0 == fence)
+            .ok_or_else(|| self.lock_lost())
+    }
+
+    pub(super) fn lock_lost(&self) -> Error {
+        Error::new(Reason::LockLost, format!("the lock of the consumer {} was lost", self.name))
+    }
+}
+
+fn decode<T: Message + Default>(key: &[u8], value: &[u8]) -> Result<T> {
+    T::decode(value).map_err(|_| {
+        let message = format!(
+            "the key \"{}\" in the keyspace {CONSUMERS:?} was not written by a consumer: drop the consumer",
+            key.escape_ascii()
+        );
+        Error::new(Reason::ArgumentInvalid, message)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_forms_do_not_change() {
+        let state = State {
+            keyspace: "k".into(),
+            prefix: "p".into(),
+            position: "x".into(),
+            error: "e".into(),
+        };
+        assert_eq!(decode(b"", b"\x0a\x01k\x12\x01p\x1a\x01x\x22\x01e"), Ok(state));
+        let letter = Letter {
+            key: "k".into(),
+            changed: 7,
+            version: Some(Default::default()),
+            status: "s".into(),
+            is_deletion: true,
+        };
+        assert_eq!(
+            decode(b"", b"\x0a\x01k\x11\x07\0\0\0\0\0\0\0\x1a\0\x22\x01s\x28\x01"),
+            Ok(letter)
+        );
+    }
+}

@@ -1,0 +1,175 @@
+//! The guard of a lock, and the task that renews it.
+//!
+//! Invariants:
+//!
+//! - Each method of the guard reads the clock itself, so the guard is lost on time even if its task does not run.
+//! - A renewal extends only a term that has not ended, so a lost guard stays lost.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_types::{Error, Reason, Result};
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+use tracing::debug;
+
+use super::RETRY_PAUSE;
+use super::claim::{Claim, runtime_ended};
+use crate::net::stopwatch::Stopwatch;
+
+/// A lock that this client holds. It renews the lock in the background, each time a third of its time has
+/// passed. Dropping the guard releases the lock in the background.
+///
+/// The guard is lost before the cluster can grant the lock to another client. But a process can pause between
+/// a check of the guard and its next action. So pass [`Guard::fence`] to the resource that the lock protects,
+/// and have the resource reject lower fences.
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct Guard {
+    key: Bytes,
+    fence: u64,
+    state: watch::Sender<State>,
+    /// Sending or dropping it makes the task release the lock.
+    release: oneshot::Sender<oneshot::Sender<Result<bool>>>,
+}
+
+/// The time for which one reply grants a lock.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Term {
+    /// Started before the request was first sent.
+    sent: Stopwatch,
+    valid: Duration,
+}
+
+#[derive(Debug)]
+struct State {
+    /// `None` if the cluster has rejected a renewal.
+    term: Option<Term>,
+    /// The error of the last renewal, if it failed.
+    failure: Option<Error>,
+}
+
+impl Term {
+    pub(super) fn new(sent: Stopwatch, valid_ms: u64, ttl: Duration) -> Self {
+        Self { sent, valid: Duration::from_millis(valid_ms).min(ttl) }
+    }
+
+    /// Whether enough time is left for a renewal.
+    pub(super) fn is_usable(&self) -> bool {
+        self.remaining() > self.valid / 3
+    }
+
+    fn remaining(&self) -> Duration {
+        self.sent.until(self.valid)
+    }
+}
+
+impl State {
+    /// The term, unless the lock is lost.
+    fn current(&self) -> Option<Term> {
+        self.term.filter(|term| !term.remaining().is_zero())
+    }
+}
+
+impl Guard {
+    pub(super) fn start(claim: Claim, fence: u64, term: Term) -> Self {
+        let state = watch::Sender::new(State { term: Some(term), failure: None });
+        let (release, mut released) = oneshot::channel();
+        let guard = Self { key: claim.key.clone(), fence, state: state.clone(), release };
+        tokio::spawn(async move {
+            let report = tokio::select! {
+                biased;
+                report = &mut released => report,
+                // A lost lock is released only with its guard, because the caller may still be stopping its work.
+                () = renew_until_lost(&claim, fence, &state) => released.await,
+            };
+            claim.release(fence, |result| drop(report.map(|report| report.send(result)))).await;
+        });
+        guard
+    }
+
+    /// Returns the fencing token. It is higher for each new holder of the lock.
+    pub fn fence(&self) -> u64 {
+        self.fence
+    }
+
+    /// Whether this client still holds the lock. Once it is false, it stays false.
+    pub fn is_held(&self) -> bool {
+        self.state.borrow().current().is_some()
+    }
+
+    /// Returns how long this client holds the lock if no further renewal succeeds. Zero if the lock is lost.
+    pub fn remaining(&self) -> Duration {
+        self.state.borrow().term.map_or(Duration::ZERO, |term| term.remaining())
+    }
+
+    /// Waits until the lock is lost, and returns an error with [`Reason::LockLost`]. It is cancel-safe.
+    pub async fn lost(&self) -> Error {
+        let mut state = self.state.subscribe();
+        loop {
+            let Some(term) = state.borrow_and_update().current() else { return self.loss() };
+            tokio::select! {
+                biased;
+                () = term.sent.reach(term.valid) => {}
+                _ = state.changed() => {}
+            }
+        }
+    }
+
+    /// Releases the lock, and waits for the reply.
+    ///
+    /// # Errors
+    /// [`Reason::LockLost`] if the lock was lost before. After any other error, the client keeps trying in the
+    /// background.
+    pub async fn release(self) -> Result<()> {
+        if !self.is_held() {
+            return Err(self.loss());
+        }
+        let (report, reported) = oneshot::channel();
+        drop(self.release.send(report));
+        match reported.await.map_err(|_| runtime_ended())?? {
+            true => Ok(()),
+            false => Err(lock_lost(&self.key, "had expired or was removed before its release")),
+        }
+    }
+
+    fn loss(&self) -> Error {
+        match &*self.state.borrow() {
+            State { term: None, .. } => lock_lost(&self.key, "has expired or was removed"),
+            State { failure: None, .. } => lock_lost(&self.key, "was not renewed in time"),
+            State { failure: Some(failure), .. } => {
+                lock_lost(&self.key, &format!("was not renewed in time ({failure})"))
+            }
+        }
+    }
+}
+
+fn lock_lost(key: &[u8], cause: &str) -> Error {
+    let message =
+        format!("the lock \"{}\" {cause}: another client may hold it now", key.escape_ascii());
+    Error::new(Reason::LockLost, message)
+}
+
+/// Renews the lock until it is lost. No error ends it earlier: the lock is held until its term ends.
+async fn renew_until_lost(claim: &Claim, fence: u64, state: &watch::Sender<State>) {
+    loop {
+        let Some(term) = state.borrow().current() else { return };
+        term.sent.reach(term.valid / 3).await;
+        let left = term.remaining();
+        if left.is_zero() {
+            return;
+        }
+        match claim.renew(fence, left).await {
+            Ok(term) => state.send_modify(|state| {
+                if state.current().is_some() {
+                    *state = State { term, failure: None };
+                }
+            }),
+            Err(failure) => {
+                debug!(%failure, "a lock renewal failed");
+                state.send_modify(|state| state.failure = Some(failure));
+                sleep(claim.keyspace.client().inner.jittered(RETRY_PAUSE, RETRY_PAUSE)).await;
+            }
+        }
+    }
+}
