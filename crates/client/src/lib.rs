@@ -88,8 +88,3 @@ pub use model::session::Session;
 pub use model::typed::{AddOutcome, Added, Held, Sibling, Siblings, TypedValue};
 pub use recipes::consumer::{Batch, Consumer, ConsumerStatus, Consumers, DeadLetter, HandlerError};
 pub use recipes::locks::{Guard, Leader, Observer};
-
-/// Locks a mutex whose critical sections neither block nor panic.
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().expect("no critical section of the client panics")
-}

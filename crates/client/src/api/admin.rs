@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
 use crate::api::client::{Client, IntoRead};
-use crate::lock;
 use crate::model::answer::unexpected_reply;
 use crate::net::feature::{VERSIONS_LEVEL, not_enabled};
 use crate::net::link::attempt_timeout;
@@ -122,7 +121,7 @@ impl Admin {
             Box::pin(async move { admin.drop_keyspace(request).await })
         });
         let dropped = KeyspaceId(reply.await?.keyspace_id);
-        lock(&self.client.inner.routes).forget_keyspace(name);
+        self.client.inner.routes.lock().forget_keyspace(name);
         Ok(dropped)
     }
 
@@ -328,7 +327,7 @@ impl Admin {
         });
         let altered =
             reply.await?.keyspace.ok_or_else(|| unexpected_reply("alter_keyspace", true))?;
-        lock(&self.client.inner.routes).forget_keyspace(&name);
+        self.client.inner.routes.lock().forget_keyspace(&name);
         Ok(altered)
     }
 

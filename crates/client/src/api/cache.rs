@@ -6,17 +6,17 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_consistency::Token;
 use latitude_types::{Error, KeySpan, Level, Timestamp};
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::api::keyspace::Keyspace;
-use crate::lock;
 use crate::model::answer::Answer;
 use crate::model::entry::{Entry, EntryValue, KeyState};
 use crate::model::receipt::{Receipt, ReceiptDetail};
@@ -88,7 +88,7 @@ impl Drop for Cache {
 impl Keyspace {
     /// Returns the counters of this handle's cache, if it has one.
     pub fn cache_stats(&self) -> Option<CacheStats> {
-        Some(lock(&self.options().cache.as_ref()?.content).stats.clone())
+        Some(self.options().cache.as_ref()?.content.lock().stats.clone())
     }
 
     /// Reads a key from the cache. `None` is a miss.
@@ -141,7 +141,7 @@ impl Cache {
     ) -> Option<Answer<T>> {
         let (options, started) = (keyspace.options(), Instant::now());
         keyspace.check().ok()?;
-        let (session, mut content) = (options.session.as_ref(), lock(&self.content));
+        let (session, mut content) = (options.session.as_ref(), self.content.lock());
         let level =
             options.level.or(content.default_level).filter(|level| *level != Level::Strict)?;
         content.is_read = true;

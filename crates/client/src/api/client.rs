@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,13 +13,13 @@ use latitude_tls::Tls;
 use latitude_types::{
     ClientId, ClusterId, ClusterIdentity, Error, NodeId, Reason, Result, Timestamp,
 };
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::api::admin::Admin;
 use crate::api::keyspace::Keyspace;
 use crate::api::run::Budget;
-use crate::lock;
 use crate::model::session::Session;
 use crate::net::connection::OwnCluster;
 use crate::net::ids::{Ids, system_rng};
@@ -114,7 +114,7 @@ impl Client {
     /// Returns the regions of the cluster's nodes in alphabetical order, from the route cache. Sends no
     /// request. The list is empty until a data request has located a range.
     pub fn known_regions(&self) -> Vec<String> {
-        let routes = lock(&self.inner.routes);
+        let routes = self.inner.routes.lock();
         let regions: BTreeSet<_> = routes.places().map(|place| place.region.clone()).collect();
         regions.into_iter().collect()
     }
@@ -143,7 +143,7 @@ impl Client {
 
     /// Refreshes the cached routes of a keyspace in the background, if they are old.
     pub(crate) fn refresh_routes(&self, keyspace: &str) {
-        if !lock(&self.inner.routes).is_due(keyspace) {
+        if !self.inner.routes.lock().is_due(keyspace) {
             return;
         }
         let (client, keyspace) = (Arc::downgrade(&self.inner), keyspace.to_string());
@@ -161,7 +161,7 @@ impl Client {
             };
             // On failure, the cached routes stay in use until an error invalidates them.
             if let Ok(reply) = link.locate(request, attempt_timeout(&link, 0)).await {
-                let _ = lock(&client.routes).refresh(&keyspace, reply);
+                let _ = client.routes.lock().refresh(&keyspace, reply);
             }
         });
     }
@@ -417,11 +417,11 @@ impl Inner {
 
     /// Returns the link to an address, and starts it if necessary.
     pub(crate) fn link(&self, address: &str) -> Result<Arc<Link>> {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         if let Some(link) = links.get(address).filter(|link| !link.is_dead()) {
             return Ok(Arc::clone(link));
         }
-        let seed = lock(&self.rng).random();
+        let seed = self.rng.lock().random();
         let (transport, ids) = (self.transport.clone(), Arc::clone(&self.ids));
         let is_seed = self.seeds.iter().any(|given| given == address);
         let link = Arc::new(Link::start(transport, address, is_seed, &self.region, ids, seed)?);
@@ -430,7 +430,7 @@ impl Inner {
     }
 
     pub(crate) fn link_if_started(&self, address: &str) -> Option<Arc<Link>> {
-        lock(&self.links).get(address).cloned()
+        self.links.lock().get(address).cloned()
     }
 
     pub(crate) fn seed_links(&self) -> Vec<Arc<Link>> {
@@ -439,7 +439,7 @@ impl Inner {
 
     /// The link to the address that a node advertises.
     pub(crate) fn link_of(&self, node: NodeId) -> Result<Arc<Link>> {
-        let address = lock(&self.routes).place(node).map(|place| place.address.clone());
+        let address = self.routes.lock().place(node).map(|place| place.address.clone());
         let address = address.ok_or_else(|| {
             Error::new(Reason::RangeMoved, format!("the address of {node} is unknown"))
         })?;
@@ -449,7 +449,7 @@ impl Inner {
     /// Returns the links to all known nodes and seeds: nearest first, suspect ones last. Never empty.
     pub(crate) fn candidate_links(&self) -> Result<Vec<Arc<Link>>> {
         let known: Vec<String> =
-            lock(&self.routes).places().map(|place| place.address.clone()).collect();
+            self.routes.lock().places().map(|place| place.address.clone()).collect();
         let mut seen = BTreeSet::new();
         let mut links = Vec::new();
         for address in known.iter().chain(&self.seeds) {
@@ -474,13 +474,13 @@ impl Inner {
     pub(crate) fn nothing_listens(&self) -> bool {
         let refused =
             |seed: &String| self.link_if_started(seed).is_some_and(|link| link.is_refused());
-        lock(&self.routes).places().next().is_none() && self.seeds.iter().all(refused)
+        self.routes.lock().places().next().is_none() && self.seeds.iter().all(refused)
     }
 
     /// Caps `wait` at `max` and scales it randomly by 0.5 to 1, so that clients that failed together do not
     /// retry together.
     pub(crate) fn jittered(&self, wait: Duration, max: Duration) -> Duration {
-        wait.min(max).mul_f64(lock(&self.rng).random_range(0.5..1.0))
+        wait.min(max).mul_f64(self.rng.lock().random_range(0.5..1.0))
     }
 }
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use latitude_types::{NodeId, Reason, Result};
 
 use crate::api::client::{Inner, IntoRead};
-use crate::lock;
 use crate::net::link::{Link, Reach, attempt_timeout};
 use crate::net::routes::Route;
 
@@ -87,11 +86,11 @@ impl Inner {
 
     /// The link to the advertised address of a node, if it was started.
     fn advertised(&self, node: NodeId) -> Option<Arc<Link>> {
-        lock(&self.routes).place(node).and_then(|place| self.link_if_started(&place.address))
+        self.routes.lock().place(node).and_then(|place| self.link_if_started(&place.address))
     }
 
     /// Whether a link that leads to `node` uses another address than the advertised one.
     fn is_alias(&self, link: &Link, node: NodeId) -> bool {
-        lock(&self.routes).place(node).is_none_or(|place| place.address != link.address())
+        self.routes.lock().place(node).is_none_or(|place| place.address != link.address())
     }
 }

@@ -8,7 +8,6 @@ use latitude_types::{Error, Reason, Result};
 use tokio::time::{Instant, timeout_at};
 
 use crate::api::client::Inner;
-use crate::lock;
 use crate::net::link::{Link, attempt_timeout};
 use crate::net::race::race;
 use crate::net::routes::{Route, Target};
@@ -29,7 +28,7 @@ impl Inner {
             // routes.
             let _guard = loop {
                 let routes_updated = self.routes_updated.notified();
-                if let Some(route) = lock(&self.routes).find(keyspace, target) {
+                if let Some(route) = self.routes.lock().find(keyspace, target) {
                     return Ok(route);
                 }
                 tokio::select! {
@@ -38,7 +37,7 @@ impl Inner {
                     guard = self.locating.lock() => break guard,
                 }
             };
-            if let Some(route) = lock(&self.routes).find(keyspace, target) {
+            if let Some(route) = self.routes.lock().find(keyspace, target) {
                 return Ok(route);
             }
             let mut links = self.candidate_links()?;
@@ -74,7 +73,7 @@ impl Inner {
         }
         // For a keyspace without cached routes, fetch as many ranges as one reply holds.
         let (mut start, end, limit) = match target {
-            Target::At(_) if !lock(&self.routes).knows(keyspace) => (Bytes::new(), None, 0),
+            Target::At(_) if !self.routes.lock().knows(keyspace) => (Bytes::new(), None, 0),
             Target::At(key) => (key.clone(), None, 16),
             Target::Below { start, end } => (start.clone(), end.clone(), 0),
         };
@@ -88,9 +87,9 @@ impl Inner {
             };
             let reply = link.locate(request, timeout).await?;
             let reached = reply.ranges.last().and_then(|range| range.end.clone());
-            lock(&self.routes).learn(keyspace, reply)?;
+            self.routes.lock().learn(keyspace, reply)?;
             self.check_alias(link);
-            if let Some(route) = lock(&self.routes).find(keyspace, target) {
+            if let Some(route) = self.routes.lock().find(keyspace, target) {
                 return Ok(route);
             }
             // The reply did not reach the target. Continue after its last range, or directly at the key.

@@ -29,20 +29,20 @@ mod unrouted;
 mod write_id;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeyspaceId, Kind, Level, NodeId, Reason, Result};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 pub(crate) use self::hedge::Budget;
 use crate::api::client::Inner;
 use crate::api::keyspace::Keyspace;
-use crate::lock;
 use crate::model::session::{Scope, Sent};
 use crate::net::ids::Ticket;
 use crate::net::routes::{Route, Target};
@@ -79,7 +79,7 @@ pub(crate) struct Unsettled(Mutex<Option<(Ticket, Option<KeyspaceId>)>>);
 
 impl Unsettled {
     pub(crate) fn is_pending(&self) -> bool {
-        lock(&self.0).is_some()
+        self.0.lock().is_some()
     }
 }
 
@@ -309,12 +309,12 @@ impl Inner {
         };
         // No attempt has been made yet.
         call.keyspace.check()?;
-        if let Some((ticket, written_to)) = call.unsettled.and_then(|kept| lock(&kept.0).take()) {
+        if let Some((ticket, written_to)) = call.unsettled.and_then(|kept| kept.0.lock().take()) {
             (run.ticket, run.written_to, run.unknown) = (Some(ticket), written_to, true);
         }
         let served = run.run().await;
         if let Some(kept) = call.unsettled.filter(|_| served.is_err() && run.unknown) {
-            *lock(&kept.0) = run.ticket.take().map(|ticket| (ticket, run.written_to));
+            *kept.0.lock() = run.ticket.take().map(|ticket| (ticket, run.written_to));
         }
         if run.waits > 0 {
             self.backoff_cause.send_replace(None);

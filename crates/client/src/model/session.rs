@@ -13,8 +13,9 @@
 //! - If the token of a reply cannot be merged, that operation still succeeds, but the session is broken. Its
 //!   dependencies are incomplete, so its next operation fails before it is sent.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -22,10 +23,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use latitude_consistency::Token;
 use latitude_types::{Error, Level, RangeId, Reason, Result, Timestamp};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
-
-use crate::lock;
 
 /// How long operations may keep failing on a missing dependency before the client's default session is reset.
 const UNSERVED_MAX: Duration = Duration::from_secs(30);
@@ -62,6 +62,10 @@ const UNSERVED_MAX: Duration = Duration::from_secs(30);
 pub struct Session {
     state: Arc<Mutex<State>>,
 }
+
+// The mutex does not provide these traits. They hold because no critical section panics.
+impl UnwindSafe for Session {}
+impl RefUnwindSafe for Session {}
 
 #[derive(Debug, Default)]
 struct State {
@@ -177,7 +181,7 @@ impl Session {
             Error::new(Reason::TokenInvalid, message)
         })?;
         let session = Self::new();
-        lock(&session.state).known = Some(Arc::new(Token::decode(&bytes)?));
+        session.state.lock().known = Some(Arc::new(Token::decode(&bytes)?));
         Ok(session)
     }
 
@@ -186,7 +190,7 @@ impl Session {
     ///
     /// A session created with [`Session::from_token`] sees every operation that has finished here so far.
     pub fn token(&self) -> Option<String> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.known.is_some().then(|| BASE64.encode(state.encoded()))
     }
 
@@ -199,9 +203,9 @@ impl Session {
     pub fn join(&self, other: &Self) -> Result<()> {
         other.check()?;
         // Two statements, so that the two locks are never held together.
-        let known = lock(&other.state).known.clone();
+        let known = other.state.lock().known.clone();
         match known {
-            Some(known) => lock(&self.state).join(&known),
+            Some(known) => self.state.lock().join(&known),
             None => Ok(()),
         }
     }
@@ -213,19 +217,19 @@ impl Session {
     /// [`Reason::TokenInvalid`] or [`Reason::TokenForeign`] if the token of an earlier reply could not be
     /// merged. Either the server is faulty or too new for this SDK, or the cluster was replaced.
     pub fn check(&self) -> Result<()> {
-        lock(&self.state).broken.clone().map_or(Ok(()), Err)
+        self.state.lock().broken.clone().map_or(Ok(()), Err)
     }
 
     /// Creates the default session of a client.
     pub(crate) fn client_default() -> Self {
         let session = Self::new();
-        lock(&session.state).renewal = Some(Renewal::default());
+        session.state.lock().renewal = Some(Renewal::default());
         session
     }
 
     /// Returns the session state for the next command.
     pub(crate) fn to_send(&self) -> Sent {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let resets = state.renewal.as_ref().map_or(0, |renewal| renewal.resets);
         Sent { token: state.encoded(), deps: state.known.clone(), resets }
     }
@@ -233,28 +237,28 @@ impl Session {
     /// Returns an upper bound on all timestamps that the session has seen. Its future writes get higher
     /// timestamps.
     pub fn clock(&self) -> Timestamp {
-        lock(&self.state).known.as_ref().map_or(Timestamp::ZERO, |known| known.clock())
+        self.state.lock().known.as_ref().map_or(Timestamp::ZERO, |known| known.clock())
     }
 
     pub(crate) fn known(&self) -> Option<Arc<Token>> {
-        lock(&self.state).known.clone()
+        self.state.lock().known.clone()
     }
 
     /// Records a read from a cache, of data that the token covers. An eventual read only advances the clock.
     pub(crate) fn observe_cached(&self, token: &Token, level: Level) -> Result<()> {
         if level != Level::Eventual {
-            return lock(&self.state).join(token);
+            return self.state.lock().join(token);
         }
         let mut clock = Token::new(token.cluster);
         clock.observe_clock(token.clock());
-        lock(&self.state).join(&clock)
+        self.state.lock().join(&clock)
     }
 
     /// Merges the token of the reply to a command that was sent with `sent`. `served` is the command's range
     /// and level, if it succeeded.
     pub(crate) fn observe(&self, sent: &Sent, token: &[u8], served: Option<Scope>) {
         let decoded = Token::decode(token);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let (Some(served), Some(renewal)) = (served, &mut state.renewal)
             && renewal.unserved.as_ref().is_some_and(|unserved| unserved.of == served)
         {
@@ -279,7 +283,7 @@ impl Session {
     /// Resets a client's default session after the cluster rejected the token in `sent`. Returns false for an
     /// explicit session or an empty token.
     pub(crate) fn refused(&self, sent: &Sent, error: &Error) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(renewal) = state.renewal.as_ref().filter(|_| !sent.token.is_empty()) else {
             return false;
         };
@@ -296,7 +300,7 @@ impl Session {
     /// is reset.
     pub(crate) fn unserved(&self, of: Scope, began: Instant, error: &Error) {
         let now = Instant::now();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(renewal) = &mut state.renewal else { return };
         // Failures that are far apart do not belong to the same run.
         let before = renewal.unserved.take().filter(|before| now - before.until < UNSERVED_MAX);

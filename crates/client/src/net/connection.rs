@@ -6,15 +6,15 @@
 
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use latitude_rpc::net::{self, Incoming, Net};
 use latitude_types::{Error, NodeId, Reason, Result};
+use parking_lot::Mutex;
 
-use crate::lock;
 use crate::net::transport::{Channel, Transport};
 
 /// A connection to one address, opened by its first call. Cheap to clone.
@@ -49,23 +49,23 @@ impl Connection {
 
     /// The node at the other end, if it has passed the check.
     pub(crate) fn node(&self) -> Option<NodeId> {
-        lock(&self.state).node
+        self.state.lock().node
     }
 
     /// The feature level of the node at the other end. 0 until it has passed the check.
     pub(crate) fn feature_level(&self) -> u32 {
-        lock(&self.state).feature_level
+        self.state.lock().feature_level
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.redialed || state.socket.as_ref().is_some_and(|socket| socket.strong_count() == 0)
     }
 
     /// Records the node that replied to `Hello`. Returns false if the reply may have come from an earlier
     /// socket.
     pub(crate) fn confirm(&self, node: NodeId, feature_level: u32) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.redialed {
             state.node = Some(node);
             state.feature_level = feature_level;
@@ -82,7 +82,7 @@ struct Dialer {
 
 impl Net for Dialer {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<net::Connection>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.redialed = state.socket.is_some();
         // An unchecked connection may dial again, so that its call fails with the real cause, such as a TLS alert.
         if state.node.is_some() {
@@ -93,7 +93,7 @@ impl Net for Dialer {
         let (dialed, state) = (self.net.dial(address), Arc::clone(&self.state));
         Box::pin(async move {
             let socket = dialed.await?;
-            lock(&state).socket = Some(socket.watch());
+            state.lock().socket = Some(socket.watch());
             Ok(socket)
         })
     }

@@ -15,18 +15,18 @@
 mod estimate;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_rpc::pb::v1;
 use latitude_types::{ClientId, Error, Reason, Result, Timestamp};
+use parking_lot::Mutex;
 use rand::rngs::{SmallRng, SysRng};
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::estimate::{Estimate, jump_limit};
-use crate::lock;
 use crate::net::stopwatch::Stopwatch;
 
 /// A node's clock, which it read between these two times.
@@ -103,14 +103,14 @@ impl Ids {
 
     /// Returns the client id.
     pub(crate) fn client(&self) -> ClientId {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.detect_fork();
         state.client
     }
 
     /// Takes a new client id, because another process uses this one.
     pub(crate) fn replace_client(&self) {
-        lock(&self.state).replace_client();
+        self.state.lock().replace_client();
     }
 
     /// Records the clock reported by the node at address `node`. Zero means that the node has no clock yet.
@@ -118,7 +118,7 @@ impl Ids {
         if clock == Timestamp::ZERO {
             return;
         }
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let now = state.stopwatch.elapsed();
         match &mut state.estimate {
             Some(estimate) => estimate.observe(node, clock, now),
@@ -139,7 +139,7 @@ impl Ids {
         };
         let bounds = median(|reading| reading.received).zip(median(|reading| reading.sent));
         let Some((earliest, latest)) = bounds else { return };
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let mut clock = state.now().unwrap_or_default().max(earliest);
         // Both sides are rounded down to milliseconds.
         if was_rejected && clock.max(state.last_birth) > latest.plus_ms(2) {
@@ -152,29 +152,29 @@ impl Ids {
 
     /// Whether the estimate rests on the clock of one node.
     pub(crate) fn has_sole_source(&self) -> bool {
-        lock(&self.state).estimate.as_ref().is_some_and(Estimate::has_sole_source)
+        self.state.lock().estimate.as_ref().is_some_and(Estimate::has_sole_source)
     }
 
     /// Whether the estimate rests on one node, and a reply contradicts it.
     pub(crate) fn is_disputed(&self) -> bool {
-        lock(&self.state).estimate.as_ref().is_some_and(Estimate::is_disputed)
+        self.state.lock().estimate.as_ref().is_some_and(Estimate::is_disputed)
     }
 
     /// Discards the estimate, so that the next clock is accepted however far it jumps. Called when the
     /// cluster rejects a birth as expired, which means that this process was suspended.
     pub(crate) fn reset_clock(&self) {
-        lock(&self.state).estimate = None;
+        self.state.lock().estimate = None;
     }
 
     /// Whether the client must read the cluster's clock before it can assign a birth above `above`.
     pub(crate) fn needs_clock_for(&self, above: Timestamp) -> bool {
-        let reached = lock(&self.state).now().is_some_and(|now| above <= jump_limit(now));
+        let reached = self.state.lock().now().is_some_and(|now| above <= jump_limit(now));
         !reached || self.needs_clock()
     }
 
     /// Whether the client has no reading of the cluster's clock, or only an old one.
     pub(crate) fn needs_clock(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.estimate.as_ref().is_none_or(|estimate| estimate.is_old(state.stopwatch.elapsed()))
     }
 
@@ -185,7 +185,7 @@ impl Ids {
     /// - [`Reason::TokenFromFuture`] if `above` is far ahead of the cluster's clock. Births never decrease,
     ///   so one such birth would spoil all later ones.
     pub(crate) fn begin(self: &Arc<Self>, above: Timestamp) -> Result<Ticket> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.detect_fork();
         let Some(estimate) = state.now() else {
             let message = "cannot assign a write id: no node has reported its clock yet";
@@ -234,7 +234,7 @@ impl Ticket {
     /// Returns the id for the next attempt. Only `answered_below` differs between attempts. It never exceeds
     /// this sequence number, which is still outstanding.
     pub(crate) fn to_wire(&self) -> v1::OperationId {
-        let answered_below = lock(&self.ids.state).outstanding.first().copied();
+        let answered_below = self.ids.state.lock().outstanding.first().copied();
         v1::OperationId {
             birth: self.birth.0,
             client: Bytes::copy_from_slice(&self.client.0),
@@ -246,7 +246,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        lock(&self.ids.state).outstanding.remove(&self.sequence);
+        self.ids.state.lock().outstanding.remove(&self.sequence);
     }
 }
 
@@ -280,7 +280,7 @@ mod tests {
             let ids = ids();
             ids.observe("a", Timestamp::from_ms(1000));
             let inherited = begin(&ids).unwrap();
-            lock(&ids.state).process ^= 1;
+            ids.state.lock().process ^= 1;
             let ticket = begin(&ids).unwrap();
             let own = ticket.to_wire();
             assert_eq!(own.client[..], ids.client().0);

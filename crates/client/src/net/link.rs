@@ -20,8 +20,8 @@ mod watches;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::iter::successors;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -31,6 +31,7 @@ use latitude_rpc::pb::v1::latitude_client::LatitudeClient;
 use latitude_rpc::pb::v1::limiter_client::LimiterClient;
 use latitude_rpc::{MESSAGE_LEN_MAX, error_from_status};
 use latitude_types::{Error, Kind, NodeId, Outcome, Reason, Result, Timestamp};
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, oneshot};
@@ -39,7 +40,6 @@ use tonic::Streaming;
 use tracing::debug;
 
 pub(crate) use self::watches::WatchSlot;
-use crate::lock;
 use crate::net::connection::Connection;
 use crate::net::feature::{self, VERSIONS_LEVEL};
 use crate::net::ids::Ids;
@@ -161,7 +161,7 @@ impl Link {
 
     /// The node that replied at the last contact, if that succeeded.
     pub(crate) fn node(&self) -> Option<NodeId> {
-        match *lock(&self.shared.contact) {
+        match *self.shared.contact.lock() {
             Contact::Node(node) => Some(node),
             Contact::Untried | Contact::Failed => None,
         }
@@ -169,7 +169,7 @@ impl Link {
 
     /// Whether the address leads to `node`.
     pub(crate) fn reach(&self, node: NodeId) -> Reach {
-        match *lock(&self.shared.contact) {
+        match *self.shared.contact.lock() {
             _ if self.is_suspect() => Reach::Fails,
             Contact::Untried => Reach::Untried,
             Contact::Node(found) if found == node => Reach::Works,
@@ -179,7 +179,7 @@ impl Link {
 
     /// Sends `Hello` in the background to update [`Link::reach`], unless it did so recently.
     pub(crate) fn check_soon(&self) {
-        let mut checked_at = lock(&self.shared.checked_at);
+        let mut checked_at = self.shared.checked_at.lock();
         if checked_at.is_some_and(|at| at.elapsed() < MEASURE_INTERVAL) {
             return;
         }
@@ -192,7 +192,7 @@ impl Link {
 
     /// The smallest recent round trip, if any was measured.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        lock(&self.shared.round_trips).iter().min().copied()
+        self.shared.round_trips.lock().iter().min().copied()
     }
 
     /// Whether the node has lost to a hedge, and sent nothing since.
@@ -314,14 +314,14 @@ impl Link {
         };
         if reply.as_ref().is_err_and(|error| error.kind() == Kind::Unavailable) {
             // Stop ranking this node as the nearest until it is measured again.
-            lock(&self.shared.round_trips).clear();
+            self.shared.round_trips.lock().clear();
         }
         reply
     }
 
     /// An admin client on the connection that last replied to `Hello`. Call [`Link::hello`] first.
     pub(crate) fn admin(&self) -> AdminClient<Channel> {
-        admin_client(lock(&self.shared.greeted).clone())
+        admin_client(self.shared.greeted.lock().clone())
     }
 
     /// Runs a unary call. After a timeout, the next call opens a new connection.
@@ -409,7 +409,7 @@ impl fmt::Debug for Shared {
 impl Shared {
     /// The connection for the next call. It may be unchecked.
     fn connection(&self) -> Connection {
-        let mut current = lock(&self.connection);
+        let mut current = self.connection.lock();
         if current.is_closed()
             && let Ok(connection) = Connection::new(&self.transport, &self.address)
         {
@@ -421,7 +421,7 @@ impl Shared {
     /// Makes the next call open a new connection. Calls in flight keep the old one.
     fn renew(&self) {
         if let Ok(connection) = Connection::new(&self.transport, &self.address) {
-            *lock(&self.connection) = connection;
+            *self.connection.lock() = connection;
         }
     }
 
@@ -438,14 +438,14 @@ impl Shared {
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(response)) => {
                 self.refused.store(false, Ordering::Relaxed);
-                *lock(&self.untrusted) = None;
+                *self.untrusted.lock() = None;
                 Ok(response.into_inner())
             }
             Ok(Err(status)) => Err(self.explain(&status)),
             Err(_) => {
                 self.renew();
                 // Stop ranking this node as the nearest until it is measured again.
-                lock(&self.round_trips).clear();
+                self.round_trips.lock().clear();
                 let message = format!("{} did not reply within {timeout:?}", self.address);
                 Err(Error::unknown(Reason::Unreachable, message))
             }
@@ -459,7 +459,7 @@ impl Shared {
             return error;
         }
         let causes = || successors(std::error::Error::source(status), |cause| cause.source());
-        let mut untrusted = lock(&self.untrusted);
+        let mut untrusted = self.untrusted.lock();
         // A TLS alert closes the connection, and the gRPC library may report only that. Then the last alert still holds.
         let earlier = || untrusted.clone().filter(|_| causes().next().is_some());
         let refusal = causes().find_map(refusal).or_else(|| earlier().map(Refusal::Untrusted));
@@ -483,10 +483,10 @@ impl Shared {
         let reply = self.unary(timeout, client(connection).hello(request)).await;
         let reply = reply.and_then(|reply| self.identify(connection, &reply).map(|()| reply));
         let node = connection.node().filter(|_| reply.is_ok());
-        *lock(&self.contact) = node.map_or(Contact::Failed, Contact::Node);
+        *self.contact.lock() = node.map_or(Contact::Failed, Contact::Node);
         let reply = reply?;
-        *lock(&self.greeted) = connection.channel();
-        let mut round_trips = lock(&self.round_trips);
+        *self.greeted.lock() = connection.channel();
+        let mut round_trips = self.round_trips.lock();
         round_trips.push_back(sent_at.elapsed());
         if round_trips.len() > ROUND_TRIPS_KEPT {
             round_trips.pop_front();
@@ -540,7 +540,7 @@ impl Shared {
             let message = format!("the node at {} has not joined the cluster", self.address);
             Error::new(Reason::Unreachable, message)
         })?;
-        *lock(&self.contact) = Contact::Node(node);
+        *self.contact.lock() = Contact::Node(node);
         Ok(Stream { connection, node, outgoing, incoming })
     }
 }
@@ -753,7 +753,7 @@ impl<'a> Pump<'a> {
         let mut commands = Vec::with_capacity(fits);
         for job in self.backlog.drain(..fits) {
             if let Some(expected) = job.for_node.filter(|expected| *expected != node) {
-                *lock(&self.shared.contact) = Contact::Node(node);
+                *self.shared.contact.lock() = Contact::Node(node);
                 let address = &self.shared.address;
                 let message =
                     format!("{expected} advertises {address}, but that address leads to {node}");
@@ -794,7 +794,7 @@ impl<'a> Pump<'a> {
     fn fail(&mut self, why: &Error) {
         // Mark the link first, so that the failed commands are not retried on it.
         self.shared.suspect.store(true, Ordering::Relaxed);
-        *lock(&self.shared.contact) = Contact::Failed;
+        *self.shared.contact.lock() = Contact::Failed;
         for (_, waiting) in std::mem::take(&mut self.pending) {
             let error = Error::unknown(Reason::Unreachable, why.message.clone());
             let _ = waiting.send(Err(error));

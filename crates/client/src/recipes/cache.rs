@@ -2,9 +2,10 @@
 
 mod feed;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use latitude_types::{KeySpan, Level, Result};
+use parking_lot::Mutex;
 
 use crate::api::cache::{Cache, Content};
 use crate::api::keyspace::Keyspace;

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 use super::{Next, Place, Run, Served};
 use crate::api::client::IntoRead;
-use crate::lock;
 use crate::model::receipt::ReceiptDetail;
 use crate::model::session::Session;
 use crate::net::ids::Ticket;
@@ -31,7 +30,7 @@ impl Run<'_> {
     /// Makes one attempt. An error includes where it occurred.
     pub(super) async fn attempt(&mut self) -> Result<Served, (Error, Place)> {
         let keyspace = self.call.keyspace.name();
-        let known = lock(&self.client.routes).find(keyspace, &self.call.target);
+        let known = self.client.routes.lock().find(keyspace, &self.call.target);
         let located = match known {
             Some(route) => Ok(route),
             None => {
@@ -152,7 +151,7 @@ impl Run<'_> {
         let next = self.choose(&route);
         let link = self.client.link_of(next.node).inspect_err(|_| {
             // The next lookup may return the node's address.
-            lock(&self.client.routes).forget_range(self.call.keyspace.name(), &route);
+            self.client.routes.lock().forget_range(self.call.keyspace.name(), &route);
         })?;
         if link.reach(next.node) != Reach::Works
             && let Some(link) = self.client.gateway(&route, self.detours)
@@ -175,7 +174,7 @@ impl Run<'_> {
         match self.bound_to() {
             // Ids increase, so this route is from a node that lags.
             Some(id) if route.keyspace < id => {
-                lock(&self.client.routes).forget_keyspace(self.call.keyspace.name());
+                self.client.routes.lock().forget_keyspace(self.call.keyspace.name());
                 Err(Error::new(
                     Reason::RangeMoved,
                     "a node reported the ranges of a dropped keyspace",

@@ -6,7 +6,6 @@ use latitude_types::{Level, NodeId};
 
 use super::{Next, Run};
 use crate::api::client::Inner;
-use crate::lock;
 use crate::net::routes::Route;
 
 /// The assumed round-trip times before a measurement: within the client's region, and to other regions.
@@ -91,7 +90,7 @@ impl Run<'_> {
 
 impl Inner {
     pub(crate) fn distance(&self, node: NodeId) -> Distance {
-        let routes = lock(&self.routes);
+        let routes = self.routes.lock();
         let Some(place) = routes.place(node) else {
             return Distance { suspect: true, lagging: false, elsewhere: true, round_trip: FAR };
         };

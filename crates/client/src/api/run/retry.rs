@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::{Budget, Next, Place, Run, STARTUP_GRACE, Step};
-use crate::lock;
 use crate::net::routes::Route;
 
 /// After this many consecutive redirects, routes are probably changing, and the client backs off.
@@ -61,7 +60,7 @@ impl Run<'_> {
             }
             _ => {}
         }
-        let routes = || lock(&self.client.routes);
+        let routes = || self.client.routes.lock();
         let kind = match error.kind() {
             // Only this attempt's share of the time expired, not the operation's deadline.
             Kind::Deadline if self.shared && matches!(place, Place::Node { .. }) => {
@@ -238,31 +237,31 @@ impl Run<'_> {
         let keyspace = self.call.keyspace.name();
         if error.reason != Reason::NotLeader {
             // RANGE_MOVED or RANGE_NOT_HERE: the route is stale.
-            lock(&self.client.routes).forget_range(keyspace, route);
+            self.client.routes.lock().forget_range(keyspace, route);
             self.tried.clear();
             return;
         }
         self.tried.insert(node);
         let hint = error.leader.as_ref().map(|hint| hint.node).filter(|hint| *hint != node);
-        let known = hint.filter(|hint| lock(&self.client.routes).place(*hint).is_some());
+        let known = hint.filter(|hint| self.client.routes.lock().place(*hint).is_some());
         match known {
             Some(leader) if self.client.distance(leader).suspect => {
                 // The client cannot reach the leader, but the node that sent the hint may.
                 Mark::HintToSuspect.hit();
                 if self.client.is_shadowed(leader) {
-                    lock(&self.client.routes).set_leader(keyspace, route, Some(leader));
+                    self.client.routes.lock().set_leader(keyspace, route, Some(leader));
                 }
                 self.next = Some(Next { node, forward: true });
             }
             Some(leader) => {
                 Mark::HintFollowed.hit();
-                let mut routes = lock(&self.client.routes);
+                let mut routes = self.client.routes.lock();
                 routes.set_leader(keyspace, route, Some(leader));
                 drop(routes);
                 self.next = Some(Next { node: leader, forward: false });
             }
             None => {
-                let mut routes = lock(&self.client.routes);
+                let mut routes = self.client.routes.lock();
                 if route.leader == Some(node) {
                     routes.set_leader(keyspace, route, None);
                 }
@@ -284,7 +283,7 @@ impl Run<'_> {
             Mark::ReplicasAllTried.hit();
             self.tried.clear();
             let keyspace = self.call.keyspace.name();
-            lock(&self.client.routes).forget_range(keyspace, route);
+            self.client.routes.lock().forget_range(keyspace, route);
         }
     }
 }

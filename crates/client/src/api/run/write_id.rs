@@ -8,7 +8,6 @@ use latitude_types::{Error, Reason, Result, Timestamp};
 use tokio::time::Instant;
 
 use super::{Place, Run};
-use crate::lock;
 use crate::model::session::Session;
 use crate::net::ids::{Reading, Ticket};
 use crate::net::link::{Link, attempt_timeout};
@@ -42,7 +41,7 @@ impl Run<'_> {
         begun.map_err(|error| {
             if error.reason == Reason::ClockUnsynced {
                 // The next range lookup reads the clock again.
-                lock(&self.client.routes).forget_keyspace(self.call.keyspace.name());
+                self.client.routes.lock().forget_keyspace(self.call.keyspace.name());
             }
             (error, Place::Seeds)
         })

@@ -9,7 +9,6 @@ use latitude_types::{Error, KeySpan, Kind, Reason, Result};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::api::client::Inner;
-use crate::lock;
 use crate::net::link::{Link, WatchSlot};
 use crate::net::race::race;
 
@@ -65,7 +64,9 @@ impl Inner {
     /// last.
     fn links_by_distance(&self) -> Result<Vec<Arc<Link>>> {
         let mut links = self.candidate_links()?;
-        let near: BTreeSet<String> = lock(&self.routes)
+        let near: BTreeSet<String> = self
+            .routes
+            .lock()
             .places()
             .filter(|place| place.region == self.region)
             .map(|place| place.address.clone())

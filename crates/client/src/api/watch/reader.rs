@@ -4,7 +4,7 @@
 //! watches on the connection. When its buffer stays full, it closes the call and keeps only the position.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use latitude_consistency::Token;
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, KeySpan, Kind, Reason, Result, Timestamp};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,7 +24,6 @@ use super::nodes::stalled_spans;
 use super::position::{Cursor, Step};
 use crate::api::keyspace::Keyspace;
 use crate::api::run::STARTUP_GRACE;
-use crate::lock;
 use crate::model::answer::unexpected_reply;
 use crate::net::link::WatchSlot;
 use crate::net::routes::Target;
@@ -103,7 +103,7 @@ impl Reader {
 
     /// The error of the last call, unless a frame has arrived since.
     pub(super) fn failure(&self) -> Option<Error> {
-        lock(&self.failure).clone()
+        self.failure.lock().clone()
     }
 }
 
@@ -196,7 +196,7 @@ impl Task {
             let wait = self.keyspace.client().inner.jittered(wait, WAIT_MAX);
             let wait = wait.max(error.retry_after.unwrap_or_default());
             self.failures = self.failures.saturating_add(1);
-            *lock(&self.failure) = Some(error);
+            *self.failure.lock() = Some(error);
             sleep(wait).await;
         }
     }
@@ -207,7 +207,7 @@ impl Task {
         match error.kind() {
             // One node may not know a new keyspace yet, so all nodes are asked.
             Kind::NotFound => {
-                lock(&client.routes).forget_keyspace(self.keyspace.name());
+                client.routes.lock().forget_keyspace(self.keyspace.name());
                 self.must_locate = true;
                 is_absent
             }
@@ -350,7 +350,7 @@ impl Task {
         if self.failures > 0 {
             (self.failures, self.silences) = (0, 0);
             self.failed.clear();
-            *lock(&self.failure) = None;
+            *self.failure.lock() = None;
         }
     }
 

@@ -3,15 +3,15 @@
 //! A node accepts 1,024 streams on a connection, and all streams share one flow-control window. So watches have
 //! connections of their own, and never delay commands.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason, Result};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
 use super::{Link, Shared, client};
-use crate::lock;
 use crate::net::connection::Connection;
 use crate::net::feature::{VERSIONS_LEVEL, not_enabled};
 use crate::net::transport::OPEN_TIMEOUT;
@@ -57,7 +57,7 @@ impl Link {
 
 impl Shared {
     fn pooled(&self) -> Result<Arc<Pooled>> {
-        let mut pool = lock(&self.watches.0);
+        let mut pool = self.watches.0.lock();
         pool.retain(|pooled| !pooled.connection.is_closed());
         // The first connection stays open for the next watch.
         while pool.len() > 1 && pool.pop_if(|last| Arc::strong_count(last) == 1).is_some() {}
@@ -100,7 +100,7 @@ impl WatchSlot {
 
     /// Keeps later watches off a connection that has gone silent, and returns the error for that.
     pub(crate) fn abandon(&self) -> Error {
-        lock(&self.shared.watches.0).retain(|pooled| !Arc::ptr_eq(pooled, &self.pooled));
+        self.shared.watches.0.lock().retain(|pooled| !Arc::ptr_eq(pooled, &self.pooled));
         Error::new(Reason::Unreachable, format!("{} did not reply in time", self.address()))
     }
 

@@ -5,11 +5,12 @@
 //!
 //! The complete time is the least of the reported times and that of the barrier.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Level, Reason, Result, Timestamp};
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -18,7 +19,6 @@ use crate::api::keyspace::Keyspace;
 use crate::api::run::Call;
 use crate::api::scan::Scan;
 use crate::api::watch::{Changes, Event, Watch};
-use crate::lock;
 use crate::model::entry::Entry;
 use crate::model::session::Session;
 
@@ -64,7 +64,7 @@ pub(super) async fn start(
     while !timeout(patience, feed.next()).await.map_err(late)??.caught_up {}
     Ok(tokio::spawn(async move {
         let Err(error) = feed.follow().await;
-        let mut content = lock(&feed.content);
+        let mut content = feed.content.lock();
         let stats = CacheStats { bytes: 0, ended: Some(error), ..content.stats.clone() };
         *content = Content { stats, ..Content::default() };
     })
@@ -76,7 +76,7 @@ impl Feed {
         let mut read_at = Instant::now();
         loop {
             let began = Instant::now();
-            if std::mem::take(&mut lock(&self.content).is_read) {
+            if std::mem::take(&mut self.content.lock().is_read) {
                 read_at = began;
             }
             if began - read_at < RECENT {
@@ -96,14 +96,14 @@ impl Feed {
     async fn renew(&mut self) -> Result<()> {
         let asked = self.causal.client().inner.stopwatch();
         if let Ok(route) = self.keys.first_route(&self.causal).await {
-            lock(&self.content).default_level = route.default_level;
+            self.content.lock().default_level = route.default_level;
         }
         // Without a report the complete time grows old, and reads miss. The watch reports permanent errors.
         let Ok(folded) = folded_to(&self.causal, self.keys.clone()).await else { return Ok(()) };
         self.watch.start_barrier();
         loop {
             if let Some(clock) = self.next().await?.complete_to {
-                lock(&self.content).complete =
+                self.content.lock().complete =
                     Some(Complete { to: folded.min(clock), asked, clock });
                 return Ok(());
             }
@@ -113,7 +113,7 @@ impl Feed {
     /// Applies the next events, and returns the rest of their frame. Cancel-safe.
     async fn next(&mut self) -> Result<Changes> {
         let mut changes = self.watch.next().await?;
-        let (token, content) = (self.session.known(), &mut *lock(&self.content));
+        let (token, content) = (self.session.known(), &mut *self.content.lock());
         let size = |entry: &Entry| entry.size() + ROW_BYTES;
         // The initial content omits deleted keys, but its token covers them.
         let mut has_deletions = content.complete.is_none();
