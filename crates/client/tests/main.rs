@@ -4,6 +4,7 @@
 
 mod client;
 mod entries;
+mod layers;
 mod locks;
 mod sequential;
 mod sessions;
