@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeyspaceId, Kind, Level, NodeId, Reason, Result};
@@ -222,9 +223,20 @@ impl std::fmt::Display for Place {
 impl Inner {
     /// Runs an operation until its deadline, at the requested level or a fallback level.
     ///
+    /// The future is boxed, so that the retry loop is compiled once, and not in each codegen unit that awaits it.
+    #[inline(never)]
+    pub(crate) fn run<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        started: Instant,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Served>> {
+        Box::pin(self.run_with_fallback(call, started, deadline))
+    }
+
     /// A read falls back on the server, which knows best. A write falls back here, because it needs a new id
     /// at another level. That is safe only if the write certainly had no effect.
-    pub(crate) async fn run(
+    async fn run_with_fallback(
         &self,
         call: &Call<'_>,
         started: Instant,
