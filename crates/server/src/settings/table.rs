@@ -140,7 +140,7 @@ settings! {
         /// The rate limit for the snapshots that this node sends and the audits that it runs, for all ranges together
         snapshot_bytes_per_second: ByteCount { value: "BYTES", default: "32MiB", bounds: "64KiB"..="1TiB" }
 
-        /// The maximum clock offset between nodes. A node that exceeds it stops serving
+        /// The maximum clock offset between nodes. A node rejects writes if its clock differs from the majority by more than half of it
         max_clock_offset: Millis { value: "MS", default: "500ms", bounds: "1ms"..="1m" }
     }
 
