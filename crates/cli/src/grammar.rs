@@ -1,6 +1,8 @@
 //! The root of the command line, and its parser.
 
 pub(crate) mod environment;
+#[cfg(test)]
+mod reference;
 pub(crate) mod tips;
 
 use std::io::{Write, stderr, stdout};

@@ -1,0 +1,136 @@
+//! Generates the command reference from the help, and checks that the page is current.
+
+use std::path::Path;
+use std::{env, fs};
+
+use clap::builder::PossibleValue;
+use clap::{Arg, Command, Subcommand};
+
+const PAGE: &str = "docs/reference/commands.md";
+const UPDATE: &str = "UPDATE_GOLDENFILES=1 cargo xtask test grammar::reference";
+
+const INTRODUCTION: &str = "\
+This page has the client commands of `latitude`. Other pages describe [`start`](configuration.md),
+[`salvage`](../operating/recovery.md), and [`demo`, `playground` and `version`](../operating/install.md).
+`latitude help COMMAND` prints the help of any command.";
+
+fn page() -> String {
+    // The grammar of `Cli` would depend on the environment, because it drops empty variables.
+    let root = Command::new("latitude").disable_help_subcommand(true);
+    let mut root = crate::Command::augment_subcommands(root);
+    root.build();
+    let index: Vec<_> = subcommands(&root).map(index_row).collect();
+    let shared: Vec<_> = arguments(root.find_subcommand("get").unwrap())
+        .filter(|argument| argument.get_help_heading().is_some())
+        .map(argument_row)
+        .collect();
+    let mut blocks = vec![
+        "# Commands".to_owned(),
+        format!("<!-- Generated from the help by `{UPDATE}`. -->"),
+        INTRODUCTION.to_owned(),
+        table("command", &index),
+        "## Shared flags".to_owned(),
+        table("flag", &shared),
+    ];
+    for command in subcommands(&root) {
+        blocks.extend(section(command, command.get_name(), &shared));
+    }
+    blocks.join("\n\n") + "\n"
+}
+
+/// The Markdown blocks of a command and its subcommands. A flag whose row is in `shared` is only named.
+fn section(command: &Command, name: &str, shared: &[String]) -> Vec<String> {
+    let level = if name.contains(' ') { "###" } else { "##" };
+    let about = command.get_long_about().or(command.get_about()).unwrap().to_string();
+    let is_preformatted = about.contains("\n  ");
+    let about = if is_preformatted { code_block(&about) } else { sentences(&about) };
+    let mut blocks = vec![format!("{level} {name}"), about];
+    blocks.push(code_block(&command.clone().render_usage().to_string()));
+    let (mut rows, mut shared_flags) = (Vec::new(), Vec::new());
+    for argument in arguments(command) {
+        let row = argument_row(argument);
+        if shared.contains(&row) {
+            shared_flags.extend(argument.get_long().map(|long| format!("`--{long}`")));
+        } else {
+            rows.push(row);
+        }
+    }
+    if !rows.is_empty() {
+        blocks.push(table("argument", &rows));
+    }
+    if !shared_flags.is_empty() {
+        blocks.push(format!("[Shared flags](#shared-flags): {}.", shared_flags.join(", ")));
+    }
+    let examples = command.get_after_long_help().or(command.get_after_help());
+    blocks.extend(examples.map(|text| code_block(&text.to_string())));
+    for child in subcommands(command) {
+        blocks.extend(section(child, &format!("{name} {}", child.get_name()), shared));
+    }
+    blocks
+}
+
+fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    command.get_subcommands().filter(|child| !child.is_hide_set())
+}
+
+fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
+    command
+        .get_arguments()
+        .filter(|argument| !argument.is_hide_set() && argument.get_long() != Some("help"))
+}
+
+fn index_row(command: &Command) -> String {
+    let (name, about) = (command.get_name(), command.get_about().unwrap());
+    table_row(&format!("[`{name}`](#{name})"), &sentences(&about.to_string()))
+}
+
+fn argument_row(argument: &Arg) -> String {
+    let mut names = vec![format!("`{argument}`")];
+    names.extend(argument.get_short().map(|short| format!("`-{short}`")));
+    names.extend(argument.get_env().map(|variable| format!("`{}`", variable.display())));
+    let help = argument.get_long_help().or(argument.get_help()).unwrap();
+    let mut meaning = vec![sentences(&help.to_string())];
+    if argument.get_action().takes_values() {
+        let mut values = argument.get_possible_values();
+        values.retain(|value| !value.is_hide_set());
+        if !values.is_empty() {
+            let values: Vec<_> = values.iter().map(PossibleValue::get_name).collect();
+            meaning.push(format!("Values: `{}`.", values.join("`, `")));
+        }
+        let defaults: Vec<_> =
+            argument.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
+        let default = defaults.join(",");
+        if !default.is_empty() {
+            meaning.push(format!("Default: `{default}`."));
+        }
+    }
+    table_row(&names.join("<br>"), &meaning.join(" "))
+}
+
+fn table(subject: &str, rows: &[String]) -> String {
+    format!("| {subject} | meaning |\n| --- | --- |\n{}", rows.join("\n"))
+}
+
+fn table_row(name: &str, meaning: &str) -> String {
+    format!("| {} | {} |", name.replace('|', "\\|"), meaning.replace('|', "\\|"))
+}
+
+fn code_block(text: &str) -> String {
+    format!("```text\n{}\n```", text.trim_end())
+}
+
+/// Joins paragraphs of help into one line. A summary has no final period in `--help`.
+fn sentences(help: &str) -> String {
+    let paragraphs = help.split("\n\n").map(|text| format!("{}.", text.trim_end_matches('.')));
+    paragraphs.collect::<Vec<_>>().join(" ").replace('\n', " ")
+}
+
+#[test]
+fn the_command_reference_matches_the_help() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(PAGE);
+    if env::var_os("UPDATE_GOLDENFILES").is_some_and(|value| value == "1") {
+        fs::write(&path, page()).unwrap();
+    }
+    let is_current = fs::read_to_string(&path).is_ok_and(|text| text == page());
+    assert!(is_current, "{PAGE} is stale: run `{UPDATE}`");
+}
