@@ -156,8 +156,11 @@ async fn clients_go_on_with_the_survivor_and_the_old_nodes_are_refused() -> Resu
     cli.ok("restore place -k default --as copy").await?;
     ensure!(cli.ok("export -k copy").await? == "kept\t1\n");
 
-    // The two old nodes have a quorum of the old cluster.
+    // The two old nodes have a quorum of the old cluster, and read its directory before n1 refuses them.
+    site.kill(&[1]).await?;
     site.restart(&[2, 3], &[]).await?;
+    site.cli(&[2]).ok("get lost --timeout 50s").await?;
+    site.restart(&[1], &[]).await?;
     for old in [2, 3] {
         let address = site.node(old).address().to_string();
         eventually("the old node quarantines itself", async || {

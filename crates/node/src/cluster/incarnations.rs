@@ -73,6 +73,11 @@ pub(crate) fn has_left(node: NodeId) -> String {
     )
 }
 
+/// Whether the reason of a quarantine is the refusal [`has_left`].
+pub(crate) fn is_refused_for_leaving(node: NodeId, quarantine: &str) -> bool {
+    quarantine.contains(&has_left(node)[STORE_REFUSED.len()..])
+}
+
 /// One start of a node on its store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Incarnation {

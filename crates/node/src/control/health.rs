@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::report::report;
 use self::rule::Survey;
 use super::Control;
+use crate::cluster::incarnations::is_refused_for_leaving;
 use crate::replica::Replicas;
 
 /// Probes and scrapes share a result of this age, so that many of them cost the cluster no more than one.
@@ -51,7 +52,10 @@ pub(crate) struct HealthCache {
 pub(crate) async fn of_cluster(control: &Control, age_max: Duration) -> Option<v1::ClusterHealth> {
     let own = control.cluster.node().ok()?;
     let directory = control.cluster.catalog.current();
-    if directory.version() == 0 || directory.is_gone(own) {
+    // A node that its peers refuse never gets the directory that records its departure.
+    let quarantine = control.cluster.quarantine();
+    let is_refused = quarantine.is_some_and(|reason| is_refused_for_leaving(own, &reason));
+    if directory.version() == 0 || directory.is_gone(own) || is_refused {
         return None;
     }
     let requested = Instant::now();
