@@ -151,6 +151,12 @@ impl<'a> Reader<'a> {
         self.merged(key, self.stored(key)?)
     }
 
+    /// Whether the result of [`Reader::get`] may show the effect of a deletion whose tombstone was dropped, and so
+    /// depends on [`RangeMeta::gc_deps`]. The row of a register shows only its last write.
+    pub fn may_show_swept(&self, row: Option<&ValueRow>) -> bool {
+        row.is_none() || self.meta.value_type != ValueType::Register
+    }
+
     /// The key's row in the base.
     pub(crate) fn stored(&self, key: &Key) -> Result<Option<ValueRow>, ApplyError> {
         let row = self.view.get(Column::Base, &key::base::value_key(self.meta.keyspace, key))?;
@@ -446,6 +452,19 @@ mod tests {
         }
         engine.write(batch).expect("there is room");
         (meta, engine)
+    }
+
+    #[test]
+    fn only_the_row_of_a_register_shows_no_swept_deletion() {
+        let engine = MemoryEngine::open(&MemoryDisk::new()).expect("the disk is not in use");
+        let row = ValueRow::decode(&row(Content::Deleted)).expect("the row is intact");
+        let shows = |value_type| {
+            let meta = RangeMeta::new(RangeId(7), KeyspaceId::DEFAULT, KeySpan::all(), 1, false);
+            let reader = Reader::with_meta(Arc::new(RangeMeta { value_type, ..meta }), &engine);
+            [None, Some(&row)].map(|row| reader.may_show_swept(row))
+        };
+        assert_eq!(shows(ValueType::Register), [true, false]);
+        assert_eq!(shows(ValueType::Set), [true, true]);
     }
 
     /// A scan reads about as much as it may return, and consecutive pages reach the end.

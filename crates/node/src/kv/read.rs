@@ -144,17 +144,18 @@ impl Serving<'_> {
         let mut observed = Observed {
             range,
             epoch: meta.epoch,
-            stamps: CommitTimestamp::ZERO,
+            // An absent key depends on the deletions whose tombstones were dropped (pitfalls 16a, B14).
+            stamps: meta.gc_commit_ts,
             deps: Dependencies::default(),
             hidden: Timestamp::ZERO,
         };
-        // An absent key depends on the deletions whose tombstones were dropped (pitfalls 16a, B14). So does a
-        // key that was written after one of them.
-        observed.dropped(meta.gc_commit_ts, &meta.gc_deps);
         let (result, unfolded) = match &self.request.operation {
             Operation::Get { key } => {
                 let row = reader.get(key).map_err(internal)?;
                 row.iter().for_each(|row| observed.row(row));
+                if reader.may_show_swept(row.as_ref()) {
+                    observed.deps.join(&meta.gc_deps);
+                }
                 let state = row.as_ref().map(ValueRow::state).unwrap_or_default();
                 let mut result = values::get_result(state.value(meta.value_type), state.version);
                 let expires = row.as_ref().filter(|row| row.exists()).and_then(ValueRow::expires);
@@ -166,6 +167,7 @@ impl Serving<'_> {
                 (v1::reply::Result::Get(result), reader.unfolded())
             }
             Operation::Scan(scan) => {
+                observed.deps.join(&meta.gc_deps);
                 let (mut page, unfolded) =
                     read_scan(reader, scan, &self.kv.host.clock, &mut observed)
                         .map_err(internal)?;
@@ -254,11 +256,6 @@ impl Observed {
         self.stamps = self.stamps.max(row.commit_ts);
         self.deps.join(&row.deps);
         self.hidden = self.hidden.max(row.hidden_at());
-    }
-
-    fn dropped(&mut self, commit_ts: CommitTimestamp, deps: &Dependencies) {
-        self.stamps = self.stamps.max(commit_ts);
-        self.deps.join(deps);
     }
 
     /// An upper bound of all observed timestamps.
