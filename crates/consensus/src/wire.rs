@@ -558,6 +558,40 @@ mod tests {
         }
     }
 
+    /// Released nodes mark the vote request of a leader transfer with one byte, whatever openraft's type holds.
+    #[test]
+    fn the_vote_request_of_a_transfer_keeps_its_encoding() {
+        let released = hex::decode("010104020100010301010901").unwrap();
+        let Ok(Request::Vote(body)) = decode::<Request>(&released) else {
+            panic!("a vote request was expected")
+        };
+        assert!(body.leadership_transfer);
+        let request = VoteRequest::<TypeConfig>::from(body);
+        assert_eq!(request.vote, types::Vote::new(4, replica(2)));
+        assert_eq!(encode(&Request::Vote((&request).into())), released);
+    }
+
+    #[test]
+    fn replies_to_appends_votes_and_transfers_keep_their_encoding() {
+        let vote = Vote { term: 3, replica: replica(2), committed: true };
+        let last = Some(LogId { term: 3, replica: replica(2), index: 9 });
+        let changed =
+            TransferRefused::VoteChanged { expected: vote, actual: Vote { term: 4, ..vote } };
+        let behind = TransferRefused::LogNotFlushed { expected: last, actual: None };
+        for (reply, expected) in [
+            (Response::Append(AppendReply::Success), "010000"),
+            (Response::Append(AppendReply::PartialSuccess(last)), "0100010103020109"),
+            (Response::Append(AppendReply::Conflict), "010002"),
+            (Response::Append(AppendReply::HigherVote(vote)), "01000303020101"),
+            (Response::Vote { vote, granted: false, last }, "010103020101000103020109"),
+            (Response::TransferLeader(Ok(())), "010200"),
+            (Response::TransferLeader(Err(changed)), "010201000302010104020101"),
+            (Response::TransferLeader(Err(behind)), "01020101010302010900"),
+        ] {
+            assert_eq!(hex::encode(encode(&reply)), expected, "{reply:?}");
+        }
+    }
+
     #[test]
     fn every_kind_of_entry_round_trips() {
         for entry in entries() {
