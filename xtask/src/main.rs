@@ -48,8 +48,9 @@ cargo xtask <verb>
                 Every verb that needs RocksDB runs setup first.
 
   test          Run every check that a commit must pass: format, crate graph, shellcheck, the
-                linters of the SDKs and the console, clippy and all tests. Stops at the first
-                failed step and changes no tracked file. CI runs only this command.
+                linters of the SDKs and the console, clippy, all tests, and the injected bugs that
+                have a directed test. Stops at the first failed step and changes no tracked file.
+                CI runs only this command.
   test NAME...  Run only the tests whose package::program::module::test contains a NAME, from the
                 same build and without linters: `test prune`, `test latitude-range`.
                 Both forms list the slowest, ignored and skipped tests. They kill a test program
@@ -83,7 +84,8 @@ cargo xtask <verb>
                 `sim --seeds 0..200`, `sim --seed 17 --trace`. `sim --help` lists the arguments.
   planted       Inject known bugs, one at a time. Fails if a bug's test passes, or if the
                 simulation does not find the bug within 20 minutes. `--only NAME` selects a bug;
-                `--minutes M` sets the time limit.
+                `--part directed|seeds|patches` runs one part; `--minutes M` sets the time limit.
+                Records the seed that found each bug in xtask/planted-seeds.txt.
 
   fuzz [NAME]   Run all fuzz targets, or those whose names start with NAME, for one minute each.
                 `--time 5m` sets the time per target.

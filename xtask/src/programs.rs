@@ -11,7 +11,7 @@
 //!
 //! The whole output of a program is printed if it fails. A program that passes gets one line.
 
-mod process;
+pub(crate) mod process;
 mod report;
 
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ const PROPTEST_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 
 /// A test program.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Program {
+pub(crate) struct Program {
     package: String,
     target: String,
     /// The working directory, which is the directory of the package.
@@ -81,11 +81,7 @@ pub(crate) fn run(names: &[String]) -> Result<()> {
     );
     // Nodes under test load this library at run time. No crate links it, so `cargo test` does not build it.
     crate::cargo::run(&mut cargo(&["build", "--package", "latitude-preload"]))?;
-    // Builds everything first, including the programs that tests start as processes.
-    let build = ["test", "--workspace", "--no-run", "--message-format", "json-render-diagnostics"];
-    let messages = output(&mut cargo(&build))?;
-    require_built(&messages)?;
-    let mut programs = programs(&messages);
+    let mut programs = build()?;
     programs.iter_mut().try_for_each(|program| program.select(names))?;
     programs.retain(|program| !program.tests.is_empty());
     names.iter().try_for_each(|name| require_match(&programs, name))?;
@@ -105,6 +101,20 @@ pub(crate) fn run(names: &[String]) -> Result<()> {
         crate::cargo::run(&mut cargo(&["test", "--workspace", "--doc", "--quiet"]))?;
     }
     Ok(())
+}
+
+/// Builds all tests, and the programs that they start as processes.
+pub(crate) fn build() -> Result<Vec<Program>> {
+    let build = ["test", "--workspace", "--no-run", "--message-format", "json-render-diagnostics"];
+    let messages = output(&mut cargo(&build))?;
+    require_built(&messages)?;
+    Ok(programs(&messages))
+}
+
+/// A command that runs the test program of this cargo target.
+pub(crate) fn command_for(programs: &[Program], target: &str) -> Result<Command> {
+    let program = programs.iter().find(|program| program.target == target);
+    Ok(command(program.with_context(|| format!("cargo built no test program `{target}`"))?, false))
 }
 
 /// Fails unless this build includes the programs that tests start. A file of an earlier build would be stale.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use crate::cargo::{cargo, run};
-use crate::{console, graph, packages, programs, sdks, setup, shell};
+use crate::{console, graph, packages, planted, programs, sdks, setup, shell};
 
 type Step = (&'static str, fn() -> Result<()>);
 
@@ -21,12 +21,14 @@ const STEPS: &[Step] = &[
         run(&mut cargo(&clippy))
     }),
     ("tests", || programs::run(&[])),
+    ("planted", planted::check_directed),
 ];
 
 /// Runs all checks that a commit must pass. Stops at the first that fails.
 /// With names, runs only the matching tests.
 pub(crate) fn test(names: &[String]) -> Result<()> {
     if names.is_empty() {
+        println!("On two cores, the first run may take up to about 80 minutes.");
         return run_steps(STEPS);
     }
     for name in names {

@@ -1,5 +1,10 @@
 //! Deliberate bugs, each at a place where the mistake is plausible.
 
+use std::env;
+use std::sync::LazyLock;
+
+use crate::PLANTED;
+
 macro_rules! bugs {
     ($($(#[doc = $meaning:literal])+ $bug:ident = $name:literal,)+) => {
         /// A bug that can be injected.
@@ -122,30 +127,14 @@ bugs! {
 }
 
 impl InjectedBug {
-    /// Whether this bug is active. Always `false` without the feature `planted`.
-    #[cfg(not(feature = "planted"))]
-    #[inline(always)]
-    pub const fn is_on(self) -> bool {
-        false
-    }
-
-    /// Whether the environment variable `PLANT` selects this bug.
+    /// Whether the environment variable `PLANT` selects this bug. The constant `false` in a release build.
     ///
-    /// # Panics
-    /// If `PLANT` is set to an unknown name.
-    #[cfg(feature = "planted")]
+    /// An unknown name selects no bug, because an application that links the SDK may have its own `PLANT`.
+    #[inline(always)]
     pub fn is_on(self) -> bool {
-        static PICKED: std::sync::OnceLock<Option<InjectedBug>> = std::sync::OnceLock::new();
-        *PICKED.get_or_init(|| {
-            let name = std::env::var("PLANT").unwrap_or_default();
-            if name.is_empty() {
-                return None;
-            }
-            let names: Vec<_> = Self::ALL.iter().map(|bug| bug.name()).collect();
-            let named = Self::named(&name);
-            assert!(named.is_some(), "PLANT={name} is not one of {}", names.join(", "));
-            named
-        }) == Some(self)
+        static SELECTED: LazyLock<Option<InjectedBug>> =
+            LazyLock::new(|| InjectedBug::named(&env::var("PLANT").ok()?));
+        PLANTED && *SELECTED == Some(self)
     }
 
     /// Looks up a bug by name.

@@ -30,7 +30,7 @@ fn a_mark_counts_its_own_hits() {
 }
 
 #[test]
-fn no_bug_is_active_without_the_feature() {
+fn no_bug_is_active_unless_it_is_selected() {
     assert_eq!(
         InjectedBug::ALL.iter().any(|bug| bug.is_on()),
         PLANTED && std::env::var("PLANT").is_ok()

@@ -26,6 +26,16 @@ fn start_with(config: &str, path: &Path) -> (i32, String, String) {
 }
 
 #[test]
+fn only_a_build_with_injected_bugs_refuses_to_start_if_one_is_selected() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_latitude"));
+    command.args(["start", "--help"]).env("PLANT", "ack-before-sync");
+    let output = command.output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    let expected = if latitude_probe::PLANTED { (Some(2), true) } else { (Some(0), false) };
+    assert_eq!((output.status.code(), error.contains("Unset PLANT")), expected, "{error}");
+}
+
+#[test]
 fn help_about_exit_codes_lists_them() {
     let (code, out, _) = latitude(&["help", "exit-codes"]);
     assert_eq!(code, 0);

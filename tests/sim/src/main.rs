@@ -120,6 +120,10 @@ fn main() -> ExitCode {
         plants.for_each(|plant| println!("{}", plant.name()));
         return ExitCode::SUCCESS;
     }
+    if env::var_os("PLANT").is_some() && !has_bug() {
+        eprintln!("latitude-sim: PLANT names no bug of this build; --plants lists the bugs");
+        return ExitCode::from(2);
+    }
     let found = match arguments.seed {
         Some(seed) => one(seed, &arguments),
         None => many(&arguments),
@@ -132,6 +136,10 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
+}
+
+fn has_bug() -> bool {
+    InjectedBug::ALL.iter().any(|bug| bug.is_on())
 }
 
 /// Runs one seed. Returns whether it passed.
@@ -209,7 +217,7 @@ fn many(arguments: &Arguments) -> Result<bool> {
     let needs_all_marks = !arguments.long
         && from == STANDARD.start
         && until.is_none_or(|until| until >= STANDARD.end);
-    let misses = needs_all_marks && !PLANTED && tally.wrong() == 0 && !tally.missed().is_empty();
+    let misses = needs_all_marks && !has_bug() && tally.wrong() == 0 && !tally.missed().is_empty();
     Ok(tally.wrong() == 0 && !misses)
 }
 

@@ -1,9 +1,11 @@
 //! Injected bugs that need a rare execution, each with the test that provokes it.
 
-use anyhow::{Context, Result, ensure};
+use std::time::Duration;
 
-use super::patches::passed;
-use crate::cargo::cargo;
+use anyhow::{Result, ensure};
+
+use super::{judge, passes};
+use crate::programs::{Program, command_for};
 
 /// An injected bug and its test.
 pub(super) struct Directed {
@@ -11,54 +13,59 @@ pub(super) struct Directed {
     pub(super) name: &'static str,
     /// The test's program.
     program: &'static str,
-    /// The test's name begins with its pitfall in `docs/internals/pitfalls.md`.
-    pitfall: &'static str,
+    /// The start of the test's name.
+    test: &'static str,
 }
 
-const fn bug(name: &'static str, program: &'static str, pitfall: &'static str) -> Directed {
-    Directed { name, program, pitfall }
+const fn bug(name: &'static str, program: &'static str, test: &'static str) -> Directed {
+    Directed { name, program, test }
 }
 
 pub(super) const ALL: &[Directed] = &[
-    bug("expiry-bumps-version", "range", "V2"),
-    bug("expiry-without-tombstone", "range", "V3"),
-    bug("expired-fold-skipped", "range", "V4"),
-    bug("expired-fold-shown", "range", "V5"),
-    bug("guard-from-reply", "sim", "V9"),
-    bug("reset-ignored", "sim", "V12"),
-    bug("expiry-not-a-change", "sim", "V13"),
-    bug("mark-past-split", "sim", "V16"),
-    bug("buffer-kept-over-snapshot", "sim", "V17"),
-    bug("mark-ignored", "sim", "V18"),
-    bug("moment-unchecked", "sim", "V20"),
-    bug("dropped-tombstone-ignored", "sim", "V21"),
+    bug("expiry-bumps-version", "range", "v2_"),
+    bug("expiry-without-tombstone", "range", "v3_"),
+    bug("expired-fold-skipped", "range", "v4_"),
+    bug("expired-fold-shown", "range", "v5_"),
+    bug("guard-from-reply", "sim", "v9_"),
+    bug("reset-ignored", "sim", "v12_"),
+    bug("expiry-not-a-change", "sim", "v13_"),
+    bug("mark-past-split", "sim", "v16_"),
+    bug("buffer-kept-over-snapshot", "sim", "v17_"),
+    bug("mark-ignored", "sim", "v18_"),
+    bug("moment-unchecked", "sim", "v20_"),
+    bug("dropped-tombstone-ignored", "sim", "v21_"),
+    bug("joins-round-in-flight", "latitude_consistency", "a_round_serves_only_"),
 ];
 
-/// Runs each test without and with its bug. Returns the names of the bugs that their tests did not find.
-pub(super) fn missed(bugs: &[&Directed]) -> Result<Vec<&'static str>> {
-    let mut missed = Vec::new();
-    for bug in bugs {
-        let Directed { name, pitfall, .. } = bug;
-        ensure!(bug.passes("")?, "the test of pitfall {pitfall} fails without a bug");
-        if bug.passes(name)? {
-            println!("{name}: NOT caught by the test of pitfall {pitfall}");
-            missed.push(*name);
-        } else {
-            println!("{name}: caught by the test of pitfall {pitfall}");
-        }
-    }
-    Ok(missed)
+/// Whether a test must first pass without its bug.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Control {
+    Run,
+    AlreadyPassed,
 }
 
 impl Directed {
-    /// Runs the test with this bug, or with none if `plant` is empty.
-    fn passes(&self, plant: &str) -> Result<bool> {
-        let test = format!("::{}_", self.pitfall.to_lowercase());
-        let mut command = cargo(&["test", "--quiet", "--workspace", "--test", self.program, &test]);
-        command.args(["--features", "latitude-sim/planted"]).env("PLANT", plant);
-        let ran = command.output().context("cannot start cargo")?;
-        passed(&String::from_utf8_lossy(&ran.stdout))
-            .with_context(|| format!("{}\n{}", self.name, String::from_utf8_lossy(&ran.stderr)))
+    /// Runs the test with the bug. Returns a line if the test did not find it.
+    pub(super) fn missed(
+        &self,
+        programs: &[Program],
+        control: Control,
+        limit: Duration,
+    ) -> Option<String> {
+        let Self { name, program, test } = self;
+        judge(name, || -> Result<String> {
+            let mut command = command_for(programs, program)?;
+            // A property test must not record the failure in the source tree.
+            command.arg(format!("::{test}")).env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1");
+            if control == Control::Run {
+                ensure!(
+                    passes(command.env_remove("PLANT"), limit)?,
+                    "{test}* fails without the bug"
+                );
+            }
+            ensure!(!passes(command.env("PLANT", name), limit)?, "{test}* passes");
+            Ok(format!("{test}*"))
+        })
     }
 }
 
@@ -68,14 +75,12 @@ mod tests {
     use crate::cargo::root;
 
     #[test]
-    fn every_bug_exists_and_is_documented_with_its_pitfall() {
+    fn every_bug_exists_and_is_documented_with_its_test() {
         let read = |file| std::fs::read_to_string(root().join(file)).unwrap();
-        for Directed { name, pitfall, .. } in ALL {
+        for Directed { name, test, .. } in ALL {
             assert!(read("crates/probe/src/bug.rs").contains(&format!("\"{name}\"")), "{name}");
-            let row = format!("| `{name}` | {pitfall} |");
+            let row = format!("| `{name}` | `{test}*` |");
             assert!(read("docs/internals/testing.md").contains(&row), "{row}");
-            let test = format!("| `{}_", pitfall.to_lowercase());
-            assert!(read("docs/internals/pitfalls.md").contains(&test), "{pitfall}");
         }
     }
 }

@@ -3,12 +3,15 @@
 //! These bugs leave no trace in production code. The test must pass on the copy and fail after the edit. An
 //! edit that does not compile is an error; it does not count as caught.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
+use super::{judge, passes};
 use crate::cargo::{Metadata, cargo, output, root};
 
 /// A bug: one replacement in one file.
@@ -24,8 +27,13 @@ pub(super) struct Patch {
 }
 
 const CONTROLLER: &str = "crates/placement/src/controller.rs";
-const PLACEMENT: &str = "-p latitude-placement --lib";
+
+// Each list of packages selects other features, and so compiles the dependencies again. There are three lists.
+const RULES: &str = "-p latitude-directory -p latitude-placement -p latitude-streams --lib";
+const CONSENSUS_UNITS: &str = "-p latitude-consensus --lib";
 const CONSENSUS: &str = "-p latitude-consensus --test consensus";
+const NODE: &str = "-p latitude-node -p latitude-sim --lib";
+const SIM: &str = "-p latitude-node -p latitude-sim --test sim";
 
 /// Each name begins with its pitfall in `docs/internals/pitfalls.md`.
 pub(super) const ALL: &[Patch] = &[
@@ -34,7 +42,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/node/src/cluster/leases.rs",
         right: "self.promised_us() > 0 || others.into_iter().any(promises)",
         wrong: "false && others.into_iter().any(promises)",
-        program: "-p latitude-sim --test sim",
+        program: SIM,
         test: "p33_an_early_election_bypasses_no_lease",
     },
     Patch {
@@ -50,7 +58,7 @@ pub(super) const ALL: &[Patch] = &[
         file: CONTROLLER,
         right: "!self.is_member(*replica) && self.peer(*replica).has_data",
         wrong: "!self.is_member(*replica) && self.peer(*replica).is_reachable",
-        program: PLACEMENT,
+        program: RULES,
         test: "a_new_replica_gets_the_data_then_follows_then_votes",
     },
     Patch {
@@ -58,7 +66,7 @@ pub(super) const ALL: &[Patch] = &[
         file: CONTROLLER,
         right: "old.intersection(new)",
         wrong: "new.iter()",
-        program: PLACEMENT,
+        program: RULES,
         test: "voters_change_only_if_the_loss_of_a_new_one_leaves_a_quorum",
     },
     Patch {
@@ -66,7 +74,7 @@ pub(super) const ALL: &[Patch] = &[
         file: CONTROLLER,
         right: "self.ask(replica, self.actual.config_index)",
         wrong: "self.ask(replica, 0)",
-        program: PLACEMENT,
+        program: RULES,
         test: "a_node_takes_local_writes_once_all_other_members_count_it",
     },
     Patch {
@@ -74,7 +82,7 @@ pub(super) const ALL: &[Patch] = &[
         file: CONTROLLER,
         right: "OriginState::Sealing) => Err(None)",
         wrong: "OriginState::Sealing) => Ok(())",
-        program: PLACEMENT,
+        program: RULES,
         test: "a_replica_is_removed_once_its_node_has_stopped_and_all_know",
     },
     Patch {
@@ -82,7 +90,7 @@ pub(super) const ALL: &[Patch] = &[
         file: CONTROLLER,
         right: "self.ask(replica, *at)",
         wrong: "self.ask(replica, 0)",
-        program: PLACEMENT,
+        program: RULES,
         test: "a_replica_is_removed_once_its_node_has_stopped_and_all_know",
     },
     Patch {
@@ -90,7 +98,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/streams/src/watermarks.rs",
         right: "if !is_origin(*origin)",
         wrong: "if false",
-        program: "-p latitude-streams --lib",
+        program: RULES,
         test: "the_watermark_of_a_removed_origin_does_not_block_other_ranges",
     },
     Patch {
@@ -98,7 +106,7 @@ pub(super) const ALL: &[Patch] = &[
         file: CONTROLLER,
         right: "if self.may_change_to(&wanted)",
         wrong: "if self.desired.leaving.is_empty() && self.may_change_to(&wanted)",
-        program: PLACEMENT,
+        program: RULES,
         test: "a_replica_that_cannot_leave_yet_delays_no_other_change",
     },
     Patch {
@@ -107,7 +115,7 @@ pub(super) const ALL: &[Patch] = &[
         right: "self.check_next(&next, nodes)?;",
         wrong: "if !self.leaving().is_empty() { return Err(ChangeError::InProgress); }
                 self.check_next(&next, nodes)?;",
-        program: "-p latitude-directory --lib",
+        program: RULES,
         test: "a_cancelled_change_leaves_its_new_replica_to_be_removed_and_never_returns",
     },
     Patch {
@@ -115,7 +123,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/consensus/src/apply/spans.rs",
         right: "meta.overlaps(keys)",
         wrong: "meta.id == keys.id",
-        program: "-p latitude-consensus --test consensus",
+        program: CONSENSUS,
         test: "m30_a_replica_is_not_made_while_another_base_has_its_keys",
     },
     Patch {
@@ -123,7 +131,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/node/src/streams/ranges.rs",
         right: "if let Some(end) = origins.span.end() {",
         wrong: "if let Some(end) = None::<&[u8]> {",
-        program: "-p latitude-node --lib",
+        program: NODE,
         test: "m31_a_later_fold_of_the_parent_drops_no_delta_of_the_child",
     },
     Patch {
@@ -131,7 +139,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/node/src/streams/ranges.rs",
         right: "unclaimed.take(*keyspace, span)",
         wrong: "unclaimed.take(*keyspace, &latitude_types::KeySpan::all())",
-        program: "-p latitude-node --lib",
+        program: NODE,
         test: "m32_after_a_restart_a_delta_belongs_to_the_range_of_its_key",
     },
     Patch {
@@ -139,7 +147,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/consensus/src/apply/split.rs",
         right: "batch.put(Column::Node,",
         wrong: "Batch::new().put(Column::Node,",
-        program: "-p latitude-sim --test sim",
+        program: SIM,
         test: "m28_m35_m38_a_split_survives_a_power_cut_at_every_stage",
     },
     Patch {
@@ -155,7 +163,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/consensus/src/log.rs",
         right: "self.state().vote = Some(*vote);",
         wrong: "self.shared.committer.durable().await?; self.state().vote = Some(*vote);",
-        program: "-p latitude-consensus --lib",
+        program: CONSENSUS_UNITS,
         test: "a_replica_rejects_its_former_leader_before_its_new_vote_is_durable",
     },
     Patch {
@@ -187,7 +195,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/node/src/replica/handle.rs",
         right: "self.proposer.is_idle()",
         wrong: "(self.proposer.is_idle() || true)",
-        program: "-p latitude-sim --test sim",
+        program: SIM,
         test: "h6_a_strict_read_waits_for_an_entry_that_is_not_in_the_log_yet",
     },
     Patch {
@@ -219,36 +227,38 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/consensus/src/heartbeat.rs",
         right: "id.leader_id == vote.leader_id",
         wrong: "id.leader_id >= vote.leader_id",
-        program: "-p latitude-consensus --lib",
+        program: CONSENSUS_UNITS,
         test: "a_commit_index_of_a_later_term_commits_no_entry_of_the_sender",
     },
 ];
 
-/// Applies each patch in turn. Returns the names of those that their tests did not find.
-pub(super) fn missed(patches: &[&Patch]) -> Result<Vec<&'static str>> {
-    let mut missed = Vec::new();
-    if patches.is_empty() {
-        return Ok(missed);
-    }
+/// Applies each patch in turn. Returns a line for each that its test did not find.
+pub(super) fn missed(mut patches: Vec<&Patch>, limit: Duration) -> Result<Vec<String>> {
     let dir = Metadata::load()?.target_dir()?.join("planted");
     // The copy has its own target directory, so that no other build can pick up a crate with a bug.
     let (copy, target) = (dir.join("source"), dir.join("target"));
-    copy_source(&copy)?;
-    for patch in patches {
-        println!("{}: building and running its test without the bug", patch.name);
-        ensure!(patch.passes(&copy, &target)?, "{} fails without a bug", patch.test);
-    }
-    for patch in patches {
-        let file = copy.join(patch.file);
-        let source = fs::read_to_string(&file).context(patch.file)?;
-        fs::write(&file, patch.apply(&source)?)?;
-        if patch.passes(&copy, &target)? {
-            println!("{}: NOT caught by {}", patch.name, patch.test);
-            missed.push(patch.name);
-        } else {
-            println!("{}: caught by {}", patch.name, patch.test);
+    let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+    let files = output(Command::new("git").current_dir(root()).args(list))?;
+    copy_source(&root(), files.split('\0'), &copy)?;
+
+    // A program is built once without a bug. Each later build removes one bug and adds the next.
+    patches.sort_by_key(|patch| (patch.program, patch.file));
+    let mut missed = Vec::new();
+    for group in patches.chunk_by(|left, right| left.program == right.program) {
+        println!("building and testing `{}` without a bug", group[0].program);
+        let controls: Vec<_> =
+            group.iter().map(|patch| patch.passes(&copy, &target, limit)).collect();
+        for (patch, control) in group.iter().zip(controls) {
+            let file = copy.join(patch.file);
+            let source = fs::read_to_string(&file).context(patch.file)?;
+            missed.extend(judge(patch.name, || {
+                ensure!(control?, "{} fails without the bug", patch.test);
+                fs::write(&file, patch.apply(&source)?)?;
+                ensure!(!patch.passes(&copy, &target, limit)?, "{} passes", patch.test);
+                Ok(patch.test.to_owned())
+            }));
+            fs::write(&file, source)?;
         }
-        fs::write(&file, source)?;
     }
     Ok(missed)
 }
@@ -261,57 +271,52 @@ impl Patch {
         Ok(source.replace(right, wrong))
     }
 
-    /// The arguments of `cargo test` that build the test's program at the lowest cost.
-    fn build_args(&self) -> Vec<&'static str> {
-        let mut args = vec!["--config", "profile.dev.debug=false"];
-        match self.program.split_once(" --test ") {
-            // Integration tests run clusters, so they stay optimized. With `--workspace` they all have the same
-            // features and share their dependencies.
-            Some((_, name)) => args.extend(["--workspace", "--test", name]),
-            // `--workspace --lib` would build the unit tests of every crate.
-            None => {
-                args.extend(["--config", "profile.dev.opt-level=0"]);
-                args.extend(self.program.split(' '));
-            }
+    /// Builds and runs the test in the copy. The limit does not include the build.
+    fn passes(&self, copy: &Path, target: &Path, limit: Duration) -> Result<bool> {
+        let command = |argument: &str| {
+            let mut command = cargo(&["test", "--quiet", argument]);
+            command.args(self.program.split(' ')).current_dir(copy).env_remove("PLANT");
+            command.env("CARGO_TARGET_DIR", target).env("CARGO_INCREMENTAL", "1");
+            // No test here depends on real time. Unoptimized futures need a larger stack: 64 MiB.
+            command.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env("RUST_MIN_STACK", "67108864");
+            command
+        };
+        let built = command("--no-run").output().context("cannot start cargo")?;
+        let errors = String::from_utf8_lossy(&built.stderr);
+        ensure!(built.status.success(), "the build failed\n{errors}");
+        passes(&mut command(self.test), limit)
+    }
+}
+
+/// Makes `copy` hold exactly these files of `source`. Writes only files that differ, so cargo reuses its last build.
+fn copy_source<'a>(source: &Path, files: impl Iterator<Item = &'a str>, copy: &Path) -> Result<()> {
+    let mut copied = BTreeSet::new();
+    for file in files.filter(|file| source.join(file).is_file()) {
+        let (content, path) = (fs::read(source.join(file))?, copy.join(file));
+        if fs::read(&path).ok().as_ref() != Some(&content) {
+            fs::create_dir_all(path.parent().unwrap_or(copy))?;
+            // `fs::copy` may keep the modification time, and cargo would then keep the last bug.
+            fs::write(&path, content)
+                .with_context(|| format!("cannot write {}", path.display()))?;
         }
-        args
+        copied.insert(path);
     }
-
-    /// Runs the test in the copy.
-    fn passes(&self, copy: &Path, target: &Path) -> Result<bool> {
-        let mut command = cargo(&["test", "--quiet", self.test]);
-        command.args(self.build_args()).current_dir(copy).env("CARGO_TARGET_DIR", target);
-        let ran = command.output().context("cannot start cargo")?;
-        passed(&String::from_utf8_lossy(&ran.stdout))
-            .with_context(|| format!("{}\n{}", self.name, String::from_utf8_lossy(&ran.stderr)))
-    }
+    remove_others(copy, &copied)
 }
 
-/// Whether the one test of a run passed. The exit code is not enough: it is the same for a failed test and a failed
-/// build, and 0 if no test ran.
-pub(super) fn passed(stdout: &str) -> Result<bool> {
-    if stdout.contains(" 1 passed; 0 failed;") {
-        Ok(true)
-    } else if stdout.contains(" 0 passed; 1 failed;") {
-        Ok(false)
-    } else {
-        bail!("expected the result of exactly one test, got {stdout:?}")
-    }
-}
-
-/// Copies the files that git does not ignore, with uncommitted changes.
-fn copy_source(copy: &Path) -> Result<()> {
-    if copy.exists() {
-        fs::remove_dir_all(copy).with_context(|| format!("cannot remove {}", copy.display()))?;
-    }
-    let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
-    let files = output(Command::new("git").current_dir(root()).args(list))?;
-    for file in files.split('\0').filter(|file| root().join(file).is_file()) {
-        let to = copy.join(file);
-        fs::create_dir_all(to.parent().unwrap_or(copy))?;
-        // `fs::copy` may keep the modification time, and cargo would then keep the last bug.
-        fs::write(&to, fs::read(root().join(file))?)
-            .with_context(|| format!("cannot write {}", to.display()))?;
+/// Removes every file and directory below `dir` that the kept files do not need.
+fn remove_others(dir: &Path, kept: &BTreeSet<PathBuf>) -> Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let path = entry.path();
+        if entry.file_type()?.is_dir() {
+            remove_others(&path, kept)?;
+            if fs::read_dir(&path)?.next().is_none() {
+                fs::remove_dir(path)?;
+            }
+        } else if !kept.contains(&path) {
+            fs::remove_file(path)?;
+        }
     }
     Ok(())
 }
@@ -338,17 +343,23 @@ mod tests {
     }
 
     #[test]
-    fn integration_tests_share_one_build_and_unit_tests_are_not_optimized() {
-        let args = |program| Patch { program, ..ALL[0] }.build_args().join(" ");
-        assert!(args("-p a --test b").ends_with("debug=false --workspace --test b"));
-        assert!(args("-p a --lib").ends_with("opt-level=0 -p a --lib"));
-    }
+    fn a_copy_loses_old_bugs_and_deleted_files_and_keeps_the_rest_untouched() {
+        let dir = tempfile::tempdir().unwrap();
+        let (source, copy) = (dir.path().join("source"), dir.path().join("copy"));
+        let files = ["same", "patched", "old/deleted"];
+        fs::create_dir_all(source.join("old")).unwrap();
+        for file in files {
+            fs::write(source.join(file), "right").unwrap();
+        }
+        copy_source(&source, files.into_iter(), &copy).unwrap();
+        let long_ago = std::time::UNIX_EPOCH;
+        fs::File::open(copy.join("same")).unwrap().set_modified(long_ago).unwrap();
+        fs::write(copy.join("patched"), "wrong").unwrap();
+        fs::remove_file(source.join("old/deleted")).unwrap();
 
-    #[test]
-    fn a_failed_build_or_a_missing_test_is_an_error() {
-        assert!(passed("test result: ok. 1 passed; 0 failed; 0 ignored").unwrap());
-        assert!(!passed("test result: FAILED. 0 passed; 1 failed; 0 ignored").unwrap());
-        assert!(passed("test result: ok. 0 passed; 0 failed; 0 ignored").is_err());
-        assert!(passed("").is_err());
+        copy_source(&source, files.into_iter(), &copy).unwrap();
+        assert_eq!(fs::metadata(copy.join("same")).unwrap().modified().unwrap(), long_ago);
+        assert_eq!(fs::read_to_string(copy.join("patched")).unwrap(), "right");
+        assert!(!copy.join("old").exists());
     }
 }

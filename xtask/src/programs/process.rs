@@ -13,17 +13,24 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// A process that has ended.
 #[derive(Default)]
-pub(super) struct Ended {
+pub(crate) struct Ended {
     /// `None` if it was killed at the time limit.
-    pub(super) status: Option<ExitStatus>,
+    pub(crate) status: Option<ExitStatus>,
     /// Each line, with its time since the start.
-    pub(super) stdout: Vec<(Duration, String)>,
-    pub(super) stderr: String,
+    pub(crate) stdout: Vec<(Duration, String)>,
+    pub(crate) stderr: String,
+}
+
+impl Ended {
+    /// The standard output as one text.
+    pub(crate) fn text(&self) -> String {
+        self.stdout.iter().flat_map(|(_, line)| [line.as_str(), "\n"]).collect()
+    }
 }
 
 /// Runs a command. At the limit, kills it and its descendants.
 #[expect(clippy::disallowed_methods, reason = "waits for a real process")]
-pub(super) fn run(command: &mut Command, limit: Duration) -> io::Result<Ended> {
+pub(crate) fn run(command: &mut Command, limit: Duration) -> io::Result<Ended> {
     let ((to_stdout, mut stdout), (to_stderr, mut stderr)) = (capture()?, capture()?);
     let mut child = command.stdin(Stdio::null()).stdout(to_stdout).stderr(to_stderr).spawn()?;
     let (started, mut ended, mut line) = (now(), Ended::default(), Vec::new());
