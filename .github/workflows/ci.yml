@@ -21,7 +21,7 @@ jobs:
           node-version: 20
       - uses: actions/setup-go@v5
         with:
-          go-version: "1.23"
+          go-version: "1.26"
           cache: false
       # The test of S3 backups installs its server with micromamba.
       - uses: mamba-org/setup-micromamba@v2

@@ -27,7 +27,7 @@ fn typescript() -> Result<()> {
 fn go() -> Result<()> {
     let dir = cargo::root().join("sdk/go");
     // An older version cannot read `go.mod`.
-    require("Go 1.23 or later", Command::new("go").current_dir(&dir).args(["list", "-m"]))?;
+    require("Go 1.26 or later", Command::new("go").current_dir(&dir).args(["list", "-m"]))?;
     run(Command::new(dir.join("generate.sh")).arg("--check"))?;
     let unformatted = cargo::output(Command::new("gofmt").current_dir(&dir).args(["-l", "."]))?;
     anyhow::ensure!(unformatted.trim().is_empty(), "run gofmt -w in sdk/go on:\n{unformatted}");
