@@ -210,7 +210,7 @@ fn remove_builds(dir: &Path) -> Result<()> {
 
 /// Compiles RocksDB as the workspace would, but in its own directory. Returns the archive.
 pub(crate) fn compile(dir: &Path, key: &Key) -> Result<PathBuf> {
-    println!("setup: RocksDB is compiled once per machine, in about five minutes on two cores");
+    println!("setup: RocksDB is compiled once per machine, in about 15 minutes on two cores");
     // The logs are outside `dir`, so that they outlive it.
     compile_in(&dir.join("units"), &dir.with_file_name("units.log"), key, UNITS).or_else(|error| {
         println!(

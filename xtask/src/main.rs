@@ -44,7 +44,7 @@ cargo xtask <verb>
   setup         Prepare this machine for builds. Checks for a C++ compiler, make and libclang, and
                 installs them when run as root on a machine with apt-get. Compiles RocksDB into
                 ~/.cache/latitude/rocksdb and writes that path to .cargo/rocksdb.toml. The first
-                run takes about five minutes on two cores; later runs return immediately.
+                run takes about 15 minutes on two cores; later runs return immediately.
                 Every verb that needs RocksDB runs setup first.
 
   test          Run every check that a commit must pass: format, crate graph, shellcheck, the
