@@ -32,8 +32,6 @@ pub mod history;
 mod levels;
 pub mod linearizable;
 pub mod locks;
-#[cfg(test)]
-mod measure;
 pub mod mixed;
 mod problem;
 pub mod promise;

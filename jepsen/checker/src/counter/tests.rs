@@ -224,28 +224,3 @@ fn a_deleted_counter_gives_the_verdict_unknown() {
     let doubt = UnknownReason::NotOfType { line: 1, text: "c: delete".to_owned() };
     assert_eq!(verdict, Verdict::Unknown(doubt));
 }
-
-/// `cargo test --release -p latitude-checker -- --ignored --nocapture measured`
-#[test]
-#[ignore = "a measurement without assertions"]
-fn counters_are_measured() {
-    let mut rng = Rng(1);
-    let mut sums = [0; 200];
-    let mut steps = Vec::new();
-    let levels = ["strict", "sequential", "causal", "eventual"];
-    for _ in 0..100_000 {
-        let (process, level) = (rng.below(50) as u64, levels[rng.below(4)]);
-        let at = rng.below(sums.len());
-        let amount = rng.below(9) as i64 - 4;
-        let key = format!("c{at}");
-        if rng.percent(50) {
-            steps.push((process, level, MicroOp::Read { key, value: Value::Integer(sums[at]) }));
-        } else {
-            sums[at] += amount;
-            steps.push((process, level, MicroOp::Add { key, amount }));
-        }
-    }
-    crate::measure::report("counter", &run(&steps), |operations| {
-        check_operations(operations, Level::Strict).verdict.to_string()
-    });
-}

@@ -192,18 +192,3 @@ fn a_history_without_final_reads_is_unknown() {
     let steps = [(0, "strict", other), (9, "strict", read(None))];
     assert_eq!(verdict(&steps), "unknown\nkey y has no final read");
 }
-
-/// `cargo test --release -p latitude-checker -- --ignored --nocapture measured`
-#[test]
-#[ignore = "a measurement without assertions"]
-fn durability_and_convergence_are_measured() {
-    let workload =
-        Workload { clients: 50, operations: 100_000, keys: 200, failure_percent: 2, ..SMALL };
-    let operations = simulate(1, workload);
-    crate::measure::report("durability", &operations, |operations| {
-        check_operations(operations, Level::Strict).verdict.to_string()
-    });
-    crate::measure::report("convergence", &operations, |operations| {
-        crate::convergence::check_operations(operations).verdict.to_string()
-    });
-}

@@ -178,26 +178,3 @@ key x: read your writes is broken
   line 6 read 1 at version 1, which is older than 2 at version 2 from line 4; line 4 wrote it in the same session"
     );
 }
-
-/// `cargo test --release -p latitude-checker -- --ignored --nocapture measured`
-#[test]
-#[ignore = "a measurement without assertions"]
-fn sessions_are_measured() {
-    for levels in [CAUSAL, MIXED] {
-        let workload = Workload {
-            clients: 50,
-            operations: 100_000,
-            keys: 200,
-            failure_percent: 2,
-            version_percent: 100,
-            replicas: 3,
-            levels,
-            ..SMALL
-        };
-        crate::measure::report(
-            &format!("sessions, {} levels", levels.len()),
-            &simulate(1, workload),
-            |operations| check_operations(operations, Level::Causal).verdict.to_string(),
-        );
-    }
-}

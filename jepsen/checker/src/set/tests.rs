@@ -317,20 +317,3 @@ fn a_sibling_stays_until_a_write_that_read_it_replaces_it() {
     assert_eq!(end(&[1, 2, 3]), Some("a removed element is back"));
     assert_eq!(end(&[2]), Some("an added element is missing"));
 }
-
-/// `cargo test --release -p latitude-checker -- --ignored --nocapture measured`
-#[test]
-#[ignore = "a measurement without assertions"]
-fn sets_are_measured() {
-    let workload = Workload {
-        operations: 100_000,
-        keys: 1_000,
-        clients: 50,
-        elements: None,
-        wrong_percent: 0,
-    };
-    let operations = history(1, workload);
-    crate::measure::report("set", &operations, |operations| {
-        check_operations(operations, Level::Strict).verdict.to_string()
-    });
-}
