@@ -176,15 +176,6 @@ impl MemoryDisk {
         Self { state: Arc::new(Mutex::new(copy)) }
     }
 
-    /// Replaces this disk's files by a copy of those of `other`. The disk must not be open.
-    pub fn restore_from(&self, other: &Self) {
-        let copy = other.copied().lock().clone();
-        let mut state = self.lock();
-        assert!(!state.open, "cannot replace files while the store is open: crash it first");
-        let opening = state.opening.max(copy.opening) + 1;
-        *state = State { opening, ..copy };
-    }
-
     /// Inverts the lowest bit of a byte of a stored value. Returns whether the key has a value with that many bytes.
     ///
     /// A read returns the changed value: the reader's own checksum must detect it.
