@@ -1,11 +1,11 @@
-//! The latency of writes, from each region and at each level that the cluster serves.
+//! The latency of writes, from each region and at each level.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use futures::future::{join_all, try_join_all};
-use latitude_client::{Error, Level, Reason, Receipt};
+use latitude_client::{Level, Receipt};
 
 use crate::latencies::{Latencies, text};
 use crate::ledger::{Write, put};
@@ -37,8 +37,7 @@ impl Row {
     }
 }
 
-/// Measures writes at every level, from all regions at once. A level that the cluster does not serve gets no
-/// row. The writes are recorded in `ledger`.
+/// Measures writes at every level, from all regions at once. The writes are recorded in `ledger`.
 pub(crate) async fn measure(
     world: &World,
     ranges: &[Range],
@@ -48,9 +47,6 @@ pub(crate) async fn measure(
     let mut rows = Vec::new();
     for level in Level::ALL {
         progress(&format!("{level} put"))?;
-        if !is_served(world, ranges, level, ledger).await? {
-            continue;
-        }
         warm_up(world, ranges, level, ledger).await?;
         let sites = (0..world.sites.len()).map(|site| measure_from(world, ranges, level, site));
         for (row, writes) in try_join_all(sites).await? {
@@ -58,31 +54,7 @@ pub(crate) async fn measure(
             ledger.extend(writes);
         }
     }
-    ensure!(!rows.is_empty(), "the cluster serves no level");
     Ok(rows)
-}
-
-/// Whether the cluster serves writes at a level.
-async fn is_served(
-    world: &World,
-    ranges: &[Range],
-    level: Level,
-    ledger: &mut Vec<Write>,
-) -> Result<bool> {
-    let run = "probe".to_string();
-    let request = Request { world, ranges, level, site: 0, turn: 0, run };
-    let (result, write) = request.send().await;
-    ledger.push(write);
-    match result {
-        Ok(_) => Ok(true),
-        Err(Failure::Client(error)) if is_unimplemented(&error) => Ok(false),
-        Err(failure) => Err(failure.into()),
-    }
-}
-
-/// Whether the error means that the cluster does not implement the requested level.
-pub(crate) fn is_unimplemented(error: &Error) -> bool {
-    error.reason == Reason::LevelUnimplemented
 }
 
 /// Writes to every range once from every region, to open the connections before the measurement.
@@ -145,24 +117,9 @@ struct Request<'a> {
     run: String,
 }
 
-/// The reason why a write has no measurement.
-enum Failure {
-    Client(Error),
-    NoReceipt(anyhow::Error),
-}
-
-impl From<Failure> for anyhow::Error {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Client(error) => error.into(),
-            Failure::NoReceipt(error) => error,
-        }
-    }
-}
-
 impl Request<'_> {
     /// Sends the write. Returns the receipt and the latency, and the entry for the ledger.
-    async fn send(self) -> (Result<(Receipt, Duration), Failure>, Write) {
+    async fn send(self) -> (Result<(Receipt, Duration)>, Write) {
         let Self { level, site, .. } = self;
         let keyspace = self.world.sites[site].keyspace(level);
         let zone = round_robin(self.ranges, self.turn);
@@ -170,10 +127,10 @@ impl Request<'_> {
         let key = format!("{}#cost/{region}/{level}/put/{}", zone.name, self.run);
         let value = format!("written from {region}, {}", self.run);
         let (write, result) = put(&keyspace, level, site, key, value).await;
-        let result = result.map_err(Failure::Client).and_then(|answer| {
+        let result = result.map_err(anyhow::Error::from).and_then(|answer| {
             let receipt = answer.receipt;
-            let receipt = receipt.with_context(|| format!("a {level} put returned no receipt"));
-            Ok((receipt.map_err(Failure::NoReceipt)?, answer.latency))
+            let receipt = receipt.with_context(|| format!("a {level} put returned no receipt"))?;
+            Ok((receipt, answer.latency))
         });
         (result, write)
     }

@@ -10,7 +10,6 @@ use futures::future::try_join_all;
 use latitude_client::{Keyspace, Level, NodeId, Receipt, ReceiptDetail, Role, Session, Timestamp};
 use tokio::time::{Instant, sleep};
 
-use crate::cost::is_unimplemented;
 use crate::latencies::{Latencies, text};
 use crate::ledger::Write;
 use crate::live::LiveKeys;
@@ -59,8 +58,7 @@ pub(crate) struct Row {
     lags: Latencies,
 }
 
-/// Measures every kind of read that the cluster serves, from all regions at once. The last write of each key
-/// is recorded in `ledger`.
+/// Measures every kind of read, from all regions at once. The last write of each key is recorded in `ledger`.
 ///
 /// # Errors
 /// If a reply violates its consistency level or its receipt.
@@ -89,9 +87,6 @@ async fn read_all(
     live.all_written().await;
     let mut rows = Vec::new();
     for level in Level::ALL {
-        if !is_served(world, live, level).await? {
-            continue;
-        }
         // A strict read sees the latest state even without a session.
         let sessions = if level == Level::Strict { &[false][..] } else { &[false, true] };
         for in_session in sessions {
@@ -105,15 +100,6 @@ async fn read_all(
         }
     }
     Ok(rows)
-}
-
-/// Whether the cluster serves reads at a level.
-async fn is_served(world: &World, live: &LiveKeys, level: Level) -> Result<bool> {
-    match world.sites[0].keyspace(level).get(live.name(0)).await {
-        Ok(_) => Ok(true),
-        Err(error) if is_unimplemented(&error) => Ok(false),
-        Err(error) => Err(error.into()),
-    }
 }
 
 async fn read_from(
