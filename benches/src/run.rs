@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use futures::future::LocalBoxFuture;
 use latitude_client::Reason;
 use latitude_client::wire::CreateKeyspaceRequest;
 
@@ -82,7 +83,15 @@ pub struct Idle {
 ///
 /// # Errors
 /// If a cluster does not start or reply. Operations that fail under load are only counted.
-pub async fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Report> {
+pub fn run<'a>(
+    options: &'a Options,
+    progress: &'a mut dyn FnMut(&str),
+) -> LocalBoxFuture<'a, Result<Report>> {
+    // An `async fn` would be compiled in the caller's crate, at that crate's optimisation level.
+    Box::pin(run_measurements(options, progress))
+}
+
+async fn run_measurements(options: &Options, progress: Progress<'_>) -> Result<Report> {
     let mut report = Report::default();
     if let Some(load) = &options.load {
         report.rounds = Box::pin(run_load(&options.target, load, progress)).await?;

@@ -20,6 +20,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Subcommand;
+use futures::future::LocalBoxFuture;
 
 use crate::report::Figures;
 
@@ -51,7 +52,15 @@ impl Scenario {
     ///
     /// # Errors
     /// If a cluster does not start, or if a request fails.
-    pub async fn run(&self, this: PathBuf, progress: &mut dyn FnMut(&str)) -> Result<Figures> {
+    pub fn run<'a>(
+        &'a self,
+        this: PathBuf,
+        progress: &'a mut dyn FnMut(&str),
+    ) -> LocalBoxFuture<'a, Result<Figures>> {
+        Box::pin(self.measure(this, progress))
+    }
+
+    async fn measure(&self, this: PathBuf, progress: &mut dyn FnMut(&str)) -> Result<Figures> {
         match self {
             Self::Expiry(args) => Box::pin(expiry::measure(args, &this, progress)).await,
             Self::Watch(args) => Box::pin(watch::measure(args, this, progress)).await,

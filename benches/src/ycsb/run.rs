@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
-use futures::future::try_join_all;
+use futures::future::{LocalBoxFuture, try_join_all};
 use tokio::time::{Instant, interval_at};
 
 use super::about::{About, Invocation};
@@ -110,10 +110,18 @@ struct Side {
 ///
 /// # Errors
 /// If the cluster does not start or reply, or a file cannot be written. Failed operations are only counted.
-pub async fn run(
+pub fn run<'a>(
+    options: &'a Options,
+    invocation: Invocation,
+    progress: &'a mut dyn FnMut(&str),
+) -> LocalBoxFuture<'a, Result<Report>> {
+    Box::pin(run_phases(options, invocation, progress))
+}
+
+async fn run_phases(
     options: &Options,
     invocation: Invocation,
-    progress: &mut dyn FnMut(&str),
+    progress: Progress<'_>,
 ) -> Result<Report> {
     // Create the files first, so that an unwritable path fails now and not after an hour's run.
     let mut log = options.histogram.as_deref().map(Log::create).transpose()?;
