@@ -1,7 +1,7 @@
 //! The same seed gives the same run, to the last byte on the network and the last write to a disk, with
 //! faults of every kind in it; another seed gives another run.
 //!
-//! One test, because two runs at once in one process disturb each other.
+//! The test has its own process: tokio numbers tasks across the process, so any other run would change the trace.
 
 use std::time::Duration;
 
@@ -9,6 +9,8 @@ use latitude_sim::cluster::Crash;
 use latitude_sim::scenario::{self, Length};
 use latitude_sim::workload::Workload;
 use latitude_sim::{Cluster, Layout, Trace};
+
+use crate::own_process;
 
 /// Seeds of the general scenario that are also run twice.
 const SWARM: std::ops::Range<u64> = 900..904;
@@ -35,6 +37,10 @@ fn run(seed: u64) -> anyhow::Result<Trace> {
 
 #[test]
 fn the_same_seed_is_the_same_run_and_another_seed_is_another() {
+    own_process::run(module_path!(), compare_runs);
+}
+
+fn compare_runs() {
     let first = run(7).unwrap();
     let second = run(7).unwrap();
     assert_eq!(first.first_difference(&second), None);

@@ -3,6 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod common;
+mod determinism;
 mod directed;
 mod local;
+mod own_process;
 mod seeds;
+mod thin_entries;

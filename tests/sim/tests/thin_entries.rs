@@ -1,19 +1,17 @@
 //! Thin entries: a fold refers to the deltas that a follower already has, instead of carrying them.
 //!
-//! There is only one test, because marks are counted for the whole process.
-
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
+//! The test has its own process, because marks are counted for the whole process.
 
 use std::time::Duration;
 
-use common::run_near;
 use futures::future::try_join_all;
 use latitude_client::{Level, wire};
 use latitude_probe::Mark;
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
+
+use crate::common::run_near;
+use crate::own_process;
 
 const KEYSPACE: &str = "busy";
 const WRITES: u64 = 400;
@@ -33,6 +31,10 @@ fn write(cluster: &mut Cluster, node: u32, prefix: &'static str, per_ms: u64) {
 
 #[test]
 fn folds_carry_only_the_deltas_that_a_follower_lacks() {
+    own_process::run(module_path!(), count_folds);
+}
+
+fn count_folds() {
     let mut cluster = Cluster::new(Layout::three_regions(91));
     cluster.init().unwrap();
     let leader = run_near(&mut cluster, 1, |host| async move {
