@@ -22,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_storage::key::{self, base::RowKind};
 use latitude_types::{Dependencies, RangeId};
-use serde::{Deserialize, Serialize};
 
 use crate::codec::DecodeError;
 use crate::image::ImageChecksum;
@@ -31,14 +30,6 @@ use crate::row::ValueRow;
 
 /// The format of the checksum. It rises with every change, so that two formats are never compared.
 pub const AUDIT_FORMAT: u32 = 1;
-
-/// Makes every replica compute the checksum of its base at this log position. The base does not change.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Audit {
-    /// The checksum's format: [`AUDIT_FORMAT`] of the node that requested the audit. A replica with a
-    /// different format reports that, and is not compared.
-    pub format: u32,
-}
 
 /// The result of an audit of a replica's base.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

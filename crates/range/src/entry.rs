@@ -17,13 +17,9 @@ use latitude_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::audit::Audit;
 use crate::codec::{self, DecodeError};
-use crate::expiry::Expire;
+use crate::command::{Audit, Expire, Split, Sweep, Transaction};
 use crate::extension::{self, Extension};
-use crate::split::Split;
-use crate::sweep::Sweep;
-use crate::transaction::Transaction;
 
 const VERSION: u8 = 1;
 

@@ -15,24 +15,17 @@ use latitude_crdt::{Content, ValueType};
 use latitude_probe::InjectedBug;
 use latitude_storage::key;
 use latitude_types::{Key, Timestamp, WriteTime};
-use serde::{Deserialize, Serialize};
 
 use crate::changes::Cause;
+use crate::command::Expire;
 use crate::merge::MergeContext;
 use crate::meta::{OriginState, RangeMeta};
-use crate::range::ApplyError;
+use crate::result::ApplyError;
 use crate::row::ValueRow;
 use crate::staged::Staged;
 
 /// The most keys that a leader puts into one [`Expire`].
 pub const EXPIRE_KEYS_MAX: usize = 1000;
-
-/// Removes those of the keys that are due at the entry's commit timestamp.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Expire {
-    /// The keys.
-    pub keys: Vec<Key>,
-}
 
 /// The expiry of a key, and the version that it belongs to.
 #[derive(Clone, Copy, Debug, Default)]

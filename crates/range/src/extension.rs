@@ -8,7 +8,7 @@ use latitude_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
-use crate::transaction::Transaction;
+use crate::command::Transaction;
 
 /// In an operation or a delta: the TTL in milliseconds, as 8 big-endian bytes.
 pub(crate) const TTL: u16 = 16;

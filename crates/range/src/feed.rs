@@ -10,8 +10,8 @@ use latitude_types::{CommitTimestamp, Dependencies, Key, KeySpan, Timestamp};
 
 use crate::changes::{Cause, Change};
 use crate::position::Since;
-use crate::range::ApplyError;
 use crate::reader::{ROW_WORK, Reader, size};
+use crate::result::ApplyError;
 use crate::row::ValueRow;
 
 /// The bytes that a page may read for each byte that it may return.

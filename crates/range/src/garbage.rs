@@ -13,8 +13,8 @@ use latitude_types::{CommitTimestamp, Generation, Key, KeySpan, OriginTimestamps
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
+use crate::command::Sweep;
 use crate::entry::{Body, Entry};
-use crate::sweep::Sweep;
 
 const VERSION: u8 = 1;
 /// A stored record covers the entries of this many milliseconds, so that few batches need to write it.

@@ -7,7 +7,7 @@ use latitude_storage::{Column, View, key};
 use latitude_types::{Key, KeyspaceId, OperationId};
 
 use crate::codec;
-use crate::range::ApplyError;
+use crate::result::ApplyError;
 use crate::staged::Staged;
 
 const VERSION: u8 = 1;

@@ -26,7 +26,7 @@ use latitude_types::{ClientId, OPERATION_ID_LIFETIME, OperationId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
-use crate::range::WriteResult;
+use crate::result::WriteResult;
 
 /// A window without fingerprints. Every version writes it alike, so their replicas stay equal (INV-9).
 const VERSION: u8 = 1;

@@ -20,6 +20,7 @@
 mod audit;
 mod changes;
 mod codec;
+mod command;
 mod delta;
 mod entry;
 mod expiry;
@@ -41,6 +42,7 @@ mod position;
 mod query;
 mod range;
 mod reader;
+mod result;
 mod row;
 mod split;
 mod staged;
@@ -49,12 +51,15 @@ mod sweep_cursor;
 mod thin;
 mod transaction;
 
-pub use audit::{AUDIT_FORMAT, Audit, Audited, Auditor, differing};
+pub use audit::{AUDIT_FORMAT, Audited, Auditor, differing};
 pub use changes::{Budget, Buffered, Cause, Change, ChangeBuffer, ENTRY_CHANGES_MAX};
 pub use codec::{DecodeError, encode_between};
+pub use command::{
+    Audit, Condition, Expire, Precondition, Split, Sweep, Transaction, TransactionWrite,
+};
 pub use delta::Delta;
 pub use entry::{Admission, Body, Entry, EntryKind, Operation, Segment, SegmentDelta, Write};
-pub use expiry::{EXPIRE_KEYS_MAX, Expire};
+pub use expiry::EXPIRE_KEYS_MAX;
 pub use extension::Extension;
 pub use feed::ChangePage;
 pub use fold::{FoldCursor, capped, has_folded};
@@ -69,12 +74,11 @@ pub use meta::{FEATURE_LEVEL, LOSING_FOLDS_LEVEL, Origin, OriginState, RangeMeta
 pub use overlay::{Overlay, Unfolded, VisibleDeltas};
 pub use position::{Position, Since};
 pub use query::{Query, Reduction};
-pub use range::{Applied, ApplyError, Range, Refusal, Reply, WriteResult};
+pub use range::{Applied, Range, Reply};
 pub use reader::{Page, Reader, ScanRequest, ScanRow};
+pub use result::{ApplyError, Refusal, WriteResult};
 pub use row::{FOLDED, ValueRow};
-pub use split::Split;
 pub use staged::Staged;
-pub use sweep::{Remaining, Sweep, SweepPlan};
+pub use sweep::{Remaining, SweepPlan};
 pub use sweep_cursor::{SweepCursor, SweepStep};
 pub use thin::ThinEntry;
-pub use transaction::{Condition, Precondition, Transaction, TransactionWrite};

@@ -7,7 +7,7 @@ use latitude_types::{Dependencies, Timestamp};
 use crate::entry::Operation;
 use crate::extension::Extension;
 use crate::merge::{Logged, MergeContext};
-use crate::range::{ApplyError, Refusal, WriteResult};
+use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::ValueRow;
 use crate::staged::Staged;
 

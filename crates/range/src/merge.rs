@@ -17,7 +17,7 @@ use crate::entry::Operation;
 use crate::expiry::Lifetime;
 use crate::id_rows::StagedIds;
 use crate::meta::{LOSING_FOLDS_LEVEL, RangeMeta};
-use crate::range::{ApplyError, Refusal, WriteResult};
+use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::{FOLDED, ValueRow};
 use crate::staged::Staged;
 

@@ -10,15 +10,17 @@ use latitude_types::{
     WriteTime,
 };
 
+use crate::command::Sweep;
 use crate::expiry::Lifetime;
 use crate::id_rows::ReadIds;
 use crate::merge::into_apply_error;
 use crate::meta::RangeMeta;
 use crate::overlay::{Unfolded, VisibleDeltas, is_folded};
-use crate::range::{ApplyError, read_meta};
+use crate::range::read_meta;
+use crate::result::ApplyError;
 use crate::row::ValueRow;
 use crate::staged::Staged;
-use crate::sweep::{self, Sweep, SweepPlan};
+use crate::sweep::{self, SweepPlan};
 
 /// A range's base in one snapshot. All reads see the same log position: right after the entry with the commit
 /// timestamp [`RangeMeta::last_commit_ts`].

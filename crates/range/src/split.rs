@@ -1,25 +1,9 @@
 //! Divides a range in two. No row of a key moves: the spans in the two ranges' metadata decide which range owns it.
 
-use latitude_types::{Epoch, Key, KeySpan, RangeId};
-use serde::{Deserialize, Serialize};
+use latitude_types::{Epoch, KeySpan};
 
+use crate::command::Split;
 use crate::meta::RangeMeta;
-
-/// The keys from `at` on become a new range.
-///
-/// The proposer has checked that the range may split. The entry carries the epoch and configuration of that
-/// check, and has no effect if either has changed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Split {
-    /// The first key of the child.
-    pub at: Key,
-    /// The child's id, which no range had before.
-    pub child: RangeId,
-    /// The parent's epoch before the split.
-    pub epoch: Epoch,
-    /// The log index of the parent's configuration.
-    pub members_at: u64,
-}
 
 impl Split {
     /// Shrinks the parent, whose last entry is this split, and returns the child. `None`: the split has no effect.
@@ -46,7 +30,8 @@ mod tests {
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_types::{
-        ClientId, CommitTimestamp, KeyspaceId, Level, NodeId, OperationId, OperationKind, Timestamp,
+        ClientId, CommitTimestamp, Key, KeyspaceId, Level, NodeId, OperationId, OperationKind,
+        RangeId, Timestamp,
     };
 
     use super::*;

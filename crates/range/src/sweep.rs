@@ -22,38 +22,19 @@ use std::collections::BTreeMap;
 use latitude_crdt::Horizon;
 use latitude_storage::key::base::{self, RowKind};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OPERATION_ID_LIFETIME, OriginTimestamps,
-    Timestamp,
+    CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OPERATION_ID_LIFETIME, Timestamp,
 };
-use serde::{Deserialize, Serialize};
 
 use crate::codec::DecodeError;
+use crate::command::Sweep;
 use crate::meta::{OriginState, RangeMeta};
-use crate::range::ApplyError;
+use crate::result::ApplyError;
 use crate::row::ValueRow;
 use crate::staged::Staged;
 
 /// A row counts as one unit of work, plus one for each of this many bytes. The rows that an entry drops
 /// depend on this value, so it is part of the format.
 const BYTES_OF_WORK: usize = 1024;
-
-/// The keys to sweep, and the limit of the work.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Sweep {
-    /// The keys.
-    pub span: KeySpan,
-    /// For the first key, sweep only ids born at or after this time. Its other rows were swept before.
-    pub ids_from: Option<Timestamp>,
-    /// The limit in rows, where large rows count more than once. 0 counts as 1.
-    pub work_max: u32,
-    /// The stable timestamp of each origin's stream. Dependencies up to these are dropped from values. If
-    /// this is empty, dependencies do not change.
-    pub stable: OriginTimestamps,
-    /// Tombstones stay for at least this long, so that watches can resume without a reset. Only an entry of
-    /// the kind [`KeepingSweep`](crate::EntryKind::KeepingSweep) stores it.
-    #[serde(skip)]
-    pub keep_deletes_ms: u64,
-}
 
 /// The changes that a sweep makes, and the garbage that it must leave.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

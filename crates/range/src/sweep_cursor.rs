@@ -15,9 +15,10 @@ use latitude_types::{
     CommitTimestamp, KeySpan, NodeId, OPERATION_ID_LIFETIME, OriginTimestamps, Timestamp,
 };
 
+use crate::command::Sweep;
 use crate::garbage::Garbage;
 use crate::meta::{Origin, OriginState};
-use crate::sweep::{Remaining, Sweep, SweepPlan};
+use crate::sweep::{Remaining, SweepPlan};
 
 /// The shortest time between the starts of two passes, and between two forced folds of the same origin.
 const EVERY_MS: u64 = 120_000;

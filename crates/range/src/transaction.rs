@@ -1,71 +1,14 @@
 //! Transactions on keys of one range: conditions and writes that take effect at one log position.
 
-use bytes::Bytes;
-use latitude_crdt::{Op, Returns, ValueType, Write};
-use latitude_types::{
-    Dependencies, Key, KeySpan, OperationId, OperationKind, Timestamp, WriteTime,
-};
-use serde::{Deserialize, Serialize};
+use latitude_crdt::{ValueType, Write};
+use latitude_types::{Dependencies, KeySpan, OperationKind};
 
+use crate::command::{Condition, Precondition, Transaction, TransactionWrite};
 use crate::entry::Operation;
 use crate::merge::{Logged, MergeContext};
-use crate::range::{ApplyError, Refusal, WriteResult};
+use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::ValueRow;
 use crate::staged::Staged;
-
-/// Conditions and writes. Either all writes are applied, or none.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Transaction {
-    /// Checked before any write.
-    pub conditions: Vec<Condition>,
-    /// At most one for each key.
-    pub writes: Vec<TransactionWrite>,
-}
-
-/// A condition on one key.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Condition {
-    /// The key.
-    pub key: Key,
-    /// Its expected state.
-    pub expected: Precondition,
-}
-
-/// The expected state of a key.
-///
-/// The order of the variants is part of the stored format: add new ones at the end.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Precondition {
-    /// Whether the key exists.
-    Exists(bool),
-    /// A register holds exactly these bytes.
-    Value(Bytes),
-    /// A register holds the value with this version.
-    Version(WriteTime),
-    /// The key exists, and its last change has this commit timestamp. Unlike a version, that also detects a late
-    /// write to a counter or a set.
-    Changed(Timestamp),
-}
-
-/// One write of a transaction.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct TransactionWrite {
-    /// The key.
-    pub key: Key,
-    /// An operation that [has no condition](TransactionWrite::allows).
-    pub op: Op,
-    /// The siblings that it replaces.
-    pub removed_ids: Vec<OperationId>,
-    /// Its TTL.
-    pub ttl_ms: Option<u64>,
-}
-
-impl TransactionWrite {
-    /// Whether a transaction can contain the operation. It must not fail after other writes were applied.
-    pub fn allows(op: &Op) -> bool {
-        matches!(op, Op::Add { .. }) || op.traits().returns == Returns::Version
-    }
-}
 
 impl Precondition {
     fn holds(&self, row: Option<&ValueRow>) -> bool {
@@ -80,12 +23,6 @@ impl Precondition {
 }
 
 impl Transaction {
-    /// The keys of the conditions, then those of the writes.
-    pub fn keys(&self) -> impl Iterator<Item = &Key> {
-        let conditions = self.conditions.iter().map(|condition| &condition.key);
-        conditions.chain(self.writes.iter().map(|write| &write.key))
-    }
-
     /// Applies the transaction of `operation` in a range with these keys.
     pub(crate) fn apply(
         &self,

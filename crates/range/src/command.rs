@@ -1,0 +1,121 @@
+//! Commands that a log entry carries. The order of their fields is part of the stored format.
+//!
+//! The code that applies them is in `audit`, `expiry`, `split`, `sweep` and `transaction`.
+
+use bytes::Bytes;
+use latitude_crdt::{Op, Returns};
+use latitude_types::{
+    Epoch, Key, KeySpan, OperationId, OriginTimestamps, RangeId, Timestamp, WriteTime,
+};
+use serde::{Deserialize, Serialize};
+
+/// Makes every replica compute the checksum of its base at this log position. The base does not change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Audit {
+    /// The checksum's format: [`AUDIT_FORMAT`](crate::AUDIT_FORMAT) of the node that requested the audit.
+    /// A replica with a different format reports that, and is not compared.
+    pub format: u32,
+}
+
+/// Removes those of the keys that are due at the entry's commit timestamp.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Expire {
+    /// The keys.
+    pub keys: Vec<Key>,
+}
+
+/// The keys from `at` on become a new range.
+///
+/// The proposer has checked that the range may split. The entry carries the epoch and configuration of that
+/// check, and has no effect if either has changed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Split {
+    /// The first key of the child.
+    pub at: Key,
+    /// The child's id, which no range had before.
+    pub child: RangeId,
+    /// The parent's epoch before the split.
+    pub epoch: Epoch,
+    /// The log index of the parent's configuration.
+    pub members_at: u64,
+}
+
+/// The keys to sweep, and the limit of the work.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Sweep {
+    /// The keys.
+    pub span: KeySpan,
+    /// For the first key, sweep only ids born at or after this time. Its other rows were swept before.
+    pub ids_from: Option<Timestamp>,
+    /// The limit in rows, where large rows count more than once. 0 counts as 1.
+    pub work_max: u32,
+    /// The stable timestamp of each origin's stream. Dependencies up to these are dropped from values. If
+    /// this is empty, dependencies do not change.
+    pub stable: OriginTimestamps,
+    /// Tombstones stay for at least this long, so that watches can resume without a reset. Only an entry of
+    /// the kind [`KeepingSweep`](crate::EntryKind::KeepingSweep) stores it.
+    #[serde(skip)]
+    pub keep_deletes_ms: u64,
+}
+
+/// Conditions and writes. Either all writes are applied, or none.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Transaction {
+    /// Checked before any write.
+    pub conditions: Vec<Condition>,
+    /// At most one for each key.
+    pub writes: Vec<TransactionWrite>,
+}
+
+/// A condition on one key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Condition {
+    /// The key.
+    pub key: Key,
+    /// Its expected state.
+    pub expected: Precondition,
+}
+
+/// The expected state of a key.
+///
+/// The order of the variants is part of the stored format: add new ones at the end.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Precondition {
+    /// Whether the key exists.
+    Exists(bool),
+    /// A register holds exactly these bytes.
+    Value(Bytes),
+    /// A register holds the value with this version.
+    Version(WriteTime),
+    /// The key exists, and its last change has this commit timestamp. Unlike a version, that also detects a late
+    /// write to a counter or a set.
+    Changed(Timestamp),
+}
+
+/// One write of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TransactionWrite {
+    /// The key.
+    pub key: Key,
+    /// An operation that [has no condition](TransactionWrite::allows).
+    pub op: Op,
+    /// The siblings that it replaces.
+    pub removed_ids: Vec<OperationId>,
+    /// Its TTL.
+    pub ttl_ms: Option<u64>,
+}
+
+impl TransactionWrite {
+    /// Whether a transaction can contain the operation. It must not fail after other writes were applied.
+    pub fn allows(op: &Op) -> bool {
+        matches!(op, Op::Add { .. }) || op.traits().returns == Returns::Version
+    }
+}
+
+impl Transaction {
+    /// The keys of the conditions, then those of the writes.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        let conditions = self.conditions.iter().map(|condition| &condition.key);
+        conditions.chain(self.writes.iter().map(|write| &write.key))
+    }
+}
