@@ -34,6 +34,7 @@ mod garbage;
 mod id_rows;
 mod ids;
 mod image;
+mod injected;
 mod lock;
 mod merge;
 mod meta;

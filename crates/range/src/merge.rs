@@ -1,14 +1,11 @@
 //! Merges writes into the rows of a key: log writes at their log position, and folded deltas.
 
 use latitude_crdt::{
-    Content, Element, Ids, MergeError, Op, Outcome, Returns, State, Value, ValueType, Write,
-    WritePosition,
+    Content, MergeError, Op, Outcome, Returns, State, Value, ValueType, Write, WritePosition,
 };
 use latitude_probe::InjectedBug;
 use latitude_storage::key;
-use latitude_types::{
-    ClientId, CommitTimestamp, Dependencies, Key, KeySpan, KeyspaceId, WriteTime,
-};
+use latitude_types::{CommitTimestamp, Dependencies, Key, KeySpan, KeyspaceId, WriteTime};
 
 use crate::changes::Cause;
 use crate::codec::DecodeError;
@@ -16,6 +13,7 @@ use crate::delta::Delta;
 use crate::entry::Operation;
 use crate::expiry::Lifetime;
 use crate::id_rows::StagedIds;
+use crate::injected;
 use crate::meta::{LOSING_FOLDS_LEVEL, RangeMeta};
 use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::{FOLDED, ValueRow};
@@ -100,22 +98,11 @@ impl MergeContext {
 
     /// Folds a delta into the base.
     pub(crate) fn fold(&self, delta: &Delta, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
-        if InjectedBug::RemoveSkipped.is_on() {
-            let ids = StagedIds { staged, keyspace: self.keyspace, key: &delta.key };
-            if ids.status(&delta.id)?.is_some() {
-                return Ok(());
-            }
-        }
-        let mut write = delta.write();
-        let mut id = delta.id;
-        if InjectedBug::CountedTwice.is_on() && matches!(delta.op, Op::Add { .. }) {
-            id.sequence += u64::from(delta.origin.0) << 32;
-            write.id = &id;
-        }
-        let is_expired = |ttl_ms| delta.id.birth.plus_ms(ttl_ms) <= self.at.commit_ts.time;
-        if InjectedBug::ExpiredFoldSkipped.is_on() && delta.ttl_ms().is_some_and(is_expired) {
+        if injected::skips_fold(delta, self.keyspace, self.at.commit_ts, staged)? {
             return Ok(());
         }
+        let id = injected::folded_id(delta);
+        let write = Write { id: &id, ..delta.write() };
         let cause = Cause::Folded(delta.origin, delta.origin_ts);
         self.merge(&delta.key, &write, delta.ttl_ms(), &delta.deps, cause, staged)?;
         Ok(())
@@ -219,15 +206,7 @@ impl MergeContext {
             }
             Outcome::Applied { .. } | Outcome::Duplicate => {}
         }
-        if let Content::Live(elements) = &mut state.content
-            && InjectedBug::LiveIdsDropped.is_on()
-        {
-            let folded = |element: &Element| element.logged.is_none();
-            for element in elements.iter_mut().filter(|element| folded(element)) {
-                element.id.client = ClientId::default();
-            }
-            elements.dedup_by(|a, b| folded(a) && folded(b) && a.name == b.name);
-        }
+        injected::drop_live_ids(&mut state.content);
         let mut merged_deps = deps.clone();
         if let Some(found) = found {
             merged_deps.join(&found);
