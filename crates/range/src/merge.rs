@@ -12,6 +12,7 @@ use crate::codec::DecodeError;
 use crate::delta::Delta;
 use crate::entry::Operation;
 use crate::expiry::Lifetime;
+use crate::fold_cache::FoldCache;
 use crate::id_rows::StagedIds;
 use crate::injected;
 use crate::meta::{LOSING_FOLDS_LEVEL, RangeMeta};
@@ -42,6 +43,22 @@ enum Merged {
     OutOfBounds { found: i64, deps: Dependencies },
     /// The key is full.
     Full,
+}
+
+/// The row that a write is merged into.
+struct Target<'a> {
+    key: &'a Key,
+    row_key: Vec<u8>,
+    /// Only folds into registers use the cache.
+    cache: Option<&'a FoldCache>,
+}
+
+/// A key before a write.
+enum Loaded {
+    /// The write leaves this row as it is.
+    Kept(ValueRow),
+    /// The parts of the old row that the new row depends on.
+    Previous { state: State, deps: Option<Dependencies>, lifetime: Lifetime },
 }
 
 impl MergeContext {
@@ -153,6 +170,7 @@ impl MergeContext {
             && write.time() <= row.version
     }
 
+    /// Loads the key's row, merges the write into it, and stores the new row.
     fn merge(
         &self,
         key: &Key,
@@ -166,28 +184,10 @@ impl MergeContext {
         let cache = staged
             .cache
             .filter(|_| self.value_type == ValueType::Register && write.logged.is_none());
-        let superseded = cache
-            .and_then(|cache| cache.take(&row_key))
-            .filter(|(version, _)| *version < write.time() && ttl_ms.is_none());
-        let found = match self.overwrites(write) || superseded.is_some() {
-            true => None,
-            false => self.current(key, staged)?,
-        };
-        let found = match found {
-            Some(row) if self.keeps(&row, write) => return Ok(Merged::Into(row)),
-            found => found,
-        };
-        // A write with a TTL needs the old expiry even if it overwrites, or each refresh would add a hint.
-        let before = match ttl_ms.is_some() && self.overwrites(write) {
-            true => Lifetime::of(self.stored(key, staged)?.as_ref()),
-            false => Lifetime::of(found.as_ref()),
-        };
-        // Moved, not cloned: a set may be large.
-        let (mut state, found) = match found {
-            None => (State::default(), superseded.map(|(_, deps)| deps)),
-            Some(ValueRow { version, content, deps, .. }) => {
-                (State { version: Some(version), content }, Some(deps))
-            }
+        let target = Target { key, row_key, cache };
+        let (mut state, old_deps, before) = match self.load(&target, write, ttl_ms, staged)? {
+            Loaded::Kept(row) => return Ok(Merged::Into(row)),
+            Loaded::Previous { state, deps, lifetime } => (state, deps, lifetime),
         };
         // A local write was already accepted, so it is folded in any case.
         if write.logged.is_some()
@@ -198,18 +198,18 @@ impl MergeContext {
         let mut ids = StagedIds { staged, keyspace: self.keyspace, key };
         let outcome = state.merge(self.value_type, write, &mut ids).map_err(into_apply_error)?;
         match outcome {
-            Outcome::Mismatch { found: version } => {
-                return Ok(Merged::Mismatch { found: version, deps: found.unwrap_or_default() });
+            Outcome::Mismatch { found } => {
+                return Ok(Merged::Mismatch { found, deps: old_deps.unwrap_or_default() });
             }
-            Outcome::OutOfBounds { found: sum } => {
-                return Ok(Merged::OutOfBounds { found: sum, deps: found.unwrap_or_default() });
+            Outcome::OutOfBounds { found } => {
+                return Ok(Merged::OutOfBounds { found, deps: old_deps.unwrap_or_default() });
             }
             Outcome::Applied { .. } | Outcome::Duplicate => {}
         }
         injected::drop_live_ids(&mut state.content);
         let mut merged_deps = deps.clone();
-        if let Some(found) = found {
-            merged_deps.join(&found);
+        if let Some(old_deps) = old_deps {
+            merged_deps.join(&old_deps);
         }
         staged.fit_in_row(&mut merged_deps);
         let row = ValueRow {
@@ -224,8 +224,57 @@ impl MergeContext {
         // The first copy of a write has set the expiry, which a later write may have removed.
         let ttl_ms = ttl_ms.filter(|_| outcome != Outcome::Duplicate);
         let row = row.expiring(before.merge(self.value_type, write.time(), ttl_ms).expires);
+        Ok(Merged::Into(self.store(target, row, before, cause, staged)))
+    }
+
+    /// Reads as much of the old row as the write needs. Takes the key out of the cache, and expires a due register
+    /// that it reads for its value.
+    fn load(
+        &self,
+        target: &Target<'_>,
+        write: &Write<'_>,
+        ttl_ms: Option<u64>,
+        staged: &mut Staged<'_>,
+    ) -> Result<Loaded, ApplyError> {
+        let superseded = target
+            .cache
+            .and_then(|cache| cache.take(&target.row_key))
+            .filter(|(version, _)| *version < write.time() && ttl_ms.is_none());
+        let found = match self.overwrites(write) || superseded.is_some() {
+            true => None,
+            false => self.current(target.key, staged)?,
+        };
+        let found = match found {
+            Some(row) if self.keeps(&row, write) => return Ok(Loaded::Kept(row)),
+            found => found,
+        };
+        // A write with a TTL needs the old expiry even if it overwrites, or each refresh would add a hint.
+        let lifetime = match ttl_ms.is_some() && self.overwrites(write) {
+            true => Lifetime::of(self.stored(target.key, staged)?.as_ref()),
+            false => Lifetime::of(found.as_ref()),
+        };
+        // Moved, not cloned: a set may be large.
+        let (state, deps) = match found {
+            None => (State::default(), superseded.map(|(_, deps)| deps)),
+            Some(ValueRow { version, content, deps, .. }) => {
+                (State { version: Some(version), content }, Some(deps))
+            }
+        };
+        Ok(Loaded::Previous { state, deps, lifetime })
+    }
+
+    /// Stages the new row with its hint and its change. Returns the row, or its tombstone if it is already due.
+    fn store(
+        &self,
+        target: Target<'_>,
+        row: ValueRow,
+        before: Lifetime,
+        cause: Cause,
+        staged: &mut Staged<'_>,
+    ) -> ValueRow {
+        let Target { key, row_key, cache } = target;
         if self.is_due_register(&row) && !InjectedBug::ExpiredFoldShown.is_on() {
-            return Ok(Merged::Into(self.expire(key, row, staged)));
+            return self.expire(key, row, staged);
         }
         if let Some(expires) = row.expires() {
             self.hint(key, expires, before.expires, staged);
@@ -249,7 +298,7 @@ impl MergeContext {
                 }
             }
         }
-        Ok(Merged::Into(row))
+        row
     }
 }
 
