@@ -72,57 +72,119 @@ pub enum Refusal {
     Directory(NodeId, String),
 }
 
+/// The recovered meta range, and the directory that survives in it.
+struct MetaRange<'a> {
+    range: Recovered,
+    /// The node on which it restarts.
+    host: NodeId,
+    /// Its rows on that node, before the recovery.
+    rows: &'a [(Vec<u8>, Vec<u8>)],
+    /// The directory in those rows.
+    directory: Directory,
+    loss: MetaLoss,
+}
+
+/// A keyspace, and its ranges in key order.
+type Keyspace = (KeyspaceRecord, Vec<Recovered>);
+
 /// Plans the recovery. The same input always gives the same plan.
 pub fn plan(mut surveys: Vec<Survey>, request: &Request) -> Result<Plan, Refusal> {
     surveys.sort_by_key(|survey| survey.node.id);
     let cluster = new_incarnation(&surveys, request)?;
     let stores = Stores::new(&surveys);
-    let mut meta =
+    let meta = recover_meta_range(&surveys, &stores)?;
+    let old = &meta.directory;
+
+    let mut rows = Rows::of(old);
+    let mut next_range = first_unused_range(&surveys, old).max(rows.next(Counter::Range));
+    let keyspaces = recover_keyspaces(&surveys, &stores, old, request, &mut next_range);
+    let ranges: Vec<_> =
+        keyspaces.iter().flat_map(|(_, ranges)| ranges).chain([&meta.range]).collect();
+
+    keyspaces.iter().for_each(|(record, ranges)| rows.put_keyspace(record, ranges));
+    ranges.iter().for_each(|range| rows.put_range(range));
+    let lost = record_nodes(&surveys, old, &ranges, &request.lost, &mut rows)?;
+    raise_counters(next_range, &keyspaces, request, &mut rows);
+    if meta.loss != MetaLoss::None {
+        rows.enable_expiry();
+    }
+
+    Ok(Plan {
+        cluster,
+        lost,
+        stores: store_plans(cluster, &surveys, &ranges, &meta, rows),
+        preview: preview(&surveys, old, &keyspaces, meta.loss, request),
+    })
+}
+
+/// Restarts the meta range from its latest replica, or without rows, and reads its directory.
+fn recover_meta_range<'a>(
+    surveys: &'a [Survey],
+    stores: &Stores<'_>,
+) -> Result<MetaRange<'a>, Refusal> {
+    let mut range =
         stores.cover(&directory::empty_meta_range(), |_| None, || RangeId::META).remove(0);
-    let restart = meta.restart.as_mut().expect("the meta range always restarts");
+    let restart = range.restart.as_mut().expect("the meta range always restarts");
     let host = restart.at.leader.node;
-    let before = surveys.iter().find(|of| of.node.id == host).map_or(&[][..], |of| &of.meta_rows);
+    let host_survey = surveys.iter().find(|survey| survey.node.id == host);
+    let rows = host_survey.map_or(&[][..], |survey| &survey.meta_rows);
     let version = stores.ranges.get(&RangeId::META).map_or(0, Survivors::complete_to_index);
-    let rows = before.iter().map(|(key, value)| (&key[..], &value[..]));
-    let old = Directory::from_rows(version, meta.record.clone(), rows)
+    let pairs = rows.iter().map(|(key, value)| (&key[..], &value[..]));
+    let directory = Directory::from_rows(version, range.record.clone(), pairs)
         .map_err(|error| Refusal::Directory(host, error.to_string()))?;
     // A store ignores a directory below the version that it has acted on.
     let noted = surveys.iter().map(|survey| survey.directory_version);
     restart.at.index = noted.fold(restart.at.index, u64::max) + LOST_ENTRIES_MAX;
-    let meta_loss = match (restart.source, meta.complete_to) {
+    let loss = match (restart.source, range.complete_to) {
         (Source::Empty, _) => MetaLoss::All,
         (_, time) => time.map_or(MetaLoss::None, MetaLoss::After),
     };
+    Ok(MetaRange { range, host, rows, directory, loss })
+}
 
-    let mut rows = Rows::of(&old);
-    let mut next_range = first_unused_range(&surveys, &old).max(rows.next(Counter::Range));
+/// Covers each keyspace with ranges. New ranges take their ids from `next_range`.
+fn recover_keyspaces(
+    surveys: &[Survey],
+    stores: &Stores<'_>,
+    old: &Directory,
+    request: &Request,
+    next_range: &mut u64,
+) -> Vec<Keyspace> {
     let mut new_id = || {
-        next_range += 1;
-        RangeId(next_range - 1)
+        *next_range += 1;
+        RangeId(*next_range - 1)
     };
     let mut keyspaces = Vec::new();
-    for record in directory::keyspaces(&old, &surveys, &request.saved).into_values() {
+    for record in directory::keyspaces(old, surveys, &request.saved).into_values() {
         let recorded = |id| old.range(id).map(|record| &**record);
         let ranges = stores.cover(&directory::empty_range(&record), recorded, &mut new_id);
-        rows.put_keyspace(&record, &ranges);
         keyspaces.push((record, ranges));
     }
-    let ranges: Vec<_> = keyspaces.iter().flat_map(|(_, ranges)| ranges).chain([&meta]).collect();
-    ranges.iter().for_each(|range| rows.put_range(range));
-    let lost = record_nodes(&surveys, &old, &ranges, &request.lost, &mut rows)?;
+    keyspaces
+}
+
+/// Raises the counters of ranges and keyspaces, so that no known id is assigned again.
+fn raise_counters(next_range: u64, keyspaces: &[Keyspace], request: &Request, rows: &mut Rows) {
     rows.raise(Counter::Range, next_range);
     let used = keyspaces.iter().map(|(record, _)| record.id.0 + 1);
     let used = used.chain(request.saved.keys().map(|id| id.0.saturating_add(1)));
     rows.raise(Counter::Keyspace, used.fold(KeyspaceId::FIRST_USER.0, u32::max).into());
-    if meta_loss != MetaLoss::None {
-        rows.enable_expiry();
-    }
+}
 
-    let mut meta_edits = Some(rows.edits(before));
+/// Lists the ranges that each store keeps or restarts. The host of the meta range also writes the new `rows`.
+fn store_plans(
+    cluster: ClusterIdentity,
+    surveys: &[Survey],
+    ranges: &[&Recovered],
+    meta: &MetaRange<'_>,
+    rows: Rows,
+) -> Vec<StorePlan> {
+    let mut meta_edits = Some(rows.edits(meta.rows));
     let store_plan = |survey: &Survey| {
         let node = survey.node.id;
-        let kept =
-            ranges.iter().filter(|of| of.restart.is_none() && of.record.replica_on(node).is_some());
+        let kept = ranges
+            .iter()
+            .filter(|range| range.restart.is_none() && range.record.replica_on(node).is_some());
         let restarts = ranges.iter().filter_map(|range| range.restart.as_ref());
         StorePlan {
             cluster,
@@ -130,19 +192,13 @@ pub fn plan(mut surveys: Vec<Survey>, request: &Request) -> Result<Plan, Refusal
             store: survey.node.store,
             fingerprint: survey.fingerprint(),
             kept: kept.map(|range| range.record.id).collect(),
-            restarts: restarts.filter(|of| of.at.leader.node == node).cloned().collect(),
-            meta_edits: meta_edits.take_if(|_| node == host).unwrap_or_default(),
-            meta_record: meta.record.encode(),
+            restarts: restarts.filter(|restart| restart.at.leader.node == node).cloned().collect(),
+            meta_edits: meta_edits.take_if(|_| node == meta.host).unwrap_or_default(),
+            meta_record: meta.range.record.encode(),
             nodes: surveys.iter().map(|survey| survey.node.clone()).collect(),
         }
     };
-    let stores = surveys.iter().map(store_plan).collect();
-    Ok(Plan {
-        cluster,
-        lost,
-        stores,
-        preview: preview(&surveys, &old, &keyspaces, meta_loss, request),
-    })
+    surveys.iter().map(store_plan).collect()
 }
 
 /// The survivors may be in different incarnations, if an earlier plan was applied to only some of them.
@@ -229,7 +285,7 @@ fn record_nodes(
 fn preview(
     surveys: &[Survey],
     directory: &Directory,
-    keyspaces: &[(KeyspaceRecord, Vec<Recovered>)],
+    keyspaces: &[Keyspace],
     meta: MetaLoss,
     request: &Request,
 ) -> Preview {

@@ -157,10 +157,23 @@ impl<'a> Stores<'a> {
         &self,
         empty: &RangeMeta,
         recorded: impl Fn(RangeId) -> Option<&'r RangeRecord>,
-        mut new_id: impl FnMut() -> RangeId,
+        new_id: impl FnMut() -> RangeId,
     ) -> Vec<Recovered> {
         let copies = self.copies(empty.keyspace);
-        let mut ranges: Vec<_> = self.of_keyspace(empty.keyspace).collect();
+        let (mut recovered, uncovered) = self.recover_survivors(empty.keyspace, &copies, recorded);
+        recovered.extend(self.fill(uncovered, &copies, empty, new_id));
+        recovered.sort_by(|a, b| a.record.span.cmp(&b.record.span));
+        recovered
+    }
+
+    /// Recovers the ranges that have a surviving replica. Also returns the spans that they leave uncovered.
+    fn recover_survivors<'r>(
+        &self,
+        keyspace: KeyspaceId,
+        copies: &[Copy<'_>],
+        recorded: impl Fn(RangeId) -> Option<&'r RangeRecord>,
+    ) -> (Vec<Recovered>, Vec<KeySpan>) {
+        let mut ranges: Vec<_> = self.of_keyspace(keyspace).collect();
         ranges.sort_by_key(|range| range.latest().base.span.start());
         let starts = ranges.iter().skip(1).map(|range| Some(range.latest().base.span.start()));
         let (mut recovered, mut uncovered) = (Vec::new(), Vec::new());
@@ -171,10 +184,10 @@ impl<'a> Stores<'a> {
             let span = KeySpan::new(whole.start(), next).and_then(|own| own.intersection(whole));
             let Some(span) = span else { continue };
             // An unfinished recovery leaves gaps that are newer than the replicas of a store that it has not reached.
-            let is_newer = |of: &Copy<'_>| {
-                of.source == Source::Gap
-                    && of.meta.span.intersection(&span).is_some()
-                    && of.meta.last_commit_ts > range.latest().replayed.last_commit_ts
+            let is_newer = |copy: &Copy<'_>| {
+                copy.source == Source::Gap
+                    && copy.meta.span.intersection(&span).is_some()
+                    && copy.meta.last_commit_ts > range.latest().replayed.last_commit_ts
             };
             if copies.iter().any(is_newer) {
                 continue;
@@ -184,7 +197,17 @@ impl<'a> Stores<'a> {
             recovered.push(self.recover(range, span, recorded(range.latest().base.id)));
         }
         uncovered.extend(covered_to.and_then(|end| KeySpan::new(&end, None)));
+        (recovered, uncovered)
+    }
 
+    /// Makes new ranges for uncovered keys, from their newest copies. Keys without a copy become empty.
+    fn fill(
+        &self,
+        mut uncovered: Vec<KeySpan>,
+        copies: &[Copy<'_>],
+        empty: &RangeMeta,
+        mut new_id: impl FnMut() -> RangeId,
+    ) -> Vec<Recovered> {
         let nothing = Copy {
             node: self.surveys[0].node.id,
             source: Source::Empty,
@@ -193,10 +216,12 @@ impl<'a> Stores<'a> {
             complete_to: Timestamp::ZERO,
             is_complete: false,
         };
+        let mut recovered = Vec::new();
         while let Some(keys) = uncovered.pop() {
             let overlapping =
-                copies.iter().filter_map(|of| Some((of, of.meta.span.intersection(&keys)?)));
-            let newest = overlapping.max_by_key(|(of, _)| (of.complete_to, of.meta.last_commit_ts));
+                copies.iter().filter_map(|copy| Some((copy, copy.meta.span.intersection(&keys)?)));
+            let newest =
+                overlapping.max_by_key(|(copy, _)| (copy.complete_to, copy.meta.last_commit_ts));
             let (copy, span) = newest.unwrap_or((&nothing, keys.clone()));
             uncovered.extend(keys.without(&span));
             let meta = RangeMeta { id: new_id(), span, ..copy.meta.clone() };
@@ -204,7 +229,6 @@ impl<'a> Stores<'a> {
             let at = EntryId { term: 1, leader, index: 1 };
             recovered.push(self.restart(*copy, meta, at, FIRST_COPIED));
         }
-        recovered.sort_by(|a, b| a.record.span.cmp(&b.record.span));
         recovered
     }
 
