@@ -12,6 +12,7 @@
 //!
 //! This crate is pure. A node makes its survey and applies its plan, and `latitude-cli` carries them.
 
+mod check;
 mod codec;
 mod directory;
 #[cfg(test)]

@@ -8,6 +8,7 @@ use latitude_directory::{
 use latitude_range::OriginState;
 use latitude_types::{ClusterIdentity, KeyspaceId, Level, NodeId, RangeId, StoreId, Timestamp};
 
+use crate::check::check_ranges;
 use crate::directory::{self, Rows};
 use crate::plan::{Loss, MetaLoss, Plan, Preview, Source, StorePlan};
 use crate::ranges::{Recovered, Stores, Survivors};
@@ -70,6 +71,12 @@ pub enum Refusal {
     /// The rows of the meta range are invalid.
     #[error("the directory on {0} cannot be read: {1}")]
     Directory(NodeId, String),
+    /// The finished plan fails the planner's own check.
+    #[error(
+        "the plan is invalid, because {0}: report this as a bug, and restore a backup or read the stores with \
+         `latitude salvage`"
+    )]
+    Invalid(String),
 }
 
 /// The recovered meta range, and the directory that survives in it.
@@ -109,6 +116,8 @@ pub fn plan(mut surveys: Vec<Survey>, request: &Request) -> Result<Plan, Refusal
         rows.enable_expiry();
     }
 
+    let ids = keyspaces.iter().map(|(record, _)| record.id).chain([KeyspaceId::META]);
+    check_ranges(ids, ranges.iter().map(|range| &range.record)).map_err(Refusal::Invalid)?;
     Ok(Plan {
         cluster,
         lost,

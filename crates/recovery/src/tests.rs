@@ -11,6 +11,7 @@ use latitude_types::{
 };
 
 use super::*;
+use crate::check::check_ranges;
 
 const DATA: RangeId = RangeId(2);
 const ORDERS: KeyspaceId = KeyspaceId(16);
@@ -409,4 +410,41 @@ fn every_node_must_be_a_survivor_or_lost() {
     newer.replicas[1].replayed.origins[2].node = NodeId(6);
     assert_eq!(refusal(vec![newer.clone()], &[2, 3]), Refusal::Missing("n6".into()));
     assert!(planned(vec![newer], &losing(&[2, 3, 6])).1.is_gone(NodeId(6)));
+}
+
+#[test]
+fn the_check_accepts_only_ranges_that_cover_a_keyspace_exactly_once() {
+    let check = |bounds: &[(&str, &str)]| {
+        let spans = bounds.iter().map(|(start, end)| span(start, end));
+        let ranges: Vec<_> =
+            (2..).zip(spans).map(|(id, keys)| record(&meta(id, keys, 0))).collect();
+        check_ranges([KeyspaceId::DEFAULT], &ranges)
+    };
+    assert_eq!(check(&[("", "")]), Ok(()));
+    assert_eq!(check(&[("g", "p"), ("p", ""), ("", "g")]), Ok(()));
+    assert!(check(&[]).is_err(), "no range");
+    assert!(check(&[("g", "")]).is_err(), "the first keys are missing");
+    assert!(check(&[("", "g")]).is_err(), "the last keys are missing");
+    assert!(check(&[("", "g"), ("p", "")]).is_err(), "keys in the middle are missing");
+    assert!(check(&[("", "p"), ("g", "")]).is_err(), "an overlap");
+    assert!(check(&[("", ""), ("", "")]).is_err(), "all keys twice");
+}
+
+#[test]
+fn the_check_refuses_a_repeated_id_and_an_unknown_keyspace() {
+    let range = |id, keyspace| RangeRecord { keyspace, ..record(&meta(id, KeySpan::all(), 0)) };
+    let check = |second: RangeRecord| {
+        check_ranges([KeyspaceId::DEFAULT, ORDERS], &[range(2, KeyspaceId::DEFAULT), second])
+    };
+    assert_eq!(check(range(3, ORDERS)), Ok(()));
+    assert_eq!(check(range(2, ORDERS)).unwrap_err(), "two ranges have the id r2");
+    assert_eq!(check(range(3, KeyspaceId(17))).unwrap_err(), "r3 belongs to an unknown keyspace");
+}
+
+#[test]
+fn a_plan_that_fails_the_check_is_refused() {
+    let mut damaged = survey(1, [whole(1, 10)]);
+    damaged.replicas[1].replayed.id = RangeId::META;
+    let refusal = Refusal::Invalid("two ranges have the id r1".into());
+    assert_eq!(plan(vec![damaged], &losing(&[2, 3])), Err(refusal));
 }
