@@ -33,6 +33,8 @@ type call struct {
 	weaker []pb.Level
 	// Whether an attempt of a write may have been applied.
 	isUnknown bool
+	// How often a node has rejected the birth as too old.
+	expiredBirths int
 	// How often a node has rejected the birth as ahead of its clock.
 	futureBirths int
 }
@@ -187,6 +189,14 @@ func (c *call) repairsID(l *link, failure *pb.Error) bool {
 		if !c.isUnknown {
 			c.endID()
 		}
+	case "ID_EXPIRED":
+		c.expiredBirths++
+		c.nodes.mu.Lock()
+		c.nodes.ids.expireClock()
+		c.nodes.mu.Unlock()
+		c.endID()
+		// An unknown outcome counts even in the first reply: the node may have forwarded the write twice.
+		return !c.isUnknown && c.expiredBirths == 1
 	case "ID_FROM_FUTURE":
 		if c.futureBirths++; c.futureBirths == 1 && len(c.nodes.target.seeds) > 1 {
 			// This node's clock may be behind, so a second node decides.

@@ -52,6 +52,11 @@ func (i *ids) replaceClient() {
 	}
 }
 
+// expireClock makes each session read the clock before it writes, because the estimate is behind.
+func (i *ids) expireClock() {
+	i.lastEpoch++
+}
+
 // discardClock discards an estimate that is ahead. The births of one client id never decrease, so
 // the id changes too.
 func (i *ids) discardClock(rejected *pb.OperationId) {

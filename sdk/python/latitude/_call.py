@@ -66,6 +66,7 @@ class Call:
         self._ids = context.nodes.ids
         self._patience = _PATIENCE_SECONDS
         self._is_unknown = False
+        self._expired_births = 0
         self._future_births = 0
         self._attempt: tuple[Link, int, Waiter[pb.Reply], float] | types.Error | None = None
 
@@ -201,6 +202,13 @@ class Call:
         elif error.reason == "CLOCK_UNSYNCED" and not self._is_unknown:
             # The birth may come from this node's clock.
             self.close()
+        elif error.reason == "ID_EXPIRED":
+            self._expired_births += 1
+            with nodes.lock:
+                self._ids.expire_clock()
+            self.close()
+            # An unknown outcome counts even in the first reply: the node may have forwarded the write twice.
+            return not self._is_unknown and self._expired_births == 1
         elif error.reason == "ID_FROM_FUTURE":
             self._future_births += 1
             if self._future_births == 1 and len(nodes.url.seeds) > 1:

@@ -65,6 +65,10 @@ class Ids:
         """Takes a new client id. Writes in flight keep the old one."""
         self._client, self._open = os.urandom(16), {}
 
+    def expire_clock(self) -> None:
+        """Makes each session read the clock before it writes, because the estimate is behind."""
+        self._epoch += 1
+
     def discard_clock(self, rejected: types.OperationId) -> None:
         """Discards an estimate that is ahead. The births of one client id never decrease, so the id changes too."""
         if rejected.client == self._client:

@@ -66,6 +66,7 @@ class Call {
   #id: OperationId | undefined;
   #patienceMs = PATIENCE_MS;
   #isUnknown = false;
+  #expiredBirths = 0;
   #futureBirths = 0;
   /** The token of the last attempt. */
   #token = EMPTY;
@@ -197,6 +198,12 @@ class Call {
     if (reason === "ID_REUSED" || reason === "ID_RETIRED") ids.replaceClient();
     // The birth may come from this node's clock.
     if (reason === "CLOCK_UNSYNCED" && !this.#isUnknown) this.#endId();
+    if (reason === "ID_EXPIRED") {
+      ids.expireClock();
+      this.#endId();
+      // An unknown outcome counts even in the first reply: the node may have forwarded the write twice.
+      return !this.#isUnknown && ++this.#expiredBirths === 1;
+    }
     if (reason !== "ID_FROM_FUTURE" || !this.#id) return false;
     if (++this.#futureBirths === 1 && url.seeds.length > 1) {
       // This node's clock may be behind, so a second node decides.

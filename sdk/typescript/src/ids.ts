@@ -76,6 +76,11 @@ export class Ids {
     this.#client = randomBytes(16);
   }
 
+  /** Makes each session read the clock before it writes, because the estimate is behind. */
+  expireClock(): void {
+    this.#epoch++;
+  }
+
   /** Discards an estimate that is ahead. The births of one client id never decrease, so the id changes too. */
   discardClock(rejected: OperationId): void {
     if (!this.#client.equals(rejected.client)) return;

@@ -22,6 +22,16 @@ impl Scene {
         }
     }
 
+    /// Serves a join with this clock, and returns the write that follows it.
+    async fn write_after_reading(&mut self, clock: u64) -> Result<Sent> {
+        let join = self.next().await?;
+        ensure!(join.command.id.is_none(), "{:?} does not read the clock", self.sdk);
+        join.reply(clock, "", v1::reply::Result::Join(v1::JoinResult {}));
+        let sent = self.next().await?;
+        ensure!(sent.id()?.birth > clock, "{:?} keeps its old clock", self.sdk);
+        Ok(sent)
+    }
+
     /// Serves a put with this clock in the reply, and returns its id.
     async fn put_at(&mut self, clock: u64) -> Result<v1::OperationId> {
         let put = self.put(None);
@@ -100,6 +110,44 @@ async fn no_error_of_a_clock_replaces_the_id_of_a_write_that_may_be_applied() ->
             sent.fail(Code::InvalidArgument, "ID_FROM_FUTURE", NotApplied);
         };
         ensure!(result == json!({"error": "ID_FROM_FUTURE", "unknown": true}), "{result}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_reads_the_clock_after_an_expired_id() -> Result<()> {
+    // The outcomes of the rejected attempts of one write.
+    let cases: [&[v1::Outcome]; 2] = [&[Unknown], &[NotApplied, NotApplied]];
+    for sdk in Sdk::THIN {
+        let (mut scene, mut clock) = (Scene::start(sdk, None).await?, CLOCK);
+        let mut put = scene.put(None);
+        let mut sent = scene.next_write().await?;
+        for outcomes in cases {
+            for (attempt, &outcome) in outcomes.iter().enumerate() {
+                sent.fail(Code::FailedPrecondition, "ID_EXPIRED", outcome);
+                if attempt + 1 == outcomes.len() {
+                    let expected = json!({"error": "ID_EXPIRED", "unknown": outcome == Unknown});
+                    ensure!(put.await? == expected, "{sdk:?}");
+                    put = scene.put(None);
+                }
+                clock += 3_600 * SECOND;
+                sent = scene.write_after_reading(clock).await?;
+            }
+        }
+        sent.succeed("");
+        ensure!(put.await?["applied"] == true, "{sdk:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_id_is_not_replaced_after_an_attempt_that_may_be_applied() -> Result<()> {
+    in_every_sdk(async |mut scene| {
+        let put = scene.put(None);
+        scene.next_write().await?.fail(Code::Unavailable, "NO_QUORUM", Unknown);
+        scene.next_write().await?.fail(Code::FailedPrecondition, "ID_EXPIRED", NotApplied);
+        ensure!(put.await? == json!({"error": "ID_EXPIRED", "unknown": true}));
         Ok(())
     })
     .await
