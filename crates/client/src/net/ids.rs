@@ -128,6 +128,9 @@ impl Ids {
 
     /// Takes the median of several nodes' clocks. It lowers the estimate only if a birth `was_rejected` as
     /// ahead, and most of these nodes confirm that.
+    ///
+    /// HAZARD: in a tie the higher clock wins, even if it is wrong. Nodes then reject the births, whereas a
+    /// wrong lower clock would silently backdate them.
     pub(crate) fn settle(&self, readings: &[Reading], was_rejected: bool) {
         let median = |since: fn(&Reading) -> Instant| {
             let advanced = |reading: &Reading| {
@@ -354,6 +357,18 @@ mod tests {
             assert_eq!((after.birth.ms(), ids.is_disputed()), (50_000, false));
             assert_eq!(after.client == before.client, after.birth >= before.birth);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_of_two_nodes_cannot_lower_the_births_until_a_third_agrees() {
+        let ids = ids();
+        ids.observe("a", Timestamp::from_ms(90_000));
+        let (sent, received) = (Instant::now(), Instant::now());
+        let reading = |ms| Reading { clock: Timestamp::from_ms(ms), sent, received };
+        ids.settle(&[90_000, 50_000].map(reading), true);
+        assert_eq!(begin(&ids).unwrap().birth.ms(), 90_000);
+        ids.settle(&[90_000, 50_000, 50_000].map(reading), true);
+        assert_eq!(begin(&ids).unwrap().birth.ms(), 50_000);
     }
 
     /// Pitfall B5, second half: a write must not lose to a value that its session has read.
