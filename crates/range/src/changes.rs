@@ -10,8 +10,7 @@ use latitude_crdt::Content;
 use latitude_types::{CommitTimestamp, Dependencies, Key, KeySpan, NodeId, Timestamp, WriteTime};
 use serde::{Deserialize, Serialize};
 
-use crate::reader::size;
-use crate::row::ValueRow;
+use crate::row::{ValueRow, size};
 
 /// The most bytes of changes that one entry may have in a buffer. They must fit in one message.
 pub const ENTRY_CHANGES_MAX: usize = 12 << 20;

@@ -10,9 +10,9 @@ use latitude_types::{CommitTimestamp, Dependencies, Key, KeySpan, Timestamp};
 
 use crate::changes::{Cause, Change};
 use crate::position::Since;
-use crate::reader::{ROW_WORK, Reader, size};
+use crate::reader::{ROW_WORK, Reader};
 use crate::result::ApplyError;
-use crate::row::ValueRow;
+use crate::row::{ValueRow, size};
 
 /// The bytes that a page may read for each byte that it may return.
 const WORK_PER_BYTE: usize = 16;

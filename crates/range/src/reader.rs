@@ -18,7 +18,7 @@ use crate::meta::RangeMeta;
 use crate::overlay::{Unfolded, VisibleDeltas, is_folded};
 use crate::range::read_meta;
 use crate::result::ApplyError;
-use crate::row::ValueRow;
+use crate::row::{ValueRow, size};
 use crate::staged::Staged;
 use crate::sweep::{self, SweepPlan};
 
@@ -372,18 +372,6 @@ const WORK_BYTES_MIN: usize = 1 << 10;
 pub(crate) const ROW_WORK: usize = 64;
 /// The number of a key's id rows to skip one by one before a new scan is cheaper.
 const IDS_STEPPED_MAX: u32 = 16;
-
-/// The approximate size of a value in a reply, in bytes.
-pub(crate) fn size(content: &Content) -> usize {
-    match content {
-        Content::Deleted => 0,
-        Content::Plain(value) => value.len(),
-        Content::Counter(_) => size_of::<i64>(),
-        Content::Live(elements) => {
-            elements.iter().map(|element| element.name.len() + element.value.len()).sum()
-        }
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -95,6 +95,18 @@ impl ValueRow {
     }
 }
 
+/// The approximate size of a value in a reply, in bytes.
+pub(crate) fn size(content: &Content) -> usize {
+    match content {
+        Content::Deleted => 0,
+        Content::Plain(value) => value.len(),
+        Content::Counter(_) => size_of::<i64>(),
+        Content::Live(elements) => {
+            elements.iter().map(|element| element.name.len() + element.value.len()).sum()
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use latitude_types::{NodeId, Timestamp};

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use latitude_crdt::Horizon;
 use latitude_storage::key::base::{self, RowKind};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OPERATION_ID_LIFETIME, Timestamp,
+    CommitTimestamp, Dependencies, Key, NodeId, OPERATION_ID_LIFETIME, Timestamp,
 };
 
 use crate::codec::DecodeError;
