@@ -145,9 +145,7 @@ fn a_client_writes_at_another_replica_once_the_nearest_has_reached_its_quota() {
     let mut layout = Layout::three_regions(73);
     layout.limits.unfolded_bytes_max = QUOTA;
     let mut cluster = cluster_of(layout);
-    for other in others(3) {
-        cluster.partition(3, other);
-    }
+    cluster.isolate(3);
     cluster.run_for(Duration::from_secs(3)).unwrap();
     let nodes = run_near(&mut cluster, 3, |host| async move {
         let near = host.client.keyspace(KEYSPACE).with_level(Level::Eventual).with_timeout(TIMEOUT);

@@ -27,8 +27,11 @@ fn wait(cluster: &mut Cluster, seconds: u64) {
 }
 
 fn wide_cluster(seed: u64, ranges: usize, place: &[wire::RegionReplicas]) -> Cluster {
-    let mut cluster =
-        Cluster::new(Layout { tick: Duration::from_millis(5), ..Layout::three_regions(seed) });
+    wide_cluster_of(Layout::three_regions(seed), ranges, place)
+}
+
+fn wide_cluster_of(layout: Layout, ranges: usize, place: &[wire::RegionReplicas]) -> Cluster {
+    let mut cluster = Cluster::new(Layout { tick: Duration::from_millis(5), ..layout });
     cluster.init().unwrap();
     run_near(&mut cluster, HOME, |host| {
         let request = wire::CreateKeyspaceRequest {
@@ -149,14 +152,12 @@ fn cut_below_a_floor() -> (Cluster, Visitor) {
     (cluster, visitor)
 }
 
+fn status(cluster: &mut Cluster) -> wire::StatusReply {
+    run_near(cluster, HOME, |host| async move { Ok(host.client.status_of("node-1:7400").await?) })
+}
+
 fn warns_of_causal_reads(cluster: &mut Cluster) -> bool {
-    let status =
-        run_near(
-            cluster,
-            HOME,
-            |host| async move { Ok(host.client.status_of("node-1:7400").await?) },
-        );
-    status.warnings.iter().any(|warning| warning.contains("REPLICA_BEHIND"))
+    status(cluster).warnings.iter().any(|warning| warning.contains("REPLICA_BEHIND"))
 }
 
 #[test]
@@ -251,6 +252,46 @@ fn a_session_that_used_a_dropped_keyspace_writes_in_a_cut() {
     run_near(&mut cluster, HOME, |host| async move {
         Ok(host.client.admin().drop_keyspace("old").await?)
     });
+    wait(&mut cluster, 5);
+    cluster.isolate(HOME);
+    visitor.writes(&mut cluster, "in the cut");
+}
+
+#[test]
+fn a_node_closes_timestamps_for_the_rows_of_a_snapshot() {
+    let mut layout = Layout::three_regions(7);
+    layout.snapshots.log_bytes_max = 64 << 10;
+    let (mut cluster, mut visitor) = (wide_cluster_of(layout, 24, &[]), Visitor::default());
+    cluster.isolate(HOME);
+    wait(&mut cluster, 15);
+    import(&mut cluster, 24);
+    run_near(&mut cluster, 2, |host| async move {
+        let wide = host.client.clone().without_session().keyspace(WIDE).with_level(Level::Strict);
+        for _ in 0..16 {
+            wide.put("filler", vec![0u8; 16 << 10]).await?;
+        }
+        Ok(())
+    });
+    wait(&mut cluster, 20);
+    cluster.heal();
+    wait(&mut cluster, 20);
+    assert!(status(&mut cluster).snapshots_installed > 0);
+    cluster.isolate(HOME);
+    assert_eq!(visitor.get(&mut cluster, "index").unwrap(), "all");
+}
+
+/// The Rust SDK of version 0.2 makes such a floor when it cuts a token.
+#[test]
+fn a_node_closes_timestamps_for_a_floor_that_only_a_session_has() {
+    let (mut cluster, mut visitor) = (wide_cluster(8, 2, &[]), Visitor::default());
+    let write = command(WIDE, Level::Strict, put("index", "all"));
+    visitor.send(&mut cluster, wire::Command { no_forward: false, ..write }).unwrap();
+    let mut token = Token::decode(&visitor.0).unwrap();
+    let mut deps = token.deps().clone();
+    deps.add_common_floor(token.session_ts());
+    token.observe_deps(&deps);
+    visitor.0 = token.encode().into();
+    assert_eq!(visitor.get(&mut cluster, "index").unwrap(), "all");
     wait(&mut cluster, 5);
     cluster.isolate(HOME);
     visitor.writes(&mut cluster, "in the cut");
