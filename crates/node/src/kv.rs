@@ -38,9 +38,10 @@ use std::sync::Arc;
 
 use latitude_consistency::Token;
 use latitude_directory::REGIONS_LEVEL;
-use latitude_types::Timestamp;
+use latitude_types::{Error, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use self::expiry::Expirer;
 use self::meters::Meters;
@@ -59,6 +60,8 @@ pub(crate) struct Kv {
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) streams: Streams,
     pub(crate) meters: Arc<Meters>,
+    /// The last failure of a causal read whose row has a cause that this node may lack.
+    pub(crate) missing_cause: Arc<Mutex<Option<(Instant, Error)>>>,
     own_ids: Arc<Mutex<OwnIds>>,
     expirer: Arc<Expirer>,
     delta_signals: Arc<DeltaSignals>,
@@ -74,6 +77,7 @@ impl Kv {
             replicas: Arc::clone(replicas),
             streams: streams.clone(),
             meters: Arc::default(),
+            missing_cause: Arc::default(),
             expirer: Arc::default(),
             delta_signals: Arc::default(),
             queries: query::permits(),

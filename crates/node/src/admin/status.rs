@@ -16,6 +16,8 @@ use crate::replica::Replicas;
 
 /// Expiry that is later than this causes a warning.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// A causal read that lacked a cause is a warning for this long.
+const FAILED_READ_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The status of this node, which may not have joined yet. `health` is that of the cluster, if it is known.
 pub(crate) fn status(
@@ -57,7 +59,7 @@ pub(crate) fn status(
         warnings: warnings(auth)
             .into_iter()
             .chain(kv.and_then(late_expiry))
-            .chain(unmet_floors(replicas))
+            .chain(kv.and_then(failed_causal_read))
             .collect(),
     }
 }
@@ -98,18 +100,16 @@ fn unfinished_upgrade(cluster: &Cluster) -> Option<String> {
     Some(format!("upgrade the older version on {older}: {effect}"))
 }
 
-/// Reports the replicas that are below a floor and cannot close a timestamp.
-fn unmet_floors(replicas: &Replicas) -> Option<String> {
-    let mut below = replicas.below(&replicas.snapshots.floors_in_use().get());
-    below.retain(|handle| !handle.has_live_leader(&replicas.cluster));
-    let ranges = match (below.first()?.id(), below.len() - 1) {
-        (first, 0) => first.to_string(),
-        (first, others) => format!("{first} and {others} more"),
-    };
-    Some(format!(
-        "causal reads of recent rows may fail with REPLICA_BEHIND on this node until it reaches a leader of range \
-         {ranges}: eventual reads still return them"
-    ))
+fn failed_causal_read(kv: &Kv) -> Option<String> {
+    let (failed, error) = kv.missing_cause.lock().clone()?;
+    let age = failed.elapsed();
+    (age < FAILED_READ_AGE_MAX).then(|| {
+        format!(
+            "a causal read failed on this node with REPLICA_BEHIND {} s ago, because {}",
+            age.as_secs(),
+            error.message
+        )
+    })
 }
 
 fn late_expiry(kv: &Kv) -> Option<String> {

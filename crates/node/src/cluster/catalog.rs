@@ -3,6 +3,7 @@
 //! The copy may be slightly stale: a range rejects a request that was routed by an old directory, and the router then
 //! refreshes it. Right after a start the copy may be older than one that an earlier incarnation acted on.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,7 @@ use latitude_directory::{
 use latitude_range::{Reader, ScanRequest, Value, ValueType};
 use latitude_storage::{Engine, View};
 use latitude_types::{Error, Key, KeySpan, KeyspaceId, Level, RangeId, Reason};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -30,6 +32,8 @@ pub(crate) struct Catalog {
     is_local: Arc<AtomicBool>,
     /// Whether this node started with a whole directory from its store.
     is_restored: Arc<AtomicBool>,
+    /// The ranges of the keyspaces that were dropped since the node started.
+    dropped: Arc<Mutex<BTreeSet<RangeId>>>,
 }
 
 /// Keys and values of the meta range.
@@ -66,6 +70,7 @@ impl Catalog {
             refresh_requests: Arc::new(watch::Sender::new(())),
             is_local: Arc::default(),
             is_restored: Arc::default(),
+            dropped: Arc::default(),
         }
     }
 
@@ -115,10 +120,20 @@ impl Catalog {
             let newer =
                 directory.version() > current.version() || current.ranges().next().is_none();
             if newer {
+                let dropped = current.ranges().filter(|range| {
+                    directory.range(range.id).is_none()
+                        && directory.keyspaces().all(|keyspace| keyspace.id != range.keyspace)
+                });
+                self.dropped.lock().extend(dropped.map(|range| range.id));
                 *current = Arc::new(directory);
             }
             newer
         });
+    }
+
+    /// Whether a range is known to have been dropped with its keyspace. The directory keeps no record of it.
+    pub(crate) fn is_dropped(&self, range: RangeId) -> bool {
+        self.dropped.lock().contains(&range)
     }
 
     /// Waits until `wanted` returns a value for the directory.

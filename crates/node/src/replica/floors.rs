@@ -63,7 +63,7 @@ pub(super) fn closer(replicas: Arc<Replicas>) -> impl FnMut() {
         let directory = replicas.cluster.catalog.current();
         let current = directory.keyspaces().map(|keyspace| keyspace.id).collect();
         if !std::mem::replace(&mut keyspaces, current).is_subset(&keyspaces) {
-            // Rows and sessions still name the ranges of a dropped keyspace, and an unknown range counts as a floor.
+            // Rows and sessions still name the ranges of a dropped keyspace. After a restart they count as floors.
             let time = replicas.host.clock.hybrid().peek();
             in_use.add_common(CommitTimestamp { time, node: NodeId(u32::MAX) });
         }

@@ -190,13 +190,13 @@ fn a_row_whose_causes_may_be_missing_fails_its_reads_and_blocks_no_session() {
     }
     visitor.reads_all_ranges(&mut cluster, 40);
     visitor.writes(&mut cluster, "in the cut");
-    wait(&mut cluster, 10);
     assert!(warns_of_causal_reads(&mut cluster));
 
     cluster.heal();
     wait(&mut cluster, 10);
-    assert!(!warns_of_causal_reads(&mut cluster));
     assert_eq!(visitor.get(&mut cluster, "index").unwrap(), "all");
+    wait(&mut cluster, 50);
+    assert!(!warns_of_causal_reads(&mut cluster));
 }
 
 /// The restarted node does not know which entries all replicas have, so it drops none from the token.
@@ -242,9 +242,8 @@ fn the_floor_of_a_keyspace_does_not_wait_for_another_keyspace() {
     visitor.writes(&mut cluster, "in the cut");
 }
 
-#[test]
-fn a_session_that_used_a_dropped_keyspace_writes_in_a_cut() {
-    let (mut cluster, mut visitor) = (wide_cluster(6, 2, &[]), Visitor::default());
+fn use_and_drop_a_keyspace(ranges: usize) -> (Cluster, Visitor) {
+    let (mut cluster, mut visitor) = (wide_cluster(6, ranges, &[]), Visitor::default());
     create(&mut cluster, "old", wire::ValueType::Register);
     let write = command("old", Level::Strict, put("key", "value"));
     let reply = visitor.send(&mut cluster, wire::Command { no_forward: false, ..write }).unwrap();
@@ -252,8 +251,24 @@ fn a_session_that_used_a_dropped_keyspace_writes_in_a_cut() {
     run_near(&mut cluster, HOME, |host| async move {
         Ok(host.client.admin().drop_keyspace("old").await?)
     });
+    (cluster, visitor)
+}
+
+#[test]
+fn a_session_writes_in_a_cut_right_after_the_drop_of_a_keyspace_that_it_used() {
+    let (mut cluster, mut visitor) = use_and_drop_a_keyspace(40);
+    wait(&mut cluster, 1);
+    cluster.isolate(HOME);
+    visitor.reads_all_ranges(&mut cluster, 40);
+    visitor.writes(&mut cluster, "in the cut");
+}
+
+#[test]
+fn a_session_that_used_a_dropped_keyspace_writes_after_a_restart_in_a_cut() {
+    let (mut cluster, mut visitor) = use_and_drop_a_keyspace(2);
     wait(&mut cluster, 5);
     cluster.isolate(HOME);
+    restart(&mut cluster);
     visitor.writes(&mut cluster, "in the cut");
 }
 

@@ -188,7 +188,9 @@ impl Serving<'_> {
         if unmet().is_none() {
             return Ok(());
         }
-        Box::pin(self.wait_until_met(RESULT, unmet)).await
+        Box::pin(self.wait_until_met(RESULT, unmet)).await.inspect_err(|error| {
+            *self.kv.missing_cause.lock() = Some((Instant::now(), error.clone()));
+        })
     }
 
     fn unmet_logs_on_node(&self, deps: &Dependencies) -> Option<Unmet> {
