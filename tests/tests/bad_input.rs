@@ -182,7 +182,8 @@ async fn a_batch_too_large_is_refused(node: &Raw) -> Result<()> {
     let many = vec![raw::command(KEYSPACE, get("k")); 1025];
     let long = vec![raw::command(KEYSPACE, put("k", vec![0; 1 << 20])); 17];
     for commands in [many, long] {
-        let refused = node.client().batch(v1::BatchRequest { commands }).await.err();
+        let refused =
+            node.client().batch(v1::BatchRequest { commands, ..Default::default() }).await.err();
         let error = error_from_status(&refused.context("the batch was served")?);
         ensure_refused("a batch too large", &error, &[Reason::BatchTooLarge])?;
     }
@@ -422,7 +423,12 @@ async fn answers_too_large_for_one_message_are_sent_in_several(
     let mut commands = vec![causal(put("first", "w"))];
     commands.extend((0..VALUES).map(|key| causal(get(key.to_string()))));
     commands.push(causal(put("last", "w")));
-    let replies = node.client().batch(v1::BatchRequest { commands }).await?.into_inner().replies;
+    let replies = node
+        .client()
+        .batch(v1::BatchRequest { commands, ..Default::default() })
+        .await?
+        .into_inner()
+        .replies;
     ensure!(replies.len() == VALUES + 2, "{} replies", replies.len());
     let mut fit = 0;
     for (at, reply) in replies.into_iter().enumerate() {

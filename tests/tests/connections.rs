@@ -122,7 +122,7 @@ async fn unread_replies_are_not_buffered_without_limit() -> Result<()> {
             timeout_ms: 60_000,
             ..raw::command("default", Operation::Scan(scan))
         };
-        v1::CommandFrame { commands: vec![command] }
+        v1::CommandFrame::from(vec![command])
     };
     let frames = futures::stream::iter((0..SCANS).map(scan)).chain(futures::stream::pending());
     let (link, client) = link_to(node.address()).await?;

@@ -56,7 +56,11 @@ async fn renewals_and_releases_pass_on_an_overloaded_node_and_on_a_full_disk() -
     // The first put is still in flight when the node admits the other commands.
     let operations = [raw::put("a", "v"), raw::put("b", "v"), renew("job", fence)];
     let commands = operations.map(|operation| raw::command("", operation)).into();
-    let replies = client.batch(v1::BatchRequest { commands }).await?.into_inner().replies;
+    let replies = client
+        .batch(v1::BatchRequest { commands, ..Default::default() })
+        .await?
+        .into_inner()
+        .replies;
     let results: Vec<_> = replies.into_iter().filter_map(|reply| reply.result).collect();
     let [_, v1::reply::Result::Error(put), v1::reply::Result::Lock(renewal)] = &results[..] else {
         anyhow::bail!("{results:?}");

@@ -5,7 +5,7 @@
 
 use prost::DecodeError;
 use prost::bytes::{Buf, BufMut};
-use prost::encoding::{DecodeContext, WireType, message, skip_field};
+use prost::encoding::{self, DecodeContext, WireType, message, skip_field};
 
 use crate::pb::v1::Command;
 
@@ -13,6 +13,7 @@ use crate::pb::v1::Command;
 pub const COMMANDS_MAX: usize = 1024;
 
 const TAG: u32 = 1;
+const REPORT_PROGRESS_TAG: u32 = 2;
 
 /// The messages `CommandFrame` and `BatchRequest`.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -20,11 +21,22 @@ pub struct Commands {
     /// The commands. Decoding stops after [`COMMANDS_MAX`] + 1 of them, and the receiver then rejects the
     /// whole message.
     pub commands: Vec<Command>,
+    /// Asks the node to report the progress of a stream. A batch ignores it.
+    pub report_progress: bool,
+}
+
+impl From<Vec<Command>> for Commands {
+    fn from(commands: Vec<Command>) -> Self {
+        Self { commands, report_progress: false }
+    }
 }
 
 impl prost::Message for Commands {
     fn encode_raw(&self, buf: &mut impl BufMut) {
         message::encode_repeated(TAG, &self.commands, buf);
+        if self.report_progress {
+            encoding::bool::encode(REPORT_PROGRESS_TAG, &true, buf);
+        }
     }
 
     fn merge_field(
@@ -36,6 +48,8 @@ impl prost::Message for Commands {
     ) -> Result<(), DecodeError> {
         if tag == TAG && self.commands.len() <= COMMANDS_MAX {
             message::merge_repeated(wire_type, &mut self.commands, buf, ctx)
+        } else if tag == REPORT_PROGRESS_TAG {
+            encoding::bool::merge(wire_type, &mut self.report_progress, buf, ctx)
         } else {
             skip_field(wire_type, tag, buf, ctx)
         }
@@ -43,10 +57,12 @@ impl prost::Message for Commands {
 
     fn encoded_len(&self) -> usize {
         message::encoded_len_repeated(TAG, &self.commands)
+            + usize::from(self.report_progress)
+                * encoding::bool::encoded_len(REPORT_PROGRESS_TAG, &true)
     }
 
     fn clear(&mut self) {
-        self.commands.clear();
+        *self = Self::default();
     }
 }
 
@@ -61,14 +77,16 @@ mod tests {
     struct Derived {
         #[prost(message, repeated, tag = "1")]
         commands: Vec<Command>,
+        #[prost(bool, tag = "2")]
+        report_progress: bool,
     }
 
     #[test]
     fn it_is_the_message_of_the_proto() {
         let command = |tag| Command { tag, keyspace: "k".into(), ..Command::default() };
         let commands: Vec<_> = (0..COMMANDS_MAX as u64).map(command).collect();
-        let derived = Derived { commands: commands.clone() }.encode_to_vec();
-        let ours = Commands { commands };
+        let derived = Derived { commands: commands.clone(), report_progress: true }.encode_to_vec();
+        let ours = Commands { commands, report_progress: true };
         assert_eq!(ours.encode_to_vec(), derived);
         assert_eq!(ours.encoded_len(), derived.len());
         assert_eq!(Commands::decode(&derived[..]), Ok(ours));
@@ -78,7 +96,7 @@ mod tests {
     fn decoding_stops_one_command_above_the_limit() {
         let mut bytes = [0x0a, 0x00].repeat(1 << 20);
         // Adds a field that this version does not know.
-        bytes.extend([0x10, 0x01]);
+        bytes.extend([0x78, 0x01]);
         let decoded = Commands::decode(&bytes[..]).expect("it is such a message");
         assert_eq!(decoded.commands.len(), COMMANDS_MAX + 1);
         assert!(Commands::decode(&bytes[..3]).is_err(), "it ends within a command");

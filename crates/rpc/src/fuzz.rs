@@ -50,7 +50,7 @@ fn commands() -> Commands {
         operation: Some(operation),
         ..v1::Command::default()
     };
-    Commands { commands: operations.into_iter().map(command).collect() }
+    Commands { commands: operations.into_iter().map(command).collect(), report_progress: true }
 }
 
 /// Parses the fields of a command, as a node does.
