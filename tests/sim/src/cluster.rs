@@ -112,6 +112,13 @@ impl Layout {
         Self { regions: vec!["ap".into(), "eu".into(), "us".into()], ..Self::small(seed) }
     }
 
+    /// [`Layout::three_regions`] with ticks of 4 ms, for tests that run long or have many clients. Each tick
+    /// visits every pair of hosts.
+    pub fn coarse(seed: u64) -> Self {
+        let tick = Duration::from_millis(4);
+        Self { tick, near: (tick, 2 * tick), ..Self::three_regions(seed) }
+    }
+
     /// The same layout with lease reads.
     pub fn with_leases(self) -> Self {
         Self { read_mode: ReadMode::Lease, ..self }

@@ -40,3 +40,7 @@ pub mod workload;
 pub use cluster::{ClientHost, Cluster, Layout, RowCounts};
 pub use trace::Trace;
 pub use violation::{Check, Violation};
+
+/// The server's allocator, which is faster than that of glibc.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

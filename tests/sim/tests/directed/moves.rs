@@ -69,7 +69,7 @@ fn workload() -> Workload {
 
 /// Moves this many replicas, one after the other, and calls `inject` every half second. Returns a summary.
 fn run(seed: u64, nodes: u32, times: usize, mut inject: impl FnMut(&mut Cluster, u32)) -> String {
-    let mut cluster = Cluster::new(Layout { nodes, ..Layout::three_regions(seed) });
+    let mut cluster = Cluster::new(Layout { nodes, ..Layout::coarse(seed) });
     cluster.init().unwrap();
     workload().prepare(&mut cluster).unwrap();
     cluster.run_for(Duration::from_secs(5)).unwrap();
@@ -132,8 +132,7 @@ async fn replicas_by_node(host: &ClientHost) -> Result<BTreeMap<u32, usize>> {
 /// replicas, and clients notice nothing.
 #[test]
 fn returning_nodes_get_their_share_of_replicas_automatically() {
-    let mut cluster =
-        Cluster::new(Layout { nodes: 5, rebalance: true, ..Layout::three_regions(81) });
+    let mut cluster = Cluster::new(Layout { nodes: 5, rebalance: true, ..Layout::coarse(81) });
     cluster.init().unwrap();
     cluster.run_for(Duration::from_secs(5)).unwrap();
     for node in [4, 5] {

@@ -46,7 +46,7 @@ fn every_level_holds_in_a_storm_of_splits_moves_crashes_and_partitions() {
     let (from, to) = seeds.split_once("..").unwrap();
     for seed in from.parse::<u64>().unwrap()..to.parse().unwrap() {
         let nodes = 3 + 2 * (seed % 2) as u32;
-        let mut layout = Layout { nodes, ..coarse(seed) };
+        let mut layout = Layout { nodes, ..Layout::coarse(seed) };
         layout.snapshots.log_bytes_max = [1 << 10, 4 << 10, 1 << 20][seed as usize % 3];
         let workload = Workload {
             clients: 6,
@@ -86,11 +86,6 @@ fn every_level_holds_in_a_storm_of_splits_moves_crashes_and_partitions() {
         assert_converged(&mut cluster);
         println!("seed {seed}: {:?} after {:?}", seen.judge().unwrap(), cluster.now());
     }
-}
-
-fn coarse(seed: u64) -> Layout {
-    let tick = Duration::from_millis(4);
-    Layout { tick, near: (tick, 2 * tick), ..Layout::three_regions(seed) }
 }
 
 /// Waits until every replica in the directory exists, and the replicas of each range are equal.
@@ -223,7 +218,7 @@ impl Fixture {
 #[test]
 fn m28_m35_m38_a_split_survives_a_power_cut_at_every_stage() {
     for after_ms in [0, 8, 48, 56, 96] {
-        let mut fixture = Fixture::new(coarse(after_ms));
+        let mut fixture = Fixture::new(Layout::coarse(after_ms));
         fixture.begin_split();
         fixture.cluster.run_for(Duration::from_millis(after_ms)).unwrap();
         for node in fixture.nodes {
@@ -246,7 +241,7 @@ fn m28_m35_m38_a_split_survives_a_power_cut_at_every_stage() {
 
 #[test]
 fn m29_a_parent_that_leaves_a_node_does_not_take_the_rows_of_its_child() {
-    let mut fixture = Fixture::new(Layout { nodes: 4, ..coarse(1) });
+    let mut fixture = Fixture::new(Layout { nodes: 4, ..Layout::coarse(1) });
     let (from, to) =
         (fixture.nodes[2], (1..=4).find(|node| !fixture.nodes.contains(node)).unwrap());
     let installed = fixture.cluster.snapshots_installed();
@@ -265,7 +260,7 @@ fn m29_a_parent_that_leaves_a_node_does_not_take_the_rows_of_its_child() {
 #[test]
 fn m31_m32_local_writes_of_a_node_that_missed_a_split_reach_the_child() {
     for by_snapshot in [false, true] {
-        let mut fixture = Fixture::new(coarse(2));
+        let mut fixture = Fixture::new(Layout::coarse(2));
         let away = fixture.nodes[2];
         fixture.cluster.isolate(away);
         fixture.put(away, Level::Causal, "x", "before");
@@ -298,7 +293,7 @@ fn m31_m32_local_writes_of_a_node_that_missed_a_split_reach_the_child() {
 /// A node receives the directory from the meta range's leader, but nothing from the parent's leader.
 #[test]
 fn m33_a_session_that_used_the_child_does_not_read_a_parent_that_lags() {
-    let mut fixture = Fixture::new(coarse(6));
+    let mut fixture = Fixture::new(Layout::coarse(6));
     let leader = fixture.nodes[0];
     let ranges = run_near(&mut fixture.cluster, 1, |host| async move {
         Ok(host.client.admin().ranges("").await?)
@@ -337,7 +332,7 @@ fn get_x(level: wire::Level) -> wire::Command {
 
 #[test]
 fn a_split_without_a_quorum_names_the_silent_nodes() {
-    let mut fixture = Fixture::new(coarse(7));
+    let mut fixture = Fixture::new(Layout::coarse(7));
     [2, 3].into_iter().for_each(|node| fixture.cluster.crash(node, Crash::PowerLost));
     fixture.wait(10);
     let split = run_near(&mut fixture.cluster, 1, |host| async move {
@@ -351,7 +346,7 @@ fn a_split_without_a_quorum_names_the_silent_nodes() {
 /// Two of three nodes are up, and only one of them has the child.
 #[test]
 fn a_follower_creates_the_replica_that_a_child_needs_for_a_quorum() {
-    let mut fixture = Fixture::new(coarse(3));
+    let mut fixture = Fixture::new(Layout::coarse(3));
     let [leader, _, away] = fixture.nodes;
     fixture.cluster.crash(away, Crash::Killed);
     fixture.begin_split();
@@ -366,7 +361,7 @@ fn a_follower_creates_the_replica_that_a_child_needs_for_a_quorum() {
 /// The parent's leader has applied the split, and is cut off from the child's majority.
 #[test]
 fn m37_the_old_leader_answers_no_strict_read_of_a_key_that_moved() {
-    let mut fixture = Fixture::new(coarse(4).with_leases());
+    let mut fixture = Fixture::new(Layout::coarse(4).with_leases());
     let [leader, other, _] = fixture.nodes;
     fixture.begin_split();
     fixture.cluster.isolate(leader);

@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use latitude_client::{Level, ReceiptDetail};
 use latitude_sim::cluster::Pending;
 use latitude_sim::workload::KEYSPACE;
-use latitude_sim::{ClientHost, Cluster};
+use latitude_sim::{ClientHost, Cluster, Layout};
 
 use crate::common::{WITHIN, run_near};
-use crate::local::helpers::{KEYS, ONE_WAY, cluster, leader_of};
+use crate::local::helpers::{KEYS, ONE_WAY, cluster_of, leader_of};
 
 /// The number of clients that generate background load.
 const BACKGROUND_CLIENTS: usize = 24;
@@ -93,7 +93,7 @@ fn measured<F: Future<Output = Result<Duration>> + 'static>(
     level: Level,
     measure: impl Fn(ClientHost) -> F,
 ) -> (Duration, Duration, usize) {
-    let mut cluster = cluster(seed);
+    let mut cluster = cluster_of(Layout::coarse(seed));
     let leader = leader_of(&mut cluster, KEYSPACE, KEYS[0]);
     let alone = run_near(&mut cluster, leader, &measure);
     let background = background(&mut cluster, level);

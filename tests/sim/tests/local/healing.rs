@@ -10,7 +10,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 
 use crate::common::run_near;
-use crate::local::helpers::{KEYS, cluster};
+use crate::local::helpers::{KEYS, cluster_of};
 
 /// The time that the contract's tests allow after healing.
 const HEALED_WITHIN: Duration = Duration::from_secs(5);
@@ -94,8 +94,8 @@ async fn await_all(host: ClientHost, level: Level, value: String, near: u32) -> 
 
 #[test]
 fn after_healing_local_writes_are_everywhere_within_5_s_and_in_the_log_an_election_later() {
-    let mut cluster = cluster(61);
-    let election = 2 * Layout::three_regions(0).settings().election_timeout_max;
+    let mut cluster = cluster_of(Layout::coarse(61));
+    let election = 2 * cluster.layout().settings().election_timeout_max;
     let faults = [
         Fault::Isolated(1),
         Fault::AllIsolated,

@@ -96,7 +96,7 @@ fn run_until(cluster: &mut Cluster, mut is_done: impl FnMut() -> bool) {
 #[test]
 fn an_origin_is_sealed_and_readmitted_while_clients_write_and_nodes_are_killed() {
     for (seed, first, second) in [(51, 1, 2), (52, 3, 1), (53, 2, 3)] {
-        let mut cluster = Cluster::new(Layout::three_regions(seed));
+        let mut cluster = Cluster::new(Layout::coarse(seed));
         cluster.init().unwrap();
         let workload = Workload {
             clients: 6,

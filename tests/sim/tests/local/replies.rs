@@ -8,12 +8,12 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use latitude_client::{CasOutcome, Expected, Level, NodeId, Reason, ReceiptDetail, Session, wire};
 use latitude_consistency::Token;
-use latitude_sim::Cluster;
 use latitude_sim::workload::KEYSPACE;
+use latitude_sim::{Cluster, Layout};
 use latitude_types::Timestamp;
 
 use crate::common::{WITHIN, run_near};
-use crate::local::helpers::{command, leader_of, new_id, others, put};
+use crate::local::helpers::{cluster_of, command, leader_of, new_id, others, put};
 use crate::local::{KEYS, cluster};
 
 /// How far a session has seen the stream of a node.
@@ -112,7 +112,7 @@ fn a_copy_of_a_folded_write_is_acknowledged_once_as_many_disks_have_it_as_its_cl
 /// writes are refused before they are proposed, so they may fall back to another level.
 #[test]
 fn an_isolated_leader_under_load_reports_unproposed_writes_as_not_applied() {
-    let mut cluster = cluster(63);
+    let mut cluster = cluster_of(Layout::coarse(63));
     let leader = run_near(&mut cluster, 1, |host| async move {
         let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
         let got = strict.with_receipt(ReceiptDetail::Full).get(KEYS[0]).await?;

@@ -13,7 +13,13 @@ const IDLE: Cpu = Cpu { cores: 2.0, used: 0.1, idle: 1.8 };
 
 fn layout(seed: u64, nodes: u32) -> Layout {
     let thresholds = Thresholds { bytes: BASE_BYTES, grows: true, hot: 20.0, window: WINDOW };
-    Layout { nodes, rebalance: true, thresholds, regions: vec!["eu".into()], ..coarse(seed) }
+    Layout {
+        nodes,
+        rebalance: true,
+        thresholds,
+        regions: vec!["eu".into()],
+        ..Layout::coarse(seed)
+    }
 }
 
 fn create_keyspace(cluster: &mut Cluster, ranges: u32) {
