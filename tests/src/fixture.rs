@@ -8,21 +8,12 @@ use latitude_client::{Client, NodeId, RangeId, wire};
 pub use latitude_jepsen::RunDir;
 use latitude_jepsen::Target;
 use latitude_testbed::{AP, Cluster, ClusterBuilder, EU, RoundTrips, US};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::SemaphorePermit;
+
+pub use crate::turns::turn;
 
 /// The time limit for every wait, long enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The clusters of one test executable run one after the other: two at once would slow each other down.
-static TURN: Mutex<()> = Mutex::const_new(());
-
-/// Waits until no other cluster of this executable runs. Hold the guard while the cluster runs.
-pub async fn turn() -> MutexGuard<'static, ()> {
-    let start = tokio::time::Instant::now();
-    let turn = TURN.lock().await;
-    crate::notices::queued(start.elapsed());
-    turn
-}
 
 /// The regions of a cluster of three, in the order of its nodes.
 pub fn regions() -> [&'static str; 3] {
@@ -54,7 +45,7 @@ pub fn binary() -> Result<PathBuf> {
 pub struct Fixture {
     cluster: Cluster,
     dir: RunDir,
-    _turn: MutexGuard<'static, ()>,
+    _turn: SemaphorePermit<'static>,
 }
 
 impl Fixture {
@@ -71,8 +62,7 @@ impl Fixture {
             .await
     }
 
-    /// Starts a cluster with the settings of `configure`. Waits until no other cluster of this executable
-    /// runs.
+    /// Starts a cluster with the settings of `configure`. Waits for its [`turn`].
     ///
     /// # Errors
     /// If the cluster does not start.

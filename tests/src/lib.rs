@@ -17,6 +17,7 @@ pub mod load;
 pub mod notices;
 pub mod single;
 pub mod steady;
+mod turns;
 
 pub use fixture::{Fixture, eventually, regions};
 pub use latitude_jepsen::raw;

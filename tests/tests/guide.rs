@@ -55,9 +55,9 @@ async fn every_command_prints_what_its_page_shows() -> Result<()> {
         pages.push(format!("{GUIDE}/{}", entry?.file_name().to_string_lossy()));
     }
     pages.sort();
-    let _turn = turn().await;
     let (mut commands, mut failures) = (0, Vec::new());
     for page in &pages {
+        let _turn = turn().await;
         let mut shell = Shell::start().await?;
         match run_page(page, &mut shell).await {
             Ok(count) => {
