@@ -5,7 +5,7 @@
 //!      │         ▲         ▲         ▲
 //!      └── Wan ──┴─ Link ──┴─ Link ──┘          one from each region to each node in another region
 //!                    │
-//!                    ├─ Way forth ─▶            latency, jitter, rate, cut, heal, reset after n bytes
+//!                    ├─ Way forth ─▶            latency, jitter, bandwidth, cut, heal, reset after n bytes
 //!                    └─ Way back ◀─
 //! ```
 //!
@@ -23,6 +23,7 @@ mod command;
 mod defects;
 mod disk;
 mod hosts;
+mod line;
 mod link;
 mod node;
 mod pipe;
@@ -36,6 +37,7 @@ pub use cluster::{Cluster, ClusterBuilder};
 pub use defects::{Defects, Syncs};
 pub use disk::Disk;
 pub use hosts::{Hosts, enter_own_network};
+pub use line::Bandwidth;
 pub use link::{Link, LinkCounts, LinkOptions};
 pub use node::Node;
 pub use ports::Port;

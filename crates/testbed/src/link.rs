@@ -27,6 +27,7 @@ use tokio::sync::{Barrier, Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
+use crate::line::{Bandwidth, Line};
 use crate::pipe::{Broken, Pipe};
 use crate::way::{Shaper, Way, WayCounts};
 
@@ -98,17 +99,22 @@ impl Drop for AbortOnDrop {
 }
 
 impl Link {
-    /// Opens a link with zero latency.
+    /// Opens a link with zero latency and unlimited bandwidth.
     ///
     /// # Errors
     /// If it cannot listen on `options.listen`.
     pub async fn open(options: LinkOptions) -> io::Result<Self> {
+        Self::open_on(options, Line::default(), Line::default()).await
+    }
+
+    /// Opens a link on lines that other links may share.
+    pub(crate) async fn open_on(options: LinkOptions, forth: Line, back: Line) -> io::Result<Self> {
         let listener = TcpListener::bind(options.listen).await?;
         let core = Arc::new(Core {
             address: listener.local_addr()?,
             options,
-            forth: Way::new(),
-            back: Way::new(),
+            forth: Way::new(forth),
+            back: Way::new(back),
             resets: watch::Sender::new(0),
             strandings: watch::Sender::new(0),
             accepted: AtomicU64::new(0),
@@ -143,6 +149,12 @@ impl Link {
         let latency = round_trip / 2;
         self.core.forth.set_latency(latency);
         self.core.back.set_latency(round_trip - latency);
+    }
+
+    /// Sets the [bandwidth](Way::set_bandwidth) of each direction.
+    pub fn set_bandwidth(&self, bandwidth: Bandwidth) {
+        self.core.forth.set_bandwidth(bandwidth);
+        self.core.back.set_bandwidth(bandwidth);
     }
 
     /// Cuts both directions.

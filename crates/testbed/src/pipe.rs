@@ -1,7 +1,7 @@
 //! One direction of one connection: a queue in which bytes wait until they are due.
 //!
 //! ```text
-//!   sender ──▶ read, record the send time ──▶ queue, bounded in bytes ──▶ write when due ──▶ receiver
+//!   sender ──▶ read, wait for the line ──▶ queue, bounded in bytes ──▶ write when due ──▶ receiver
 //! ```
 //!
 //! A half-close and a reset are queued like data. They therefore have the same latency, keep their order, and
@@ -91,7 +91,7 @@ impl Pipe<'_> {
 /// Reads from the sender into the queue. Never returns; [`write_loop`] ends the connection.
 async fn read_loop(
     mut sender: ReadHalf<'_>,
-    shaper: Shaper,
+    mut shaper: Shaper,
     queue: UnboundedSender<Item>,
     capacity: Arc<Semaphore>,
     sender_gone: &Notify,
@@ -103,20 +103,24 @@ async fn read_loop(
         let mut buffer = vec![0; CHUNK_LEN_MAX];
         loop {
             let Ok(len) = sender.read(&mut buffer).await else { return };
-            let sent_at = Instant::now();
             if len == 0 {
-                put(Item::End { sent_at });
+                put(Item::End { sent_at: Instant::now() });
                 // A later write to the sender may detect that it has fully closed the connection.
                 return std::future::pending().await;
             }
             shaper.count_taken(len);
-            let cost = u32::try_from(len + CHUNK_OVERHEAD).expect("a chunk is small");
-            let permit = capacity
-                .clone()
-                .acquire_many_owned(cost)
-                .await
-                .expect("the semaphore is never closed");
-            put(Item::Chunk(Chunk { bytes: buffer[..len].to_vec(), sent_at, _permit: permit }));
+            let mut rest = &buffer[..len];
+            while !rest.is_empty() {
+                let (len, sent_at) = shaper.wait_for_turn(rest.len()).await;
+                let cost = u32::try_from(len + CHUNK_OVERHEAD).expect("a chunk is small");
+                let permit = capacity
+                    .clone()
+                    .acquire_many_owned(cost)
+                    .await
+                    .expect("the semaphore is never closed");
+                put(Item::Chunk(Chunk { bytes: rest[..len].to_vec(), sent_at, _permit: permit }));
+                rest = &rest[len..];
+            }
         }
     };
     tokio::select! {
@@ -187,22 +191,16 @@ async fn deliver(
 ) -> Result<bool, Broken> {
     let mut rest = &chunk.bytes[..];
     while !rest.is_empty() {
-        let mut piece = shaper.wait_for_rate(rest.len()).await;
-        while piece > 0 {
-            if receiver.writable().await.is_err() {
-                return Ok(false);
-            }
-            // Wait again if this direction has been cut in the meantime.
-            shaper.wait_for_arrival(chunk.sent_at, jitter_share).await;
-            match shaper.pass(&rest[..piece], receiver) {
-                Ok(WriteOutcome::Written(passed)) => {
-                    rest = &rest[passed..];
-                    piece -= passed;
-                }
-                Ok(WriteOutcome::Held) => {}
-                Ok(WriteOutcome::Reset) => return Err(Broken),
-                Err(_) => return Ok(false),
-            }
+        if receiver.writable().await.is_err() {
+            return Ok(false);
+        }
+        // Wait again if this direction has been cut in the meantime.
+        shaper.wait_for_arrival(chunk.sent_at, jitter_share).await;
+        match shaper.pass(rest, receiver) {
+            Ok(WriteOutcome::Written(passed)) => rest = &rest[passed..],
+            Ok(WriteOutcome::Held) => {}
+            Ok(WriteOutcome::Reset) => return Err(Broken),
+            Err(_) => return Ok(false),
         }
     }
     Ok(true)

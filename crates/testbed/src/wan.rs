@@ -10,15 +10,16 @@
 //!
 //! The link eu▶n2 also carries the replies of n2 on connections that were opened in eu. Bytes from eu to us
 //! therefore travel forth on the links eu▶us and back on the links us▶eu. A one-way cut affects both sets of
-//! links.
+//! links, and both share one bandwidth.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::line::{Bandwidth, Line};
 use crate::link::{Link, LinkOptions};
-use crate::way::Way;
+use crate::way::{Way, WayCounts};
 
 /// Europe, in the published layout.
 pub const EU: &str = "eu";
@@ -65,6 +66,8 @@ pub struct Wan {
     nodes: Vec<(String, SocketAddr)>,
     /// The links by source region and target index. There are none within a region.
     links: BTreeMap<(String, usize), Link>,
+    /// The lines by sending and receiving region.
+    lines: BTreeMap<(String, String), Line>,
 }
 
 impl Wan {
@@ -79,19 +82,17 @@ impl Wan {
         seed: u64,
     ) -> io::Result<Self> {
         let regions: BTreeSet<&String> = nodes.iter().map(|(region, _)| region).collect();
-        let mut links = BTreeMap::new();
+        let mut wan =
+            Self { nodes: nodes.to_vec(), links: BTreeMap::new(), lines: BTreeMap::new() };
         for source in regions {
             for (target, (region, address)) in nodes.iter().enumerate() {
-                if region == source {
-                    continue;
+                if region != source {
+                    let link = wan.open_link(source, region, *address, round_trips, seed).await?;
+                    wan.links.insert((source.clone(), target), link);
                 }
-                let seed = seed.wrapping_mul(1_000_003).wrapping_add(links.len() as u64);
-                let link = Link::open(LinkOptions { seed, ..LinkOptions::to(*address) }).await?;
-                link.set_round_trip(round_trips.between(source, region));
-                links.insert((source.clone(), target), link);
             }
         }
-        Ok(Self { nodes: nodes.to_vec(), links })
+        Ok(wan)
     }
 
     /// Adds a node in a region that already has one, and opens the links to it.
@@ -109,9 +110,7 @@ impl Wan {
         let target = self.nodes.len();
         let sources: Vec<_> = self.regions().into_iter().map(str::to_owned).collect();
         for source in sources.into_iter().filter(|source| source != region) {
-            let seed = seed.wrapping_mul(1_000_003).wrapping_add(self.links.len() as u64);
-            let link = Link::open(LinkOptions { seed, ..LinkOptions::to(address) }).await?;
-            link.set_round_trip(round_trips.between(&source, region));
+            let link = self.open_link(&source, region, address, round_trips, seed).await?;
             self.links.insert((source, target), link);
         }
         self.nodes.push((region.to_owned(), address));
@@ -159,6 +158,27 @@ impl Wan {
         }
     }
 
+    /// Sets the bandwidth of each direction between two different regions. All their nodes and clients share it.
+    pub fn set_bandwidth(&self, a: &str, b: &str, bandwidth: Bandwidth) {
+        self.line(a, b).set_bandwidth(bandwidth);
+        self.line(b, a).set_bandwidth(bandwidth);
+    }
+
+    /// The bandwidth from one region to another.
+    pub fn bandwidth(&self, from: &str, to: &str) -> Bandwidth {
+        self.line(from, to).bandwidth()
+    }
+
+    /// Counts the bytes from one region to another, requests and replies alike.
+    pub fn counts(&self, from: &str, to: &str) -> WayCounts {
+        let mut total = WayCounts::default();
+        for counts in self.ways(from, to).into_iter().map(Way::counts) {
+            total.taken += counts.taken;
+            total.delivered += counts.delivered;
+        }
+        total
+    }
+
     /// Separates two groups of regions: no byte passes between them. Regions in neither group still reach both.
     pub fn partition(&self, these: &[&str], those: &[&str]) {
         for a in these {
@@ -202,6 +222,30 @@ impl Wan {
     /// [Strands](Link::strand) every open connection between two regions. New connections are not affected.
     pub fn strand(&self, a: &str, b: &str) {
         self.links_between(a, b).into_iter().for_each(Link::strand);
+    }
+
+    /// Opens a link from `source` to the node at `address` in `region`.
+    async fn open_link(
+        &mut self,
+        source: &str,
+        region: &str,
+        address: SocketAddr,
+        round_trips: &RoundTrips,
+        seed: u64,
+    ) -> io::Result<Link> {
+        let seed = seed.wrapping_mul(1_000_003).wrapping_add(self.links.len() as u64);
+        let [forth, back] = [(source, region), (region, source)].map(|(from, to)| {
+            self.lines.entry((from.to_owned(), to.to_owned())).or_default().clone()
+        });
+        let link =
+            Link::open_on(LinkOptions { seed, ..LinkOptions::to(address) }, forth, back).await?;
+        link.set_round_trip(round_trips.between(source, region));
+        Ok(link)
+    }
+
+    fn line(&self, from: &str, to: &str) -> &Line {
+        let line = self.lines.get(&(from.to_owned(), to.to_owned()));
+        line.unwrap_or_else(|| panic!("no line leads from {from} to {to}"))
     }
 
     /// The directions of all links that carry bytes from one region to another.

@@ -1,11 +1,10 @@
-//! One direction of a link: its latency, its rate, and whether it is cut.
+//! One direction of a link: its latency, its bandwidth, and whether it is cut.
 //!
 //! A byte that is sent at `t` arrives at `max(t, last heal) + latency + jitter`, after every earlier byte of
 //! its connection, and never during a cut. A cut loses no data: TCP would retransmit the dropped packets, so
 //! the bytes wait and arrive one latency after the heal.
 
 use std::io;
-use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -14,9 +13,7 @@ use tokio::net::tcp::WriteHalf;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// With a rate limit, bytes are delivered in this many pieces per second, so that a slow link delivers
-/// steadily.
-const PIECES_PER_SECOND: u64 = 20;
+use crate::line::{Bandwidth, Line};
 
 /// A handle of one direction of a link. Its settings can change while bytes are in flight.
 #[derive(Clone, Debug)]
@@ -34,6 +31,7 @@ pub struct WayCounts {
 
 #[derive(Debug)]
 struct State {
+    line: Line,
     shape: watch::Sender<Shape>,
     /// Locked while bytes are written, so that none passes after [`Way::cut`] has returned.
     gate: Mutex<Gate>,
@@ -46,8 +44,6 @@ struct Shape {
     latency: Duration,
     /// Zero for none.
     jitter: Duration,
-    /// Bytes per second over all connections. `None` for no limit.
-    rate: Option<NonZeroU64>,
     cut: bool,
     /// The end of the last cut. `None` if never cut.
     healed_at: Option<Instant>,
@@ -59,8 +55,6 @@ struct Gate {
     reset_after: Option<u64>,
     /// The number of resets of the whole link. Bytes of connections from before the last one are lost.
     resets: u64,
-    /// With a rate limit, the time at which the last reserved byte is delivered.
-    free_at: Instant,
 }
 
 /// The result of an attempt to write bytes to the receiver.
@@ -73,7 +67,7 @@ pub(crate) enum WriteOutcome {
     Reset,
 }
 
-/// Applies the current latency, rate limit and cuts of a [`Way`] to one connection.
+/// Applies the current latency, bandwidth and cuts of a [`Way`] to one connection.
 #[derive(Clone)]
 pub(crate) struct Shaper {
     way: Way,
@@ -83,17 +77,13 @@ pub(crate) struct Shaper {
 }
 
 impl Way {
-    pub(crate) fn new() -> Self {
-        let shape = Shape {
-            latency: Duration::ZERO,
-            jitter: Duration::ZERO,
-            rate: None,
-            cut: false,
-            healed_at: None,
-        };
+    pub(crate) fn new(line: Line) -> Self {
+        let shape =
+            Shape { latency: Duration::ZERO, jitter: Duration::ZERO, cut: false, healed_at: None };
         Self(Arc::new(State {
+            line,
             shape: watch::Sender::new(shape),
-            gate: Mutex::new(Gate { reset_after: None, resets: 0, free_at: Instant::now() }),
+            gate: Mutex::new(Gate { reset_after: None, resets: 0 }),
             taken: AtomicU64::new(0),
             delivered: AtomicU64::new(0),
         }))
@@ -110,10 +100,10 @@ impl Way {
         self.0.shape.send_modify(|shape| shape.jitter = max);
     }
 
-    /// Limits the bytes per second over all connections. `None` for no limit.
-    pub fn set_rate(&self, bytes_per_second: Option<NonZeroU64>) {
-        self.gate().free_at = Instant::now();
-        self.0.shape.send_modify(|shape| shape.rate = bytes_per_second);
+    /// Sets the bandwidth that all connections share. In a [`Wan`](crate::Wan), they share it with the other
+    /// links between the same regions.
+    pub fn set_bandwidth(&self, bandwidth: Bandwidth) {
+        self.0.line.set_bandwidth(bandwidth);
     }
 
     /// Blocks all traffic, as a partition does. No byte is delivered after this returns: connections stay
@@ -195,23 +185,16 @@ impl Shaper {
         }
     }
 
-    /// Waits until the rate limit admits the next piece of at most `bytes` bytes. Returns its length.
-    pub(crate) async fn wait_for_rate(&mut self, bytes: usize) -> usize {
-        loop {
-            let Some(rate) = self.shape.borrow_and_update().rate else { return bytes };
-            let piece = (rate.get() / PIECES_PER_SECOND).clamp(1, bytes as u64);
-            let due = {
-                let mut gate = self.way.gate();
-                let duration = Duration::from_secs_f64(piece as f64 / rate.get() as f64);
-                gate.free_at = gate.free_at.max(Instant::now()) + duration;
-                gate.free_at
-            };
-            tokio::select! {
-                () = tokio::time::sleep_until(due) => return piece as usize,
-                // The rate may have changed, so reserve again.
-                () = self.change() => {}
-            }
+    /// Waits for this connection's turn to send at most `len` bytes. Returns their number, and the time at
+    /// which the last of them is sent.
+    pub(crate) async fn wait_for_turn(&mut self, len: usize) -> (usize, Instant) {
+        let Some(turn) = self.way.0.line.book(len) else { return (len, Instant::now()) };
+        tokio::time::sleep_until(turn.begin).await;
+        // Bytes that were sent during a cut would all arrive at once after it.
+        while self.shape.borrow_and_update().cut {
+            self.change().await;
         }
+        (turn.len, turn.end)
     }
 
     /// Writes bytes to their receiver, unless this direction is cut or the connection must be reset.

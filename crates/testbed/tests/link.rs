@@ -1,7 +1,6 @@
 //! Tests links: bytes keep their order and content, are delayed, and stop, wait or break as configured.
 
 use std::io::ErrorKind;
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 use latitude_testbed::{Link, LinkOptions};
@@ -427,23 +426,6 @@ async fn a_refused_connection_is_reset_one_round_trip_later() {
     let started = Instant::now();
     expect_reset(&mut dial(&link).await).await;
     assert!(started.elapsed() >= Duration::from_millis(30));
-}
-
-#[tokio::test]
-async fn a_rate_limit_is_shared_by_all_connections_and_can_be_removed() {
-    let link = link_to_echo().await;
-    link.back().set_rate(NonZeroU64::new(100_000));
-    let started = Instant::now();
-    let (mut a, mut b) = (dial(&link).await, dial(&link).await);
-    let bytes = [3; 10_000];
-    tokio::join!(round_trip(&mut a, &bytes), round_trip(&mut b, &bytes));
-    assert!(started.elapsed() >= Duration::from_millis(200), "{:?}", started.elapsed());
-
-    link.back().set_rate(NonZeroU64::new(1));
-    a.write_all(&bytes).await.unwrap();
-    expect(&mut a, &bytes[..1]).await;
-    link.back().set_rate(None);
-    expect(&mut a, &bytes[1..]).await;
 }
 
 #[tokio::test]
