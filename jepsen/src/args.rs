@@ -157,7 +157,7 @@ impl Args {
             let mut random = SmallRng::seed_from_u64(seed);
             let workloads = Workload::value_variants().sample(&mut random, DRAWN_WORKLOADS);
             self.workload = workloads.copied().collect();
-            let faults = Fault::ALL.sample(&mut random, DRAWN_FAULTS);
+            let faults = Fault::SEEDED.sample(&mut random, DRAWN_FAULTS);
             self.nemesis = faults.copied().map(Nemesis::One).collect();
             self.nodes = random.random_range(3..=5);
         }

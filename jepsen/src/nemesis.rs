@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::ValueEnum;
 use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
 
 use crate::bed::Bed;
 
@@ -79,11 +80,13 @@ pub enum Fault {
     Truncate,
     /// Copy a node's store, and restore the stale copy later
     OldCopy,
+    /// Limit the bandwidth between all regions to 256 kbit/s
+    ThinLink,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Kill,
         Self::KillAll,
         Self::Pause,
@@ -112,7 +115,19 @@ impl Fault {
         Self::Flip,
         Self::Truncate,
         Self::OldCopy,
+        Self::ThinLink,
     ];
+
+    /// The faults that a seed draws and shuffles. With one more, every recorded seed would give another run.
+    pub const SEEDED: &[Self] = Self::ALL.split_at(28).0;
+
+    /// Orders the faults of a round, which takes them from the end. Those that are not [seeded](Self::SEEDED)
+    /// have their turn last.
+    pub(crate) fn shuffle(faults: &mut [Self], random: &mut SmallRng) {
+        faults.sort_by_key(|fault| Self::SEEDED.contains(fault));
+        let first_seeded = faults.partition_point(|fault| !Self::SEEDED.contains(fault));
+        faults[first_seeded..].shuffle(random);
+    }
 
     /// The name on the command line and in histories.
     pub fn name(self) -> String {
@@ -158,6 +173,7 @@ impl Fault {
                 Some("it needs at least 4 nodes")
             }
             _ if bed.cluster.nodes().len() < 3 => Some("it needs at least 3 nodes"),
+            Self::ThinLink if bed.parts().len() < 2 => Some("on loopback it needs 2 regions"),
             _ if self.is_partition() && bed.parts().len() < 3 => {
                 Some("on loopback it needs 3 regions")
             }
@@ -178,6 +194,10 @@ impl Fault {
             Self::Bridge => network::bridge(bed, random).await,
             Self::OneWay => network::one_way(bed, random).await,
             Self::Slow => network::slow(bed, random).await,
+            Self::ThinLink => {
+                network::limit_links(bed, Some(network::THIN_KILOBITS)).await?;
+                Ok(all(bed))
+            }
             Self::Ring => network::ring(bed, random).await,
             Self::Lossy => network::lose_packets(bed, random).await,
             Self::LostReplies => {
@@ -251,6 +271,7 @@ impl Fault {
             Self::Join => members::remove_joined(bed).await,
             Self::Decommission => members::join_again(bed, nodes).await,
             Self::Slow => network::restore_speed(bed, nodes).await,
+            Self::ThinLink => network::limit_links(bed, None).await,
             Self::Drift | Self::Jump => defects::reset_clocks(bed, nodes),
             Self::Full => stores::free(bed, nodes).await,
             Self::Sync => defects::replace_disks(bed, nodes).await,
@@ -265,4 +286,19 @@ impl Fault {
 /// The names of all nodes.
 fn all(bed: &Bed) -> Vec<String> {
     bed.cluster.nodes().iter().map(|node| node.name().to_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::*;
+
+    #[test]
+    fn a_new_fault_does_not_change_the_order_that_a_seed_gives_the_others() {
+        let (mut all, mut seeded) = (Fault::ALL, Fault::SEEDED.to_vec());
+        Fault::shuffle(&mut all, &mut SmallRng::seed_from_u64(7));
+        seeded.shuffle(&mut SmallRng::seed_from_u64(7));
+        assert!(all.starts_with(&[Fault::ThinLink]) && all.ends_with(&seeded), "{all:?}");
+    }
 }

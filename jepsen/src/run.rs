@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 use latitude_checker::History;
 use latitude_client::{Client, Reason, wire};
 use rand::rngs::SmallRng;
-use rand::seq::{IndexedRandom, SliceRandom};
+use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -202,7 +202,7 @@ async fn inject_faults(
             left.clone_from(&plan.faults);
             // Check again which faults are possible: an upgrade can happen only once.
             left.retain(|fault| fault.skip_reason(bed).is_none() && fits(fault));
-            left.shuffle(&mut random);
+            Fault::shuffle(&mut left, &mut random);
         }
         let Some(fault) = left.pop() else { break };
         made.push(fault);

@@ -5,3 +5,4 @@ mod one_node;
 mod planted;
 mod run;
 mod slow_disk;
+mod thin_link;

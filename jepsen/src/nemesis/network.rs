@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use latitude_testbed::RoundTrips;
+use latitude_testbed::{Bandwidth, RoundTrips};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -13,6 +13,8 @@ use crate::bed::Bed;
 
 /// The bandwidth of a slow host, in kbit/s: enough for heartbeats, far too little for the load.
 const SLOW_KILOBITS: u32 = 300;
+/// The bandwidth of a thin link, in kbit/s.
+pub(super) const THIN_KILOBITS: u32 = 256;
 /// The round trip of a slow link.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(800);
 /// The share of packets that a lossy link drops, in each direction.
@@ -126,6 +128,26 @@ pub(super) async fn restore_speed(bed: &Bed, nodes: &[String]) -> Result<()> {
             for b in &regions[at + 1..] {
                 wan.set_round_trip(a, b, round_trips.between(a, b));
             }
+        }
+    }
+    Ok(())
+}
+
+/// Limits the bandwidth between all regions, or that of each host, in kbit/s. `None` removes the limit. Unlike
+/// with [`slow`], no quorum can avoid it.
+pub(super) async fn limit_links(bed: &Bed, kilobits: Option<u32>) -> Result<()> {
+    if let Some(hosts) = bed.cluster.hosts() {
+        for node in bed.cluster.nodes() {
+            hosts.limit(node.name(), kilobits).await?;
+        }
+        return Ok(());
+    }
+    let wan = bed.cluster.wan().context("the cluster has no links")?;
+    let bandwidth = kilobits.map(u64::from).map_or(Bandwidth::UNLIMITED, Bandwidth::kilobits);
+    let regions = wan.regions();
+    for (at, a) in regions.iter().enumerate() {
+        for b in &regions[at + 1..] {
+            wan.set_bandwidth(a, b, bandwidth);
         }
     }
     Ok(())
