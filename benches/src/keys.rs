@@ -3,8 +3,8 @@
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-/// The skew of YCSB's zipfian distribution.
-const ZIPFIAN_CONSTANT: f64 = 0.99;
+use crate::zipf::Zipf;
+
 pub(crate) const KEY_LEN: usize = 16;
 /// Sorted as bytes.
 const SYMBOLS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
@@ -66,13 +66,10 @@ pub(crate) fn key(index: u64) -> [u8; KEY_LEN] {
 }
 
 /// Draws indexes below a count.
-///
-/// Zipfian ranks after Gray, Sundaresan, Englert, Baclawski, Weinberger: *Quickly Generating
-/// Billion-Record Synthetic Databases* (SIGMOD 1994), as YCSB does.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Chooser {
     Uniform { count: u64 },
-    Zipfian { count: u64, zeta: f64, alpha: f64, eta: f64 },
+    Zipfian { count: u64, ranks: Zipf },
 }
 
 impl Chooser {
@@ -81,13 +78,7 @@ impl Chooser {
         assert!(count > 0, "there must be a key to choose");
         match distribution {
             Distribution::Uniform => Self::Uniform { count },
-            Distribution::Zipfian => {
-                let zeta = |n: u64| (1..=n).map(|rank| (rank as f64).powf(-ZIPFIAN_CONSTANT)).sum();
-                let (all, two): (f64, f64) = (zeta(count), zeta(2));
-                let eta =
-                    (1.0 - (2.0 / count as f64).powf(1.0 - ZIPFIAN_CONSTANT)) / (1.0 - two / all);
-                Self::Zipfian { count, zeta: all, alpha: 1.0 / (1.0 - ZIPFIAN_CONSTANT), eta }
-            }
+            Distribution::Zipfian => Self::Zipfian { count, ranks: Zipf::new(count) },
         }
     }
 
@@ -95,26 +86,7 @@ impl Chooser {
         match *self {
             Self::Uniform { count } => rng.random_range(0..count),
             // Hash the rank, so that the most popular keys are not neighbours.
-            Self::Zipfian { count, .. } => mix(self.rank(rng)) % count,
-        }
-    }
-
-    /// Draws the rank of a key; 0 is the most popular.
-    fn rank(&self, rng: &mut SmallRng) -> u64 {
-        match *self {
-            Self::Uniform { count } => rng.random_range(0..count),
-            Self::Zipfian { count, zeta, alpha, eta } => {
-                let uniform: f64 = rng.random();
-                let scaled = uniform * zeta;
-                if scaled < 1.0 {
-                    return 0;
-                }
-                if scaled < 1.0 + 0.5f64.powf(ZIPFIAN_CONSTANT) {
-                    return 1.min(count - 1);
-                }
-                let rank = count as f64 * (eta * uniform - eta + 1.0).powf(alpha);
-                (rank as u64).min(count - 1)
-            }
+            Self::Zipfian { count, ranks } => mix(ranks.draw(rng)) % count,
         }
     }
 }
@@ -151,29 +123,6 @@ mod tests {
             (Chooser::new(Distribution::Uniform, 10), SmallRng::seed_from_u64(1));
         let seen: BTreeSet<u64> = (0..1000).map(|_| chooser.next(&mut rng)).collect();
         assert_eq!(seen, (0..10).collect());
-    }
-
-    #[test]
-    fn zipfian_ranks_have_the_expected_frequencies() {
-        const COUNT: u64 = 1000;
-        const DRAWS: u64 = 1_000_000;
-        let (chooser, mut rng) =
-            (Chooser::new(Distribution::Zipfian, COUNT), SmallRng::seed_from_u64(1));
-        let mut counts = [0_u64; COUNT as usize];
-        for _ in 0..DRAWS {
-            counts[chooser.rank(&mut rng) as usize] += 1;
-        }
-        let zeta: f64 = (1..=COUNT).map(|rank| (rank as f64).powf(-0.99)).sum();
-        // The first two ranks are exact. The others are approximate, so compare only their sum.
-        for rank in [0, 1] {
-            let expected = (rank as f64 + 1.0).powf(-0.99) / zeta;
-            let got = counts[rank] as f64 / DRAWS as f64;
-            assert!((got / expected - 1.0).abs() < 0.02, "{rank}: {got} instead of {expected}");
-        }
-        let head: u64 = counts[..100].iter().sum();
-        let expected: f64 = (1..=100).map(|rank| f64::from(rank).powf(-0.99)).sum::<f64>() / zeta;
-        let got = head as f64 / DRAWS as f64;
-        assert!((got / expected - 1.0).abs() < 0.05, "{got} instead of {expected}");
     }
 
     #[test]

@@ -39,6 +39,7 @@ mod target;
 mod wide_area;
 mod workload;
 pub mod ycsb;
+mod zipf;
 
 pub use keys::Distribution;
 pub use report::{Figures, Report, Style};
