@@ -27,6 +27,7 @@ mod latency;
 mod load;
 mod machine;
 mod measure;
+mod pace;
 mod peer;
 mod process;
 mod report;

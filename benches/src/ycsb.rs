@@ -27,7 +27,6 @@ mod levels;
 mod log;
 mod measure;
 mod outcome;
-mod pace;
 mod page;
 mod popularity;
 mod records;

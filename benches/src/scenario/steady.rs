@@ -5,26 +5,24 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::{StreamExt, TryStreamExt, stream};
 use hdrhistogram::Histogram;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use crate::latency::histogram;
+use crate::pace::RequestQueue;
 
 /// Sends request 0, 1, 2 and so on while `go_on` accepts the number, and waits for all replies. Returns their
-/// latencies in microseconds.
+/// latencies in microseconds, from the time at which each was due.
 pub(super) async fn send<F: Future<Output = Result<()>>>(
     per_second: u32,
     go_on: impl Fn(u32) -> bool,
     request: impl Fn(u32) -> F,
 ) -> Result<Histogram<u64>> {
-    let begin = Instant::now();
-    let due =
-        stream::iter((0..u32::MAX).take_while(|number| go_on(*number))).then(|number| async move {
-            sleep_until(begin + Duration::from_secs(1) * number / per_second).await;
-            number
-        });
-    let timed = due.map(|number| {
-        let (sent, reply) = (Instant::now(), request(number));
-        async move { reply.await.map(|()| sent.elapsed()) }
+    let queue = &RequestQueue::start(Instant::now(), per_second.into());
+    let numbers = stream::iter((0..u32::MAX).take_while(|number| go_on(*number)));
+    let due = numbers.filter_map(|number| async move { Some((number, queue.next().await?)) });
+    let timed = due.map(|(number, due)| {
+        let reply = request(number);
+        async move { reply.await.map(|()| due.elapsed()) }
     });
     let record = |mut all: Histogram<u64>, took: Duration| async move {
         all.saturating_record(took.as_micros() as u64);

@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep};
 
 use super::core::{Kind, Mix};
 use super::levels::Levels;
-use super::pace::RequestQueue;
 use super::popularity::Chooser;
 use super::records::{FIELDS, Records, key_of};
 use super::store::{Request, Store};
 use super::tally::{Class, Tally};
+use crate::pace::RequestQueue;
 
 /// The maximum number of records in a scan, as in workload E.
 const SCAN_MAX: usize = 100;

@@ -12,12 +12,12 @@ use super::core::Mix;
 use super::drive::{Shared, run_client};
 use super::levels::Levels;
 use super::outcome::{Cost, Moment, Outcome, Row};
-use super::pace::RequestQueue;
 use super::popularity::Chooser;
 use super::records::Records;
 use super::store::Store;
 use super::tally::{Count, Interval, Tally};
 use crate::machine;
+use crate::pace::RequestQueue;
 use crate::process::Usage;
 
 /// A run is divided into at most about this many intervals, each at least one second long.
@@ -131,7 +131,7 @@ pub(crate) async fn measure<S: Store>(
         running.spawn(run_client(Arc::clone(&shared), Arc::new(store), region, chooser, seed));
     }
     let watched = watch(&shared, load, &mut running, pids, on_interval).await;
-    // Stop after an error too: a pacer thread exits only when its queue is closed.
+    // Stop after an error too.
     shared.stop();
     let watched = watched?;
 

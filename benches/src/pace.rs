@@ -50,18 +50,18 @@ pub(crate) struct RequestQueue {
 }
 
 impl RequestQueue {
-    /// Creates a queue and starts its pacer thread, which exits when the queue is closed.
+    /// Creates a queue and starts its pacer thread, which exits when the queue is closed or dropped.
     pub(crate) fn start(start: Instant, per_second: f64) -> Arc<Self> {
         let schedule = Schedule { start, per_second };
         let queue = Arc::new(Self { schedule, due: Semaphore::new(0), taken: AtomicU64::new(0) });
-        let paced = Arc::clone(&queue);
+        let paced = Arc::downgrade(&queue);
         #[expect(
             clippy::disallowed_methods,
             reason = "tokio's timer has a resolution of one millisecond, which is longer than a request takes"
         )]
         std::thread::spawn(move || {
             let mut released = 0;
-            while !paced.due.is_closed() {
+            while let Some(paced) = paced.upgrade().filter(|paced| !paced.due.is_closed()) {
                 let count = paced.schedule.count(Instant::now());
                 paced.due.add_permits((count - released) as usize);
                 released = count;
