@@ -19,14 +19,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Evenly spaced due times.
 #[derive(Clone, Copy, Debug)]
-struct Schedule {
-    start: Instant,
-    per_second: f64,
+pub(crate) struct Schedule {
+    pub(crate) start: Instant,
+    pub(crate) per_second: f64,
 }
 
 impl Schedule {
     /// Returns the due time of request `number`, counted from 0.
-    fn due(&self, number: u64) -> Instant {
+    pub(crate) fn due(&self, number: u64) -> Instant {
         self.start + Duration::from_secs_f64(number as f64 / self.per_second)
     }
 

@@ -1,7 +1,7 @@
-//! Scenarios that measure expiry, watches, locks and backups, each in a temporary cluster of three nodes.
+//! Scenarios that measure expiry, watches, locks, backups and overload, each in a temporary cluster of three nodes.
 //!
 //! ```text
-//!   backup, expiry, idle_watch ────────────────▶ Latitude
+//!   backup, expiry, idle_watch, overload ──▶ Latitude
 //!   watch, locks ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
 //! ```
 //!
@@ -12,6 +12,7 @@ mod connection;
 mod expiry;
 mod idle_watch;
 mod locks;
+mod overload;
 mod steady;
 mod turns;
 mod watch;
@@ -45,6 +46,9 @@ pub enum Scenario {
     /// Compare a backup with export, and a restore with import
     #[command(after_help = backup::HELP)]
     Backup(backup::BackupArgs),
+    /// Offer several times the capacity, and measure what succeeds and how fast latency recovers
+    #[command(after_help = overload::HELP)]
+    Overload(overload::OverloadArgs),
 }
 
 impl Scenario {
@@ -66,6 +70,7 @@ impl Scenario {
             Self::Watch(args) => Box::pin(watch::measure(args, this, progress)).await,
             Self::IdleWatch(args) => Box::pin(idle_watch::measure(args, &this, progress)).await,
             Self::Backup(args) => Box::pin(backup::measure(args, &this, progress)).await,
+            Self::Overload(args) => Box::pin(overload::measure(args, &this, progress)).await,
             Self::Locks(args) => Box::pin(locks::measure(args, this, progress)).await,
         }
     }

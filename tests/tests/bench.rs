@@ -100,6 +100,24 @@ async fn an_existing_keyspace_with_another_number_of_ranges_gets_a_warning() -> 
     Ok(())
 }
 
+#[test]
+fn an_overload_reports_each_phase_and_skips_the_puts_beyond_its_bound() -> Result<()> {
+    let rows = json_lines(
+        "bench overload --load 100 --seconds 1 --clients 2 --pending 8 --timeout-seconds 60 --output json",
+    )?;
+    let phases: Vec<_> = rows.iter().filter_map(|row| row["phase"].as_str()).collect();
+    ensure!(phases == ["capacity", "normal", "100x", "recovery"], "{rows:?}");
+    for row in &rows[1..] {
+        ensure!(row["elections"].is_u64() && row["locks_lost"].is_u64(), "{row}");
+    }
+    ensure!(rows.iter().any(|row| row["latency_ms"]["p99"].is_f64()), "{rows:?}");
+    let [offered, planned] =
+        ["offered_per_second", "planned_per_second"].map(|rate| rows[2][rate].as_f64());
+    ensure!(offered.is_some() && offered < planned, "{rows:?}");
+    ensure!(rows[3].get("normal_after_seconds").is_some(), "{rows:?}");
+    Ok(())
+}
+
 /// One test runs all scenarios at once, because they spend most of their time waiting for stable leaders.
 #[test]
 fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()> {

@@ -22,6 +22,10 @@ impl Figures {
         }
         let cell = |row: &Json, (_, pointer, digits): &Column| match row.pointer(pointer) {
             Some(Json::String(text)) => text.clone(),
+            Some(Json::Object(counts)) if !counts.is_empty() => {
+                let counts = counts.iter().map(|(name, count)| format!("{count} {name}"));
+                counts.collect::<Vec<_>>().join(", ")
+            }
             figure => optional(figure.and_then(Json::as_f64), *digits),
         };
         let cells = |row| self.columns.iter().map(|column| cell(row, column)).collect();
@@ -35,6 +39,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_cell_lists_counts_by_name() {
+        let rows = vec![json!({ "errors": { "A": 2, "B": 1 } })];
+        let text = Figures { columns: &[("FAILED", "/errors", 0)], rows }.render(Style::Table);
+        assert!(text.contains("2 A, 1 B"), "{text}");
+    }
 
     #[test]
     fn a_table_shows_text_rounded_figures_and_a_dash_for_a_missing_one() {

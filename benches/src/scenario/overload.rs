@@ -1,0 +1,198 @@
+//! Offers a cluster more than it can serve, and measures what it still serves and how fast it recovers.
+//!
+//! ```text
+//!   closed loop: capacity ─▶ open loop: │ normal │ 1 × │ 2 × │ 5 × │ recovery      │
+//! ```
+//!
+//! The phases have no pause between them, so each inherits the backlog of the one before.
+
+mod generator;
+mod ledger;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Args, value_parser};
+use futures::future::try_join_all;
+use latitude_client::Guard;
+use latitude_client::wire::CreateKeyspaceRequest;
+use serde_json::json;
+use tokio::time::{Instant, sleep_until};
+
+use self::generator::Generator;
+use self::ledger::{Ledger, Phase};
+use super::NODES;
+use super::connection::KEYSPACE;
+use crate::cluster::{Subject, Wiring};
+use crate::idle::await_stable_leaders;
+use crate::process::Usage;
+use crate::report::{Column, Figures};
+use crate::run::Progress;
+use crate::scrape::totals;
+
+pub(super) const HELP: &str = "\
+The capacity is the rate of strict puts to one range with 512 in flight. The command then offers half of it, each \
+multiple of --load, and half again. No put waits for an earlier reply. Each client holds a lock with a TTL of 5 s.
+
+  OFFERED       puts per second that were passed to the SDK. The command skips a put at --pending, or if it is \
+250 ms behind
+  OK/S          successful replies per second that arrived in the phase
+  P50, P99      latency of successful puts, from the time at which they were due
+  NORMAL AFTER  time until two seconds in a row are normal: 95 % of their puts succeed within twice the first P99. \
+A dash in the last row means never
+  ELECTIONS     elections won since the first phase began; LOCKS LOST: likewise
+  FAILED        puts of the phase that failed, by reason
+
+Examples:
+  latitude bench overload
+  latitude bench overload --load 3 --seconds 60 --timeout-seconds 1";
+
+const COLUMNS: &[Column] = &[
+    ("PHASE", "/phase", 0),
+    ("PLANNED", "/planned_per_second", 0),
+    ("OFFERED", "/offered_per_second", 0),
+    ("OK/S", "/operations_per_second", 0),
+    ("P50", "/latency_ms/p50", 1),
+    ("P99 ms", "/latency_ms/p99", 1),
+    ("NORMAL AFTER s", "/normal_after_seconds", 0),
+    ("ELECTIONS", "/elections", 0),
+    ("LOCKS LOST", "/locks_lost", 0),
+    ("FAILED", "/errors", 0),
+];
+
+const LOCKS: &str = "locks";
+const LOCK_TTL: Duration = Duration::from_secs(5);
+/// The share of the capacity that is offered before and after the overload.
+const NORMAL_LOAD: f64 = 0.5;
+
+#[derive(Args, Debug)]
+pub struct OverloadArgs {
+    /// Multiples of the capacity to offer, one phase each
+    #[arg(long, value_name = "TIMES", value_delimiter = ',', default_value = "1,2,5", value_parser = value_parser!(u32).range(1..=100))]
+    load: Vec<u32>,
+    /// Duration of each phase; the recovery lasts twice as long
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = value_parser!(u64).range(1..=3_600))]
+    seconds: u64,
+    /// Number of clients, each with its own connections
+    #[arg(long, value_name = "COUNT", default_value_t = 8, value_parser = value_parser!(u32).range(1..=256))]
+    clients: u32,
+    /// Timeout of each put
+    #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = value_parser!(u64).range(1..=600))]
+    timeout_seconds: u64,
+    /// Maximum number of unfinished puts, which bounds the memory of this command
+    #[arg(long, value_name = "COUNT", default_value_t = 100_000, value_parser = value_parser!(u32).range(1..=10_000_000))]
+    pending: u32,
+    /// Size of each value
+    #[arg(long, value_name = "BYTES", default_value_t = 1_000, value_parser = value_parser!(u32).range(..=100_000))]
+    value_size: u32,
+    /// Build of Latitude that the nodes run [default: this program]
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Parent directory for the temporary cluster's stores [default: the system's temporary directory]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+impl OverloadArgs {
+    /// Plans all phases. The first begins now.
+    fn phases(&self, capacity: f64) -> Vec<Phase> {
+        let mut begin = Instant::now();
+        let mut next = |name: &str, load: f64, seconds: u64| {
+            let phase = Phase::new(name, begin, seconds, capacity * load);
+            begin = phase.end;
+            phase
+        };
+        let mut phases = vec![next("normal", NORMAL_LOAD, self.seconds)];
+        for load in &self.load {
+            phases.push(next(&format!("{load}x"), f64::from(*load), self.seconds));
+        }
+        phases.push(next("recovery", NORMAL_LOAD, 2 * self.seconds));
+        phases
+    }
+}
+
+pub(super) async fn measure(
+    args: &OverloadArgs,
+    this: &Path,
+    progress: Progress<'_>,
+) -> Result<Figures> {
+    progress("starting the nodes, and waiting for stable leaders");
+    let subject = start(args, this).await?;
+    let clients: Vec<_> = (0..args.clients).map(|_| subject.creator().without_session()).collect();
+    let generator = Arc::new(Generator::new(&clients, args.value_size as usize));
+
+    progress("measuring the capacity");
+    let capacity = generator.capacity(Duration::from_secs(args.seconds)).await?;
+
+    // The loaded clients hold the locks, so that renewals compete with the puts of their own connection.
+    let mut locks = Vec::new();
+    for (number, client) in clients.iter().enumerate() {
+        locks.push(client.keyspace(LOCKS).lock(format!("client{number}"), LOCK_TTL).await?);
+    }
+    let first = Sample::at(Instant::now(), &subject, &locks).await?;
+
+    progress(&format!("offering multiples of {capacity:.0} puts per second"));
+    let ledger = Arc::new(Ledger::new(args.phases(capacity)));
+    let samples = ledger.phases().iter().map(|phase| Sample::at(phase.end, &subject, &locks));
+    let offered = generator.offer(
+        Arc::clone(&ledger),
+        Duration::from_secs(args.timeout_seconds),
+        args.pending,
+    );
+    let ((), samples) = tokio::try_join!(offered, try_join_all(samples))?;
+    // Report a node that has exited, which would otherwise look like overload.
+    subject.pids().await?;
+
+    let mut rows =
+        vec![json!({ "kind": "overload", "phase": "capacity", "operations_per_second": capacity })];
+    let mut cpu_before = first.own.cpu;
+    for (mut row, sample) in ledger.rows().into_iter().zip(samples) {
+        row["elections"] =
+            json!(sample.elections.zip(first.elections).map(|(now, before)| now - before));
+        row["locks_lost"] = json!(sample.locks_lost);
+        row["client_cpu_seconds"] = json!(sample.own.cpu.saturating_sub(cpu_before).as_secs_f64());
+        row["client_resident_mib"] = json!(sample.own.resident >> 20);
+        cpu_before = sample.own.cpu;
+        rows.push(row);
+    }
+    Ok(Figures { columns: COLUMNS, rows })
+}
+
+async fn start(args: &OverloadArgs, this: &Path) -> Result<Subject> {
+    let binary = args.binary.as_deref().unwrap_or(this);
+    let subject =
+        Subject::start(binary, String::new(), args.dir.as_ref(), NODES, Wiring::Direct).await?;
+    let creator = subject.creator();
+    for name in [KEYSPACE, LOCKS] {
+        let request = CreateKeyspaceRequest {
+            name: name.into(),
+            log_only: name == LOCKS,
+            // A leader that moves on purpose would count as an election.
+            follow_readers: Some(false),
+            ..Default::default()
+        };
+        creator.admin().create_keyspace(request).await?;
+    }
+    await_stable_leaders(&creator).await?;
+    Ok(subject)
+}
+
+/// The state of the cluster and of this process at the boundary of a phase.
+struct Sample {
+    /// Since the nodes started. `None` if a node did not answer.
+    elections: Option<u64>,
+    locks_lost: usize,
+    own: Usage,
+}
+
+impl Sample {
+    async fn at(time: Instant, subject: &Subject, locks: &[Guard]) -> Result<Self> {
+        sleep_until(time).await;
+        let locks_lost = locks.iter().filter(|lock| !lock.is_held()).count();
+        let own = Usage::own()?;
+        let elections = totals(&subject.addresses, ["latitude_elections_total"]).await;
+        Ok(Self { elections: elections.ok().map(|[won]| won), locks_lost, own })
+    }
+}
