@@ -1,17 +1,13 @@
-//! Measures how long a split delays writes, on three nodes over loopback.
+//! Measures how long a split delays writes.
 //!
 //! One client for each level writes the last key in a closed loop, so every split moves that key to a new range. The
-//! pause of a split is the longest write during it. A round without a split shows the machine's noise. Run
-//! it with `cargo run --release -p latitude-bench --example split -- target/release/latitude`.
-
-#![expect(clippy::print_stdout, reason = "it prints a report")]
+//! pause of a split is the longest write during it. A round without a split shows the machine's noise.
 
 use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use latitude_client::{Client, Level};
-use latitude_testbed::ClusterBuilder;
 use tokio::time::{Instant, sleep};
 
 const SPLITS: usize = 100;
@@ -45,16 +41,7 @@ async fn longest_writes(
     Ok([strict, causal])
 }
 
-#[tokio::main]
-async fn main() -> Result<()> {
-    let latitude = std::env::args()
-        .nth(1)
-        .context("pass the path of the `latitude` binary as the first argument")?;
-    let dir = tempfile::tempdir()?;
-    let builder = ClusterBuilder::new(latitude, dir.path().join("nodes")).without_wan();
-    let cluster = builder.nodes_in(&["eu"; 3]).start().await?;
-    let seeds = cluster.client_addresses("eu").into_iter().map(|address| address.to_string());
-    let client = Client::builder().seeds(seeds).region("eu").build().without_session();
+pub(crate) async fn measure(client: Client) -> Result<()> {
     longest_writes(&client, async { Ok(()) }).await?;
     let (mut with, mut without) = (Vec::new(), Vec::new());
     for at in 0..SPLITS {

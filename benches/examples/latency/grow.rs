@@ -5,20 +5,17 @@
 //! ```
 //!
 //! The open loop sends each request on schedule, however slow the replies are, and measures latency from the
-//! scheduled time. Run it with
-//! `cargo run --release -p latitude-bench --example grow -- target/release/latitude`.
-
-#![expect(clippy::print_stdout, reason = "it prints a report")]
+//! scheduled time.
 
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use latitude_client::wire::CreateKeyspaceRequest;
 use latitude_client::{Client, Keyspace, Level};
-use latitude_testbed::ClusterBuilder;
+use latitude_testbed::Cluster;
 use tokio::time::{Instant, sleep, sleep_until};
 
 const RANGES: u32 = 12;
@@ -97,16 +94,7 @@ fn summarize(sent: &[Sent], seconds: std::ops::Range<u64>) -> (Duration, f64, us
     (p99, goodput.fold(1.0, f64::min), within.len() - latencies.len())
 }
 
-#[tokio::main]
-async fn main() -> Result<()> {
-    let latitude = std::env::args()
-        .nth(1)
-        .context("pass the path of the `latitude` binary as the first argument")?;
-    let dir = tempfile::tempdir()?;
-    let builder = ClusterBuilder::new(latitude, dir.path().join("nodes")).without_wan();
-    let mut cluster = builder.nodes_in(&["eu"; 3]).start().await?;
-    let seeds = cluster.client_addresses("eu").into_iter().map(|address| address.to_string());
-    let client = Client::builder().seeds(seeds).region("eu").build().without_session();
+pub(crate) async fn measure(mut cluster: Cluster, client: Client) -> Result<()> {
     let request =
         CreateKeyspaceRequest { name: "grow".into(), ranges: RANGES, ..Default::default() };
     client.admin().create_keyspace(request).await?;

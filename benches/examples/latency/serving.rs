@@ -1,8 +1,4 @@
-//! Measures hedged reads, a count beside an export, and hits of the near cache, on three nodes over loopback.
-//!
-//! Run it with `cargo run --release -p latitude-bench --example serving -- target/release/latitude [ROWS]`.
-
-#![expect(clippy::print_stdout, reason = "it prints a report")]
+//! Measures hedged reads, a count beside an export, and hits of the near cache.
 
 use std::cell::Cell;
 use std::process::{Command, Stdio};
@@ -11,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt};
 use latitude_client::{Client, Keyspace, Level, Scan};
-use latitude_testbed::{Cluster, ClusterBuilder};
+use latitude_testbed::Cluster;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 
@@ -122,16 +118,12 @@ async fn timed(latitude: &str, line: String) -> Result<Duration> {
     }
 }
 
-#[tokio::main]
-async fn main() -> Result<()> {
-    let latitude = std::env::args()
-        .nth(1)
-        .context("pass the path of the `latitude` binary as the first argument")?;
-    let rows: usize = std::env::args().nth(2).map_or(Ok(1_000_000), |rows| rows.parse())?;
-    let dir = tempfile::tempdir()?;
-    let builder = ClusterBuilder::new(&latitude, dir.path().join("nodes")).without_wan();
-    let cluster = builder.nodes_in(&["eu"; 3]).start().await?;
-    let seeds: Vec<_> = cluster.client_addresses("eu").iter().map(ToString::to_string).collect();
+pub(crate) async fn measure(
+    cluster: Cluster,
+    seeds: Vec<String>,
+    latitude: String,
+    rows: usize,
+) -> Result<()> {
     let connect = |hedged| {
         let builder = Client::builder().seeds(&seeds).region("eu").timeout(Duration::from_secs(60));
         builder.hedged_reads(hedged).build().keyspace("default").with_level(Level::Causal)
