@@ -23,7 +23,7 @@ use crate::extension::{self, Extension};
 
 const VERSION: u8 = 1;
 const CHECKSUM_LEN: usize = 8;
-/// The memory that an overlay's three indexes and the allocator use for a delta, as measured by `examples/metadata`.
+/// The memory that an overlay's three indexes and the allocator use for a delta, as measured with 200,000 adds.
 const IN_OVERLAY: usize = 384;
 
 /// One local write, as its origin accepted it.
