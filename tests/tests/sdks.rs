@@ -19,6 +19,7 @@ mod histories;
 mod install;
 mod rust;
 mod slots;
+mod slow_link;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -95,6 +96,15 @@ impl Sdk {
         adapter.expect(json!({"op": "connect", "timeout": 60}), json!(null)).await?;
         Ok(adapter)
     }
+}
+
+/// Takes a result for each of [`Sdk::ALL`], and reports all failures.
+fn all_passed(results: Vec<Result<()>>) -> Result<()> {
+    let failures: Vec<_> = std::iter::zip(Sdk::ALL, results)
+        .filter_map(|(sdk, result)| result.err().map(|error| format!("{sdk:?}: {error:#}")))
+        .collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
 }
 
 fn url(addresses: &[SocketAddr]) -> String {

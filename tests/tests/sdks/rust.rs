@@ -57,6 +57,9 @@ impl Rust {
         if !call["level"].is_null() {
             keys = keys.with_level(level(&call["level"])?);
         }
+        if call["op"] != "next" && !call["timeout"].is_null() {
+            keys = keys.with_timeout(seconds(&call["timeout"]));
+        }
         if !call["ttl"].is_null() {
             keys = keys.with_ttl(seconds(&call["ttl"]));
         }

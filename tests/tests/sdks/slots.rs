@@ -45,7 +45,8 @@ async fn the_node_merges_the_tokens_of_a_slot_and_of_a_join() -> Result<()> {
     }
 
     let commands = (1..=100).map(|tag| put(tag, 5)).chain([put(101, 1024)]).collect();
-    let frames = stream::iter([v1::CommandFrame { commands }]).chain(stream::pending());
+    let frames = stream::iter([v1::CommandFrame { commands, report_progress: false }])
+        .chain(stream::pending());
     let (mut incoming, mut replies) = (client.stream(frames).await?.into_inner(), Vec::new());
     while replies.len() < 101 {
         replies.extend(incoming.message().await?.context("the stream is open")?.replies);

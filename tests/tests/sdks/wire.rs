@@ -1,8 +1,11 @@
-//! The rules for clients, checked against two nodes whose replies the test writes.
+//! The rules for clients, checked against nodes whose replies the test writes.
 
+mod load;
 mod recovery;
 
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -17,7 +20,7 @@ use latitude_types::{ClusterId, ClusterIdentity, NodeId, Timestamp};
 use serde_json::json;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, interval, timeout};
 use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -32,13 +35,15 @@ struct Sent {
     region: &'static str,
     command: v1::Command,
     replies: UnboundedSender<Result<v1::ReplyFrame, Status>>,
+    /// Stops the progress reports of the command's stream.
+    is_paused: Arc<AtomicBool>,
 }
 
 impl Sent {
     fn reply(&self, clock: u64, token: impl Into<bytes::Bytes>, result: v1::reply::Result) {
         let (tag, token, result) = (self.command.tag, token.into(), Some(result));
         let reply = v1::Reply { tag, clock, token, result, receipt: None };
-        drop(self.replies.send(Ok(v1::ReplyFrame { replies: vec![reply] })));
+        drop(self.replies.send(Ok(v1::ReplyFrame { replies: vec![reply], ..Default::default() })));
     }
 
     fn succeed(&self, token: &'static str) {
@@ -73,7 +78,15 @@ fn version() -> v1::Version {
     v1::Version { time: CLOCK, writer: Some(v1::version::Writer::Node(1)), sequence: 0 }
 }
 
+/// Whether a scripted node supports `report_progress`. Nodes of version 0.2.0 ignore it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Ignored,
+    Reported,
+}
+
 struct Node {
+    progress: Progress,
     place: v1::NodeLocation,
     region: &'static str,
     all: Vec<v1::NodeLocation>,
@@ -103,13 +116,31 @@ impl Latitude for Node {
         &self,
         request: Request<Streaming<v1::CommandFrame>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
-        let (mut incoming, (replies, mut ready)) = (request.into_inner(), unbounded_channel());
-        let (region, sent) = (self.region, self.sent.clone());
+        let (mut incoming, (replies, mut scripted)) = (request.into_inner(), unbounded_channel());
+        let (outgoing, mut ready) = unbounded_channel();
+        let (region, progress, sent) = (self.region, self.progress, self.sent.clone());
+        let is_paused = Arc::new(AtomicBool::new(false));
         tokio::spawn(async move {
-            while let Ok(Some(frame)) = incoming.message().await {
-                for command in frame.commands {
-                    drop(sent.send(Sent { region, command, replies: replies.clone() }));
-                }
+            // The count stays 0 unless the node reports progress.
+            let (mut frames_read, mut reports) = (0_u64, interval(Duration::from_millis(100)));
+            loop {
+                let reply: Result<v1::ReplyFrame, Status> = tokio::select! {
+                    frame = incoming.message() => {
+                        let Ok(Some(frame)) = frame else { return };
+                        let starts = frame.report_progress && progress == Progress::Reported;
+                        frames_read += u64::from(starts || frames_read > 0);
+                        for command in frame.commands {
+                            let (replies, is_paused) = (replies.clone(), is_paused.clone());
+                            drop(sent.send(Sent { region, command, replies, is_paused }));
+                        }
+                        continue;
+                    }
+                    Some(reply) = scripted.recv() => reply,
+                    _ = reports.tick(), if frames_read > 0 && !is_paused.load(Ordering::Relaxed) => {
+                        Ok(v1::ReplyFrame::default())
+                    }
+                };
+                drop(outgoing.send(reply.map(|frame| v1::ReplyFrame { frames_read, ..frame })));
             }
         });
         Ok(Response::new(futures::stream::poll_fn(move |cx| ready.poll_recv(cx)).boxed()))
@@ -140,8 +171,8 @@ impl Latitude for Node {
         let range = v1::RangeLocation {
             range_id: 2,
             epoch: 1,
-            nodes: vec![2, 1],
-            leader: 2,
+            nodes: self.all.iter().rev().map(|place| place.node).collect(),
+            leader: self.all.len() as u32,
             ..Default::default()
         };
         let (ranges, nodes) = (vec![range], self.all.clone());
@@ -159,21 +190,36 @@ struct Scene {
 
 impl Scene {
     async fn start(sdk: Sdk, fault: Option<&str>) -> Result<Self> {
+        Self::with_nodes(sdk, fault, &REGIONS, Progress::Ignored).await
+    }
+
+    /// Starts a node in each region. The last one is the leader.
+    async fn with_nodes(
+        sdk: Sdk,
+        fault: Option<&str>,
+        regions: &[&'static str],
+        progress: Progress,
+    ) -> Result<Self> {
         let ((sender, sent), mut nodes) = (unbounded_channel(), JoinSet::new());
-        let bind = || TcpIncoming::bind(([127, 0, 0, 1], 0).into());
-        let listeners = [bind()?, bind()?];
-        let addresses = [listeners[0].local_addr()?, listeners[1].local_addr()?];
-        let all = [0, 1].map(|at| v1::NodeLocation {
-            node: at as u32 + 1,
-            address: addresses[at].to_string(),
-            region: REGIONS[at].into(),
-            zone: String::new(),
-        });
-        for ((incoming, region), place) in listeners.into_iter().zip(REGIONS).zip(all.clone()) {
+        let (mut listeners, mut addresses, mut all) = (Vec::new(), Vec::new(), Vec::new());
+        for (node, &region) in (1..).zip(regions) {
+            let listener = TcpIncoming::bind(([127, 0, 0, 1], 0).into())?;
+            let address = listener.local_addr()?;
+            listeners.push(listener);
+            addresses.push(address);
+            all.push(v1::NodeLocation {
+                node,
+                address: address.to_string(),
+                region: region.into(),
+                zone: String::new(),
+            });
+        }
+        for ((incoming, &region), place) in listeners.into_iter().zip(regions).zip(all.clone()) {
             let node = LatitudeServer::new(Node {
+                progress,
                 place,
                 region,
-                all: all.to_vec(),
+                all: all.clone(),
                 sent: sender.clone(),
             });
             nodes.spawn(Server::builder().add_service(node).serve_with_incoming(incoming));
