@@ -8,6 +8,7 @@ mod forwarding;
 mod healing;
 mod held_back;
 mod helpers;
+mod joined_retries;
 mod laggards;
 mod latency;
 mod limits;

@@ -9,8 +9,12 @@
 //! flight is at its limit, the next entry fills up. On a fast network the limit is low, so that entries are
 //! large. Over a wide area it is high, so that no entry waits for the round trip of another.
 //!
+//! A retry joins its first attempt, and a write that no request waits for is not proposed ([`pending`]).
+//!
 //! The same task provides the timestamps to close (INV-4). A [`Barrier`] separates the entries that it has
 //! already timestamped from all later ones.
+
+mod pending;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,6 +32,8 @@ use latitude_types::{
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+pub(crate) use self::pending::Attempt;
+use self::pending::{PendingWrite, PendingWrites};
 use crate::cluster::Cluster;
 use crate::cluster::peers::Peers;
 use crate::host::Host;
@@ -57,7 +63,7 @@ pub(crate) struct Written {
 enum Proposal {
     Operation {
         operation: Box<Operation>,
-        answer: oneshot::Sender<Result<Written, Error>>,
+        pending: PendingWrite,
     },
     /// Deltas to fold into the base, ahead of every operation queued later.
     Fold {
@@ -100,6 +106,7 @@ type BarrierRequest = oneshot::Sender<Result<Barrier, Error>>;
 #[derive(Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::UnboundedSender<Proposal>,
+    pending: PendingWrites,
     barriers: mpsc::UnboundedSender<BarrierRequest>,
     settled: watch::Receiver<Settled>,
     /// The entries that are being timestamped or are in flight.
@@ -121,7 +128,7 @@ impl Proposer {
         let stamper = Stamper { group, keyspace, clock, node, stamped_under: None, proposed: 0 };
         let open = Arc::default();
         let run = run(stamper, peers, host, waiting, barrier_requests, settle, Arc::clone(&open));
-        (Self { queue, barriers, settled, open }, run)
+        (Self { queue, pending: PendingWrites::default(), barriers, settled, open }, run)
     }
 
     /// Whether every entry that has a commit timestamp is applied or has failed. If so, each later entry gets a
@@ -166,11 +173,21 @@ impl Proposer {
         }
     }
 
-    /// Proposes an operation and waits for its result.
-    pub(crate) async fn propose(&self, operation: Operation) -> Result<Written, Error> {
+    /// Proposes an operation, unless an equal attempt is pending, and waits for the result. The operation is dropped if
+    /// it is still queued at the deadline.
+    pub(crate) async fn propose(
+        &self,
+        operation: Operation,
+        attempt: Attempt,
+        deadline: Instant,
+    ) -> Result<Written, Error> {
         let (answer, received) = oneshot::channel();
-        let operation = Box::new(operation);
-        self.queue(Proposal::Operation { operation, answer })?;
+        match self.pending.register(attempt, deadline, answer) {
+            Some(pending) => {
+                self.queue(Proposal::Operation { operation: Box::new(operation), pending })?
+            }
+            None => drop(operation),
+        }
         // Once queued it may have been appended, even if the queue is gone.
         received.await.unwrap_or_else(|_| Err(stopped()))
     }
@@ -287,7 +304,9 @@ async fn run(
             }
             continue;
         }
-        let Batch { body, answers } = gather(first, &mut held, &mut waiting);
+        let Some(Batch { body, answers }) = gather(first, &mut held, &mut waiting) else {
+            continue;
+        };
         match &body {
             Body::Write(write) => host.metrics.observe_entry(write.operations.len()),
             Body::Sweep(_) => {}
@@ -344,20 +363,20 @@ struct Batch {
 #[derive(Default)]
 struct Answers {
     /// In the order of the entry's operations.
-    operations: Vec<oneshot::Sender<Result<Written, Error>>>,
+    operations: Vec<PendingWrite>,
     others: Vec<Done>,
 }
 
 impl Answers {
     fn succeed(self, appended: Appended, commit_ts: CommitTimestamp) {
-        for (answer, reply) in self.operations.into_iter().zip(appended.applied.replies) {
-            drop(answer.send(Ok(Written { reply, at: appended.at, commit_ts })));
+        for (pending, reply) in self.operations.into_iter().zip(appended.applied.replies) {
+            pending.answer(Ok(Written { reply, at: appended.at, commit_ts }));
         }
         self.others.into_iter().for_each(|answer| drop(answer.send(Ok(appended.at))));
     }
 
     fn fail(self, error: &Error) {
-        self.operations.into_iter().for_each(|answer| drop(answer.send(Err(error.clone()))));
+        self.operations.into_iter().for_each(|pending| pending.answer(Err(error.clone())));
         self.others.into_iter().for_each(|answer| drop(answer.send(Err(error.clone()))));
     }
 }
@@ -373,30 +392,35 @@ async fn next(
 }
 
 /// Batches `first` with the queued proposals that fit. The first that does not fit is held for the next
-/// entry.
+/// entry. `None`: all of them were abandoned.
 fn gather(
     first: Proposal,
     held: &mut Option<Proposal>,
     waiting: &mut mpsc::UnboundedReceiver<Proposal>,
-) -> Batch {
+) -> Option<Batch> {
+    let now = Instant::now();
     let mut answers = Answers::default();
     let mut write = Write::default();
     let mut bytes = 0;
     let mut next = Some(first);
-    while let Some(proposal) = next {
+    while let Some(mut proposal) = next {
+        if let Proposal::Operation { pending, .. } = &mut proposal
+            && pending.end_if_abandoned(now)
+        {
+            next = waiting.try_recv().ok();
+            continue;
+        }
         let is_first = write.operations.is_empty() && write.segments.is_empty();
         bytes += proposal.size();
         let fits = bytes <= BYTES_MAX && write.operations.len() < OPERATIONS_MAX;
         match proposal {
-            // The request has given up, and the operation was never proposed.
-            Proposal::Operation { answer, .. } if answer.is_closed() && !is_first => {}
             proposal if !fits && !is_first => {
                 *held = Some(proposal);
                 break;
             }
-            Proposal::Operation { operation, answer } => {
+            Proposal::Operation { operation, pending } => {
                 write.operations.push(*operation);
-                answers.operations.push(answer);
+                answers.operations.push(pending);
             }
             Proposal::Fold { segments, answer } => {
                 write.segments.extend(segments);
@@ -404,7 +428,7 @@ fn gather(
             }
             Proposal::Entry { body, answer } if is_first => {
                 answers.others.push(answer);
-                return Batch { body, answers };
+                return Some(Batch { body, answers });
             }
             alone @ Proposal::Entry { .. } => {
                 *held = Some(alone);
@@ -413,14 +437,15 @@ fn gather(
         }
         next = waiting.try_recv().ok();
     }
-    Batch { body: Body::Write(write), answers }
+    let is_awaited = !answers.operations.is_empty() || !answers.others.is_empty();
+    is_awaited.then_some(Batch { body: Body::Write(write), answers })
 }
 
 impl Proposal {
     /// Fails a proposal that never reached Raft.
     fn fail(self, error: &Error) {
         match self {
-            Self::Operation { answer, .. } => drop(answer.send(Err(error.clone()))),
+            Self::Operation { pending, .. } => pending.answer(Err(error.clone())),
             Self::Fold { answer, .. } | Self::Entry { answer, .. } => {
                 drop(answer.send(Err(error.clone())));
             }
@@ -547,7 +572,12 @@ fn into_error(range: RangeId, error: ProposeError) -> Error {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use latitude_types::Generation;
+    use futures::future::BoxFuture;
+    use latitude_range::Op;
+    use latitude_types::{
+        ClientId, Dependencies, Generation, Key, Level, OperationId, OperationKind,
+        OriginTimestamps,
+    };
 
     use super::*;
 
@@ -559,12 +589,80 @@ mod tests {
     fn proposer() -> (Proposer, watch::Sender<Settled>) {
         let (settle, settled) = watch::channel(Settled::default());
         let (queue, barriers) = (mpsc::unbounded_channel().0, mpsc::unbounded_channel().0);
-        (Proposer { queue, barriers, settled, open: Arc::default() }, settle)
+        let pending = PendingWrites::default();
+        (Proposer { queue, pending, barriers, settled, open: Arc::default() }, settle)
     }
 
     /// A barrier after entries 0 and 1, in term 3.
     fn barrier() -> Barrier {
         Barrier { time: Timestamp::from_ms(9), proposed: 2, token: leadership(3) }
+    }
+
+    /// A proposer, and the queue that its task would read.
+    fn proposer_with_queue() -> (Proposer, mpsc::UnboundedReceiver<Proposal>) {
+        let (queue, waiting) = mpsc::unbounded_channel();
+        (Proposer { queue, ..proposer().0 }, waiting)
+    }
+
+    /// Starts an attempt that expires in a second. All attempts belong to the same write.
+    fn attempt(proposer: &Proposer, term: u64) -> BoxFuture<'_, Result<Written, Error>> {
+        let (birth, client) = (Timestamp::from_ms(1), ClientId([1; 16]));
+        let id = OperationId { birth, client, sequence: 1, kind: OperationKind::Log };
+        let operation = Operation {
+            id,
+            answered_below: 0,
+            level: Level::Strict,
+            key: Key::new(b"k").unwrap(),
+            op: Op::Put { value: "v".into() },
+            removed_ids: Vec::new(),
+            must_fold: OriginTimestamps::default(),
+            deps: Dependencies::default(),
+            extensions: Vec::new(),
+        };
+        let attempt = Attempt { id, fingerprint: Some(7), leadership: leadership(term) };
+        let deadline = Instant::now() + Duration::from_secs(1);
+        let mut result = proposer.propose(operation, attempt, deadline).boxed();
+        assert!((&mut result).now_or_never().is_none());
+        result
+    }
+
+    fn next_batch(waiting: &mut mpsc::UnboundedReceiver<Proposal>) -> Option<Batch> {
+        gather(waiting.try_recv().ok()?, &mut None, waiting)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_queued_write_is_proposed_only_while_a_request_waits_for_it() {
+        let (proposer, mut waiting) = proposer_with_queue();
+        drop(attempt(&proposer, 1));
+        assert!(next_batch(&mut waiting).is_none(), "the request has gone");
+
+        let expired = attempt(&proposer, 1);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(next_batch(&mut waiting).is_none(), "the request has expired");
+        assert!(!expired.await.unwrap_err().may_have_applied());
+
+        drop(attempt(&proposer, 1));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let _retry = attempt(&proposer, 1);
+        assert_eq!(next_batch(&mut waiting).unwrap().answers.operations.len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_retry_shares_the_outcome_only_of_an_entry_of_its_own_leadership() {
+        let (proposer, mut waiting) = proposer_with_queue();
+        let first = attempt(&proposer, 1);
+        let lost = next_batch(&mut waiting).unwrap();
+        drop(first);
+        let joined = attempt(&proposer, 1);
+        assert!(waiting.is_empty());
+        let mut later = attempt(&proposer, 3);
+        let in_flight = next_batch(&mut waiting).expect("the new leadership proposes it again");
+
+        lost.answers.fail(&into_error(RangeId(7), ProposeError::Unknown));
+        assert!(joined.await.unwrap_err().may_have_applied());
+        assert!((&mut later).now_or_never().is_none());
+        drop(in_flight);
+        assert_eq!(later.await.unwrap_err(), stopped());
     }
 
     #[test]

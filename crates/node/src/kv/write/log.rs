@@ -8,7 +8,9 @@ use latitude_directory::REGIONS_LEVEL;
 use latitude_probe::InjectedBug;
 use latitude_range::{Extension, Op, Operation as LogOperation, Reader, Refusal};
 use latitude_rpc::pb::v1;
-use latitude_types::{Dependencies, Error, Key, OperationKind, OriginTimestamps, RangeId, Reason};
+use latitude_types::{
+    Dependencies, Error, Key, OperationId, OperationKind, OriginTimestamps, RangeId, Reason,
+};
 use tokio::time::timeout_at;
 
 use super::{Accepted, result_of, version_of};
@@ -17,7 +19,7 @@ use crate::kv::read::capped_to_wire;
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::handle::Replica;
-use crate::replica::proposer::Written;
+use crate::replica::proposer::{Attempt, Written, not_leader};
 
 /// The most results stored for one client. They are rewritten with every entry that contains a write of that
 /// client.
@@ -83,7 +85,10 @@ impl Serving<'_> {
             handle.group.pause_batching();
         }
         let Written { reply, at, commit_ts } = loop {
-            match timeout_at(self.give_up_at(), handle.proposer.propose(operation())).await {
+            let (attempt, deadline) = (self.attempt(id)?, self.give_up_at());
+            match timeout_at(deadline, handle.proposer.propose(operation(), attempt, deadline))
+                .await
+            {
                 Ok(Ok(written)) if written.reply.result == Err(Refusal::FenceInUse) => {}
                 Ok(written) => {
                     break written.map_err(|error| with_unreachable_voters(handle, error))?;
@@ -95,10 +100,10 @@ impl Serving<'_> {
         let result = result_of(op, &done, lock_time);
         // The original dependencies of a duplicate are not stored. The current row includes them, unless it
         // was overwritten.
-        let result_deps = match reply.duplicate && op.traits().reads_value() {
-            true => self.row_deps(key)?,
-            false => reply.deps,
-        };
+        let mut result_deps = reply.deps;
+        if reply.duplicate && op.traits().reads_value() {
+            result_deps.join(&self.row_deps(key)?);
+        }
         let durable_on = self.wait_for_acks(|| handle.group.durable_on(at)).await?;
         let mut receipt = self.receipt();
         receipt.version = version_of(&done);
@@ -128,6 +133,14 @@ impl Serving<'_> {
             session
         });
         Ok(Answer { result, receipt, session })
+    }
+
+    /// Identifies this attempt of a write. Fails if this replica is not the leader.
+    fn attempt(&self, id: OperationId) -> Result<Attempt, Error> {
+        let current = self.handle.group.leadership();
+        let leadership =
+            current.token.ok_or_else(|| not_leader(self.handle.id(), current.leader))?;
+        Ok(Attempt { id, fingerprint: self.request.fingerprint, leadership })
     }
 
     /// The extensions of the write, with its fingerprint once every node can apply that. The meta range needs
