@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod bench;
+mod bursts;
 mod calls;
 mod certificates;
 mod commands;

@@ -67,8 +67,7 @@ impl Settings {
         Ok(self)
     }
 
-    /// The timeout of a replication request, after which the stream restarts. It is longer than the heartbeat
-    /// interval, because a request may carry megabytes.
+    /// A replication stream restarts if a request is unanswered and its connection moves no bytes for this long.
     pub(crate) fn append_timeout(&self) -> Duration {
         (2 * self.election_timeout_max).max(Duration::from_secs(2))
     }

@@ -7,4 +7,5 @@ mod durability;
 mod heartbeats;
 mod leases;
 mod members;
+mod slow_links;
 mod snapshots;

@@ -23,6 +23,7 @@
 mod applied;
 mod batching;
 mod checkpoint;
+mod delivery;
 mod dependencies;
 mod folding;
 mod freshness;
@@ -148,6 +149,8 @@ struct State {
     followers: Followers,
     /// The key spans of the ranges that each subscriber's report covers.
     followed: BTreeMap<NodeId, Arc<Spans<RangeId>>>,
+    /// How far the streams have arrived at other nodes.
+    delivery: delivery::Delivery,
     /// The age of this node's view of each remote stream.
     freshness: freshness::Freshness,
     /// For each range, the store has all of this node's own deltas above this origin timestamp.
@@ -224,6 +227,7 @@ impl Streams {
             checkpoint: checkpoint::Checkpoint::load(&*engine, node)?,
             followers: Followers::default(),
             followed: BTreeMap::new(),
+            delivery: delivery::Delivery::default(),
             freshness: freshness::Freshness::new(clock.hybrid().peek()),
             own_above: BTreeMap::new(),
             own_changes: 1,

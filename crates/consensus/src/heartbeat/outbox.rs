@@ -238,10 +238,12 @@ impl Registry {
             let accepted = reply.and_then(|reply| wire::decode::<Vec<bool>>(&reply).ok());
             roster.outbox.completed(node, purpose, accepted.as_ref().map(|_| began.elapsed()));
             let mut accepted = accepted.into_iter().flatten();
+            let Some((_, first, ..)) = senders.first() else { return };
+            let patience = first.network.append_patience(node);
             for (sent, group, follower, leadership) in senders {
-                let (acks, interval) = (&group.network.acks, group.settings().heartbeat_interval);
+                let acks = &group.network.acks;
                 match accepted.next() {
-                    Some(true) => acks.record_shared(leadership, follower, sent, interval),
+                    Some(true) => acks.record_shared(leadership, follower, sent, patience),
                     _ => acks.record_rejection(leadership, follower),
                 }
             }

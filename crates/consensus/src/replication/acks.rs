@@ -145,7 +145,7 @@ impl Acks {
         patience: Duration,
     ) {
         self.change(leadership, replica, |acked| {
-            if acked.awaited.is_some_and(|(since, _)| since + patience < sent.at) {
+            if acked.awaited.is_some_and(|(since, _)| sent.at.duration_since(since) > patience) {
                 acked.shared = None;
             } else {
                 acked.shared = acked.shared.max(Some(sent.at));

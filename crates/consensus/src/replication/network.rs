@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
-use latitude_types::{RangeId, ReplicaId};
+use latitude_types::{NodeId, RangeId, ReplicaId};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
@@ -27,8 +27,10 @@ use tokio::time::Instant;
 use crate::heartbeat::outbox::Due;
 use crate::quiet::{Activity, is_within};
 use crate::replication::acks::Acks;
+use crate::replication::append_class::AppendClass;
 use crate::replication::known_logs::KnownLogs;
 use crate::replication::pacing::{Pacer, Pacing};
+use crate::replication::stall::unless_stalled;
 use crate::replication::thin::{DeltaSource, Thinning};
 use crate::settings::Settings;
 use crate::snapshot::install::ReplicaStore;
@@ -51,6 +53,8 @@ pub enum Class {
     Bulk,
     /// Local writes, as soon as they are accepted.
     Stream,
+    /// The log entries of ranges that have recently sent a large append.
+    LargeAppends,
 }
 
 /// A message received no reply.
@@ -72,6 +76,12 @@ pub trait Transport: Send + Sync + 'static {
         class: Class,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
+
+    /// When the connection of this class to a node last moved bytes in either direction, if that is known. Appends and
+    /// snapshots do not time out while this advances.
+    fn last_progress(&self, _node: NodeId, _class: Class) -> Option<Instant> {
+        None
+    }
 
     /// The deltas that the nodes stream to each other. With `None`, all entries are sent in full.
     fn delta_source(&self) -> Option<&dyn DeltaSource> {
@@ -106,7 +116,18 @@ pub(crate) struct Network {
 impl Network {
     /// Returns the connection of this class to another replica.
     pub(crate) fn peer(&self, target: ReplicaId, class: Class) -> Peer {
-        Peer { network: self.clone(), target, class, thinning: Thinning::default() }
+        let (thinning, append_class) = (Thinning::default(), AppendClass::default());
+        Peer { network: self.clone(), target, class, thinning, append_class }
+    }
+
+    /// How long an append to a node may be unanswered before its disk is suspected to hang. There is no limit while large
+    /// appends are still crossing the link.
+    pub(crate) fn append_patience(&self, node: NodeId) -> Duration {
+        let progressed = self.transport.last_progress(node, Class::LargeAppends);
+        match is_within(progressed, self.settings.election_timeout_max) {
+            true => Duration::MAX,
+            false => self.settings.heartbeat_interval,
+        }
     }
 
     /// Whether shared heartbeats replace Raft's own for this follower. They never do for a leader that serves lease
@@ -160,19 +181,20 @@ pub(crate) struct Peer {
     pub(crate) target: ReplicaId,
     class: Class,
     thinning: Thinning,
+    append_class: AppendClass,
 }
 
 /// The lowest connection throughput that timeouts allow for, in bytes per second: 8 Mbit/s.
 const THROUGHPUT_MIN: usize = 1 << 20;
 
-/// The extra timeout for a message of this size. Without it, a large message on a slow connection would time
-/// out on every retry.
+/// The extra timeout for a message of this size. Peers of older versions need it, because they report no progress.
 pub fn transmit_time(bytes: usize) -> Duration {
     Duration::from_secs_f64(bytes as f64 / THROUGHPUT_MIN as f64)
 }
 
 impl Peer {
     /// Sends a request at once. The reply must arrive within `timeout` plus the time to transmit the request.
+    /// For entries and snapshots, that time restarts whenever the connection makes progress.
     pub(crate) fn call(
         &self,
         kind: RPCTypes,
@@ -180,17 +202,33 @@ impl Peer {
         request: &Request,
         timeout: Duration,
     ) -> impl Future<Output = Result<Response, RPCError<TypeConfig>>> + Send + use<> {
+        self.call_encoded(kind, class, request.leadership(), wire::encode(request).into(), timeout)
+    }
+
+    /// Like [`Self::call`]. The reply may acknowledge `leadership`.
+    fn call_encoded(
+        &self,
+        kind: RPCTypes,
+        class: Class,
+        leadership: Option<LeaderToken>,
+        body: Bytes,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Response, RPCError<TypeConfig>>> + Send + use<> {
         let Network { transport, range, from, acks, .. } = &self.network;
-        let leads = request.leadership().map(|leadership| {
+        let leads = leadership.map(|leadership| {
             (acks.clone(), leadership, acks.sending_append(leadership, self.target))
         });
-        let body = Bytes::from(wire::encode(request));
         let timeout = timeout + transmit_time(body.len());
         let reply = transport.call(self.target, *range, class, body);
         let (from, target) = (*from, self.target);
+        // A late vote or heartbeat is useless, and cheap to send again.
+        let carries_data = class != Class::Heartbeat
+            && matches!(kind, RPCTypes::AppendEntries | RPCTypes::InstallSnapshot);
+        let transport = carries_data.then(|| Arc::clone(transport));
+        let last_progress = move || transport.as_ref()?.last_progress(target.node, class);
         async move {
-            match tokio::time::timeout(timeout, reply).await {
-                Ok(Ok(body)) => {
+            match unless_stalled(timeout, last_progress, reply).await {
+                Some(Ok(body)) => {
                     let response = wire::decode::<Response>(&body);
                     if let (Some((acks, leadership, sent)), Ok(true)) =
                         (leads, response.as_ref().map(Response::acknowledges))
@@ -199,10 +237,8 @@ impl Peer {
                     }
                     response.map_err(|error| unreachable(&error))
                 }
-                Ok(Err(error)) => Err(unreachable(&error)),
-                Err(_) => {
-                    Err(RPCError::Timeout(Timeout { action: kind, id: from, target, timeout }))
-                }
+                Some(Err(error)) => Err(unreachable(&error)),
+                None => Err(RPCError::Timeout(Timeout { action: kind, id: from, target, timeout })),
             }
         }
     }
@@ -266,6 +302,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             peer: self,
             input,
             in_flight: VecDeque::new(),
+            held: VecDeque::new(),
             ended: false,
         };
         let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {
@@ -363,6 +400,8 @@ struct Pipeline<'s, S> {
     peer: &'s mut Peer,
     input: S,
     in_flight: VecDeque<InFlight>,
+    /// Later requests. The first needs the other connection, so they wait until none is in flight.
+    held: VecDeque<AppendEntriesRequest<TypeConfig>>,
     pacer: Pacer,
     ended: bool,
 }
@@ -375,7 +414,11 @@ where
     /// ended, and no request is in flight.
     async fn next_reply(&mut self) -> Option<Reply> {
         loop {
-            let takes_more = !self.ended && self.in_flight.len() < PIPELINE_MAX;
+            if self.in_flight.is_empty() {
+                std::mem::take(&mut self.held).into_iter().for_each(|request| self.send(request));
+            }
+            let takes_more =
+                !self.ended && self.held.is_empty() && self.in_flight.len() < PIPELINE_MAX;
             tokio::select! {
                 biased;
                 request = self.input.next(), if takes_more => match request {
@@ -391,7 +434,7 @@ where
                         self.in_flight.pop_front();
                         return reply;
                     }
-                    self.resend_in_full();
+                    self.resend_with_deltas();
                 }
                 Some(gathered) = self.pacer.due(), if self.pacer.is_gathering() => self.send(gathered),
                 else => return None,
@@ -410,28 +453,35 @@ where
         now.into_iter().flatten().for_each(|request| self.send(request));
     }
 
-    /// Resends all requests in flight in full. The follower has rejected the oldest, so the later ones did
-    /// not match its log.
-    fn resend_in_full(&mut self) {
+    /// Queues all requests in flight again. The follower lacks deltas of the oldest, so the later ones did not match its
+    /// log.
+    fn resend_with_deltas(&mut self) {
         self.peer.thinning.refused(self.in_flight[0].sent);
-        for InFlight { request, .. } in std::mem::take(&mut self.in_flight) {
-            self.send(request);
+        while let Some(InFlight { request, .. }) = self.in_flight.pop_back() {
+            self.held.push_front(request);
         }
     }
 
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) {
-        let reply = self.call(&request);
-        self.in_flight.push_back(InFlight { request, sent: Instant::now(), reply });
+        if self.held.is_empty()
+            && let Some(reply) = self.call(&request)
+        {
+            self.in_flight.push_back(InFlight { request, sent: Instant::now(), reply });
+        } else {
+            debug_assert!(!self.in_flight.is_empty(), "only a reply releases held requests");
+            self.held.push_back(request);
+        }
     }
 
+    /// Starts a request, and returns the future of its reply. `None`: it must wait until none is in flight.
     fn call(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Option<Reply>> {
+    ) -> Option<BoxFuture<'static, Option<Reply>>> {
         if !is_of_one_leadership(request) {
             let error =
                 TransportError("another leader has overwritten the log during replication".into());
-            return async move { Some(Err(unreachable(&error))) }.boxed();
+            return Some(async move { Some(Err(unreachable(&error))) }.boxed());
         }
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
@@ -441,7 +491,7 @@ where
         let is_replaced = self.peer.class == Class::Heartbeat
             && self.peer.network.shares_heartbeats(LeaderToken::of(request.vote.leader_id), target);
         if is_replaced || known_logs.hold(target, request) {
-            return async move { Some(Ok((Ok(last), Completeness::Whole))) }.boxed();
+            return Some(async move { Some(Ok((Ok(last), Completeness::Whole))) }.boxed());
         }
         let timeout = self.peer.network.settings.append_timeout();
         let mut wire = Request::from(request);
@@ -450,7 +500,18 @@ where
             target.node,
             &mut wire,
         );
-        let response = self.peer.call(RPCTypes::AppendEntries, self.peer.class, &wire, timeout);
+        let body = Bytes::from(wire::encode(&wire));
+        let class = match self.peer.class {
+            Class::Raft => self.peer.append_class.choose(body.len(), !self.in_flight.is_empty())?,
+            class => class,
+        };
+        let response = self.peer.call_encoded(
+            RPCTypes::AppendEntries,
+            class,
+            wire.leadership(),
+            body,
+            timeout,
+        );
         let reply = move |response: AppendEntriesResponse<TypeConfig>| {
             if matches!(response, AppendEntriesResponse::Conflict) {
                 known_logs.forget(target);
@@ -458,13 +519,13 @@ where
             let completeness = completeness(&response, last.as_ref());
             (response.into_stream_result(prev, last), completeness)
         };
-        async move {
+        let replied = async move {
             match response.await {
                 Ok(Response::LacksDeltas) => None,
                 response => Some(response.and_then(into_append).map(reply)),
             }
-        }
-        .boxed()
+        };
+        Some(replied.boxed())
     }
 }
 
@@ -498,7 +559,7 @@ mod tests {
 
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
-    use latitude_types::{Generation, NodeId};
+    use latitude_types::Generation;
     use openraft::entry::RaftEntry;
     use parking_lot::Mutex;
     use tokio::sync::oneshot;

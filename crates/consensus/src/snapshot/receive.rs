@@ -35,8 +35,8 @@ use crate::wire::{self, Part, SnapshotPart, SnapshotReply};
 /// minute covers the time that it needs to detect the interruption.
 const IDLE_TIMEOUT: Duration = RESUMABLE_FOR.saturating_add(Duration::from_secs(60));
 /// Another transfer with the same vote may replace one that creates a replica, once no part has arrived for
-/// this long.
-const REPLACEABLE_AFTER: Duration = Duration::from_secs(3);
+/// this long: at first, and at most. The time doubles with each replacement, because a part may need longer on a slow link.
+const REPLACEABLE_AFTER: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(48));
 /// Space that must stay free on the disk, in addition to the second copy of the snapshot during its installation.
 const SPARE_BYTES: u64 = 64 << 20;
 
@@ -85,6 +85,8 @@ struct Incoming {
     /// Whether the metadata row and the applied row have arrived and match the header.
     repeated: [bool; 2],
     last_part: Instant,
+    /// See [`REPLACEABLE_AFTER`].
+    replaceable_after: Duration,
     set: StagedSet,
 }
 
@@ -183,6 +185,8 @@ impl Receiver {
         transfer: u64,
         encoded: Bytes,
     ) -> io::Result<SnapshotReply> {
+        let doubled = self.lock().as_ref().map(|replaced| 2 * replaced.replaceable_after);
+        let replaceable_after = doubled.unwrap_or(REPLACEABLE_AFTER.0).min(REPLACEABLE_AFTER.1);
         if let Some(reply) = make_room(&mut self.lock(), &target, vote) {
             return Ok(reply);
         }
@@ -211,6 +215,7 @@ impl Receiver {
             checksum,
             repeated: [false; 2],
             last_part: Instant::now(),
+            replaceable_after,
             set,
         });
         self.begun.notify_one();
@@ -379,7 +384,7 @@ fn make_room(slot: &mut Option<Incoming>, target: &Target, vote: Vote) -> Option
         return Some(SnapshotReply::HigherVote((&other.vote).into()));
     }
     // Several replicas of a child range may send the snapshot. They must not cancel each other forever.
-    let is_running = other.vote == vote && other.last_part.elapsed() < REPLACEABLE_AFTER;
+    let is_running = other.vote == vote && other.last_part.elapsed() < other.replaceable_after;
     if matches!(target, Target::New(_)) && is_running {
         return Some(SnapshotReply::Refused("another transfer is creating the replica".into()));
     }

@@ -27,7 +27,7 @@ use crate::wire::{self, Part, Request, Response, SnapshotPart, SnapshotReply};
 
 /// The maximum number of parts in flight for one transfer.
 const WINDOW: usize = 4;
-/// The timeout of a part. It allows for a megabyte on a slow connection, or behind a burst of other messages.
+/// A part is sent again if it is unanswered and its connection moves no bytes for this long.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for the receiver to sync the staged set and install it.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);

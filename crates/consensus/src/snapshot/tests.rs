@@ -64,18 +64,22 @@ async fn follower_on(engine: Arc<dyn Engine>) -> (Group, Arc<dyn Engine>) {
     batch.put(Column::Stream, "delta", "stays");
     batch.put(Column::Overlay, "delta", "stays");
     engine.write(batch).expect("the disk has space");
+    let context = context_on(Arc::clone(&engine));
+    (Group::open(&context, RANGE, replica(1)).await.expect("it was just created"), engine)
+}
+
+fn context_on(engine: Arc<dyn Engine>) -> GroupContext {
     let (committer, run) = Committer::new(FlushInline(Arc::clone(&engine)));
     tokio::spawn(run);
     let snapshots = Snapshots::open(&*engine, SnapshotSettings::default(), Arc::new(NoFailpoints));
-    let context = GroupContext {
-        engine: Arc::clone(&engine),
+    GroupContext {
+        engine,
         committer,
         transport: Arc::new(Down),
         settings: Settings::for_round_trip(Duration::from_millis(10)),
         snapshots: snapshots.expect("the disk is new"),
         silent_until: None,
-    };
-    (Group::open(&context, RANGE, replica(1)).await.expect("it was just created"), engine)
+    }
 }
 
 fn value_key(name: &str) -> Vec<u8> {
@@ -312,6 +316,22 @@ async fn a_stalled_transfer_times_out() {
     let replies = deliver(&group, &parts[3..4]).await;
     assert!(matches!(replies[0], SnapshotReply::Refused(_)), "{replies:?}");
     keep.abort();
+}
+
+/// Several replicas of a child range may send its snapshot. Here each one's first chunk needs 8 s.
+#[tokio::test(start_paused = true)]
+async fn slow_transfers_that_create_a_replica_stop_replacing_each_other() {
+    let context = context_on(Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap()));
+    let creation = crate::Creation::new(&context, replica(1), meta(), |_| {}, || {});
+    let mut begun = Vec::new();
+    for transfer in 1..=4 {
+        let part = SnapshotPart { vote: (&vote()).into(), transfer, part: stream().2.remove(0) };
+        let reply = creation.handle(&wire::encode(&Request::Snapshot(part))).unwrap().await;
+        let response = wire::decode::<Response>(&reply.unwrap()).unwrap();
+        begun.push(response == Response::Snapshot(SnapshotReply::Taken));
+        tokio::time::sleep(Duration::from_secs(8)).await;
+    }
+    assert_eq!(begun, [true, true, true, false]);
 }
 
 #[test]

@@ -65,6 +65,10 @@ struct NetState {
     delay: Duration,
     /// The additional latency of calls to a node.
     detours: BTreeMap<NodeId, Duration>,
+    /// The time that a message needs on a connection for large appends.
+    large_crossing: Duration,
+    /// When the last such message has crossed.
+    large_crossed: Option<Instant>,
     /// The nodes that promise a lease.
     promising: BTreeSet<NodeId>,
     /// Cut directions: from, to.
@@ -95,6 +99,11 @@ impl Net {
     /// Makes calls to a node take longer than others.
     pub(crate) fn set_detour(&self, node: u32, more: Duration) {
         self.lock().detours.insert(NodeId(node), more);
+    }
+
+    /// Slows down the connections for large appends. They report their progress.
+    pub(crate) fn set_large_crossing(&self, time: Duration) {
+        self.lock().large_crossing = time;
     }
 
     /// Makes a node promise a lease.
@@ -181,6 +190,11 @@ struct End {
 }
 
 impl Transport for End {
+    fn last_progress(&self, _: NodeId, class: Class) -> Option<Instant> {
+        let crossed = self.net.lock().large_crossed.filter(|_| class == Class::LargeAppends)?;
+        Some(crossed.min(Instant::now()))
+    }
+
     fn promises_lease(&self) -> bool {
         self.net.lock().promising.contains(&self.from)
     }
@@ -217,7 +231,11 @@ impl Transport for End {
             return async move { Err(TransportError(format!("{kind:?} is blocked"))) }.boxed();
         }
         let detour = state.detours.get(&to.node).copied().unwrap_or_default();
-        let due = Instant::now() + state.delay + detour;
+        let mut due = Instant::now() + state.delay + detour;
+        if class == Class::LargeAppends {
+            due += state.large_crossing;
+            state.large_crossed = Some(due);
+        }
         let key = (self.from, to, class);
         let connection = state.connections.entry(key).or_insert_with(|| {
             let (sender, receiver) = mpsc::unbounded_channel();

@@ -99,7 +99,7 @@ impl Checkpoint {
     }
 
     /// Returns the nodes whose reports decide the stable timestamp, or `None` while some are unknown.
-    fn counted(&self) -> Option<impl Iterator<Item = NodeId>> {
+    pub(super) fn counted(&self) -> Option<impl Iterator<Item = NodeId>> {
         Some(self.peers.as_ref()?.difference(&self.gone).copied())
     }
 

@@ -146,6 +146,9 @@ impl Folder {
             let is_poll = now >= next_poll;
             if is_poll {
                 next_poll = now + POLL_INTERVAL;
+                let nodes = replicas.cluster.other_nodes().into_iter();
+                let live = nodes.filter(|node| replicas.cluster.is_live(*node)).collect();
+                streams.state().delivery.live = live;
             }
             for range in if is_poll { changed.take_or_all(&replicas) } else { changed.take() } {
                 ranges.entry(range).or_default().needs_visit = true;
@@ -290,11 +293,15 @@ impl FoldState {
             is_awaited || self.is_urgent() || self.rests_until(pace, Instant::now()).is_none();
         if may_propose && is_due && self.in_flight < IN_FLIGHT_MAX {
             let may_wait = !is_awaited && self.was_busy.is_some_and(|at| at.elapsed() < BUSY_FOR);
-            let up_to = |origin| match may_wait {
-                true => streams.delivered(&cluster.peers, origin),
-                false => Timestamp(u64::MAX),
+            let awaits_delivery = !is_awaited && streams.awaits_delivery(range);
+            let limit = |origin| {
+                let by_age = may_wait.then(|| streams.probably_delivered(&cluster.peers, origin));
+                let by_report = awaits_delivery.then(|| streams.delivered(origin)).flatten();
+                Some((origin, by_age.into_iter().chain(by_report).min()?))
             };
-            let segments = streams.next_segments(&mut self.cursor, handle, &origins, &need, up_to);
+            let limits = origins.iter().filter_map(|origin| limit(origin.node)).collect();
+            let segments =
+                streams.next_segments(&mut self.cursor, handle, &origins, &need, &limits);
             self.is_behind = segments.iter().map(Segment::size).sum::<usize>() >= BYTES_MAX;
             self.batched += segments.iter().map(|segment| segment.deltas.len()).sum::<usize>();
             let batch = FOLDS.after(self.batched);
@@ -359,7 +366,7 @@ impl Streams {
         handle: &Replica,
         origins: &[Origin],
         need: &OriginTimestamps,
-        up_to: impl Fn(NodeId) -> Timestamp,
+        limits: &BTreeMap<NodeId, Timestamp>,
     ) -> Vec<Segment> {
         let range = handle.id();
         if need.highest() > Timestamp::ZERO {
@@ -375,6 +382,7 @@ impl Streams {
             true => Some(frontier.durable()),
             false => watermarks.of(range, origin),
         };
+        let up_to = |origin| limits.get(&origin).copied().unwrap_or(Timestamp(u64::MAX));
         let watermarks = |origin| Some(up_to(origin).min(watermarks(origin)?));
         let segments = cursor.next(origins, span, overlay, watermarks, need, BYTES_MAX);
         if InjectedBug::OverlayDropped.is_on() {

@@ -26,6 +26,7 @@ use rand::Rng;
 use tokio::time::{Instant, sleep};
 
 use super::retention::RELAYED_MS;
+use super::sending::is_full;
 use super::{State, Streams};
 use crate::cluster::Cluster;
 use crate::replica::Replicas;
@@ -202,9 +203,10 @@ async fn subscribe(
     let subscription = replicas.host.random.lock().next_u64();
     let mut pulls = FuturesOrdered::new();
     let mut reported = 0;
+    let mut is_wanted = true;
     loop {
         let (held, shown) = streams.progress_to_report(origin, ranges);
-        while pulls.len() < PULLS as usize {
+        while is_wanted && pulls.len() < PULLS as usize {
             let round_trip = replicas.cluster.peers.state(via).round_trip.unwrap_or_default();
             let gather = (round_trip / PULLS).as_millis() as u32;
             let (persisted, applied) = match via == origin {
@@ -241,8 +243,12 @@ async fn subscribe(
         streams.on_stopped_report(origin, &stretch.stopped);
         if is_contiguous && via == origin {
             streams.on_nudge_reply(origin, stretch.nudge, Timestamp(stretch.to));
+            streams.state().delivery.reported.insert(origin, Timestamp(stretch.delivered));
         }
-        if !is_contiguous || !stream.is_wanted(streams, &replicas.cluster, began, progressed) {
+        is_wanted = is_wanted && stream.is_wanted(streams, &replicas.cluster, began, progressed);
+        // More of a backlog is in flight behind a full stretch. A new subscription would wait for it, and request it again.
+        let continues = is_contiguous && (is_wanted || is_full(&stretch));
+        if !continues {
             return Ok(None);
         }
     }

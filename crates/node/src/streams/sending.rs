@@ -116,17 +116,22 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
                 *sent = Timestamp(stretch.to);
             }
             // A stretch that reached the size limit leaves a backlog, which is sent without a batching delay.
-            let bytes: usize = stretch.deltas.iter().map(|delta| delta.len()).sum();
-            let batched = if bytes < STRETCH_BYTES_MAX { stretch.deltas.len() } else { 0 };
+            let batched = if is_full(&stretch) { 0 } else { stretch.deltas.len() };
             subscriber.batched.store(batched, Ordering::Relaxed);
             let stable = streams.stable(origin).0;
-            pb::Stretch { stable, stopped: streams.stopped_reports(origin), ..stretch }
+            let delivered = streams.delivered(origin).unwrap_or_default().0;
+            pb::Stretch { stable, delivered, stopped: streams.stopped_reports(origin), ..stretch }
         }
         Err(error) => {
             tracing::error!(%origin, %error, "cannot read stored deltas for a subscriber");
             unknown()
         }
     }
+}
+
+/// Whether a stretch has reached the size limit.
+pub(super) fn is_full(stretch: &pb::Stretch) -> bool {
+    stretch.deltas.iter().map(Bytes::len).sum::<usize>() >= STRETCH_BYTES_MAX
 }
 
 /// Scans the rows of a stream in (`from`, `to`], with their origin timestamps.

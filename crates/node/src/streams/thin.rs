@@ -2,17 +2,18 @@
 //! overlay.
 //!
 //! A follower has its own deltas. The leader assumes that it also has those that are old enough to have
-//! arrived by stream.
+//! arrived by stream, and those that their origin reports as [delivered](super::delivery).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use latitude_consensus::{Class, GroupContext, Transport, TransportError};
+use latitude_consensus::{Class, Evidence, GroupContext, Transport, TransportError};
 use latitude_probe::Mark;
 use latitude_range::ThinEntry;
 use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
+use tokio::time::Instant;
 
 use super::Streams;
 use super::batching::STRETCHES;
@@ -46,7 +47,7 @@ impl Streams {
 
     /// Returns the timestamp up to which an origin's stream should reach any node before a message that this
     /// node sends now. Assumes that the direct route is no slower than the route through this node.
-    pub(super) fn delivered(&self, peers: &Peers, origin: NodeId) -> Timestamp {
+    pub(super) fn probably_delivered(&self, peers: &Peers, origin: NodeId) -> Timestamp {
         let age = STREAMED_WITHIN + peers.state(origin).round_trip.unwrap_or_default() / 2;
         Timestamp::from_ms(
             self.inner.clock.hybrid().peek().ms().saturating_sub(age.as_millis() as u64),
@@ -73,6 +74,10 @@ impl Transport for WithStreams {
         self.peers.call(to, range, class, body)
     }
 
+    fn last_progress(&self, node: NodeId, class: Class) -> Option<Instant> {
+        Transport::last_progress(&self.peers, node, class)
+    }
+
     fn delta_source(&self) -> Option<&dyn latitude_consensus::DeltaSource> {
         Some(self)
     }
@@ -83,10 +88,14 @@ impl Transport for WithStreams {
 }
 
 impl latitude_consensus::DeltaSource for WithStreams {
-    fn thin_out(&self, to: NodeId, entry: &Bytes) -> Option<ThinEntry> {
-        let held = |origin| match origin == to {
-            true => Timestamp(u64::MAX),
-            false => self.streams.delivered(&self.peers, origin),
+    fn thin_out(&self, to: NodeId, entry: &Bytes, evidence: Evidence) -> Option<ThinEntry> {
+        let reported = |origin| self.streams.delivered(origin).unwrap_or_default();
+        let held = |origin| match evidence {
+            _ if origin == to => Timestamp(u64::MAX),
+            Evidence::Age => {
+                reported(origin).max(self.streams.probably_delivered(&self.peers, origin))
+            }
+            Evidence::Report => reported(origin),
         };
         ThinEntry::of(entry, held).filter(|_| self.peers.state(to).restores_folds)
     }
