@@ -12,6 +12,7 @@
 //! | `grammar` | the top of the command line, tips for typos, environment variables |
 //! | `flags` | flags that several commands share: connection, TLS, URL, keyspace, session, receipt |
 //! | `context`, `waiting`, `signals` | clients and the session of a running command; the notice for a slow one; Ctrl-C |
+//! | `patience` | waits for a silent node that a command cannot do without |
 //! | `output`, `message` | text and JSON writers, tables, values, receipts; escaping for messages |
 //! | `shown` | the output that the web console shares |
 //! | `input`, `password`, `session_file`, `rows` | readers for stdin and files; the formats of `import` and `export` |
@@ -30,6 +31,7 @@ pub mod input;
 mod message;
 mod output;
 mod password;
+mod patience;
 mod program;
 mod rows;
 mod session_file;

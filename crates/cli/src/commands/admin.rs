@@ -161,7 +161,9 @@ pub(super) async fn run(
         AdminCommand::Status(status) => status::run(status, &client, &args.connect, output).await,
         AdminCommand::Nodes => nodes::run(&admin, output).await,
         AdminCommand::Ranges(args) => ranges::run(args, &admin, output).await,
-        AdminCommand::Deltas(args) => deltas::run(args, &client, output).await,
+        AdminCommand::Deltas(deltas) => {
+            deltas::run(deltas, &client, args.connect.timeout, output).await
+        }
         AdminCommand::Audit(args) => audit::run(args, &admin, output).await,
         AdminCommand::Origins(args) => origins::run(args, &client, output).await,
         AdminCommand::Seal(args) => origins::set(&client, OriginState::Sealed, args, output).await,

@@ -1,5 +1,6 @@
 //! The client of the admin API.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -12,7 +13,7 @@ use tonic::{Response, Status};
 use crate::api::client::{Client, IntoRead};
 use crate::model::answer::unexpected_reply;
 use crate::net::feature::{VERSIONS_LEVEL, not_enabled};
-use crate::net::link::attempt_timeout;
+use crate::net::link::{Link, attempt_timeout};
 use crate::net::race::race;
 use crate::net::transport::Channel;
 
@@ -20,14 +21,19 @@ use crate::net::transport::Channel;
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 /// Added to a server-side wait, for the network round trip.
 const WAIT_MARGIN: Duration = Duration::from_secs(5);
-/// How long a call is retried while no node is available. The nodes may have just started.
+/// How long a call is retried while all nodes refuse it or its connection. The nodes may have just started.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// A `Hello` that fails only after this time has timed out. An earlier failure is a refusal.
+const SILENCE_MIN: Duration = Duration::from_secs(1);
 
 /// A client of the admin API. Get one from [`Client::admin`].
 ///
 /// Every node serves every call, so the client tries nodes in turn until one replies. Admin calls have no
 /// operation id. A call that is not safe to repeat goes to another node only if it certainly had no effect.
+///
+/// While all nodes are silent or overloaded, a call waits for up to the client's timeout.
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
@@ -38,6 +44,8 @@ pub struct Admin {
 /// Whether a call may be retried when its outcome is unknown.
 #[derive(Clone, Copy, PartialEq)]
 enum Repeat {
+    /// The call changes nothing. It also waits for a quorum.
+    Read,
     Safe,
     Unsafe,
     /// The call has used up its wait. It goes to another node only if the first one was unreachable.
@@ -383,7 +391,7 @@ impl Admin {
     }
 
     async fn read<R: Clone, T>(&self, request: R, call: impl Method<R, T>) -> Result<T> {
-        let reply = self.send(Repeat::Safe, self.client.inner.timeout, request, call).await;
+        let reply = self.send(Repeat::Read, self.client.inner.timeout, request, call).await;
         reply.map_err(IntoRead::into_read)
     }
 
@@ -396,8 +404,7 @@ impl Admin {
         self.send(repeat, self.client.inner.timeout, request, call).await
     }
 
-    /// Sends a call, and retries briefly while no node is available: a node that has just started may not
-    /// listen yet.
+    /// Sends a call. It retries for `timeout` after overload, and briefly while no node is available.
     async fn send<R: Clone, T>(
         &self,
         repeat: Repeat,
@@ -405,45 +412,49 @@ impl Admin {
         request: R,
         call: impl Method<R, T>,
     ) -> Result<T> {
-        let began = Instant::now();
+        let (began, mut backoff) = (Instant::now(), RETRY_INTERVAL);
         loop {
-            let result = self.send_to_each(repeat, timeout, request.clone(), &call).await;
-            match result {
-                Err(error)
-                    if error.kind() == Kind::Unavailable
-                        && !error.may_have_applied()
-                        && began.elapsed() < STARTUP_GRACE =>
-                {
-                    sleep(RETRY_INTERVAL).await;
-                }
+            let left = timeout.saturating_sub(began.elapsed());
+            let error = match self.send_to_each(repeat, timeout, left, request.clone(), &call).await
+            {
+                Err(error) if repeat == Repeat::Read || !error.may_have_applied() => error,
                 result => return result,
+            };
+            let is_passing = error.reason == Reason::TooManyRequests
+                || error.reason == Reason::NoQuorum && repeat == Repeat::Read;
+            if is_passing {
+                let pause = self.client.inner.jittered(backoff, BACKOFF_MAX)
+                    + error.retry_after.unwrap_or_default();
+                if began.elapsed() + pause >= timeout {
+                    return Err(error);
+                }
+                backoff = backoff.saturating_mul(2);
+                sleep(pause).await;
+            } else if error.kind() == Kind::Unavailable && began.elapsed() < STARTUP_GRACE {
+                sleep(RETRY_INTERVAL).await;
+            } else {
+                return Err(error);
             }
         }
     }
 
     /// Tries each node once, always choosing the first that replies to `Hello`. The outcome of the call is
-    /// then unknown only if the connection broke during the call.
+    /// then unknown only if the connection broke during the call. It waits up to `patience` for the first node.
     async fn send_to_each<R: Clone, T>(
         &self,
         repeat: Repeat,
         timeout: Duration,
+        mut patience: Duration,
         request: R,
         call: &impl Method<R, T>,
     ) -> Result<T> {
         let mut last: Option<Error> = None;
         let mut links = self.client.inner.candidate_links()?;
         while !links.is_empty() {
-            let hellos = links.iter().enumerate().map(|(number, link)| async move {
-                link.hello(attempt_timeout(link, 0))
-                    .await
-                    .map(|hello| (number, hello.feature_level))
-            });
-            let (link, feature_level) = match race(hellos.collect()).await {
+            // Once a node has replied, a dead one must not delay its error or the next round.
+            let (link, feature_level) = match greet(&links, std::mem::take(&mut patience)).await {
                 Ok((number, feature_level)) => (links.remove(number), feature_level),
-                Err(failures) => {
-                    last = last.or(failures.into_iter().next().map(IntoRead::into_read));
-                    break;
-                }
+                Err(error) => return Err(last.unwrap_or(error)),
             };
             if let Some(feature) = self.feature.filter(|_| feature_level < VERSIONS_LEVEL) {
                 // An earlier node may have applied the call.
@@ -455,7 +466,7 @@ impl Admin {
                 Err(error) => error,
             };
             let elsewhere = match repeat {
-                Repeat::Safe => true,
+                Repeat::Read | Repeat::Safe => true,
                 Repeat::Unsafe => !error.may_have_applied(),
                 Repeat::Once => error.reason == Reason::Unreachable,
             };
@@ -465,6 +476,31 @@ impl Admin {
             last = Some(error);
         }
         Err(last.unwrap_or_else(|| Error::new(Reason::Unreachable, "no node is available")))
+    }
+}
+
+/// Returns the index and the feature level of the first node that replies to `Hello`. While no node replies and one
+/// is silent, it tries again for `patience`.
+async fn greet(links: &[Arc<Link>], patience: Duration) -> Result<(usize, u32)> {
+    let (began, mut silences) = (Instant::now(), 0);
+    loop {
+        let (sent_at, left) = (Instant::now(), patience.saturating_sub(began.elapsed()));
+        let hellos = links.iter().enumerate().map(|(number, link)| async move {
+            let limit = attempt_timeout(link, silences).min(left).max(attempt_timeout(link, 0));
+            link.hello(limit).await.map(|hello| (number, hello.feature_level))
+        });
+        let failures = match race(hellos.collect()).await {
+            Ok(greeted) => return Ok(greeted),
+            Err(failures) => failures,
+        };
+        // The reply of a node explains more than a failed connection.
+        let error = failures.into_iter().min_by_key(|error| error.reason == Reason::Unreachable);
+        let error = error.expect("at least one node was tried");
+        let is_silent = error.reason == Reason::Unreachable && sent_at.elapsed() >= SILENCE_MIN;
+        if !is_silent || began.elapsed() >= patience {
+            return Err(error.into_read());
+        }
+        silences += 1;
     }
 }
 

@@ -1,6 +1,9 @@
 //! `latitude admin deltas`: lists the unfolded writes of each node.
 
+use std::time::Duration;
+
 use clap::Args;
+use futures::future::join_all;
 use latitude_client::Client;
 use latitude_client::wire::{HeldBack, UnfoldedDeltas};
 use latitude_types::{NodeId, RangeId};
@@ -10,6 +13,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::table::{print_all, table};
 use crate::output::{Format, Output};
+use crate::patience::while_silent;
 
 /// The arguments of `latitude admin deltas`.
 #[derive(Args, Debug)]
@@ -23,13 +27,20 @@ pub(crate) struct DeltasArgs {
 pub(super) async fn run(
     args: DeltasArgs,
     client: &Client,
+    timeout: Duration,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
-    let keyspace = args.keyspace.unwrap_or_default();
+    let keyspace = &args.keyspace.unwrap_or_default();
     let mut rows = Vec::new();
     let mut exit = Exit::Success;
-    for node in client.admin().nodes().await? {
-        match client.deltas_at(&node.address, &keyspace).await {
+    let nodes = client.admin().nodes().await?;
+    let replies = join_all(nodes.iter().map(|node| {
+        // A node that the cluster considers dead gets one attempt.
+        let patience = if node.live { timeout } else { Duration::ZERO };
+        while_silent(patience, move || client.deltas_at(&node.address, keyspace))
+    }));
+    for (node, reply) in nodes.iter().zip(replies.await) {
+        match reply {
             Ok(reply) => rows.extend(reply.deltas.into_iter().map(|of| (NodeId(reply.node), of))),
             Err(error) => {
                 // The results of the other nodes are still useful.
