@@ -128,7 +128,7 @@ impl Export<'_> {
         let (mut rows, mut bytes) = (0u64, 0u64);
         let (mut next, mut header, mut line) = (Some(self.span.clone()), None, Vec::new());
         while let Some(scan) = next {
-            let scan = scan.limit(PAGE_ROWS as usize).page_bytes(PAGE_BYTES);
+            let scan = scan.limit(PAGE_ROWS as usize).page_bytes(PAGE_BYTES).timeout_per_request();
             let page = self.keyspace.scan_entries(scan).await?.value;
             let keeps_expiry = !self.args.no_expiry;
             self.has_expiry |=

@@ -74,7 +74,7 @@ pub(super) async fn run(
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace =
         session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
-    let mut next = Some(span(&args)?);
+    let mut next = Some(span(&args)?.timeout_per_request());
     // The number of rows still to read.
     let mut left = if args.all { u64::MAX } else { args.limit };
     let mut skipped = 0;

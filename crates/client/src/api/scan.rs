@@ -32,6 +32,7 @@ pub struct Scan {
     reverse: bool,
     keys_only: bool,
     filter: Vec<String>,
+    timeout_per_request: bool,
     origin: Origin,
 }
 
@@ -75,6 +76,7 @@ impl Scan {
             reverse: false,
             keys_only: false,
             filter: Vec::new(),
+            timeout_per_request: false,
             origin: Origin::default(),
         }
     }
@@ -92,6 +94,13 @@ impl Scan {
     #[must_use]
     pub fn page_bytes(self, bytes: usize) -> Self {
         Self { page_bytes: bytes.max(1), ..self }
+    }
+
+    /// Applies the handle's timeout to each request instead of the whole page, so that a large page passes a slow
+    /// link. One request returns about 1 MiB at most.
+    #[must_use]
+    pub fn timeout_per_request(self) -> Self {
+        Self { timeout_per_request: true, ..self }
     }
 
     /// Scans in descending key order.
@@ -117,7 +126,7 @@ impl Scan {
     #[must_use]
     pub fn filter(mut self, comparison: impl Into<String>) -> Self {
         self.filter.push(comparison.into());
-        self
+        self.timeout_per_request()
     }
 
     pub(crate) fn bounds(&self) -> (Bytes, Option<Bytes>) {
@@ -272,7 +281,7 @@ pub(crate) fn empty_span(start: &[u8], end: &[u8]) -> Error {
     Error::new(Reason::ScanSpanEmpty, message)
 }
 
-/// Reads range after range until the page is full or the span ends. One deadline applies to the whole page.
+/// Reads range after range until the page is full or the span ends.
 /// Returns the converted rows, the scan for the next page, and the number of rows that its filter has skipped.
 pub(crate) async fn run<T>(
     keyspace: &Keyspace,
@@ -305,7 +314,7 @@ pub(crate) async fn run<T>(
     let mut rest = scan;
     loop {
         let wanted = limit - rows.len();
-        let began = if rest.filter.is_empty() { started } else { Instant::now() };
+        let began = if rest.timeout_per_request { Instant::now() } else { started };
         let (served, result) = rest.read_part(&of_parts, wanted, None, began).await?;
         skipped += result.skipped;
         attempts += served.attempts;

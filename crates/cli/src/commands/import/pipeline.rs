@@ -1,7 +1,7 @@
 //! Writes the rows of a file concurrently, in bounded memory.
 //!
 //! ```text
-//!   pieces ─▶ a row waits ─▶ in flight: at most N rows, 32 MiB, each key once ─▶ tally, rejects
+//!   pieces ─▶ a row waits ─▶ in flight: as the window allows, each key once ─▶ tally, rejects
 //!             until there is room and its key is free
 //! ```
 //!
@@ -24,9 +24,6 @@ use super::window::Window;
 use super::write::time_until;
 use crate::output::progress::Progress;
 use crate::rows::{Ending, Parser, Piece, Pieces, Row, VALUE_LEN_MAX, Value};
-
-/// The approximate limit on the bytes of lines and rows in flight. A single row may exceed it.
-const BYTES_IN_FLIGHT: usize = 32 << 20;
 
 /// The options of an import.
 pub(super) struct Options<'a> {
@@ -133,9 +130,8 @@ impl Pipeline<'_> {
     /// Takes the waiting row if the limits allow it and its key is not in flight.
     fn next_to_send(&mut self, in_flight: usize) -> Option<Pending> {
         let pending = self.waiting.take_if(|pending| {
-            in_flight < self.options.window.limit(Instant::now())
+            self.options.window.allows(in_flight + 1, self.bytes + pending.size(), Instant::now())
                 && !self.keys.contains(&pending.row.key)
-                && (in_flight == 0 || self.bytes + pending.size() <= BYTES_IN_FLIGHT)
         })?;
         self.keys.insert(pending.row.key.clone());
         self.bytes += pending.size();
@@ -148,7 +144,7 @@ impl Pipeline<'_> {
         match answer {
             Ok(()) => {
                 self.tally.written += 1;
-                self.options.window.on_written(Instant::now());
+                self.options.window.on_written(pending.size(), Instant::now());
             }
             Err(error) => self.failed(pending.number, &pending.line, &error),
         }
@@ -400,7 +396,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_rows_are_limited_by_their_bytes() {
-        assert_eq!(peak_by_default(33, 1 << 20, Duration::ZERO).await, 31);
+        assert_eq!(peak_by_default(66, 1 << 20, Duration::ZERO).await, 31);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_link_gets_only_the_bytes_of_one_second() {
+        assert!(peak_by_default(20, 100_000, Duration::from_millis(400)).await <= 3);
+        assert_eq!(peak_by_default(20, 100_000, Duration::from_secs(4)).await, 1);
     }
 
     #[tokio::test]

@@ -2,7 +2,8 @@
 //!
 //! Many rows in flight share log entries and syncs. But every row has a timeout, and behind a rate limit or a
 //! slow link a long queue would use it up. So the default limit is half the number of rows written in the last
-//! second: at that rate, the queue drains in half a second, before the SDK retries an attempt.
+//! second: at that rate, the queue drains in half a second, before the SDK retries an attempt. Large rows are
+//! limited in the same way, to the bytes that were written in the last second.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -15,15 +16,21 @@ use crate::rows::ValueType;
 /// The bounds of the default limit.
 const ROWS_MIN: usize = 64;
 const ROWS_MAX: usize = 2048;
+/// The bounds of the limit on bytes. A single row may exceed them.
+const BYTES_MIN: usize = 128 << 10;
+const BYTES_MAX: usize = 32 << 20;
 /// How long a written row counts towards the limit.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The limit on rows in flight.
+/// The limits on rows and bytes in flight.
 pub(crate) struct Window {
     min: usize,
     max: usize,
-    /// When the most recent rows were written, oldest first.
-    written: VecDeque<Instant>,
+    bytes_min: usize,
+    /// When the most recent rows were written, and their sizes, oldest first.
+    written: VecDeque<(Instant, usize)>,
+    /// The sum of these sizes.
+    written_bytes: usize,
 }
 
 impl Window {
@@ -37,23 +44,35 @@ impl Window {
             // Each row holds the key's current value, which the limit on bytes in flight does not count.
             (None, ValueType::Set | ValueType::Map | ValueType::Siblings) => (ROWS_MIN, ROWS_MIN),
         };
-        Self { min, max, written: VecDeque::new() }
+        let bytes_min = if concurrency.is_some() { BYTES_MAX } else { BYTES_MIN };
+        Self { min, max, bytes_min, written: VecDeque::new(), written_bytes: 0 }
     }
 
-    /// Counts a row that was written at `now`.
-    pub(crate) fn on_written(&mut self, now: Instant) {
+    /// Counts a row of `size` bytes that was written at `now`.
+    pub(crate) fn on_written(&mut self, size: usize, now: Instant) {
         if self.written.len() == 2 * ROWS_MAX {
-            self.written.pop_front();
+            self.forget_oldest();
         }
-        self.written.push_back(now);
+        self.written.push_back((now, size));
+        self.written_bytes += size;
     }
 
-    /// The number of rows that may be in flight at `now`.
-    pub(crate) fn limit(&mut self, now: Instant) -> usize {
-        while self.written.front().is_some_and(|at| now - *at > PERIOD) {
-            self.written.pop_front();
+    /// Whether this many rows, of this total size, may be in flight at `now`.
+    pub(crate) fn allows(&mut self, rows: usize, bytes: usize, now: Instant) -> bool {
+        let (rows_max, bytes_max) = self.limits(now);
+        rows == 1 || rows <= rows_max && bytes <= bytes_max
+    }
+
+    fn limits(&mut self, now: Instant) -> (usize, usize) {
+        while self.written.front().is_some_and(|(at, _)| now - *at > PERIOD) {
+            self.forget_oldest();
         }
-        (self.written.len() / 2).clamp(self.min, self.max)
+        let rows = (self.written.len() / 2).clamp(self.min, self.max);
+        (rows, self.written_bytes.clamp(self.bytes_min, BYTES_MAX))
+    }
+
+    fn forget_oldest(&mut self) {
+        self.written_bytes -= self.written.pop_front().map_or(0, |(_, size)| size);
     }
 }
 
@@ -66,8 +85,8 @@ mod tests {
         let mut window = Window::new(NonZeroUsize::new(concurrency), value_type);
         let start = Instant::now();
         [(0, start), (1_000, start), (10_000, start), (0, start + 2 * PERIOD)].map(|(rows, now)| {
-            (0..rows).for_each(|_| window.on_written(now));
-            window.limit(now)
+            (0..rows).for_each(|_| window.on_written(1, now));
+            window.limits(now).0
         })
     }
 

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryFutureExt};
 use latitude_backup::{Change, Damage, Record};
 use latitude_client::wire::{self, CreateKeyspaceRequest};
 use latitude_client::{
@@ -27,6 +27,8 @@ const SETTINGS_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Replay {
     keyspace: Keyspace,
     writer: Writer,
+    /// It outlives a file, so that the next one starts at full speed.
+    window: RefCell<Window>,
     value_type: ValueType,
     moment: Timestamp,
     no_expiry: bool,
@@ -80,7 +82,8 @@ impl Replay {
             wire::ValueType::Flag => ValueType::Flag,
         };
         let writer = Writer::new(keyspace.clone());
-        Self { keyspace, writer, value_type, moment, no_expiry, may_have_expiry: false }
+        let window = RefCell::new(Window::new(None, value_type));
+        Self { keyspace, writer, window, value_type, moment, no_expiry, may_have_expiry: false }
     }
 
     /// Returns the number of rows that have expired. `on_row` gets the number of finished rows. `incomplete` has the
@@ -102,8 +105,13 @@ impl Replay {
             while let Some(scan) = next {
                 let page = self.keyspace.scan_entries(scan).await?.value;
                 let stale = page.entries.into_iter().filter(|entry| !last.contains_key(&entry.key));
-                self.all(stale.map(async |entry| Ok(self.delete(entry.key).await?)), |_| {})
-                    .await?;
+                let deletes = stale.map(|entry| {
+                    (
+                        entry.key.len(),
+                        async move { self.delete(entry.key).await.map_err(Failure::from) },
+                    )
+                });
+                Box::pin(self.all(deletes, |_| {})).await?;
                 next = page.next;
             }
         }
@@ -112,7 +120,8 @@ impl Replay {
             let expires_at = record.expires_at.filter(|_| !self.no_expiry);
             let has_expired = expires_at.is_some_and(|at| time_until(at).is_zero());
             expired += u64::from(has_expired);
-            async move {
+            let size = record.key.len() + record.parts.iter().map(Bytes::len).sum::<usize>();
+            (size, async move {
                 let key = record.key.clone();
                 // An earlier file may have written the key without an expiry.
                 if has_expired || record.change() == Change::Delete {
@@ -128,26 +137,31 @@ impl Replay {
                     }
                     result => Ok(result?),
                 }
-            }
+            })
         });
-        self.all(writes, on_row).await?;
+        Box::pin(self.all(writes, on_row)).await?;
         Ok(expired)
     }
 
-    /// Runs writes of different keys concurrently.
+    /// Runs writes of different keys concurrently. Each comes with its size in bytes.
     async fn all(
         &self,
-        mut writes: impl Iterator<Item: Future<Output = Result<(), Failure>>>,
+        writes: impl Iterator<Item = (usize, impl Future<Output = Result<(), Failure>>)>,
         on_row: impl Fn(u64),
     ) -> Result<(), Failure> {
-        let (mut window, mut in_flight) =
-            (Window::new(None, self.value_type), FuturesUnordered::new());
+        let (mut writes, mut in_flight, mut bytes) =
+            (writes.peekable(), FuturesUnordered::new(), 0);
+        let allows = |rows, bytes| self.window.borrow_mut().allows(rows, bytes, Instant::now());
         for done in 1.. {
-            let room = window.limit(Instant::now()).saturating_sub(in_flight.len());
-            in_flight.extend(writes.by_ref().take(room));
-            let Some(result) = in_flight.next().await else { break };
-            result?;
-            window.on_written(Instant::now());
+            while let Some((size, write)) =
+                writes.next_if(|(size, _)| allows(in_flight.len() + 1, bytes + *size))
+            {
+                bytes += size;
+                in_flight.push(write.map_ok(move |()| size));
+            }
+            let Some(size) = in_flight.next().await.transpose()? else { break };
+            bytes -= size;
+            self.window.borrow_mut().on_written(size, Instant::now());
             on_row(done);
         }
         Ok(())
