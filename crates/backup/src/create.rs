@@ -40,7 +40,7 @@ pub struct Options {
     pub any_cluster: bool,
     /// Also saves roles and users.
     pub users: bool,
-    /// How long a keyspace may be unavailable.
+    /// How long a keyspace may be unavailable, and a node may take to fold its local writes.
     pub timeout: Duration,
 }
 
@@ -149,7 +149,8 @@ impl Backup {
     pub async fn save(&mut self) -> Result<Saved> {
         let client = self.client.clone();
         self.refresh_keyspaces().await?;
-        self.saved.unfolded = self.read_during(folds::wait(&client)).await??;
+        self.saved.unfolded =
+            self.read_during(folds::wait(&client, self.options.timeout)).await??;
         let (mut wanted, mut restarts) = (None, 0);
         let to = loop {
             let complete_to = self.barrier().await?;
@@ -196,7 +197,12 @@ impl Backup {
                 self.keyspaces.iter().filter(|of| of.deadline(self.options.timeout).is_some());
             let unstarted = self.keyspaces.iter().position(|of| !of.is_started());
             if let Some(index) = unstarted.filter(|_| waiting.count() < CATCHING_UP_MAX) {
+                let began = Instant::now();
                 let started = self.keyspaces[index].start(&self.client).await;
+                // The other watches were not read meanwhile.
+                self.keyspaces
+                    .iter_mut()
+                    .for_each(|keyspace| keyspace.extend_deadline(began.elapsed()));
                 self.unless_dropped(index, started).await?;
                 continue;
             }

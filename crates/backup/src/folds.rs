@@ -4,19 +4,20 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use latitude_client::{Client, NodeId, Result, wire};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-/// How long a backup waits for one node.
-const WAIT: Duration = Duration::from_secs(10);
+/// How long a node may not reply. It may have died, or its address may be unreachable from here.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Waits for the local writes that each node has accepted so far. Returns the nodes that did not confirm it.
-pub(crate) async fn wait(client: &Client) -> Result<Vec<NodeId>> {
+/// Waits up to `limit` for the local writes that each node has accepted so far. Returns the nodes that did not
+/// confirm it.
+pub(crate) async fn wait(client: &Client, limit: Duration) -> Result<Vec<NodeId>> {
     let nodes = client.admin().nodes().await?;
     let nodes = nodes.iter().filter(|node| node.state() != wire::NodeState::Gone);
     let unconfirmed = join_all(nodes.map(async |node| {
         let is_folded =
-            node.live && matches!(timeout(WAIT, folded(client, node)).await, Ok(Ok(())));
+            node.live && matches!(timeout(limit, Box::pin(folded(client, node))).await, Ok(Ok(())));
         (!is_folded).then_some(NodeId(node.node))
     }));
     Ok(unconfirmed.await.into_iter().flatten().collect())
@@ -24,17 +25,23 @@ pub(crate) async fn wait(client: &Client) -> Result<Vec<NodeId>> {
 
 async fn folded(client: &Client, node: &wire::NodeStatus) -> Result<()> {
     // The status times out until the node has noticed that a peer is frozen.
-    let now = loop {
-        match client.status_of(&node.address).await {
-            Ok(status) => break status.clock,
-            Err(error) if error.is_retryable() => sleep(POLL_INTERVAL).await,
-            Err(error) => return Err(error),
-        }
-    };
+    let now = retried(|| client.status_of(&node.address)).await?.clock;
     let is_older =
         |deltas: &wire::UnfoldedDeltas| deltas.origin == node.node && deltas.folded < now;
-    while client.deltas_at(&node.address, "").await?.deltas.iter().any(is_older) {
+    while retried(|| client.deltas_at(&node.address, "")).await?.deltas.iter().any(is_older) {
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+async fn retried<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Result<T> {
+    let began = Instant::now();
+    loop {
+        match call().await {
+            Err(error) if error.is_retryable() && began.elapsed() < SILENCE_MAX => {
+                sleep(POLL_INTERVAL + error.retry_after.unwrap_or_default()).await;
+            }
+            result => return result,
+        }
+    }
 }

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `format` | manifests and data files as bytes |
 //! | `place` | a directory or a bucket, and the names of its files |
+//! | `bucket` | the clients of a bucket, and their timeouts |
 //! | `create`, `folds` | follow a cluster and write its changes |
 //! | `snapshot` | write the rows of a salvaged store |
 //! | `catalog` | the manifests of a place, and the files that a moment needs |
@@ -16,6 +17,7 @@
 //! `docs/internals/backups.md` explains which moments a backup can restore. `latitude-cli` writes the rows of a
 //! restore, with the code of `import`.
 
+mod bucket;
 mod catalog;
 mod create;
 mod folds;

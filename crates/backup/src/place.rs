@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path as LocalPath;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutResult};
 
+use crate::bucket::{self, SMALL_FILE_LEN, Uploader};
 use crate::format::{DataFile, Digest, FILE_LEN_MAX, Record};
 use crate::{Damage, Error, Result};
 
@@ -44,6 +45,8 @@ pub(crate) fn number_of(name: &str) -> Option<u64> {
 #[derive(Clone, Debug)]
 pub struct Place {
     store: Arc<dyn ObjectStore>,
+    /// `None` for a directory.
+    uploader: Option<Uploader>,
     name: Arc<str>,
 }
 
@@ -54,22 +57,38 @@ impl fmt::Display for Place {
 }
 
 impl Place {
+    /// The timeout for a command that has no setting for it.
+    pub const TIMEOUT: Duration = Duration::from_secs(60);
+
     /// Opens a path, `file://PATH` or `s3://BUCKET/PREFIX`. `creates` allows a directory that does not exist yet.
     ///
     /// A bucket gets its settings from the `AWS_` variables. Only with `instance_credentials` may it request
-    /// credentials from the cloud's metadata service.
-    pub fn open(name: &str, creates: bool, instance_credentials: bool) -> Result<Self> {
-        let store = match name.split_once("://") {
-            None => directory(name, creates)?,
-            Some(("file", path)) => directory(path, creates)?,
-            Some(("s3", path)) => bucket(AmazonS3Builder::from_env(), path, instance_credentials)?,
+    /// credentials from the cloud's metadata service. `timeout` is how long one of its requests may be silent.
+    pub fn open(
+        name: &str,
+        creates: bool,
+        instance_credentials: bool,
+        timeout: Duration,
+    ) -> Result<Self> {
+        let (store, uploader) = match name.split_once("://") {
+            None => (directory(name, creates)?, None),
+            Some(("file", path)) => (directory(path, creates)?, None),
+            Some(("s3", path)) => {
+                let (store, uploader) = bucket::open(
+                    &AmazonS3Builder::from_env(),
+                    path,
+                    instance_credentials,
+                    timeout,
+                )?;
+                (store, Some(uploader))
+            }
             Some((scheme, _)) => {
                 let message =
                     format!("{scheme}:// is not supported: use a directory or s3://BUCKET");
                 return Err(Error::Refused(message));
             }
         };
-        Ok(Self { store, name: name.into() })
+        Ok(Self { store, uploader, name: name.into() })
     }
 
     /// Reads a data file, and checks it against its description.
@@ -93,14 +112,13 @@ impl Place {
 
     /// Writes a file atomically and durably.
     pub(crate) async fn write(&self, name: &str, content: Bytes) -> Result<()> {
-        let written = self.store.put(&Path::from(name), content.into()).await;
+        let written = self.put(name, content, PutMode::Overwrite).await;
         written.map(drop).map_err(|error| self.failed("write", name, &error))
     }
 
     /// Like [`Self::write`], but fails if the file exists with other content.
     pub(crate) async fn write_new(&self, name: &str, content: Bytes) -> Result<()> {
-        let (path, payload) = (Path::from(name), content.clone().into());
-        match self.store.put_opts(&path, payload, PutMode::Create.into()).await {
+        match self.put(name, content.clone(), PutMode::Create).await {
             Ok(_) => Ok(()),
             // A retry finds the file of an attempt whose reply was lost.
             Err(object_store::Error::AlreadyExists { .. }) => match self.read(name).await? {
@@ -126,6 +144,19 @@ impl Place {
         deleted.map_err(|error| self.failed("delete", "files", &error))
     }
 
+    async fn put(
+        &self,
+        name: &str,
+        content: Bytes,
+        mode: PutMode,
+    ) -> object_store::Result<PutResult> {
+        let path = Path::from(name);
+        match self.uploader.as_ref().filter(|_| content.len() > SMALL_FILE_LEN) {
+            Some(uploader) => uploader.put(&path, content.into(), mode, &Path::from(FIRST)).await,
+            None => self.store.put_opts(&path, content.into(), mode.into()).await,
+        }
+    }
+
     fn failed(&self, action: &str, name: &str, error: &object_store::Error) -> Error {
         Error::Storage(format!("cannot {action} {name} in {self}: {error}"))
     }
@@ -145,38 +176,9 @@ fn directory(path: &str, creates: bool) -> Result<Arc<dyn ObjectStore>> {
     Ok(Arc::new(store.with_fsync(true)))
 }
 
-fn bucket(
-    builder: AmazonS3Builder,
-    path: &str,
-    instance_credentials: bool,
-) -> Result<Arc<dyn ObjectStore>> {
-    let refused = |why: &dyn fmt::Display| Error::Refused(format!("cannot use the bucket: {why}"));
-    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    if bucket.is_empty() || !bucket.chars().all(is_allowed) {
-        return Err(refused(&"write s3://BUCKET/PREFIX, and put the endpoint into AWS_ENDPOINT"));
-    }
-    if !instance_credentials && builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_none()
-    {
-        return Err(refused(
-            &"there are no credentials. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass \
-              --instance-credentials to use the role of this machine",
-        ));
-    }
-    let prefix = Path::parse(prefix).map_err(|error| refused(&error))?;
-    let store = builder.with_bucket_name(bucket).build().map_err(|error| refused(&error))?;
-    Ok(Arc::new(PrefixStore::new(store, prefix)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_bucket_without_credentials_is_refused_before_any_request() {
-        let error = bucket(AmazonS3Builder::new(), "backups/a", false).unwrap_err();
-        assert!(error.to_string().contains("--instance-credentials"), "{error}");
-    }
 
     #[test]
     fn only_our_own_names_have_a_number() {

@@ -21,7 +21,7 @@ fn time(ms: u64) -> Timestamp {
 /// Writes the chains. Each step has one record of the keyspace `k`, whose key is `key`.
 async fn place_with(key: &'static str, chains: &[Intervals<'_>]) -> (TempDir, Place) {
     let dir = tempfile::tempdir().unwrap();
-    let place = Place::open(dir.path().to_str().unwrap(), false, false).unwrap();
+    let place = Place::open(dir.path().to_str().unwrap(), false, false, Place::TIMEOUT).unwrap();
     let mut number = 0;
     for chain in chains {
         let last = Manifest { number, chain: number + 1, ..Manifest::default() };

@@ -108,7 +108,7 @@ async fn save(store: &SalvagedStore, args: &SalvageArgs) -> Result<Report, Failu
     }
     // The library has no setting for permissions.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let place = Place::open(&args.out, true, false)?;
+    let place = Place::open(&args.out, true, false, Place::TIMEOUT)?;
     let cluster = salvage.cluster.unwrap_or_default().0.to_vec();
     let mut backup = Snapshot::begin(&place, cluster.into(), salvage.newest).await?;
     for keyspace in &salvage.keyspaces {

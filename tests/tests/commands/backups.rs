@@ -3,6 +3,7 @@
 mod bucket;
 mod history;
 mod salvage;
+mod slow;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -16,6 +16,9 @@ pub(super) struct Followed {
     position: Vec<u8>,
     watch: Option<Watch>,
     barrier: Barrier,
+    /// Whether a range has stalled during this barrier. New changes may then be those of the other ranges, and never
+    /// end, so only a scan counts as progress.
+    has_stalled: bool,
 }
 
 enum Barrier {
@@ -29,7 +32,7 @@ enum Barrier {
 impl From<KeyspaceStep> for Followed {
     fn from(KeyspaceStep { id, settings, position, .. }: KeyspaceStep) -> Self {
         let (records, barrier) = (Records::default(), Barrier::None);
-        Self { id, settings, records, position, watch: None, barrier }
+        Self { id, settings, records, position, watch: None, barrier, has_stalled: false }
     }
 }
 
@@ -58,6 +61,7 @@ impl Followed {
         if let Some(watch) = &mut self.watch {
             watch.start_barrier();
             self.barrier = Barrier::Waiting(Instant::now());
+            self.has_stalled = false;
         }
     }
 
@@ -67,7 +71,9 @@ impl Followed {
 
     /// When to give up the barrier, if one is pending.
     pub(super) fn deadline(&self, timeout: Duration) -> Option<Instant> {
-        if let Barrier::Waiting(since) = self.barrier { Some(since + timeout) } else { None }
+        let Barrier::Waiting(since) = self.barrier else { return None };
+        let last_part_at = self.watch.as_ref()?.last_part_at().filter(|_| !self.has_stalled);
+        Some(since.max(last_part_at.unwrap_or(since)) + timeout)
     }
 
     pub(super) fn extend_deadline(&mut self, by: Duration) {
@@ -92,11 +98,12 @@ impl Followed {
     pub(super) async fn next(&mut self) -> latitude_client::Result<Changes> {
         let changes = self.watch.as_mut().expect("the watch has started").next().await?;
         if let Barrier::Waiting(since) = &mut self.barrier {
+            self.has_stalled |= !changes.stalled.is_empty();
+            let has_scanned = changes.stalled.is_empty() && changes.merged_to.is_some();
+            let has_replayed = !self.has_stalled && !changes.events.is_empty();
             match changes.complete_to {
                 Some(time) => self.barrier = Barrier::Passed(time),
-                None if changes.stalled.is_empty() && changes.merged_to.is_some() => {
-                    *since = Instant::now()
-                }
+                None if has_scanned || has_replayed => *since = Instant::now(),
                 None => {}
             }
         }

@@ -25,6 +25,7 @@ use crate::flags::{ConnectArgs, OutputArgs, long_timeout};
 use crate::input;
 use crate::output::sink::Sink;
 use crate::output::{Format, Output};
+use crate::patience::while_silent;
 use crate::text::parse_node;
 
 /// The size limit of a plan file.
@@ -112,7 +113,9 @@ async fn plan(args: PlanArgs, output: &mut Output<'_>) -> Result<Exit, Failure> 
         ));
     }
     let client = Context::of_command_line().client(&args.connect)?;
-    let surveys = try_join_all(args.connect.to.iter().map(|address| survey(&client, address)));
+    let surveys = try_join_all(
+        args.connect.to.iter().map(|address| survey(&client, address, args.connect.timeout)),
+    );
     let surveys = surveys.await.inspect_err(|failure| {
         if failure.exit() == Exit::Unavailable && args.connect.to.len() > 1 {
             // The error matters more than a closed stderr.
@@ -160,8 +163,9 @@ fn now_s() -> u32 {
     u32::try_from(since_epoch.as_secs()).unwrap_or_default()
 }
 
-async fn survey(client: &Client, address: &Address) -> Result<Survey, Failure> {
-    let bytes = client.survey_store(address.as_str()).await.map_err(|error| at(address, error))?;
+async fn survey(client: &Client, address: &Address, timeout: Duration) -> Result<Survey, Failure> {
+    let bytes = while_silent(timeout, || client.survey_store(address.as_str())).await;
+    let bytes = bytes.map_err(|error| at(address, error))?;
     Survey::decode(&bytes).map_err(|_| {
         Failure::Usage(format!(
             "{address} runs another version than this command: use the same one"
@@ -181,7 +185,7 @@ async fn saved_keyspaces(
     place: &str,
     cluster: ClusterId,
 ) -> Result<BTreeMap<KeyspaceId, SavedKeyspace>, Failure> {
-    let catalog = Catalog::read(&Place::open(place, false, false)?).await?;
+    let catalog = Catalog::read(&Place::open(place, false, false, Place::TIMEOUT)?).await?;
     let saved = |(id, settings): (u32, wire::CreateKeyspaceRequest)| {
         let time = |ms| Some(Duration::from_millis(ms)).filter(|time| !time.is_zero());
         let options = KeyspaceOptions {
@@ -229,14 +233,13 @@ async fn apply(args: ApplyArgs, output: &mut Output<'_>) -> Result<Exit, Failure
         return Err(Failure::Usage(message.into()));
     }
     let client = Context::of_command_line().client(&args.connect)?;
-    let stores = find_stores(&client, &args.connect.to, &plan).await?;
+    let stores = find_stores(&client, &args.connect, &plan).await?;
     check_lost(&client, &plan).await?;
     // No store changes unless the plan fits all of them.
     for is_check in [true, false] {
         let calls = stores.iter().map(|(address, store)| async {
-            let applied =
-                client.apply_recovery(address.as_str(), store.encode().into(), is_check).await;
-            applied.map_err(|error| at(address, error))
+            let apply = || client.apply_recovery(address.as_str(), store.encode().into(), is_check);
+            while_silent(args.connect.timeout, apply).await.map_err(|error| at(address, error))
         });
         let results = join_all(calls).await;
         if !is_check && results.iter().any(Result::is_err) {
@@ -259,11 +262,12 @@ fn read_plan(path: &Path) -> Result<Plan, Failure> {
 /// Finds the address of each store in the plan.
 async fn find_stores<'a>(
     client: &Client,
-    to: &'a [Address],
+    ConnectArgs { to, timeout, .. }: &'a ConnectArgs,
     plan: &'a Plan,
 ) -> Result<Vec<(&'a Address, &'a StorePlan)>, Failure> {
     let status = async |address: &Address| {
-        client.status_of(address.as_str()).await.map_err(|error| at(address, error))
+        let status = while_silent(*timeout, || client.status_of(address.as_str())).await;
+        status.map_err(|error| at(address, error))
     };
     let statuses = try_join_all(to.iter().map(status)).await?;
     let find = |store: &'a StorePlan| match statuses

@@ -95,13 +95,14 @@ struct Restored {
 }
 
 pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    let (place, client) =
-        (args.from.open(false)?, Context::of_command_line().client(&args.connect)?);
+    let connect = || Context::of_command_line().client(&args.connect);
+    let (place, client) = (args.from.open(false, args.connect.timeout)?, connect()?);
     let catalog = Catalog::read(&place).await?;
     if args.only_users {
         return restore_users(&catalog, &client, &args, output).await;
     }
-    let job = Job::of(&client, &args);
+    // On the connections of the rows, a slow link would delay the renewals until the lock is lost.
+    let job = Job::of(&connect()?, &args);
     // A restore that cannot work must fail before it changes the cluster.
     let begun = job.moment().await?;
     let plan = Plan::new(&catalog, &args, begun).await?;

@@ -153,6 +153,11 @@ async fn follow(
                     progress_at = Instant::now();
                     continue;
                 }
+                // A large event is still crossing a slow link.
+                Err(_) if watch.last_part_at() > Some(progress_at) => {
+                    progress_at = watch.last_part_at().unwrap_or(progress_at);
+                    continue;
+                }
                 Err(_) => {
                     let message = format!("the watch has made no progress for {patience:?}");
                     return Err(Error::new(Reason::DeadlineExceeded, message).into());

@@ -1,5 +1,7 @@
 //! The directory or bucket of a backup.
 
+use std::time::Duration;
+
 use clap::Args;
 use latitude_backup::Place;
 use rustix::fs::Mode;
@@ -19,9 +21,9 @@ pub(crate) struct PlaceArgs {
 
 impl PlaceArgs {
     /// Opens the place. `creates` allows a directory that does not exist yet.
-    pub(crate) fn open(&self, creates: bool) -> Result<Place, Failure> {
+    pub(crate) fn open(&self, creates: bool, timeout: Duration) -> Result<Place, Failure> {
         // The library has no setting for permissions. A backup has all data, and perhaps password hashes.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
-        Ok(Place::open(&self.name, creates, self.instance_credentials)?)
+        Ok(Place::open(&self.name, creates, self.instance_credentials, timeout)?)
     }
 }

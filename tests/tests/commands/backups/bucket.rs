@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use latitude_testbed::{Binary, Process};
+use latitude_testbed::{Bandwidth, Binary, Link, LinkOptions, Process};
 use latitude_tests::eventually;
 use latitude_tests::single::Single;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -117,7 +119,40 @@ async fn a_cluster_comes_back_through_a_bucket() -> Result<()> {
         let (target, restored) = new_cluster(cli, "target").await?;
         with_bucket(&target, KEYS[1].1).ok("restore s3://backups/prod").await?;
         ensure!(content(&target, &restored).await? == content(cli, node).await?);
-        Ok(())
+        Box::pin(a_slow_bucket_is_not_a_dead_one(cli, node, &endpoint)).await
     })
     .await
+}
+
+/// An upload of 8 s outlasts its `--timeout`, and fails when the server goes silent.
+async fn a_slow_bucket_is_not_a_dead_one(cli: &Cli, node: &Single, endpoint: &str) -> Result<()> {
+    let link = Link::open(LinkOptions::to(endpoint.trim_start_matches("http://").parse()?)).await?;
+    link.set_bandwidth(Bandwidth::megabits(1));
+    let endpoint = format!("http://{}", link.address());
+    let settings = [
+        ("AWS_ENDPOINT", &*endpoint),
+        ("AWS_METADATA_ENDPOINT", &*endpoint),
+        ("AWS_ALLOW_HTTP", "true"),
+        // The library's limit for a whole request must have no effect.
+        ("AWS_TIMEOUT", "1s"),
+    ];
+    let cli = cli.with_env(KEYS.into_iter().chain(settings));
+    let mut noise = vec![0; 1_000_000];
+    SmallRng::seed_from_u64(1).fill_bytes(&mut noise);
+    node.client().keyspace("default").put("noise", noise).await?;
+    cli.ok("backup create s3://backups/slow --timeout 5s").await?;
+    let sent = link.counts().forth.delivered;
+    ensure!(sent < 1_200_000, "the file was sent again: {sent} bytes");
+    link.back().set_bandwidth(Bandwidth::megabits(4));
+    cli.ok("backup verify s3://backups/slow").await?;
+
+    let mut backup = cli.spawn("backup create s3://backups/dead --timeout 3s")?;
+    eventually("the upload has begun", async || {
+        ensure!(link.counts().forth.delivered > sent + 100_000);
+        Ok(())
+    })
+    .await?;
+    link.cut();
+    backup.note("cannot write data/").await?;
+    backup.exits(3).await
 }

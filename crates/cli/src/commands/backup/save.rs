@@ -61,7 +61,7 @@ impl Saver {
     fn new(args: &CreateArgs, format: Format) -> Result<Self, Failure> {
         Ok(Self {
             client: Context::of_command_line().client(&args.connect)?,
-            place: args.place.open(true)?,
+            place: args.place.open(true, args.connect.timeout)?,
             options: Options {
                 full: args.full,
                 any_cluster: true,

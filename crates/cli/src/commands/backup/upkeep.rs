@@ -1,7 +1,7 @@
 //! `latitude backup list`, `verify` and `prune`. They contact no cluster.
 
 use clap::Args;
-use latitude_backup::{Catalog, Chain, Damage, Moments, Pruned};
+use latitude_backup::{Catalog, Chain, Damage, Moments, Place, Pruned};
 use serde_json::{Value as Json, json};
 
 use crate::exit::Exit;
@@ -31,7 +31,7 @@ pub(super) struct PruneArgs {
 }
 
 async fn catalog(place: &PlaceArgs) -> Result<Catalog, Failure> {
-    let catalog = Catalog::read(&place.open(false)?).await?;
+    let catalog = Catalog::read(&place.open(false, Place::TIMEOUT)?).await?;
     catalog.require_backup()?;
     Ok(catalog)
 }
