@@ -3,6 +3,7 @@
 mod backups;
 mod consumers;
 mod expiry;
+mod filters;
 mod init;
 mod locks;
 mod numbers;
