@@ -6,6 +6,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from . import aio
 from ._wait import ThreadWaiter, run
+from ._window import IN_FLIGHT_MAX
 from .results import Event
 
 P = ParamSpec("P")
@@ -168,9 +169,10 @@ class Client(_Handle):
         self.close()
 
 
-def connect(url: str, *, token: str | None = None, timeout: float = 10) -> Client:
+def connect(url: str, *, token: str | None = None, timeout: float = 10, max_in_flight: int = IN_FLIGHT_MAX) -> Client:
     """Connects to `latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]`.
 
-    `token` is a login token. `timeout` is also the default of all calls.
+    `token` is a login token. `timeout` is also the default of all calls. Calls beyond `max_in_flight` wait in a
+    queue.
     """
-    return Client(run(aio.Client.open(url, token, timeout, ThreadWaiter)))
+    return Client(run(aio.Client.open(url, token, timeout, ThreadWaiter, max_in_flight)))

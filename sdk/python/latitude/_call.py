@@ -1,18 +1,21 @@
 """One command, from its first attempt to its result."""
 
-import random
 from dataclasses import dataclass
 
 from . import _fork
-from ._link import Link, Session
+from ._link import PATIENCE_SECONDS, Link
 from ._nodes import Nodes
+from ._retries import backoff
+from ._session import Session
 from ._wait import Waiter, Waiters, now
+from ._window import Attempt
 from .errors import LatitudeError, UnknownOutcomeError, is_temporary, unreachable
 from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
 
-# The first attempt gets this long, and each one that runs out of time doubles it.
-_PATIENCE_SECONDS = 1.0
+# The timeout of an attempt if no other node or level could serve instead. It has a limit, because a node reports a
+# blocked session only at the timeout.
+_ONLY_CHOICE_SECONDS = 10.0
 # How long a client's own session may be blocked before it begins again.
 _BLOCKED_SECONDS_MAX = 30.0
 # Another node may serve these at once.
@@ -25,6 +28,8 @@ _OF_THE_NODE = (
     "REPLICA_QUARANTINED",
 )
 _OF_THE_SESSION = ("REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE")
+# A retry after these adds to the load of a node that has too much.
+OVERLOAD = ("TOO_MANY_REQUESTS", "DEADLINE_EXCEEDED")
 _NO_ROOM = ("DISK_FULL", "UNFOLDED_QUOTA")
 _READS = ("get", "get_many", "scan", "query", "join")
 
@@ -36,6 +41,8 @@ class Context:
     nodes: Nodes
     session: Session
     waiters: Waiters
+    # Its commands pass the queue, and their retries need no budget.
+    is_urgent: bool = False
 
     async def sleep(self, seconds: float) -> None:
         await self.waiters().wait(seconds)
@@ -64,11 +71,15 @@ class Call:
         if self._weaker:
             self._command.ClearField("accept")
         self._ids = context.nodes.ids
-        self._patience = _PATIENCE_SECONDS
+        self._patience = PATIENCE_SECONDS
+        # When the first and the last attempt reached a node, and when the last one failed. 0: not yet.
+        self._began = self._reached_at = self._failed_at = 0.0
+        self._failures = 0
+        self._has_paid = False
         self._is_unknown = False
         self._expired_births = 0
         self._future_births = 0
-        self._attempt: tuple[Link, int, Waiter[pb.Reply], float] | types.Error | None = None
+        self._attempt: tuple[Link, Attempt, Waiter[pb.Reply]] | types.Error | None = None
 
     async def send(self) -> None:
         """Begins an attempt."""
@@ -81,17 +92,14 @@ class Call:
         while self._is_write and not command.HasField("id"):
             with nodes.lock:
                 if session.epoch == self._ids.epoch():
-                    self._ids.begin(command.id)
                     break
             await context.join([], self._deadline)
-        started, waiter = now(), context.waiters()
-        command.timeout_ms = max(int(min(self._patience, self._deadline - started) * 1000), 1)
-        tag = link.send(command, session, waiter)
-        if tag is None:
-            why = "the connection has failed" if link.failure else "too many sessions have calls in flight"
-            self._attempt = unreachable(why, was_sent=False)
+        waiter, prepare = context.waiters(), self._take_id if self._is_write else None
+        attempt = Attempt(command, session, waiter, now(), self._deadline, self._patience, self._timeout(link), prepare)
+        if link.send(attempt, is_urgent=context.is_urgent):
+            self._attempt = (link, attempt, waiter)
         else:
-            self._attempt = (link, tag, waiter, started)
+            self._attempt = unreachable("the connection has failed", was_sent=False)
 
     async def result(self) -> pb.Reply:
         try:
@@ -113,8 +121,23 @@ class Call:
                 self._ids.end(self._command.id.sequence)
             self._command.ClearField("id")
 
+    def _take_id(self) -> bool:
+        """Runs under the client's lock when a write leaves the queue, so that its id does not age there."""
+        if not self._command.HasField("id"):
+            if self._context.session.epoch != self._ids.epoch():
+                return False
+            self._ids.begin(self._command.id)
+        return True
+
+    def _timeout(self, link: Link) -> float:
+        """How long the node may work on an attempt. Ending it early helps only if there is another choice."""
+        context = self._context
+        usual = self._patience if context.is_urgent else max(self._patience, 4 * link.window.latency)
+        has_choice = len(context.nodes.url.seeds) > 1 or self._weaker or self._command.accept or context.session.blocked
+        return usual if has_choice or not link.progress.is_reported else max(usual, _ONLY_CHOICE_SECONDS)
+
     async def _retry(self) -> pb.Reply:
-        began, pause, session = now(), 0.01, self._context.session
+        nodes, session = self._context.nodes, self._context.session
         last: types.Error | None = None
         while True:
             if self._attempt is None:
@@ -124,6 +147,9 @@ class Call:
                 # A join does not wait for the session.
                 if session.blocked and session.blocked[0] == self._scope() and not outcome.HasField("join"):
                     session.blocked = None
+                if self._has_paid:
+                    with nodes.lock:
+                        nodes.budget.refund()
                 return outcome
             self._is_unknown |= self._is_write and outcome.outcome != types.OUTCOME_NOT_APPLIED
             # The last attempt is short, so an earlier one tells more.
@@ -134,41 +160,52 @@ class Call:
             if link is not None and (self._repairs_id(link, outcome) or self._leaves_full_node(link, outcome)):
                 continue
             if not is_temporary(outcome):
-                raise LatitudeError(outcome.reason, outcome.message)
+                cause = last if outcome.reason == "TOO_MANY_REQUESTS" else outcome
+                raise LatitudeError(cause.reason, cause.message)
             if link is not None and outcome.reason != "RATE_LIMITED":
-                # This node may be cut off from the others, or the command may need more time.
-                is_stuck = now() - max(began, link.opened) > 0.7 * self._patience
-                self._patience = min(self._patience * (2 if is_stuck else 1), 300)
-                if is_stuck or outcome.reason in _OF_THE_NODE:
-                    self._context.nodes.switch(link)
-            wait = max(outcome.retry_after_ms / 1000, pause) * random.uniform(1, 1.5)
-            pause = min(2 * pause, 0.25)
-            if now() + wait >= self._deadline:
+                self._leave_if_stuck(link, outcome)
+            is_overload = link is not None and link.failure is None and outcome.reason in OVERLOAD
+            if not await self._back_off(outcome, needs_budget=is_overload and not self._context.is_urgent):
                 raise LatitudeError(last.reason, last.message)
-            await self._context.sleep(wait)
 
     async def _receive(self) -> tuple[Link | None, pb.Reply | types.Error]:
-        attempt = self._attempt
-        assert attempt is not None
-        if isinstance(attempt, types.Error):
-            self._attempt = None
-            return None, attempt
-        link, tag, waiter, started = attempt
-        # The node replies with the cause shortly before the attempt's own timeout.
-        silent_at = started + self._patience + 0.25
-        reply = await waiter.wait(min(silent_at, self._deadline + 0.05) - now())
-        self._attempt = None
-        if reply is not None:
-            return link, reply.error if reply.HasField("error") else reply
-        link.abandon(tag)
-        silence = unreachable(f"no reply in time from {link.connection.address}", was_sent=True)
-        # Calls with short timeouts add up, so that they also find a silent node.
-        if link.unanswered_since < link.heard:
-            link.unanswered_since = started
-        if link.heard <= link.unanswered_since < now() - self._patience:
-            link.fail(silence)
-        self._patience *= 2
-        return None, silence
+        assert self._attempt is not None
+        if isinstance(self._attempt, types.Error):
+            error, self._attempt, self._failed_at = self._attempt, None, now()
+            return None, error
+        link, attempt, waiter = self._attempt
+        # The link ends the attempt earlier if the node is silent or stuck.
+        reply = await waiter.wait(self._deadline + 0.05 - now())
+        outcome = link.abandon(attempt) if reply is None else reply.error if reply.HasField("error") else reply
+        self._attempt, self._failed_at = None, attempt.ended_at or now()
+        self._began, self._reached_at = self._began or attempt.uploaded_at, attempt.uploaded_at
+        return (link if reply is not None and attempt.frame else None), outcome
+
+    def _leave_if_stuck(self, link: Link, error: types.Error) -> None:
+        """This node may be cut off from the others, or the command may need more time."""
+        if error.reason == "TOO_MANY_REQUESTS" and link.is_serving():
+            return
+        is_stuck = self._failed_at - max(self._began, link.opened) > 0.7 * self._patience
+        self._patience = min(self._patience * (2 if is_stuck else 1), 300)
+        if error.reason in _OF_THE_NODE:
+            self._context.nodes.switch(link)
+        elif is_stuck:
+            link.leave_stuck()
+
+    async def _back_off(self, error: types.Error, *, needs_budget: bool) -> bool:
+        """Waits until a retry may be sent. Returns False if that is after the deadline."""
+        # From the failure, because the calls of a batch handle their failures one after the other.
+        nodes, retry_at = self._context.nodes, self._failed_at
+        while True:
+            self._failures += 1
+            retry_at += backoff(self._failures, error.retry_after_ms, first=0.01, most=1 if needs_budget else 0.25)
+            if max(retry_at, now()) >= self._deadline:
+                return False
+            await self._context.sleep(retry_at - now())
+            with nodes.lock:
+                self._has_paid = needs_budget and nodes.budget.take()
+            if self._has_paid or not needs_budget or nodes.is_closed:
+                return True
 
     def _scope(self) -> tuple[str, int]:
         return self._command.keyspace, self._command.level
@@ -181,7 +218,7 @@ class Call:
             blocked = session.blocked
             # Failures that are far apart do not add up.
             if blocked is None or now() - blocked[2] > _BLOCKED_SECONDS_MAX:
-                blocked = (self._scope(), now(), now())
+                blocked = (self._scope(), self._reached_at or now(), now())
             session.blocked = (blocked[0], blocked[1], now())
             if now() - blocked[1] < _BLOCKED_SECONDS_MAX:
                 return False

@@ -1,159 +1,180 @@
-"""The command stream to one node, and the session slots on it."""
+"""The command stream to one node. One thread sends frames, one receives them, and one checks the timers."""
 
-import functools
-import itertools
 import threading
-from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from ._connection import Connection, Outcome
-from ._wait import Waiter, now
-from .errors import LatitudeError, unreachable
+from ._progress import Progress
+from ._retries import Budget
+from ._session import Session
+from ._wait import now
+from ._window import Attempt, Window
+from .errors import queue_full, timed_out, unreachable
 from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
 
-_COMMAND_BYTES_MAX = 16 << 20
-_FRAME_COMMANDS_MAX = 1024
-_FRAME_BYTES = 1 << 20
+# The first attempt gets this long, and each one that runs out of time doubles it.
+PATIENCE_SECONDS = 1.0
+_CHECK_SECONDS = 0.05
 
 
-@dataclass(eq=False, slots=True)
-class Slot:
-    """A slot that a session has taken. It is free again when the session has no command in flight."""
+@dataclass(frozen=True, slots=True)
+class Shared:
+    """The parts of a client that its links use."""
 
-    link: "Link"
-    number: int
-    commands: int = 0
-
-
-@dataclass(eq=False, slots=True)
-class Session:
-    token: bytes = b""
-    # The epoch in which the client's births are known to be above all that the session has seen.
-    epoch: int | None = 0
-    # A client's own session begins again if no node can serve it.
-    resets: bool = False
-    # The keyspace and level of calls that no node can serve, and the times of their first and last failure.
-    blocked: tuple[tuple[str, int], float, float] | None = None
-    slot: Slot | None = None
-
-
-@functools.lru_cache(maxsize=1024)
-def _field_header(length: int) -> bytes:
-    """The bytes before a command in a `CommandFrame`: field 1, and the length as a varint."""
-    header = bytearray(b"\x0a")
-    while length >= 0x80:
-        header.append(length & 0x7F | 0x80)
-        length >>= 7
-    return bytes([*header, length])
+    # It also guards the sessions, the ids and the budget.
+    lock: threading.Lock
+    budget: Budget
+    on_clock: Callable[[int], None]
+    in_flight_max: int
+    has_other_nodes: bool
 
 
 class Link:
-    """Sends commands in frames. `lock` is the client's: it also guards the sessions."""
-
-    def __init__(
-        self, connection: Connection, hello: pb.HelloReply, lock: threading.Lock, on_clock: Callable[[int], None]
-    ) -> None:
+    def __init__(self, connection: Connection, hello: pb.HelloReply, shared: Shared) -> None:
         self.connection = connection
         self.region = hello.region
-        self.opened = self.heard = now()
-        # When the first command was sent that timed out after the last frame.
-        self.unanswered_since = 0.0
+        self.opened = now()
         self.failure: types.Error | None = None
-        self._lock, self._on_clock = lock, on_clock
-        self._has_commands = threading.Condition(lock)
-        self._unsent: deque[bytes] = deque()
-        self._pending: dict[int, tuple[Waiter[pb.Reply], Session, Slot]] = {}
-        self._free_slots = list(range(min(hello.session_slots, 1023), 0, -1))
-        self._tags = itertools.count(1)
+        self.window, self.progress = Window(shared.in_flight_max, hello.session_slots), Progress()
+        self._shared, self._lock = shared, shared.lock
+        self._served_at = 0.0
+        self._can_send, self._has_sent = threading.Condition(self._lock), threading.Condition(self._lock)
+        self._is_sender_idle = False
+        self._ended = threading.Event()
         connection.stream("Latitude/Stream", self._frames(), self._receive)
+        threading.Thread(target=self._run_timers, name="latitude", daemon=True).start()
 
-    def send(self, command: pb.Command, session: Session, waiter: Waiter[pb.Reply]) -> int | None:
-        """Returns the tag, or None if the link has failed or has no free slot."""
+    def send(self, attempt: Attempt, *, is_urgent: bool) -> bool:
+        """Queues a command. Returns False if the link has failed."""
         with self._lock:
-            slot = session.slot
-            is_new = slot is None or slot.link is not self
-            if self.failure is not None or (is_new and not self._free_slots):
-                return None
-            if slot is None or is_new:
-                slot = session.slot = Slot(self, self._free_slots.pop())
-            slot.commands += 1
-            command.tag = tag = next(self._tags)
-            command.token, command.session_slot, command.slot_reset = session.token, slot.number, is_new
-            self._pending[tag] = (waiter, session, slot)
-            encoded = command.SerializeToString()
-            if len(encoded) > _COMMAND_BYTES_MAX:
-                self._finish(tag, b"")
-                raise LatitudeError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
-            self._unsent.append(_field_header(len(encoded)) + encoded)
-            if len(self._unsent) == 1:
-                self._has_commands.notify()
-            return tag
+            if self.failure is None:
+                self.window.add(attempt, is_urgent=is_urgent)
+                self._wake_sender()
+            return self.failure is None
 
-    def abandon(self, tag: int) -> None:
-        """Ignores the reply to a command."""
+    def probe(self) -> None:
+        """Makes the link fail soon if the node is silent. Any command in flight has that effect."""
+        if not self.window.in_flight:
+            join, at, seconds = pb.Command(join=pb.Join()), now(), PATIENCE_SECONDS
+            self.send(Attempt(join, Session(), None, at, at + seconds, seconds, seconds), is_urgent=True)
+
+    def abandon(self, attempt: Attempt) -> types.Error:
+        """Ignores the reply to a command. Returns the error for a caller whose time is up."""
         with self._lock:
-            self._finish(tag, b"")
+            self.window.abandon(attempt)
+            self._wake_sender()
+        is_alive, was_sent = now() - self.progress.heard_at < PATIENCE_SECONDS, attempt.frame > 0
+        if is_alive and not was_sent:
+            return queue_full()
+        if is_alive and self.progress.is_reported and self.progress.heard_at > attempt.sent_at:
+            return timed_out(f"{self.connection.address} is reachable, but has not replied in time")
+        return self._no_reply(was_sent=was_sent)
 
-    def fail(self, failure: types.Error) -> None:
-        """Ends the stream. The commands in flight get this error."""
-        self._end(failure)
-        self.connection.close()
+    def is_serving(self) -> bool:
+        """Whether a command has succeeded recently."""
+        return now() - self._served_at < PATIENCE_SECONDS + self.window.latency
 
     def leave(self) -> None:
-        self.fail(unreachable(f"the client has left {self.connection.address}", was_sent=True))
+        self._fail(unreachable(f"the client has left {self.connection.address}", was_sent=True))
+
+    def leave_stuck(self) -> None:
+        """Leaves a live node that does not serve a command, unless sending all others again costs too much."""
+        with self._lock:
+            if self.failure is not None or not self._shared.has_other_nodes:
+                return
+            if any(map(self.progress.is_in_slow_transfer, self.window.in_flight.values())):
+                return
+            # A node that serves nothing is as useless as a dead one, so leaving it is free.
+            if self.is_serving() and not self._shared.budget.take(self.window.retry_cost() + 1):
+                return
+        self.leave()
+
+    def _no_reply(self, *, was_sent: bool) -> types.Error:
+        return unreachable(f"no reply in time from {self.connection.address}", was_sent=was_sent)
+
+    def _fail(self, failure: types.Error) -> None:
+        self._end(failure)
+        self.connection.close()
 
     def _end(self, failure: types.Error) -> None:
         with self._lock:
             self.failure = self.failure or failure
-            waiters = [self._finish(tag, b"") for tag in list(self._pending)]
-            self._has_commands.notify()
-        for waiter in filter(None, waiters):
-            waiter.set(pb.Reply(error=failure))
+            self.window.fail(failure, now())
+            self._can_send.notify()
+            self._has_sent.notify()
+        self._ended.set()
 
-    def _finish(self, tag: int, token: bytes) -> Waiter[pb.Reply] | None:
-        pending = self._pending.pop(tag, None)
-        if pending is None:
-            return None
-        waiter, session, slot = pending
-        slot.commands -= 1
-        if session.slot is slot:
-            # The node has merged the slot's earlier tokens into this one.
-            session.token = token or session.token
-            session.slot = slot if slot.commands else None
-        if not slot.commands:
-            self._free_slots.append(slot.number)
-        return waiter
+    def _wake_sender(self) -> None:
+        if self._is_sender_idle and self.window.can_send():
+            self._is_sender_idle = False
+            self._can_send.notify()
 
     def _frames(self) -> Iterator[bytes]:
+        yield pb.CommandFrame(report_progress=True).SerializeToString()
         while True:
             with self._lock:
-                self._has_commands.wait_for(lambda: self._unsent or self.failure)
+                while self.failure is None and not self.window.can_send():
+                    self._is_sender_idle = True
+                    self._can_send.wait()
                 if self.failure is not None:
                     return
-                parts: list[bytes] = []
-                size = 0
-                while self._unsent and len(parts) < _FRAME_COMMANDS_MAX and size < _FRAME_BYTES:
-                    parts.append(self._unsent.popleft())
-                    size += len(parts[-1])
-            # Protobuf messages merge when they are concatenated.
-            yield b"".join(parts)
+                frame = self.window.next_frame(now())
+                self._has_sent.notify()
+            if frame:
+                yield frame
 
     def _receive(self, outcome: Outcome) -> None:
         if not isinstance(outcome, bytes):
             # The error is about the stream, so the node may have executed any command on it. Only a login is
             # checked before the first one.
-            if outcome.reason not in ("UNAUTHENTICATED", "RATE_LIMITED") or self.heard != self.opened:
+            if outcome.reason not in ("UNAUTHENTICATED", "RATE_LIMITED") or self.progress.heard_at:
                 outcome.outcome = types.OUTCOME_UNKNOWN
             self._end(outcome)
             return
-        replies = list(pb.ReplyFrame.FromString(outcome).replies)
+        frame = pb.ReplyFrame.FromString(outcome)
         with self._lock:
-            self.heard = now()
+            at = now()
+            replies = self.progress.receive(frame, at)
             # An error shows the session nothing, and may come from a node whose clock is wrong.
-            self._on_clock(max((reply.clock for reply in replies if not reply.HasField("error")), default=0))
-            waiters = [self._finish(reply.tag, reply.token) for reply in replies]
-        for waiter, reply in zip(waiters, replies, strict=True):
-            if waiter is not None:
-                waiter.set(reply)
+            if clocks := [reply.clock for reply in replies if not reply.HasField("error")]:
+                self._served_at = at
+                self._shared.on_clock(max(clocks))
+                self._shared.budget.earn(len(clocks))
+            for reply in replies:
+                self.window.finish(reply, at)
+            self._wake_sender()
+
+    def _run_timers(self) -> None:
+        at = now()
+        while True:
+            with self._lock:
+                while not self.window.in_flight and self.failure is None:
+                    self._has_sent.wait()
+                    at = now()
+            # This process may have been paused, as by a garbage collection. The receiver then gets as much time
+            # to read the frames that have arrived.
+            pause = min(max(now() - at, _CHECK_SECONDS), PATIENCE_SECONDS)
+            at = now() + pause
+            if self._ended.wait(pause):
+                return
+            self._check_timers(at)
+
+    def _check_timers(self, at: float) -> None:
+        is_silent, is_stuck, progress = False, False, self.progress
+        with self._lock:
+            for tag, attempt in list(self.window.in_flight.items()):
+                progress.follow_upload(attempt)
+                if progress.is_silent(attempt, at):
+                    is_silent = True
+                elif progress.is_overdue(attempt, at):
+                    is_stuck = progress.is_reported
+                    # On a stream that is known to be alive, a caller keeps waiting for its first attempt.
+                    if not progress.is_reported or attempt.waiter is None:
+                        self.window.finish(pb.Reply(tag=tag, error=self._no_reply(was_sent=True)), at)
+            self._wake_sender()
+        if is_silent:
+            self._fail(self._no_reply(was_sent=True))
+        elif is_stuck:
+            self.leave_stuck()

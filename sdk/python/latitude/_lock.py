@@ -6,7 +6,7 @@ import threading
 from typing import Self
 
 from ._call import Context
-from ._link import Session
+from ._session import Session
 from ._wait import ThreadWaiter, now, run
 from .errors import LatitudeError, LockLostError
 from .v1 import latitude_pb2 as pb
@@ -47,7 +47,8 @@ class Guard:
         unlock = pb.Unlock(key=self._take.lock.key, fence=self.fence)
         deadline = min(max(self._valid_until, now() + 1), now() + 10)
         try:
-            await self._context.execute(pb.Command(keyspace=self._take.keyspace, unlock=unlock), deadline)
+            context = dataclasses.replace(self._context, is_urgent=True)
+            await context.execute(pb.Command(keyspace=self._take.keyspace, unlock=unlock), deadline)
         except LatitudeError:
             return
 
@@ -63,8 +64,8 @@ class Guard:
             await self.release()
 
     def _renew(self, sent: float) -> None:
-        # A renewal must not wait for the writes of the caller's session.
-        context = dataclasses.replace(self._context, session=Session(resets=True), waiters=ThreadWaiter)
+        # A renewal must not wait for the writes of the caller's session, nor in the client's queue.
+        context = dataclasses.replace(self._context, session=Session(resets=True), waiters=ThreadWaiter, is_urgent=True)
         lock = self._take.lock
         renew = pb.RenewLock(key=lock.key, fence=self.fence, ttl_ms=lock.ttl_ms)
         command = pb.Command(keyspace=self._take.keyspace, renew_lock=renew)

@@ -11,7 +11,8 @@ from google.protobuf.message import DecodeError
 from . import _fork
 from ._connection import Connection, Outcome
 from ._ids import Ids
-from ._link import Link
+from ._link import Link, Shared
+from ._retries import Budget
 from ._url import Url
 from ._wait import Waiter, Waiters, now
 from .errors import LatitudeError, unreachable
@@ -30,10 +31,12 @@ _all: "weakref.WeakSet[Nodes]" = weakref.WeakSet()
 class Nodes:
     """The state that all handles of one client share."""
 
-    def __init__(self, url: Url) -> None:
+    def __init__(self, url: Url, in_flight_max: int) -> None:
         _fork.check()
         self.url = url
         self.ids = Ids()
+        self.budget = Budget()
+        self._in_flight_max = in_flight_max
         # Until when each address counts as full.
         self._full_until: dict[str, float] = {}
         self.is_closed = False
@@ -132,7 +135,8 @@ class Nodes:
             old.leave()
         with self.lock:
             self.ids.observe(hello.clock)
-        return Link(connection, hello, self.lock, self.ids.observe)
+        shared = Shared(self.lock, self.budget, self.ids.observe, self._in_flight_max, len(self.url.seeds) > 1)
+        return Link(connection, hello, shared)
 
     def _choose(self, last: str | None) -> tuple[Connection, pb.HelloReply] | types.Error:
         """Greets all seeds. Prefers a node other than the last, then one with room, the own region, an early reply."""

@@ -25,7 +25,7 @@ def _clock(platform: str) -> Callable[[], float]:
 
 # Monotonic seconds, including the time that the machine sleeps.
 now = _clock(sys.platform)
-# The wait for a first attempt ends at a multiple of this time, so that calls share timers.
+# The wait for a reply ends at a multiple of this time, so that calls share timers.
 _TICK_SECONDS = 0.02
 
 
@@ -63,8 +63,8 @@ class _Wakeups(threading.local):
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.due: deque[asyncio.Future[None]] = deque()
-        # The last tick that has a timer, and its sleepers.
-        self.tick: tuple[int, set[asyncio.Future[None]]] = (0, set())
+        # The sleepers of each tick that has a timer.
+        self.ticks: dict[int, set[asyncio.Future[None]]] = {}
 
 
 _wakeups = _Wakeups()
@@ -90,20 +90,23 @@ class TaskWaiter(Generic[T]):
     async def wait(self, seconds: float) -> T | None:
         loop = asyncio.get_running_loop()
         if _wakeups.loop is not loop:
-            _wakeups.loop, _wakeups.due, _wakeups.tick = loop, deque(), (0, set())
+            _wakeups.loop, _wakeups.due, _wakeups.ticks = loop, deque(), {}
         future = loop.create_future()
         self._sleeper = (future, _wakeups.due)
         if self._value is not None:
             return self._value
         # A timer for each call would cost as much as the rest of the call.
-        if 1 <= seconds < 2:
-            tick, (last, sleepers) = int((loop.time() + seconds) / _TICK_SECONDS) + 1, _wakeups.tick
-            if tick != last:
-                _wakeups.tick = (_, sleepers) = (tick, set())
-                loop.call_at(tick * _TICK_SECONDS, _wake_each, sleepers)
+        if 1 <= seconds < 120:
+            tick, ticks = int((loop.time() + seconds) / _TICK_SECONDS) + 1, _wakeups.ticks
+            sleepers = ticks.get(tick)
+            if sleepers is None:
+                sleepers = ticks[tick] = set()
+                loop.call_at(tick * _TICK_SECONDS, _wake_tick, ticks, tick)
             sleepers.add(future)
-            await future
-            sleepers.discard(future)
+            try:
+                await future
+            finally:
+                sleepers.discard(future)
             return self._value
         timer = loop.call_later(seconds, _wake, future)
         try:
@@ -121,6 +124,10 @@ def _wake(future: asyncio.Future[None]) -> None:
 def _wake_each(futures: Iterable[asyncio.Future[None]]) -> None:
     for future in futures:
         _wake(future)
+
+
+def _wake_tick(ticks: dict[int, set[asyncio.Future[None]]], tick: int) -> None:
+    _wake_each(ticks.pop(tick))
 
 
 def _wake_all(due: deque[asyncio.Future[None]]) -> None:

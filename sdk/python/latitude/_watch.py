@@ -1,14 +1,16 @@
 """Watches. Each has its own connection, so that unread events cannot hold up commands."""
 
+import dataclasses
 import sys
 import threading
 from collections import deque
 from typing import Any, Self
 
 from . import _position
-from ._call import Context
+from ._call import OVERLOAD, Context
 from ._connection import Connection, Outcome
 from ._link import Link
+from ._retries import backoff
 from ._wait import Waiter, now
 from .errors import LatitudeError, is_temporary, unreachable
 from .results import Event
@@ -33,25 +35,40 @@ class _Frames:
     def __init__(self, context: Context, link: Link, request: pb.WatchRequest) -> None:
         self.link = link
         self.connection = Connection(context.nodes.url, link.connection.address)
-        self.wanted_at = self.flowed_at = now()
+        # The later of the times when a frame was wanted and when a part arrived.
+        self._quiet_since = now()
+        self.flowed_at = now()
+        self._parts: list[bytes] = []
         self._waiters = context.waiters
-        self._next: Waiter[Outcome] = context.waiters()
+        self._next: Waiter[pb.WatchFrame | types.Error] = context.waiters()
         self._is_taken = False
         self._wanted = threading.Semaphore()
         self.connection.stream("Latitude/Watch", request.SerializeToString(), self._receive)
 
     def _receive(self, outcome: Outcome) -> None:
+        frame = pb.WatchFrame.FromString(outcome) if isinstance(outcome, bytes) else outcome
+        if isinstance(frame, pb.WatchFrame) and (part := frame.part):
+            self._parts.append(part)
+            self._quiet_since = now()
+            if not frame.last_part:
+                return
+            frame, self._parts = pb.WatchFrame.FromString(b"".join(self._parts)), []
         while not self._wanted.acquire(timeout=0.2):
             if self.connection.is_closed:
                 return
-        self._next.set(outcome)
+        self._next.set(frame)
 
-    async def next(self, deadline: float) -> Outcome | None:
+    async def next(self, deadline: float) -> pb.WatchFrame | types.Error | None:
+        """Returns None at the deadline, and an error if the node is silent."""
         if self._is_taken:
-            self._next, self._is_taken, self.wanted_at = self._waiters(), False, now()
+            self._next, self._is_taken, self._quiet_since = self._waiters(), False, now()
             self._wanted.release()
-        outcome = await self._next.wait(min(deadline, self.wanted_at + _SILENCE_SECONDS) - now())
-        self._is_taken = outcome is not None
+        while (outcome := await self._next.wait(min(deadline, self._quiet_since + _SILENCE_SECONDS) - now())) is None:
+            if now() >= self._quiet_since + _SILENCE_SECONDS:
+                return unreachable(f"{self.connection.address} sends no frames", was_sent=False)
+            if now() >= deadline:
+                return None
+        self._is_taken = True
         return outcome
 
 
@@ -61,7 +78,11 @@ class Watch:
     _frames: _Frames | None = None
 
     def __init__(self, context: Context, request: pb.WatchRequest, position: str | None, timeout: float) -> None:
-        self._context, self._request, self._timeout = context, request, timeout
+        # A watch has one join in flight at most, and its events must not wait for the client's queue.
+        self._context = dataclasses.replace(context, is_urgent=True)
+        self._request, self._timeout = request, timeout
+        self._failures = 0
+        request.report_progress = True
         request.token, request.position = _position.decode(position) if position else (context.session.token, b"")
         self._handled = (request.token, request.position)
         self._events: deque[Event] = deque()
@@ -141,8 +162,8 @@ class Watch:
                 self.close()
                 return None
             outcome = await self._receive(deadline)
-            if isinstance(outcome, bytes):
-                self._frame = pb.WatchFrame.FromString(outcome)
+            if isinstance(outcome, pb.WatchFrame):
+                self._frame, self._failures = outcome, 0
                 continue
             if outcome is not None:
                 self._disconnect()
@@ -152,7 +173,9 @@ class Watch:
                     self._request.token = b""
                 elif not is_temporary(outcome):
                     raise LatitudeError(outcome.reason, outcome.message)
-                await self._context.sleep(min(max(outcome.retry_after_ms / 1000, 0.1), deadline - now()))
+                self._failures += 1
+                pause = backoff(self._failures, outcome.retry_after_ms, first=0.05, most=0.5)
+                await self._context.sleep(min(pause, deadline - now()))
             if now() >= deadline:
                 return None
         frame = self._frame
@@ -161,9 +184,12 @@ class Watch:
             try:
                 await self._context.join([token], min(now() + self._timeout, max(deadline, now() + 1)))
             except LatitudeError as error:
-                # The events come again, and the call reports what is wrong.
-                self._disconnect()
-                self._frame, self._failure = None, unreachable(error.message, was_sent=False)
+                self._failure = unreachable(error.message, was_sent=False)
+                # If the join was only slow, the frame is kept.
+                if error.reason not in OVERLOAD:
+                    # The events come again, and the call reports what is wrong.
+                    self._disconnect()
+                    self._frame = None
                 if error.reason in ("TOKEN_FOREIGN", "TOKEN_INVALID"):
                     # Resets the client's own session, and fails for any other.
                     await self._context.join([], now() + self._timeout)
@@ -173,7 +199,7 @@ class Watch:
         self._accept(frame)
         return frame
 
-    async def _receive(self, deadline: float) -> Outcome | None:
+    async def _receive(self, deadline: float) -> pb.WatchFrame | types.Error | None:
         nodes, frames = self._context.nodes, self._frames
         if frames is None or frames.connection.is_closed:
             link = await nodes.connect(self._context.waiters, min(deadline, now() + self._timeout))
@@ -181,8 +207,6 @@ class Watch:
                 return link
             frames = self._frames = _Frames(self._context, link, self._request)
         outcome = await frames.next(deadline)
-        if outcome is None and now() >= frames.wanted_at + _SILENCE_SECONDS:
-            outcome = unreachable(f"{frames.connection.address} sends no frames", was_sent=False)
         if isinstance(outcome, types.Error) and is_temporary(outcome) and not frames.connection.is_closed:
             nodes.switch(frames.link)
         return outcome

@@ -12,11 +12,13 @@ from typing import Self, TypedDict, Unpack
 
 from . import _connection, _fork, _url, ops
 from ._call import Call, Context
-from ._link import Session
 from ._lock import Guard
 from ._nodes import Nodes
+from ._retries import backoff
+from ._session import Session
 from ._wait import TaskWaiter, Waiters, now
 from ._watch import Watch
+from ._window import IN_FLIGHT_MAX
 from .errors import LatitudeError, invalid, is_temporary
 from .ops import Data, encode, milliseconds
 from .results import Aggregate, Entry, Level, Receipt, Taken, Version, Written, add_page, written
@@ -34,6 +36,8 @@ _LEVELS = {
 _TOKEN_CHARACTERS_MAX = 128 << 10
 # The commands of a batch that are in flight together.
 _BATCH_WINDOW = 256
+# How long `take` waits for a reply before it checks that the node is alive.
+_PROBE_SECONDS = 0.7
 
 
 class Options(TypedDict, total=False):
@@ -49,12 +53,15 @@ class Options(TypedDict, total=False):
     full_receipt: bool
 
 
-async def connect(url: str, *, token: str | None = None, timeout: float = 10) -> "Client":
+async def connect(
+    url: str, *, token: str | None = None, timeout: float = 10, max_in_flight: int = IN_FLIGHT_MAX
+) -> "Client":
     """Connects to `latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]`.
 
-    `token` is a login token. `timeout` is also the default of all calls.
+    `token` is a login token. `timeout` is also the default of all calls. Calls beyond `max_in_flight` wait in a
+    queue.
     """
-    return await Client.open(url, token, timeout, TaskWaiter)
+    return await Client.open(url, token, timeout, TaskWaiter, max_in_flight)
 
 
 class Client:
@@ -64,10 +71,14 @@ class Client:
         self._context, self._keyspace, self._options = context, keyspace, options
 
     @classmethod
-    async def open(cls, text: str, token: str | None, timeout: float, waiters: Waiters) -> Self:
+    async def open(
+        cls, text: str, token: str | None, timeout: float, waiters: Waiters, max_in_flight: int = IN_FLIGHT_MAX
+    ) -> Self:
         """Use `connect` instead."""
+        if max_in_flight < 1:
+            raise invalid("`max_in_flight` must be at least 1")
         url, options = _url.parse(text, token), Options(timeout=timeout)
-        client = cls(Context(Nodes(url), Session(resets=True), waiters), url.keyspace, options)
+        client = cls(Context(Nodes(url, max_in_flight), Session(resets=True), waiters), url.keyspace, options)
         if url.level is not None:
             _level(url.level)
             options["level"] = url.level  # type: ignore[typeddict-item]
@@ -350,15 +361,17 @@ class Client:
         """Takes tokens from a cluster-wide bucket that gains `count` of them every `per` seconds."""
         rate = types.Rate(count=count, period_ms=milliseconds(per, "per"), burst=burst)
         request = pb.TakeRequest(keyspace=self._keyspace, key=encode(key), rate=rate, tokens=tokens)
-        nodes, deadline = self._context.nodes, self._deadline({})
+        nodes, deadline, failures = self._context.nodes, self._deadline({}), 0
         while True:
             outcome = link = await nodes.connect(self._context.waiters, deadline)
             if not isinstance(link, types.Error):
                 waiter = self._context.waiters()
-                link.connection.unary("Limiter/Take", request.SerializeToString(), 2, waiter.set)
-                found = await waiter.wait(deadline - now())
-                if found is None:
-                    raise LatitudeError("UNREACHABLE", f"no reply in time from {link.connection.address}")
+                # The call outlasts the deadline, so that its timeout is not mistaken for a broken connection.
+                link.connection.unary("Limiter/Take", request.SerializeToString(), deadline + 1 - now(), waiter.set)
+                while (found := await waiter.wait(min(deadline - now(), _PROBE_SECONDS))) is None:
+                    link.probe()
+                    if now() >= deadline:
+                        raise LatitudeError("UNREACHABLE", f"no reply in time from {link.connection.address}")
                 if not isinstance(found, types.Error):
                     reply = pb.TakeReply.FromString(found)
                     times = reply.retry_after_ms / 1000, reply.reset_after_ms / 1000
@@ -367,7 +380,8 @@ class Client:
                     link.leave()
                 outcome = found
             assert isinstance(outcome, types.Error)
-            pause = max(outcome.retry_after_ms / 1000, 0.05)
+            failures += 1
+            pause = backoff(failures, outcome.retry_after_ms, first=0.05, most=0.25)
             if not is_temporary(outcome) or now() + pause >= deadline:
                 raise LatitudeError(outcome.reason, outcome.message)
             await self._context.sleep(pause)

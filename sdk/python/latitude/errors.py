@@ -43,6 +43,18 @@ def unreachable(message: str, *, was_sent: bool) -> types.Error:
     return types.Error(code=code, reason="UNREACHABLE", message=message, outcome=outcome)
 
 
+def timed_out(message: str) -> types.Error:
+    """The failure of an attempt that a live node has not answered by the deadline."""
+    code = grpc.StatusCode.DEADLINE_EXCEEDED.value[0]
+    return types.Error(code=code, reason="DEADLINE_EXCEEDED", message=message, outcome=types.OUTCOME_UNKNOWN)
+
+
+def queue_full() -> types.Error:
+    """The failure of an attempt that was never sent. It has no status code, so it is not retried."""
+    message = "the call has waited too long behind the client's other calls: make fewer at once, or allow more time"
+    return types.Error(reason="TOO_MANY_REQUESTS", message=message, outcome=types.OUTCOME_NOT_APPLIED)
+
+
 _TEMPORARY = frozenset(
     grpc.StatusCode[name].value[0] for name in ("UNAVAILABLE", "ABORTED", "RESOURCE_EXHAUSTED", "DEADLINE_EXCEEDED")
 )

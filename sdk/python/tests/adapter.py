@@ -11,7 +11,7 @@ import sys
 import threading
 
 import latitude
-from latitude import _call, _fork, _ids, _link, ops
+from latitude import _call, _fork, _ids, _session, ops
 
 mode, *faults, url = sys.argv[1:]
 sessions, watches, guards = {}, {}, {}
@@ -24,8 +24,8 @@ def plant(fault):
         send = _call.Call.send
         _call.Call.send = lambda call: (call._command.ClearField("id"), send(call))[1]
     elif fault == "drop-token":
-        finish = _link.Link._finish
-        _link.Link._finish = lambda link, tag, token: finish(link, tag, b"")
+        leave = _session.Slots.leave
+        _session.Slots.leave = lambda slots, session, slot, token: leave(slots, session, slot, b"")
     elif fault == "shared-id":
         _ids.Ids.replace_client = lambda ids: None
 

@@ -121,10 +121,12 @@ class Command(_message.Message):
     def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ...) -> None: ...
 
 class CommandFrame(_message.Message):
-    __slots__ = ["commands"]
+    __slots__ = ["commands", "report_progress"]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    REPORT_PROGRESS_FIELD_NUMBER: _ClassVar[int]
     commands: _containers.RepeatedCompositeFieldContainer[Command]
-    def __init__(self, commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
+    report_progress: bool
+    def __init__(self, commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ..., report_progress: bool = ...) -> None: ...
 
 class CompareAndSet(_message.Message):
     __slots__ = ["absent", "key", "new_value", "value", "version"]
@@ -519,10 +521,16 @@ class Reply(_message.Message):
     def __init__(self, tag: _Optional[int] = ..., clock: _Optional[int] = ..., token: _Optional[bytes] = ..., receipt: _Optional[_Union[_types_pb2.Receipt, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., write: _Optional[_Union[WriteResult, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetResult, _Mapping]] = ..., scan: _Optional[_Union[ScanResult, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAddResult, _Mapping]] = ..., get_many: _Optional[_Union[GetManyResult, _Mapping]] = ..., transact: _Optional[_Union[TransactResult, _Mapping]] = ..., lock: _Optional[_Union[LockResult, _Mapping]] = ..., join: _Optional[_Union[JoinResult, _Mapping]] = ..., error: _Optional[_Union[_types_pb2.Error, _Mapping]] = ...) -> None: ...
 
 class ReplyFrame(_message.Message):
-    __slots__ = ["replies"]
+    __slots__ = ["frames_read", "last_part", "part", "replies"]
+    FRAMES_READ_FIELD_NUMBER: _ClassVar[int]
+    LAST_PART_FIELD_NUMBER: _ClassVar[int]
+    PART_FIELD_NUMBER: _ClassVar[int]
     REPLIES_FIELD_NUMBER: _ClassVar[int]
+    frames_read: int
+    last_part: bool
+    part: bytes
     replies: _containers.RepeatedCompositeFieldContainer[Reply]
-    def __init__(self, replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ...) -> None: ...
+    def __init__(self, replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ..., frames_read: _Optional[int] = ..., part: _Optional[bytes] = ..., last_part: bool = ...) -> None: ...
 
 class Row(_message.Message):
     __slots__ = ["expiry", "key", "typed", "value", "version"]
@@ -703,11 +711,13 @@ class Unlock(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[int] = ...) -> None: ...
 
 class WatchFrame(_message.Message):
-    __slots__ = ["caught_up", "complete_to", "events", "merged_to", "position", "position_continues", "stalled", "token"]
+    __slots__ = ["caught_up", "complete_to", "events", "last_part", "merged_to", "part", "position", "position_continues", "stalled", "token"]
     CAUGHT_UP_FIELD_NUMBER: _ClassVar[int]
     COMPLETE_TO_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
+    LAST_PART_FIELD_NUMBER: _ClassVar[int]
     MERGED_TO_FIELD_NUMBER: _ClassVar[int]
+    PART_FIELD_NUMBER: _ClassVar[int]
     POSITION_CONTINUES_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     STALLED_FIELD_NUMBER: _ClassVar[int]
@@ -715,21 +725,24 @@ class WatchFrame(_message.Message):
     caught_up: bool
     complete_to: int
     events: _containers.RepeatedCompositeFieldContainer[Event]
+    last_part: bool
     merged_to: int
+    part: bytes
     position: bytes
     position_continues: bool
     stalled: _containers.RepeatedCompositeFieldContainer[Span]
     token: bytes
-    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., position: _Optional[bytes] = ..., position_continues: bool = ..., token: _Optional[bytes] = ..., caught_up: bool = ..., stalled: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., complete_to: _Optional[int] = ..., merged_to: _Optional[int] = ...) -> None: ...
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., position: _Optional[bytes] = ..., position_continues: bool = ..., token: _Optional[bytes] = ..., caught_up: bool = ..., stalled: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., complete_to: _Optional[int] = ..., merged_to: _Optional[int] = ..., part: _Optional[bytes] = ..., last_part: bool = ...) -> None: ...
 
 class WatchRequest(_message.Message):
-    __slots__ = ["barrier", "end", "initial", "keyspace", "level", "position", "start", "token"]
+    __slots__ = ["barrier", "end", "initial", "keyspace", "level", "position", "report_progress", "start", "token"]
     BARRIER_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     INITIAL_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
+    REPORT_PROGRESS_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     barrier: bool
@@ -738,9 +751,10 @@ class WatchRequest(_message.Message):
     keyspace: str
     level: _types_pb2.Level
     position: bytes
+    report_progress: bool
     start: bytes
     token: bytes
-    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., position: _Optional[bytes] = ..., initial: bool = ..., barrier: bool = ..., token: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., position: _Optional[bytes] = ..., initial: bool = ..., barrier: bool = ..., token: _Optional[bytes] = ..., report_progress: bool = ...) -> None: ...
 
 class WriteResult(_message.Message):
     __slots__ = ["version"]
