@@ -8,6 +8,8 @@
 //!
 //! Production uses TCP. A simulation substitutes its own network and runs the same code above it.
 
+mod progress;
+
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -20,8 +22,12 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
+
+use self::progress::Watchdog;
+pub use self::progress::{Progress, SILENCE_TIMEOUT};
 
 /// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -48,12 +54,33 @@ pub struct Connection {
     opener: Identity,
     from: Arc<str>,
     alive: Arc<()>,
+    progress: Progress,
+    watchdog: Option<Watchdog>,
 }
 
 impl Connection {
     /// Wraps a byte stream.
     pub fn new(io: impl Io) -> Self {
-        Self { io: Box::new(io), opener: Identity::default(), from: "".into(), alive: Arc::new(()) }
+        Self {
+            io: Box::new(io),
+            opener: Identity::default(),
+            from: "".into(),
+            alive: Arc::new(()),
+            progress: Progress::default(),
+            watchdog: None,
+        }
+    }
+
+    /// Counts the received bytes in `progress`, instead of a handle of its own.
+    #[must_use]
+    pub fn reporting_to(self, progress: Progress) -> Self {
+        Self { progress, ..self }
+    }
+
+    /// Makes reads and writes fail after the [`SILENCE_TIMEOUT`].
+    #[must_use]
+    pub fn closing_when_silent(self) -> Self {
+        Self { watchdog: Some(Watchdog::new()), ..self }
     }
 
     /// Sets the identity of the side that opened the connection.
@@ -82,6 +109,34 @@ impl Connection {
     pub fn watch(&self) -> Weak<()> {
         Arc::downgrade(&self.alive)
     }
+
+    /// The bytes that the connection has received.
+    pub fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    /// Fails an operation that is pending on a silent connection.
+    fn unless_silent<T>(
+        &mut self,
+        polled: Poll<io::Result<T>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
+        match &mut self.watchdog {
+            Some(watchdog) if polled.is_pending() => watchdog.poll_expired(cx).map(Err),
+            _ => polled,
+        }
+    }
+
+    fn after_write(
+        &mut self,
+        polled: Poll<io::Result<usize>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        if let (Some(watchdog), Poll::Ready(Ok(bytes))) = (&mut self.watchdog, &polled) {
+            watchdog.on_write(*bytes);
+        }
+        self.unless_silent(polled, cx)
+    }
 }
 
 impl fmt::Debug for Connection {
@@ -96,7 +151,16 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_read(cx, buf)
+        let before = buf.filled().len();
+        let polled = Pin::new(&mut self.io).poll_read(cx, buf);
+        if buf.filled().len() > before {
+            let now = Instant::now();
+            self.progress.on_read(buf.filled().len() - before, now);
+            if let Some(watchdog) = &mut self.watchdog {
+                watchdog.on_read(now);
+            }
+        }
+        self.unless_silent(polled, cx)
     }
 }
 
@@ -106,15 +170,18 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
+        let polled = Pin::new(&mut self.io).poll_write(cx, buf);
+        self.after_write(polled, cx)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
+        let polled = Pin::new(&mut self.io).poll_flush(cx);
+        self.unless_silent(polled, cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
+        let polled = Pin::new(&mut self.io).poll_shutdown(cx);
+        self.unless_silent(polled, cx)
     }
 
     fn poll_write_vectored(
@@ -122,7 +189,8 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
+        let polled = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        self.after_write(polled, cx)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -193,9 +261,9 @@ pub struct CertificateExpiry {
 /// After this time without data, either end of a connection sends a ping. If the network drops all packets,
 /// there is no other sign that the other end is gone.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// A connection is closed if the ping is not answered within this time. The ping waits behind data sent
-/// earlier: up to 20 MiB on the slowest link that the cluster is planned for.
-pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The HTTP/2 library closes a connection whose ping is unanswered for this long, even while data arrives. A ping
+/// waits behind earlier data, so this is only a backstop: the [`SILENCE_TIMEOUT`] detects dead connections.
+pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Creates a gRPC channel to `host:port` over `net`. It connects on first use, and again after the connection
 /// breaks or stops responding. An attempt to connect fails after `connect_timeout`.
@@ -204,11 +272,36 @@ pub fn channel(
     address: &str,
     connect_timeout: Duration,
 ) -> Result<Channel, http::Error> {
+    lazy_channel(net, address, connect_timeout, None)
+}
+
+/// Like [`channel`], and also returns the progress of the channel's connections.
+pub fn channel_with_progress(
+    net: Arc<dyn Net>,
+    address: &str,
+    connect_timeout: Duration,
+) -> Result<(Channel, Progress), http::Error> {
+    let progress = Progress::default();
+    Ok((lazy_channel(net, address, connect_timeout, Some(progress.clone()))?, progress))
+}
+
+fn lazy_channel(
+    net: Arc<dyn Net>,
+    address: &str,
+    connect_timeout: Duration,
+    progress: Option<Progress>,
+) -> Result<Channel, http::Error> {
     let uri = Uri::builder().scheme("http").authority(address).path_and_query("/").build()?;
     let (address, reset_stream_duration) = (address.to_string(), net.reset_stream_duration());
     let connector = tower::service_fn(move |_: Uri| {
-        let dialled = net.dial(&address);
-        async move { dialled.await.map(TokioIo::new) }
+        let (dialled, progress) = (net.dial(&address), progress.clone());
+        async move {
+            let mut connection = dialled.await?.closing_when_silent();
+            if let Some(progress) = progress {
+                connection = connection.reporting_to(progress);
+            }
+            io::Result::Ok(TokioIo::new(connection))
+        }
     });
     let mut endpoint = Endpoint::from(uri)
         .connect_timeout(connect_timeout)
