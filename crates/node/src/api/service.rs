@@ -2,9 +2,11 @@
 
 mod data;
 mod exchange;
+mod forwarded;
 mod limits;
 mod middleware;
 mod operators;
+mod parts;
 mod peers;
 mod slots;
 mod stream;

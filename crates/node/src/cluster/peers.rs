@@ -5,13 +5,17 @@
 //!                                         calls in flight ◀── frames ◀──────────────────────┘
 //! ```
 //!
-//! [`link`] runs the streams, [`messages`] has the requests, [`addresses`] finds the peers and [`offsets`]
-//! compares their clocks. This file holds the state of each peer.
+//! [`link`] runs the streams, [`calls`] matches replies to requests and [`transfer`] tracks their progress.
+//! [`messages`] and [`forwarding`] have the requests, [`addresses`] finds the peers and [`offsets`] compares their
+//! clocks. This file holds the state of each peer.
 
 mod addresses;
+mod calls;
+mod forwarding;
 mod link;
 mod messages;
 mod offsets;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,19 +23,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_clock::{OffsetQuorum, Reading};
-use latitude_consensus::Class;
 use latitude_directory::{CHANGES_LEVEL, LEVEL};
 use latitude_rpc::pb::peer::{Frame, Greeting, Message};
 use latitude_streams::Reachability;
 use latitude_types::{Generation, NodeId};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{SetOnce, mpsc};
+use tokio::sync::SetOnce;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use self::addresses::ReportedAddress;
 pub(crate) use self::addresses::{address_from, region_addresses};
-use self::link::Call;
+pub(crate) use self::forwarding::Forwarded;
+use self::forwarding::Parked;
+use self::link::{Lane, Link};
+pub(crate) use self::transfer::{PART_LEN_MIN, REPORT_INTERVAL};
 use crate::cluster::catalog::Catalog;
 use crate::cluster::identity::Membership;
 use crate::cluster::incarnations::Incarnations;
@@ -89,7 +95,8 @@ struct Inner {
     membership: Arc<SetOnce<Membership>>,
     /// The timeout for a connection attempt, and for a connection with outstanding replies.
     connection_timeout: Duration,
-    queues: Mutex<BTreeMap<(NodeId, Class), mpsc::UnboundedSender<Call>>>,
+    links: Mutex<BTreeMap<(NodeId, Lane), Link>>,
+    parked: Mutex<Parked>,
     channels: Mutex<BTreeMap<String, Channel>>,
     states: Mutex<BTreeMap<NodeId, PeerState>>,
     addresses: Mutex<BTreeMap<NodeId, ReportedAddress>>,
@@ -121,7 +128,8 @@ impl Peers {
                 .settings
                 .election_timeout_max
                 .max(Duration::from_secs(1)),
-            queues: Mutex::default(),
+            links: Mutex::default(),
+            parked: Mutex::default(),
             channels: Mutex::default(),
             states: Mutex::default(),
             addresses: Mutex::default(),

@@ -15,9 +15,8 @@ use prost::Message;
 pub(crate) const FRAME_BYTES_MAX: usize = 1 << 20;
 /// The overhead of a message in a frame: its tag and its length.
 const MESSAGE_OVERHEAD: usize = 6;
-/// The maximum size of a reply. It leaves room for a frame, or for the envelope of a forwarded command's
-/// reply.
-const REPLY_LEN_MAX: usize = MESSAGE_LEN_MAX - 2 * MESSAGE_OVERHEAD;
+/// The maximum size of a reply. It leaves room for the other fields of a frame to a client or to a peer.
+const REPLY_LEN_MAX: usize = MESSAGE_LEN_MAX - 128;
 
 /// Removes and returns the leading messages that fit into one frame, at least one.
 pub(crate) fn take_frame_messages<M: Message>(ready: &mut Vec<M>) -> Vec<M> {
@@ -156,7 +155,7 @@ mod tests {
     fn the_frame_limit_counts_the_overhead_of_each_message() {
         let frames = frames((0..100_000).map(written).collect::<Vec<_>>());
         for replies in frames {
-            let frame = v1::ReplyFrame { replies };
+            let frame = v1::ReplyFrame { replies, ..Default::default() };
             assert!(frame.encoded_len() <= FRAME_BYTES_MAX, "{}", frame.encoded_len());
         }
     }
@@ -169,7 +168,9 @@ mod tests {
         let tags: Vec<_> = frames.iter().flatten().map(|reply| reply.tag).collect();
         assert_eq!(tags, (0..25).collect::<Vec<_>>());
         for replies in frames {
-            assert!(v1::ReplyFrame { replies }.encoded_len() <= MESSAGE_LEN_MAX);
+            assert!(
+                v1::ReplyFrame { replies, ..Default::default() }.encoded_len() <= MESSAGE_LEN_MAX
+            );
         }
     }
 
@@ -178,7 +179,10 @@ mod tests {
         let around = got(3, MESSAGE_LEN_MAX).encoded_len() - MESSAGE_LEN_MAX;
         let longest = fit_reply(got(3, REPLY_LEN_MAX - around));
         assert_eq!((reason(&longest), longest.encoded_len()), (None, REPLY_LEN_MAX));
-        assert!(v1::ReplyFrame { replies: vec![longest] }.encoded_len() <= MESSAGE_LEN_MAX);
+        assert!(
+            v1::ReplyFrame { replies: vec![longest], ..Default::default() }.encoded_len()
+                <= MESSAGE_LEN_MAX
+        );
         let refused = fit_reply(got(3, REPLY_LEN_MAX - around + 1));
         assert_eq!((refused.tag, refused.clock), (3, 7));
         assert_eq!(reason(&refused), Some(Reason::ValueTooLarge));

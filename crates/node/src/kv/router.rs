@@ -9,6 +9,7 @@ mod forward;
 mod local_replica;
 mod search;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,9 +23,10 @@ use latitude_rpc::pb::v1;
 use latitude_types::{
     Error, KeySpan, KeyspaceId, Kind, Level, RangeId, Reason, ReplicaId, RoutingKey,
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument;
 
+use self::forward::Attempts;
 use self::local_replica::serve;
 use self::search::{Next, Search};
 use super::Kv;
@@ -219,8 +221,7 @@ async fn route(
     let request = with_session.as_deref().unwrap_or(request);
     if !request.no_forward {
         // Boxed, so that the futures of SDK commands, which never take this path, stay small.
-        return Box::pin(route_anywhere(kv, command.clone(), request.clone(), keyspace, started))
-            .await;
+        return Box::pin(route_anywhere(kv, command, request, keyspace, started)).await;
     }
     let record = find_range(&kv.cluster.catalog.current(), keyspace, request.routing_key())?;
     local_replica::check_route(&record, request)?;
@@ -279,14 +280,15 @@ fn has_room_elsewhere(kv: &Kv, here: &Replica, request: &Request) -> bool {
 /// outcome, only a later success makes the outcome known.
 async fn route_anywhere(
     kv: &Kv,
-    mut command: v1::Command,
-    mut request: Request,
+    command: &v1::Command,
+    request: &Request,
     keyspace: &KeyspaceRecord,
     started: Instant,
 ) -> Result<v1::Reply, Error> {
+    let (mut command, mut request) = (Cow::Borrowed(command), Cow::Borrowed(request));
     if let Some(session) = request.session.as_ref().filter(|_| request.session_is_implicit) {
         // Forwarded commands need the implicit session too.
-        command.token = session.encode().into();
+        command.to_mut().token = session.encode().into();
     }
     // Held until no attempt can be in flight.
     let own_id = match request.operation.is_write() && request.id.is_none() {
@@ -297,10 +299,11 @@ async fn route_anywhere(
         false => None,
     };
     if let Some(own) = &own_id {
-        command.id = Some(id_to_wire(&own.id));
-        request.id = Some(own.id);
+        command.to_mut().id = Some(id_to_wire(&own.id));
+        request.to_mut().id = Some(own.id);
     }
     let mut search = Search::new(&kv.cluster, &request, started);
+    let mut attempts = Attempts::new(&kv.cluster, request.deadline);
     let mut began = started;
     loop {
         let record = find_range(&kv.cluster.catalog.current(), keyspace, request.routing_key())
@@ -308,40 +311,36 @@ async fn route_anywhere(
         local_replica::check_route(&record, &request).map_err(|error| search.final_error(error))?;
         let here = local_replica::replica(kv, &record, &request);
         let attempt = match (search.next(&record, here.as_ref()), &here) {
-            (Next::Here, Some(handle)) => {
-                serve(kv, handle, &request, began).await.map(Answer::into_reply)
-            }
-            (Next::Here, None) => Err(not_here(kv, &record, &request)),
+            (Next::Here, Some(handle)) => tokio::select! {
+                biased;
+                reply = attempts.late_success() => Some(Ok(reply)),
+                served = serve(kv, handle, &request, began) => Some(served.map(Answer::into_reply)),
+            },
+            (Next::Here, None) => Some(Err(not_here(kv, &record, &request))),
             (Next::Forward(node), _) => {
                 if search.may_have_applied() {
                     // Pin the keyspace: in a recreated keyspace of the same name, the retry would be a second
                     // write.
-                    command.keyspace_id = keyspace.id.0;
+                    command.to_mut().keyspace_id = keyspace.id.0;
                 }
-                forward::forward(
-                    &kv.cluster,
-                    node,
-                    &command,
-                    request.deadline,
-                    search.attempt_timeout(),
-                )
-                .await
+                attempts.forward(node, &command, &mut search, &record, here.as_ref()).await
             }
-            (Next::Pause(pause), _) => {
-                sleep(pause).await;
-                continue;
-            }
+            (Next::Pause(pause), _) => timeout(pause, attempts.late_success()).await.ok().map(Ok),
             (Next::GiveUp(error), _) => return Err(error),
         };
         match attempt {
-            Ok(mut reply) => {
+            Some(Ok(mut reply)) => {
                 if request.session_is_implicit && request.receipt == v1::ReceiptDetail::None {
                     // The other node returned a token for the implicit session, which the client never had.
                     reply.token.clear();
                 }
                 return Ok(with_retry_safety(reply, own_id.is_none()));
             }
-            Err(error) => search.failed(error)?,
+            Some(Err(error)) => search.failed(error)?,
+            None => {}
+        }
+        while let Some((node, error)) = attempts.late_failure() {
+            search.failed_late(node, error)?;
         }
         began = Instant::now();
     }

@@ -4,6 +4,7 @@
 
 use std::fmt::Display;
 use std::iter::from_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -18,23 +19,34 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 use tonic::{Status, Streaming};
 
+use super::forwarded;
 use crate::admin::audit;
+use crate::api::connections::Connection;
+use crate::api::gateway::Gateway;
 use crate::auth::{Auth, limiter};
 use crate::cluster::incarnations;
-use crate::cluster::peers::CLOCK_REFUSED;
+use crate::cluster::peers::{CLOCK_REFUSED, PART_LEN_MIN, REPORT_INTERVAL};
 use crate::control::{Control, health, loads, members};
-use crate::host::frames::gather::Sharing;
+use crate::host::frames::gather::{Sharing, expects_more_replies};
 use crate::host::frames::take_frame_messages;
+use crate::host::tasks::spawn_detached;
 use crate::kv::watch::poll;
 use crate::replica::closed_timestamps;
 use crate::streams;
 
+/// The number of a frame's forwarded commands that one task runs. The stream's own task runs the first ones, which
+/// costs least. Further tasks let one connection use every core.
+const TASK_COMMANDS: usize = 32;
+
 /// The node at the other end of a stream, with the layers that handle its messages.
 pub(super) struct Peer {
     pub(super) id: NodeId,
+    pub(super) class: pb::Class,
+    pub(super) connection: Connection,
+    pub(super) gateway: Arc<Gateway>,
     pub(super) auth: Arc<Auth>,
     pub(super) control: Arc<Control>,
 }
@@ -59,12 +71,11 @@ enum Reply {
 impl Peer {
     /// Serves the stream until the peer closes it or is refused.
     pub(super) async fn serve(
-        self,
-        class: pb::Class,
+        self: Arc<Self>,
         mut incoming: Streaming<Frame>,
         frames: mpsc::Sender<Result<Frame, Status>>,
     ) {
-        let (from, cluster) = (self.id, &self.control.cluster);
+        let (from, class, cluster) = (self.id, self.class, &self.control.cluster);
         let mut in_flight: FuturesUnordered<BoxFuture<'static, Message>> = FuturesUnordered::new();
         let mut ready: Vec<Message> = Vec::new();
         let sent = self.control.host.metrics.traffic.of(class);
@@ -72,10 +83,16 @@ impl Peer {
         let mut open = true;
         let mut last_sent = Instant::now();
         let keepalive_interval = cluster.peers.connection_timeout() / 2;
-        loop {
+        let mut tick = pin!(sleep(REPORT_INTERVAL));
+        let mut received = self.connection.activity().bytes_received();
+        while open || !in_flight.is_empty() || !ready.is_empty() {
             ready.extend(from_fn(|| in_flight.next().now_or_never()?));
             // One sync completes the appends of many ranges, and their tasks reply one after another.
-            if !ready.is_empty() && !in_flight.is_empty() && sharing.is_shared() {
+            let expects_more = match class {
+                pb::Class::Forward => expects_more_replies(ready.len(), in_flight.len()),
+                _ => !ready.is_empty() && !in_flight.is_empty() && sharing.is_shared(),
+            };
+            if expects_more {
                 yield_now().await;
                 ready.extend(from_fn(|| in_flight.next().now_or_never()?));
             }
@@ -107,10 +124,21 @@ impl Peer {
                     }
                     Some(Err(_)) | None => open = false,
                 },
-                // Send a keepalive during slow work, such as installing a snapshot. Otherwise the peer would
-                // time out and repeat the request.
-                () = sleep_until(last_sent + keepalive_interval), if !in_flight.is_empty() => {
-                    match frames.try_send(Ok(cluster.peers.frame(Vec::new()))) {
+                // Send a keepalive while a slow request arrives, and during slow work such as installing a
+                // snapshot. Otherwise the peer would time out and repeat the request.
+                () = &mut tick => {
+                    tick.as_mut().reset(Instant::now() + REPORT_INTERVAL);
+                    let before = std::mem::replace(&mut received, self.connection.activity().bytes_received());
+                    let is_receiving = received >= before + PART_LEN_MIN;
+                    let silence = last_sent.elapsed();
+                    let is_due = match is_receiving {
+                        true => silence >= REPORT_INTERVAL / 2,
+                        false => !in_flight.is_empty() && silence + REPORT_INTERVAL > keepalive_interval,
+                    };
+                    if !is_due {
+                        continue;
+                    }
+                    match frames.try_send(Ok(Frame { is_receiving, ..cluster.peers.frame(Vec::new()) })) {
                         Err(TrySendError::Closed(_)) => return,
                         // A full queue needs no keepalive.
                         Err(TrySendError::Full(_)) => {}
@@ -118,24 +146,19 @@ impl Peer {
                     }
                     last_sent = Instant::now();
                 }
-                else => return,
             }
         }
     }
 
     /// Dispatches a frame's messages in order. A frame that is refused for its clock has no effect (INV-2).
     async fn on_frame(
-        &self,
+        self: &Arc<Self>,
         frame: Frame,
         in_flight: &mut FuturesUnordered<BoxFuture<'static, Message>>,
         ready: &mut Vec<Message>,
     ) {
-        let Control { host, cluster, .. } = &*self.control;
-        cluster.peers.on_request(self.id);
-        let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
-        let verdict = host.clock.receive(reading).await;
-        cluster.peers.observe_refusal(self.id, CheckedBy::Us, verdict.is_err());
-        let refusal = verdict.err().map(|refusal| format!("{CLOCK_REFUSED}{refusal}"));
+        let refusal = self.merge_clock(&frame).await.err();
+        let mut commands = Vec::new();
         for message in frame.messages {
             let call = Call::of(&message);
             let reply = match &refusal {
@@ -148,12 +171,28 @@ impl Peer {
                     Poll::Ready(message) => ready.push(message),
                     Poll::Pending => in_flight.push(work),
                 },
+                Reply::Later(work) if call.kind == MessageKind::Forward => commands.push(work),
                 Reply::Later(work) => in_flight.push(work),
             }
         }
+        spread(commands, in_flight);
     }
 
-    fn dispatch(&self, call: Call, body: Bytes) -> Reply {
+    /// Merges the clock of a frame. The error is the failure of its messages.
+    async fn merge_clock(&self, frame: &Frame) -> Result<(), String> {
+        // A forwarded command is checked like that of a client, so a node with a wrong clock can still forward.
+        if self.class == pb::Class::Forward {
+            return Ok(());
+        }
+        let Control { host, cluster, .. } = &*self.control;
+        cluster.peers.on_request(self.id);
+        let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
+        let verdict = host.clock.receive(reading).await;
+        cluster.peers.observe_refusal(self.id, CheckedBy::Us, verdict.is_err());
+        verdict.map(drop).map_err(|refusal| format!("{CLOCK_REFUSED}{refusal}"))
+    }
+
+    fn dispatch(self: &Arc<Self>, call: Call, body: Bytes) -> Reply {
         match call.kind {
             MessageKind::Unspecified => self.raft(call, &body),
             MessageKind::Ping => self.ping(call, &body),
@@ -166,7 +205,27 @@ impl Peer {
             MessageKind::Tokens => self.tokens(call, body),
             MessageKind::Health => self.health(call, body),
             MessageKind::Changes => self.changes(call, body),
+            MessageKind::Forward => self.forward(call, body),
+            MessageKind::Fetch => self.fetch(call, &body),
         }
+    }
+
+    fn forward(self: &Arc<Self>, call: Call, command: Bytes) -> Reply {
+        let peer = Arc::clone(self);
+        Reply::Later(Box::pin(async move {
+            let Self { gateway, control, connection, .. } = &*peer;
+            let reply =
+                forwarded::execute(gateway, &control.kv, connection.unsent(), command).await;
+            let (kind, body) = control.cluster.peers.reply_or_ticket(reply);
+            Call { kind, ..call }.success(body)
+        }))
+    }
+
+    fn fetch(&self, call: Call, ticket: &Bytes) -> Reply {
+        Reply::Ready(match self.control.cluster.peers.take_parked(ticket) {
+            Some(reply) => call.success(reply),
+            None => call.failure("the reply to the forwarded command was not fetched in time"),
+        })
     }
 
     fn raft(&self, call: Call, body: &Bytes) -> Reply {
@@ -259,6 +318,25 @@ impl Peer {
     fn health(&self, call: Call, body: Bytes) -> Reply {
         let request = pb::HealthRequest::decode(body).unwrap_or_default();
         Reply::Ready(call.encoded(&health::report(&self.control.replicas, request)))
+    }
+}
+
+/// Starts forwarded commands. Dropping `in_flight` also cancels those in other tasks.
+fn spread(
+    commands: Vec<BoxFuture<'static, Message>>,
+    in_flight: &mut FuturesUnordered<BoxFuture<'static, Message>>,
+) {
+    let mut commands = commands.into_iter();
+    let room = TASK_COMMANDS.saturating_sub(in_flight.len());
+    in_flight.extend(commands.by_ref().take(room));
+    while !commands.as_slice().is_empty() {
+        let chunk = FuturesUnordered::new();
+        for command in commands.by_ref().take(TASK_COMMANDS) {
+            let (work, reply) = command.remote_handle();
+            chunk.push(work);
+            in_flight.push(reply.boxed());
+        }
+        spawn_detached("forwarded commands", chunk.collect::<()>());
     }
 }
 

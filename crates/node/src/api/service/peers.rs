@@ -7,20 +7,14 @@ use std::sync::Arc;
 use futures::Stream;
 use latitude_rpc::pb::peer::peer_server::Peer;
 use latitude_rpc::pb::peer::{self as pb, Frame, Greeting};
-use latitude_rpc::pb::v1;
-use latitude_types::{ClusterId, Error, KeyspaceId, NodeId, Reason, StoreId};
-use prost::Message as _;
+use latitude_types::{ClusterId, Error, NodeId, Reason, StoreId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::data::execute;
-use super::{Services, exchange, holding, status, unsent};
-use crate::auth::access::Principal;
+use super::{Services, connection, exchange, forwarded, status, unsent};
 use crate::cluster::{Cluster, discovery, incarnations};
 use crate::control::bootstrap;
-use crate::host::frames::error_reply;
-use crate::kv::meta;
 use crate::replica::catalog_sync;
 
 #[tonic::async_trait]
@@ -31,6 +25,7 @@ impl Peer for Services {
         &self,
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let connection = connection(&request)?.clone();
         let mut incoming = request.into_inner();
         let control = self.control.get().map_err(status)?;
         let hello =
@@ -43,9 +38,15 @@ impl Peer for Services {
         let (frames, replies) = mpsc::channel(16);
         let hello = self.cluster.peers.greeting_frame(from, greeting.class);
         frames.send(Ok(hello)).await.map_err(|_| Status::internal("the connection is closed"))?;
-        let peer =
-            exchange::Peer { id: from, auth: Arc::clone(&self.auth), control: Arc::clone(control) };
-        self.host.tasks.spawn("peer connection", peer.serve(greeting.class(), incoming, frames));
+        let peer = Arc::new(exchange::Peer {
+            id: from,
+            class: greeting.class(),
+            connection,
+            auth: Arc::clone(&self.auth),
+            control: Arc::clone(control),
+            gateway: Arc::clone(&self.gateway),
+        });
+        self.host.tasks.spawn("peer connection", peer.serve(incoming, frames));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
@@ -89,20 +90,10 @@ impl Peer for Services {
         request: Request<pb::ForwardRequest>,
     ) -> Result<Response<pb::ForwardReply>, Status> {
         check_incarnation(&self.cluster, request.get_ref().cluster_incarnation)?;
-        let held = unsent(&request)?.hold(0);
-        let command = v1::Command::decode(request.into_inner().command)
-            .map_err(|error| status(Error::new(Reason::Malformed, error.to_string())))?;
-        let (reply, held) = if command.keyspace_id == KeyspaceId::META.0 {
-            let result = match self.control.get() {
-                Ok(control) => meta::execute_on_meta(&control.kv, command).await,
-                Err(error) => Err(error),
-            };
-            (result.unwrap_or_else(|error| error_reply(&error)), held)
-        } else {
-            // The forwarding node has already authorized the client.
-            execute(&self.gateway, &Principal::node(), command, held).await
-        };
-        Ok(holding(pb::ForwardReply { reply: reply.encode_to_vec().into() }, held))
+        let (unsent, command) = (unsent(&request)?, request.into_inner().command);
+        let control = self.joined().await?;
+        let reply = forwarded::execute(&self.gateway, &control.kv, &unsent, command).await;
+        Ok(Response::new(pb::ForwardReply { reply }))
     }
 }
 

@@ -3,10 +3,12 @@
 //! A link connects when it has a message to send, and reconnects after a pause when it breaks. Calls that were in
 //! flight on it then fail. Messages on one link keep their order. A link that many ranges share
 //! [gathers](crate::host::frames::gather) their messages.
+//!
+//! A call has no timeout. A connection is broken only when it awaits replies and receives nothing, not even a part of
+//! a frame. The peer sends empty frames while it receives a request or works on one.
 
-use std::collections::BTreeMap;
 use std::iter::successors;
-use std::ops::RangeInclusive;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,29 +19,55 @@ use latitude_clock::{CheckedBy, Reading};
 use latitude_consensus::{Class, TransportError, transmit_time};
 use latitude_probe::Mark;
 use latitude_rpc::net;
-use latitude_rpc::pb::peer::{self as pb, Frame, Message};
+use latitude_rpc::pb::peer::{self as pb, Frame};
 use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::addresses::client;
+use super::calls::{Call, CallsInFlight, Failure, PendingReply};
+use super::transfer::Transfer;
 use super::{CLOCK_REFUSED, Peers};
-use crate::host::frames::gather::Sharing;
-use crate::host::frames::{FRAME_BYTES_MAX, take_frame_messages};
 
 /// The first and the longest pause before a reconnect. The pause doubles after each failure.
 const RECONNECT_PAUSE: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(1000));
 
-/// A queued call.
-pub(super) struct Call {
-    kind: pb::MessageKind,
-    range: RangeId,
-    to: ReplicaId,
-    body: Bytes,
-    reply: oneshot::Sender<Result<Bytes, TransportError>>,
+/// Selects one of the links to a peer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Lane {
+    Class(Class),
+    /// The lanes of [forwarding](super::forwarding).
+    Commands,
+    LargeCommands,
+    LargeReplies,
+}
+
+impl Lane {
+    fn to_wire(self) -> pb::Class {
+        match self {
+            Self::Class(Class::Heartbeat) => pb::Class::Heartbeat,
+            Self::Class(Class::Raft | Class::LargeAppends) => pb::Class::Raft,
+            Self::Class(Class::Bulk) => pb::Class::Bulk,
+            Self::Class(Class::Stream) => pb::Class::Stream,
+            Self::Commands | Self::LargeCommands | Self::LargeReplies => pb::Class::Forward,
+        }
+    }
+}
+
+/// The handle of a link's task. When it is dropped, the task finishes its calls and ends.
+pub(super) struct Link {
+    queue: mpsc::UnboundedSender<Call>,
+    transfer: Arc<Mutex<Transfer>>,
+}
+
+impl Link {
+    pub(super) fn last_progress(&self) -> Option<Instant> {
+        self.transfer.lock().last_progress()
+    }
 }
 
 impl Peers {
@@ -52,35 +80,69 @@ impl Peers {
         class: Class,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (reply, received) = oneshot::channel();
-        let call = Call { kind, range, to, body, reply };
-        {
-            let mut queues = self.inner.queues.lock();
-            let queue = queues.entry((to.node, class)).or_insert_with(|| {
-                let (sender, queue) = mpsc::unbounded_channel();
-                self.inner.host.tasks.spawn("peer link", self.clone().run(to.node, class, queue));
-                sender
-            });
-            // This fails only while the node stops. Dropping the call then fails the future below.
-            let _ = queue.send(call);
-        }
+        let reply = self.queue_in(Lane::Class(class), kind, to, range, body);
         async move {
-            received.await.unwrap_or_else(|_| Err(TransportError("the node is stopping".into())))
+            let result = reply.await.unwrap_or_else(Failure::stopping);
+            result.map(|message| message.body).map_err(|failure| failure.error)
         }
         .boxed()
     }
 
-    /// Runs the connection for one node and class until this node stops.
-    async fn run(self, node: NodeId, class: Class, mut queue: mpsc::UnboundedReceiver<Call>) {
+    /// Queues a call, and starts the link if this is its first.
+    pub(super) fn queue_in(
+        &self,
+        lane: Lane,
+        kind: pb::MessageKind,
+        to: ReplicaId,
+        range: RangeId,
+        body: Bytes,
+    ) -> PendingReply {
+        let (reply, pending) = oneshot::channel();
+        let mut links = self.inner.links.lock();
+        let link = links.entry((to.node, lane)).or_insert_with(|| {
+            let (sender, queue) = mpsc::unbounded_channel();
+            let link = Link { queue: sender, transfer: Arc::default() };
+            let task = self.clone().run(to.node, lane, queue, Arc::clone(&link.transfer));
+            self.inner.host.tasks.spawn("peer link", task);
+            link
+        });
+        // This fails only while the node stops. Dropping the call then fails its reply.
+        let _ = link.queue.send(Call { kind, range, to, body, reply });
+        pending
+    }
+
+    /// Makes the next commands for a node use new connections. A fault that stalls one connection usually stalls all,
+    /// and a client should not wait for an idle link to detect that, or for the pause before a reconnect.
+    fn renew_forwarding(&self, node: NodeId) {
+        let mut links = self.inner.links.lock();
+        for lane in [Lane::Commands, Lane::LargeCommands, Lane::LargeReplies] {
+            links.remove(&(node, lane));
+        }
+    }
+
+    /// Runs the connections of a link, one after another.
+    async fn run(
+        self,
+        node: NodeId,
+        lane: Lane,
+        mut queue: mpsc::UnboundedReceiver<Call>,
+        transfer: Arc<Mutex<Transfer>>,
+    ) {
         let mut pause = RECONNECT_PAUSE.0;
         loop {
             let Some(first) = queue.recv().await else { return };
-            let mut calls = CallsInFlight::new(class_to_wire(class));
+            let mut calls = CallsInFlight::new(lane.to_wire());
+            calls.add(first);
             let connected = Instant::now();
-            let error = self.run_connection(node, class, first, &mut queue, &mut calls).await;
-            tracing::debug!(peer = %node, ?class, %error, "connection ended");
+            let error =
+                self.run_connection(node, lane.to_wire(), &mut queue, &mut calls, &transfer).await;
+            tracing::debug!(peer = %node, ?lane, %error, "connection ended");
+            // The end of a replaced link is no reason to replace its successor.
+            if !queue.is_closed() {
+                self.renew_channel(node);
+                self.renew_forwarding(node);
+            }
             calls.fail(&error);
-            self.renew_channel(node);
             if connected.elapsed() > RECONNECT_PAUSE.1 {
                 pause = RECONNECT_PAUSE.0;
             }
@@ -92,7 +154,7 @@ impl Peers {
                     biased;
                     () = &mut again => break,
                     call = queue.recv() => match call {
-                        Some(call) => drop(call.reply.send(Err(error.clone()))),
+                        Some(call) => call.refuse(&error),
                         None => return,
                     },
                 }
@@ -105,29 +167,29 @@ impl Peers {
     async fn run_connection(
         &self,
         node: NodeId,
-        class: Class,
-        first: Call,
+        class: pb::Class,
         queue: &mut mpsc::UnboundedReceiver<Call>,
         calls: &mut CallsInFlight,
+        transfer: &Mutex<Transfer>,
     ) -> TransportError {
         let broken = |what: &str, error: &dyn std::fmt::Display| {
             TransportError(format!("{node}: {what}: {error}"))
         };
-        calls.add(first);
-        // Each class has its own connection, so that one class never queues behind another.
+        // Each link has its own connection, so that it never queues behind another.
         let Some(address) = self.address_of(node) else {
             return TransportError(format!("{node} is not in the directory"));
         };
-        let channel = match net::channel(
+        let (channel, socket) = match net::channel_with_progress(
             Arc::clone(&self.inner.host.net),
             &address,
             self.inner.connection_timeout,
         ) {
-            Ok(channel) => channel,
+            Ok(created) => created,
             Err(error) => return broken("invalid address", &error),
         };
+        *transfer.lock() = Transfer::new(socket);
         let (frames, outgoing) = mpsc::channel::<Frame>(8);
-        if frames.send(self.greeting_frame(node, class_to_wire(class) as i32)).await.is_err() {
+        if frames.send(self.greeting_frame(node, class as i32)).await.is_err() {
             return TransportError(format!(
                 "{node}: the connection closed before the greeting was sent"
             ));
@@ -166,26 +228,29 @@ impl Peers {
                 ));
             }
         };
-        let sent = self.inner.host.metrics.traffic.of(class_to_wire(class));
+        let sent = self.inner.host.metrics.traffic.of(class);
         let mut silent_since = Instant::now();
-        loop {
+        // Moved only when it fires, so that a frame touches no timer.
+        let mut silence_check = pin!(sleep(self.inner.connection_timeout));
+        let mut is_replaced = false;
+        while !(is_replaced && calls.is_empty()) {
             let bytes = calls.gather(queue);
-            let ready = !calls.unsent.is_empty();
+            let ready = calls.has_unsent();
             let held = calls.held_until(bytes, || self.state(node).round_trip);
-            if ready && held.is_none() && calls.sharing.is_shared() {
+            if ready && held.is_none() && calls.is_shared() {
                 yield_now().await;
                 calls.gather(queue);
             }
             // A connection with outstanding replies that receives nothing is broken, even if TCP keeps it
             // open.
             let awaits_replies = !calls.is_empty();
-            let connection_timeout = self.inner.connection_timeout + transmit_time(calls.bytes);
             tokio::select! {
                 biased;
                 received = incoming.message() => match received {
                     Ok(Some(frame)) => {
                         silent_since = Instant::now();
-                        if let Err(error) = self.on_frame(node, frame, calls).await {
+                        transfer.lock().on_frame(&frame, silent_since);
+                        if let Err(error) = self.on_frame(node, class, frame, calls).await {
                             return error;
                         }
                     }
@@ -205,35 +270,47 @@ impl Peers {
                     Err(_) => return TransportError(format!("{node}: the connection is closed")),
                 },
                 Some(()) = OptionFuture::from(held.map(sleep_until)) => {}
-                call = queue.recv(), if !ready => match call {
+                call = queue.recv(), if !ready && !is_replaced => match call {
                     Some(call) => {
                         if calls.is_empty() {
                             silent_since = Instant::now();
                         }
                         calls.add(call);
                     }
-                    None => return TransportError("the node is stopping".into()),
+                    None => is_replaced = true,
                 },
-                () = sleep_until(silent_since + connection_timeout), if awaits_replies => {
-                    Mark::ConnectionSilent.hit();
-                    return TransportError(format!("{node}: no reply within {connection_timeout:?}"));
+                () = &mut silence_check, if awaits_replies => {
+                    let progress = transfer.lock().last_progress();
+                    silent_since = silent_since.max(progress.unwrap_or(silent_since));
+                    // An older peer is silent while it receives a request.
+                    let limit = self.inner.connection_timeout + transmit_time(calls.bytes());
+                    if silent_since.elapsed() >= limit {
+                        Mark::ConnectionSilent.hit();
+                        return TransportError(format!("{node}: no reply within {limit:?}"));
+                    }
+                    let latest = Instant::now() + self.inner.connection_timeout;
+                    silence_check.as_mut().reset(latest.min(silent_since + limit));
                 }
             }
         }
+        TransportError(format!("{node}: the link was replaced"))
     }
 
     /// Handles a frame of replies. The peer's clock is merged before any reply has an effect (INV-2).
     async fn on_frame(
         &self,
         node: NodeId,
+        class: pb::Class,
         frame: Frame,
         calls: &mut CallsInFlight,
     ) -> Result<(), TransportError> {
-        let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
-        let verdict = self.inner.host.clock.receive(reading).await;
-        self.observe_refusal(node, CheckedBy::Us, verdict.is_err());
-        if let Err(refusal) = verdict {
-            return Err(TransportError(format!("{node}: {refusal}")));
+        // The reply to a forwarded command only passes through this node.
+        let has_clock = class != pb::Class::Forward;
+        if has_clock {
+            let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
+            let verdict = self.inner.host.clock.receive(reading).await;
+            self.observe_refusal(node, CheckedBy::Us, verdict.is_err());
+            verdict.map_err(|refusal| TransportError(format!("{node}: {refusal}")))?;
         }
         let refused = |why: String| TransportError(format!("{node}: {why}"));
         if self.inner.catalog.current().is_gone(node) {
@@ -244,15 +321,20 @@ impl Peers {
             self.inner.incarnations.on_accepted(node);
         }
         self.inner.incarnations.on_frame(node, &frame).map_err(refused)?;
-        self.on_reply(node);
+        if has_clock {
+            // A peer whose clock is refused must not count as live.
+            self.on_reply(node);
+        }
         // The greeting is in the first frame, and must be recorded before any reply of this incarnation.
         if let Some(greeting) = frame.greeting.filter(|greeting| greeting.node == node.0) {
             self.on_greeting(node, &greeting);
             self.inner.leases.on_greeting(node, greeting.store_starts, greeting.lease_us);
         }
         for message in frame.messages {
-            let refused_for_clock = message.failure.starts_with(CLOCK_REFUSED);
-            self.observe_refusal(node, CheckedBy::Peer, refused_for_clock);
+            if has_clock {
+                let refused_for_clock = message.failure.starts_with(CLOCK_REFUSED);
+                self.observe_refusal(node, CheckedBy::Peer, refused_for_clock);
+            }
             calls.reply(message);
         }
         Ok(())
@@ -266,178 +348,4 @@ fn nothing_listens(status: &tonic::Status) -> bool {
         let error = cause.downcast_ref::<std::io::Error>();
         error.is_some_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
     })
-}
-
-fn class_to_wire(class: Class) -> pb::Class {
-    match class {
-        Class::Heartbeat => pb::Class::Heartbeat,
-        Class::Raft => pb::Class::Raft,
-        Class::Bulk => pb::Class::Bulk,
-        Class::Stream => pb::Class::Stream,
-    }
-}
-
-/// The calls of one connection that await replies.
-struct CallsInFlight {
-    next: u64,
-    /// Messages that are not in a frame yet, in order.
-    unsent: Vec<Message>,
-    waiting: BTreeMap<u64, Waiting>,
-    /// The total body length of the calls in `waiting`.
-    bytes: usize,
-    sharing: Sharing,
-    /// The calls of the last frame, and when it was sent.
-    last_frame: Option<(RangeInclusive<u64>, Instant)>,
-}
-
-/// A call that awaits its reply.
-struct Waiting {
-    range: RangeId,
-    len: usize,
-    reply: oneshot::Sender<Result<Bytes, TransportError>>,
-}
-
-impl CallsInFlight {
-    fn new(class: pb::Class) -> Self {
-        Self {
-            next: 0,
-            unsent: Vec::new(),
-            waiting: BTreeMap::new(),
-            bytes: 0,
-            sharing: Sharing::new(class),
-            last_frame: None,
-        }
-    }
-
-    fn add(&mut self, call: Call) {
-        let Call { kind, range, to, body, reply } = call;
-        self.next += 1;
-        let len = body.len();
-        self.bytes += len;
-        self.waiting.insert(self.next, Waiting { range, len, reply });
-        self.sharing.on_request(range);
-        let generation = to.generation.0;
-        self.unsent.push(Message {
-            call: self.next,
-            range_id: range.0,
-            generation,
-            body,
-            failure: String::new(),
-            kind: kind as i32,
-        });
-    }
-
-    /// Takes queued calls until they fill a frame. If the last one does not fit, it begins the next frame.
-    /// Returns the total body length of the unsent calls.
-    fn gather(&mut self, queue: &mut mpsc::UnboundedReceiver<Call>) -> usize {
-        let mut bytes: usize = self.unsent.iter().map(|message| message.body.len()).sum();
-        while bytes < FRAME_BYTES_MAX
-            && let Ok(call) = queue.try_recv()
-        {
-            bytes += call.body.len();
-            self.add(call);
-        }
-        bytes
-    }
-
-    /// The time until which the unsent calls wait for the replies to the last frame, if they do.
-    fn held_until(
-        &self,
-        bytes: usize,
-        round_trip: impl FnOnce() -> Option<Duration>,
-    ) -> Option<Instant> {
-        let (calls, sent) = self.last_frame.clone().filter(|_| !self.unsent.is_empty())?;
-        let unanswered = self.waiting.range(calls).next().map(|_| sent);
-        self.sharing.hold_until(bytes, unanswered, round_trip)
-    }
-
-    /// Removes the messages of the next frame from the unsent ones.
-    fn take_frame(&mut self) -> Vec<Message> {
-        let messages = take_frame_messages(&mut self.unsent);
-        if let Some((first, last)) = messages.first().zip(messages.last()) {
-            self.last_frame = Some((first.call..=last.call, Instant::now()));
-        }
-        messages
-    }
-
-    fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
-    fn reply(&mut self, message: Message) {
-        // A reply to an unknown call is ignored.
-        if let Some(Waiting { range, len, reply }) = self.waiting.remove(&message.call) {
-            self.sharing.on_reply(range);
-            self.bytes -= len;
-            let result = if message.failure.is_empty() {
-                Ok(message.body)
-            } else {
-                Err(TransportError(message.failure))
-            };
-            drop(reply.send(result));
-        }
-    }
-
-    fn fail(self, error: &TransportError) {
-        for waiting in self.waiting.into_values() {
-            drop(waiting.reply.send(Err(error.clone())));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use latitude_rpc::MESSAGE_LEN_MAX;
-    use prost::Message;
-
-    use super::*;
-
-    fn call(range: u64, len: usize) -> Call {
-        let (kind, range) = (pb::MessageKind::Unspecified, RangeId(range));
-        let (to, body) = (ReplicaId::default(), Bytes::from(vec![0; len]));
-        Call { kind, range, to, body, reply: oneshot::channel().0 }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn calls_of_many_ranges_wait_for_all_replies_to_the_last_frame_only() {
-        let is_held =
-            |calls: &CallsInFlight| calls.held_until(10, || Some(Duration::ZERO)).is_some();
-        let mut calls = CallsInFlight::new(pb::Class::Raft);
-        // This call never receives a reply.
-        calls.add(call(9, 10));
-        calls.take_frame();
-        (1..=4).for_each(|range| calls.add(call(range, 10)));
-        let frame = calls.take_frame();
-        assert!(!is_held(&calls), "there is nothing to hold");
-        calls.add(call(5, 10));
-        for message in frame {
-            assert!(is_held(&calls));
-            calls.reply(message);
-        }
-        assert!(!is_held(&calls));
-    }
-
-    /// A single frame would exceed the peer's limit, and break the connection on every retry.
-    #[test]
-    fn queued_calls_are_split_into_frames_within_the_size_limit() {
-        const LARGE: usize = 16 << 20;
-        let (queue, mut waiting) = mpsc::unbounded_channel();
-        for len in [10, LARGE, LARGE, 10, 10] {
-            queue.send(call(4, len)).unwrap();
-        }
-        let mut calls = CallsInFlight::new(pb::Class::Raft);
-        let mut frames = Vec::new();
-        loop {
-            calls.gather(&mut waiting);
-            let messages = calls.take_frame();
-            if messages.is_empty() {
-                break;
-            }
-            let frame = Frame { messages, ..Frame::default() };
-            assert!(frame.encoded_len() <= MESSAGE_LEN_MAX, "{} bytes", frame.encoded_len());
-            frames.push(frame.messages.iter().map(|message| message.call).collect::<Vec<_>>());
-        }
-        assert_eq!(frames, [vec![1], vec![2], vec![3], vec![4, 5]]);
-        assert_eq!(calls.waiting.len(), 5, "all calls wait for replies");
-    }
 }

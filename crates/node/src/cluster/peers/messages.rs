@@ -12,6 +12,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::Peers;
+use super::link::Lane;
 
 impl Peers {
     /// Pings a node, and records its round trip, its clock offset and the peers that it suspects.
@@ -23,6 +24,7 @@ impl Peers {
         let (kind, body) = (pb::MessageKind::Ping, Bytes::from_static(&[1]));
         let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
         let round_trip = sent.elapsed();
+        self.prepare_forwarding(node);
         self.update_state(node, |state| {
             // Track a recent minimum: a slow reply indicates a busy machine, not a long distance.
             let eased = state.round_trip.map(|old| old + old / 16 + Duration::from_micros(50));
@@ -179,5 +181,9 @@ impl Transport for Peers {
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         self.queue(pb::MessageKind::Unspecified, to, range, class, body)
+    }
+
+    fn last_progress(&self, node: NodeId, class: Class) -> Option<Instant> {
+        self.inner.links.lock().get(&(node, Lane::Class(class)))?.last_progress()
     }
 }

@@ -27,7 +27,7 @@ impl Traffic {
     pub(super) fn new() -> Self {
         let traffic = Self { requests: Family::default(), frames: Family::default() };
         // A node without peers exports zeros.
-        for class in [Class::Heartbeat, Class::Raft, Class::Bulk, Class::Stream] {
+        for class in [Class::Heartbeat, Class::Raft, Class::Bulk, Class::Stream, Class::Forward] {
             traffic.of(class);
         }
         traffic
@@ -52,6 +52,7 @@ impl Traffic {
             Class::Raft => "raft",
             Class::Bulk => "bulk",
             Class::Stream => "stream",
+            Class::Forward => "forward",
             Class::Unspecified => "unknown",
         };
         let labels = ClassLabels { class };
@@ -59,7 +60,7 @@ impl Traffic {
         Sent { requests, frames: self.frames.get_or_create(&labels).clone() }
     }
 
-    /// Counts a request that is a gRPC call of its own, such as a forwarded command.
+    /// Counts a request that is a gRPC call of its own, such as a read of the directory.
     pub(crate) fn observe_unary(&self) {
         self.requests.get_or_create(&ClassLabels { class: "unary" }).inc();
     }

@@ -1,7 +1,15 @@
-//! Forwards a command to another node.
+//! Forwards a command to other nodes.
+//!
+//! An attempt that times out stays open while the search tries other nodes, and its reply still counts. If the search
+//! returns to that node, it waits for the same attempt. So a command crosses a live link once for each reply.
 
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::FutureExt;
+use latitude_directory::RangeRecord;
 use latitude_probe::Mark;
 use latitude_rpc::pb::{peer, v1};
 use latitude_rpc::{FromWire, error_from_status};
@@ -9,22 +17,139 @@ use latitude_types::{Error, Kind, NodeId, Reason};
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
+use super::search::{Prospect, Search};
 use crate::cluster::Cluster;
+use crate::cluster::peers::Forwarded;
 use crate::kv::meters;
+use crate::replica::handle::Replica;
 
-/// Forwards a command to `target`, and turns an error reply into an error.
-pub(super) async fn forward(
+/// How often an overdue attempt checks whether to wait any longer.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The forwarded attempts of one command.
+pub(super) struct Attempts<'a> {
+    cluster: &'a Cluster,
+    deadline: Instant,
+    /// The attempts that have timed out and may still be answered. At most one for each node.
+    open: Vec<Forwarded<'a>>,
+    /// The errors of such attempts that the search has not recorded yet.
+    failed: Vec<(NodeId, Error)>,
+}
+
+/// The result of a step of the search. `None` if it ended without a reply or an error.
+type Step = Option<Result<v1::Reply, Error>>;
+
+impl<'a> Attempts<'a> {
+    pub(super) fn new(cluster: &'a Cluster, deadline: Instant) -> Self {
+        Self { cluster, deadline, open: Vec::new(), failed: Vec::new() }
+    }
+
+    /// Forwards a command to `target`, unless that node has it already, and waits for the reply.
+    pub(super) async fn forward(
+        &mut self,
+        target: NodeId,
+        command: &v1::Command,
+        search: &mut Search<'_>,
+        record: &RangeRecord,
+        here: Option<&Replica>,
+    ) -> Step {
+        let (cluster, deadline, timeout) = (self.cluster, self.deadline, search.attempt_timeout());
+        let mut expires = Instant::now() + timeout;
+        let mut attempt = match self.open.iter().position(|open| open.node() == target) {
+            Some(index) => self.open.remove(index),
+            None if !cluster.peers.forwards_in_frames() => {
+                let call = call_unary(cluster, target, self.encode(command), deadline.min(expires));
+                return Some(decode(cluster, target, Box::pin(call).await));
+            }
+            None => cluster.peers.forward(target, self.encode(command)),
+        };
+        let mut check_at = expires;
+        loop {
+            tokio::select! {
+                biased;
+                reply = self.late_success() => return Some(Ok(reply)),
+                answer = timeout_at(deadline.min(check_at), &mut attempt) => {
+                    if let Ok(answer) = answer {
+                        return Some(decode(cluster, target, answer));
+                    }
+                }
+            }
+            let now = Instant::now();
+            if attempt.is_in_transit() {
+                expires = now + timeout;
+            }
+            let keeps_waiting = match search.prospect(target, record, here) {
+                Prospect::Leads => true,
+                Prospect::Uncertain => now < expires,
+                Prospect::Lost => false,
+            };
+            if !keeps_waiting {
+                Mark::ForwardUnanswered.hit();
+                self.open.push(attempt);
+                search.timed_out(target, timed_out(target));
+                return None;
+            }
+            if now >= deadline {
+                let message =
+                    format!("the deadline passed before {target} replied to the forwarded command");
+                return Some(Err(Error::unknown(Reason::DeadlineExceeded, message)));
+            }
+            check_at = now + CHECK_INTERVAL;
+        }
+    }
+
+    /// Resolves when an attempt that has timed out succeeds. A failure must not interrupt the current step, because
+    /// the outcome of that step would be lost.
+    pub(super) async fn late_success(&mut self) -> v1::Reply {
+        poll_fn(|cx| {
+            for index in (0..self.open.len()).rev() {
+                let Poll::Ready(answer) = self.open[index].poll_unpin(cx) else { continue };
+                let node = self.open.remove(index).node();
+                match decode(self.cluster, node, answer) {
+                    Ok(reply) => return Poll::Ready(reply),
+                    Err(error) => self.failed.push((node, error)),
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Takes the error of an attempt that failed after it had timed out.
+    pub(super) fn late_failure(&mut self) -> Option<(NodeId, Error)> {
+        self.failed.pop()
+    }
+
+    /// Encodes a command for another node. In Protobuf the last value of a field wins, which saves a clone.
+    fn encode(&self, command: &v1::Command) -> Bytes {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        let overrides = v1::Command {
+            no_forward: true,
+            region: meters::region_of(&self.cluster.host, &command.region, command.no_forward)
+                .into(),
+            timeout_ms: (left.as_millis() as u32).max(1),
+            ..v1::Command::default()
+        };
+        let mut bytes = Vec::with_capacity(command.encoded_len() + overrides.encoded_len());
+        for part in [command, &overrides] {
+            part.encode(&mut bytes).expect("a vector grows as needed");
+        }
+        bytes.into()
+    }
+}
+
+/// Decodes the answer to an attempt, and turns an error reply into an error.
+fn decode(
     cluster: &Cluster,
     target: NodeId,
-    command: &v1::Command,
-    deadline: Instant,
-    attempt_timeout: Duration,
+    answer: Result<Bytes, Error>,
 ) -> Result<v1::Reply, Error> {
-    let sent = send_command(cluster, target, command, deadline, attempt_timeout).await;
-    let reply = sent.inspect_err(|error| {
+    let reply = answer.inspect_err(|error| {
         Mark::ForwardUnanswered.hit();
         tracing::debug!(%target, %error, "cannot forward a command");
     })?;
+    let reply = v1::Reply::decode(reply)
+        .map_err(|error| Error::unknown(Reason::Unreachable, format!("{target}: {error}")))?;
     match reply.result {
         Some(v1::reply::Result::Error(wire)) => {
             let error = Error::from_wire(wire)?;
@@ -41,42 +166,31 @@ pub(super) async fn forward(
     }
 }
 
-/// Sends a command and returns the reply. An error means that no valid reply arrived.
-pub(super) async fn send_command(
+/// Sends a command in a call of its own, which older nodes understand. The call reports no progress, so it is
+/// cancelled at `until`.
+async fn call_unary(
     cluster: &Cluster,
     target: NodeId,
-    command: &v1::Command,
-    deadline: Instant,
-    attempt_timeout: Duration,
-) -> Result<v1::Reply, Error> {
-    let now = Instant::now();
-    let left = deadline.saturating_duration_since(now);
-    let command = v1::Command {
-        no_forward: true,
-        region: meters::region_of(&cluster.host, &command.region, command.no_forward).into(),
-        timeout_ms: (left.as_millis() as u32).max(1),
-        ..command.clone()
-    };
+    command: Bytes,
+    until: Instant,
+) -> Result<Bytes, Error> {
     let mut client = cluster
         .peers
         .client(target)
         .map_err(|error| Error::new(Reason::Unreachable, error.to_string()))?;
-    let call = client.forward(peer::ForwardRequest {
-        command: command.encode_to_vec().into(),
-        cluster_incarnation: cluster.incarnation(),
-    });
-    let reply = match timeout_at(deadline.min(now + attempt_timeout), call).await {
-        Ok(Ok(reply)) => reply.into_inner().reply,
+    let request = peer::ForwardRequest { command, cluster_incarnation: cluster.incarnation() };
+    match timeout_at(until, client.forward(request)).await {
+        Ok(Ok(reply)) => Ok(reply.into_inner().reply),
         Ok(Err(status)) => {
             let error = error_from_status(&status);
             let message = format!("{target}: {}", error.message);
-            return Err(Error { reason: Reason::Unreachable, message, ..error });
+            Err(Error { reason: Reason::Unreachable, message, ..error })
         }
-        Err(_) => {
-            let message = format!("{target} is unreachable: the forwarded command timed out");
-            return Err(Error::unknown(Reason::Unreachable, message));
-        }
-    };
-    v1::Reply::decode(reply)
-        .map_err(|error| Error::unknown(Reason::Unreachable, format!("{target}: {error}")))
+        Err(_) => Err(timed_out(target)),
+    }
+}
+
+fn timed_out(target: NodeId) -> Error {
+    let message = format!("{target} is unreachable: the forwarded command timed out");
+    Error::unknown(Reason::Unreachable, message)
 }

@@ -48,6 +48,16 @@ pub(super) enum Next {
     GiveUp(Error),
 }
 
+/// Whether a node that is late with its reply can still serve the request.
+pub(super) enum Prospect {
+    /// It is the leader, so no other node can.
+    Leads,
+    /// It is reachable, but may be stuck.
+    Uncertain,
+    /// It is unreachable, or another node leads.
+    Lost,
+}
+
 /// The state of the search for one request.
 pub(super) struct Search<'a> {
     cluster: &'a Cluster,
@@ -66,8 +76,10 @@ pub(super) struct Search<'a> {
     pauses: u32,
     /// The number of attempts that got no reply.
     timeouts: u32,
-    /// Whether an attempt of a write may have taken effect.
+    /// Whether a failed attempt of a write may have taken effect.
     unknown: bool,
+    /// The nodes whose attempt has timed out and is still open.
+    unanswered: BTreeSet<NodeId>,
     /// The last error that a node returned. If none has replied, the first connection error.
     last_error: Option<Error>,
     /// A node's `NO_QUORUM` error.
@@ -90,6 +102,7 @@ impl<'a> Search<'a> {
             pauses: 0,
             timeouts: 0,
             unknown: false,
+            unanswered: BTreeSet::new(),
             last_error: None,
             no_quorum: None,
             no_room: None,
@@ -98,7 +111,7 @@ impl<'a> Search<'a> {
 
     /// Whether an attempt of a write may have taken effect.
     pub(super) fn may_have_applied(&self) -> bool {
-        self.unknown
+        self.unknown || (self.request.operation.is_write() && !self.unanswered.is_empty())
     }
 
     /// How long to wait for the reply to the current attempt.
@@ -118,14 +131,48 @@ impl<'a> Search<'a> {
             return self.pause(record);
         }
         let own = self.cluster.node().ok();
+        if self.at.is_none() && !self.cluster.host.is_disk_full() {
+            // The local replica would only return this hint. On a full disk it rejects a write instead.
+            self.hint_target = self.known_leader(here).filter(|leader| Some(*leader) != own);
+        }
         let may_serve = |node: &NodeId| Some(*node) != own || here.is_some();
         let hint_target =
             self.hint_target.take().filter(|node| self.is_candidate(*node)).filter(may_serve);
-        let own_turn = own.filter(|node| here.is_some() && self.is_candidate(*node));
-        let next = hint_target.or(own_turn).or_else(|| self.nearest(record, here));
+        let own_turn = || own.filter(|node| here.is_some() && self.is_candidate(*node));
+        let next = hint_target.or_else(own_turn).or_else(|| self.nearest(record, here));
         let Some(node) = next else { return self.pause(record) };
         self.at = Some(node);
         if Some(node) == own { Next::Here } else { Next::Forward(node) }
+    }
+
+    /// Judges a node that has not replied within the attempt timeout.
+    pub(super) fn prospect(
+        &self,
+        node: NodeId,
+        record: &RangeRecord,
+        here: Option<&Replica>,
+    ) -> Prospect {
+        let has_quorum = || quorum::missing_by_record(self.cluster, record).is_none();
+        match self.known_leader(here) {
+            _ if !self.is_reachable(node) => Prospect::Lost,
+            Some(leader) if leader != node && self.is_candidate(leader) => Prospect::Lost,
+            Some(leader) if leader == node && has_quorum() => Prospect::Leads,
+            _ => Prospect::Uncertain,
+        }
+    }
+
+    /// Records that the attempt at a node has timed out. Its outcome is unknown until it ends.
+    pub(super) fn timed_out(&mut self, node: NodeId, error: Error) {
+        self.unanswered.insert(node);
+        self.tried.insert(node);
+        self.timeouts += 1;
+        self.last_error.get_or_insert(error);
+    }
+
+    /// Like [`Self::failed`], for an attempt that had timed out.
+    pub(super) fn failed_late(&mut self, node: NodeId, error: Error) -> Result<(), Error> {
+        self.at = Some(node);
+        self.failed(error)
     }
 
     /// Records the error of the current attempt.
@@ -133,6 +180,10 @@ impl<'a> Search<'a> {
     /// # Errors
     /// The final error of the request, if no other node can do better.
     pub(super) fn failed(&mut self, error: Error) -> Result<(), Error> {
+        if let Some(at) = self.at {
+            self.tried.insert(at);
+            self.unanswered.remove(&at);
+        }
         self.unknown |= self.request.operation.is_write() && error.may_have_applied();
         // A client that sent its own route must refresh that route itself.
         let moved = error.reason == Reason::RangeMoved && self.request.routed_by.is_some();
@@ -141,9 +192,6 @@ impl<'a> Search<'a> {
             self.no_room.get_or_insert_with(|| error.clone());
         } else if moved || !matches!(error.kind(), Kind::Redirect | Kind::Unavailable) {
             return Err(self.final_error(error));
-        }
-        if let Some(at) = self.at {
-            self.tried.insert(at);
         }
         self.hint_target = error.leader.as_ref().map(|hint| hint.node);
         if error.reason == Reason::NotFolded && self.hint_target.is_none() {
@@ -166,14 +214,23 @@ impl<'a> Search<'a> {
     /// Sets the outcome of the final error. A later rejection does not undo an earlier attempt that may have
     /// taken effect.
     pub(super) fn final_error(&self, error: Error) -> Error {
-        let outcome = if self.unknown { Outcome::Unknown } else { error.outcome };
+        let outcome = if self.may_have_applied() { Outcome::Unknown } else { error.outcome };
         let is_write = self.request.operation.is_write();
         Error { outcome: if is_write { outcome } else { Outcome::NotApplied }, ..error }
     }
 
     /// Whether a node is reachable and has not been tried in this round.
     fn is_candidate(&self, node: NodeId) -> bool {
-        !self.tried.contains(&node) && self.cluster.is_live(node) && !self.cluster.is_suspect(node)
+        !self.tried.contains(&node) && self.is_reachable(node)
+    }
+
+    fn is_reachable(&self, node: NodeId) -> bool {
+        self.cluster.is_live(node) && !self.cluster.is_suspect(node)
+    }
+
+    /// The leader that the local replica follows, if the request needs the leader.
+    fn known_leader(&self, here: Option<&Replica>) -> Option<NodeId> {
+        Some(here.filter(|_| self.wants_leader())?.group.leadership().leader?.node)
     }
 
     /// Whether only the range's leader can serve the request.
