@@ -26,6 +26,8 @@ const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) struct DelayBuffer {
     /// Each piece with its due time. An empty piece is the end of the stream.
     pieces: VecDeque<(Instant, Vec<u8>)>,
+    /// The time that each byte takes to arrive. Zero if the link is not throttled.
+    pub(crate) byte_time: Duration,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -91,7 +93,7 @@ impl DelayBuffer {
             piece.truncate(len);
             let due = Instant::now() + delay;
             let due = self.pieces.back().map_or(due, |(last, _)| due.max(*last));
-            self.pieces.push_back((due, piece));
+            self.pieces.push_back((due + self.byte_time * len as u32, piece));
         }
     }
 }

@@ -7,6 +7,7 @@
 //! | cut (one direction) | lost, and the connection stays broken: nothing is retransmitted |
 //! | hold (both directions) | delivered all at once when the last hold ends |
 //! | delay (one direction) | delivered later, in order |
+//! | throttle (one direction) | buffered without limit, and delivered at a fixed rate for each connection |
 //! | reset | the connection breaks at one end; the other end receives the data in flight, then the reset |
 //!
 //! A held link buffers messages. They are lost if their direction is still cut when the hold ends.
@@ -35,6 +36,8 @@ struct State {
     holds: BTreeMap<Direction, u32>,
     /// The total additional latency of each direction.
     delays: BTreeMap<Direction, Duration>,
+    /// The time that a byte takes in each throttled direction.
+    byte_times: BTreeMap<Direction, Duration>,
     /// Open connections, by local host and remote host.
     connections: BTreeMap<Direction, Vec<Weak<Breaker>>>,
 }
@@ -94,6 +97,14 @@ impl Links {
     /// The additional latency of a direction.
     pub(crate) fn delay_of(&self, direction: &Direction) -> Duration {
         self.lock().delays.get(direction).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn throttle(&self, direction: Direction, byte_time: Duration) {
+        self.lock().byte_times.insert(direction, byte_time);
+    }
+
+    pub(crate) fn byte_time_of(&self, direction: &Direction) -> Duration {
+        self.lock().byte_times.get(direction).copied().unwrap_or_default()
     }
 
     /// Whether the direction from `from` to `to` is cut.

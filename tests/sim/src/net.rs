@@ -101,8 +101,10 @@ impl Net for SimNet {
             let port = address.rsplit(':').next().unwrap_or_default();
             let listener = TcpListener::bind(format!("0.0.0.0:{port}")).await?;
             let incoming = futures::stream::unfold((listener, net), |(listener, net)| async move {
-                let accepted =
-                    listener.accept().await.map(|(stream, from)| net.accept(stream, from));
+                let accepted = listener
+                    .accept()
+                    .await
+                    .map(|(stream, from)| net.accept(stream, from).opened_from(from));
                 Some((accepted, (listener, net)))
             });
             Ok((address, Box::pin(incoming) as Incoming))
@@ -156,7 +158,8 @@ impl AsyncRead for Stream {
         let Self { stream, breaker, links, direction, delayed, .. } = self.get_mut();
         breaker.guard(Half::Read, cx, |cx| {
             let delay = links.delay_of(direction);
-            if delay.is_zero() && delayed.is_empty() {
+            delayed.byte_time = links.byte_time_of(direction);
+            if delay.is_zero() && delayed.byte_time.is_zero() && delayed.is_empty() {
                 return Pin::new(stream).poll_read(cx, buf);
             }
             delayed.poll_read(cx, buf, delay, || links.is_held(&direction.0, &direction.1), stream)

@@ -20,6 +20,7 @@ mod ranges;
 mod replies;
 mod retries;
 mod sessions;
+mod slow_forwarding;
 mod streams;
 mod thresholds;
 mod token_pruning;

@@ -265,6 +265,13 @@ impl Cluster {
         self.links.delay(from, to, more);
     }
 
+    /// Limits the rate at which each connection delivers data from one node to another.
+    pub fn throttle(&mut self, from: u32, to: u32, bytes_per_second: u32) {
+        self.fault("throttle", json!({ "from": from, "to": to, "rate": bytes_per_second }));
+        let direction = (self.host(from), self.host(to));
+        self.links.throttle(direction, Duration::from_secs(1) / bytes_per_second);
+    }
+
     /// Reduces the delay by `less`.
     pub fn remove_delay(&mut self, from: u32, to: u32, less: Duration) {
         let (from, to) = (self.host(from), self.host(to));
