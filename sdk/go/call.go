@@ -2,9 +2,9 @@ package latitude
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -17,7 +17,6 @@ const (
 	// The first attempt gets this long, and each one that runs out of time doubles it.
 	patienceFirst = time.Second
 	patienceMax   = 5 * time.Minute
-	pauseMax      = 250 * time.Millisecond
 	// How long a client's own session may be blocked before it begins again.
 	blockedMax = 30 * time.Second
 )
@@ -25,10 +24,16 @@ const (
 // A call is one command, from its first attempt to its result.
 type call struct {
 	*Client
-	command  *pb.Command
-	deadline time.Time
-	patience time.Duration
-	isWrite  bool
+	backoff
+	command *pb.Command
+	bytes   int
+	// How long the link may be silent, and how long the node had for the last attempt.
+	patience, timeout time.Duration
+	// Since when nodes have failed to serve the command. Queueing and uploading do not count.
+	began   time.Time
+	isWrite bool
+	// An urgent command needs no place in the window, and no token for a retry.
+	isUrgent, hasPlace bool
 	// The levels that a write may still fall back to.
 	weaker []pb.Level
 	// Whether an attempt of a write may have been applied.
@@ -42,10 +47,14 @@ type call struct {
 // execute retries a command until the deadline, and modifies it. A write keeps its id, so it is
 // applied at most once.
 func (c *Client) execute(ctx context.Context, command *pb.Command, deadline time.Time) (*pb.Reply, error) {
-	if proto.Size(command) > commandBytesMax {
+	size := proto.Size(command)
+	if size > commandBytesMax {
 		return nil, newError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
 	}
-	call := call{Client: c, command: command, deadline: deadline, patience: patienceFirst}
+	call := call{Client: c, command: command, bytes: size, patience: patienceFirst, began: time.Now()}
+	call.backoff = backoff{budget: &c.nodes.budget, deadline: deadline}
+	// A write may wait for a join while it has a place, so a queued join could deadlock.
+	call.isUrgent = command.GetRenewLock() != nil || command.GetUnlock() != nil || command.GetJoin() != nil
 	switch command.Operation.(type) {
 	case *pb.Command_Get, *pb.Command_GetMany, *pb.Command_Scan, *pb.Command_Query, *pb.Command_Join:
 	default:
@@ -54,6 +63,7 @@ func (c *Client) execute(ctx context.Context, command *pb.Command, deadline time
 	}
 	reply, err := call.retry(ctx)
 	call.endID()
+	call.leaveWindow()
 	if err != nil && call.isUnknown {
 		var failed *Error
 		errors.As(err, &failed)
@@ -63,9 +73,11 @@ func (c *Client) execute(ctx context.Context, command *pb.Command, deadline time
 }
 
 func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
-	began, pause := time.Now(), 10*time.Millisecond
 	var last *pb.Error
 	for ctx.Err() == nil && time.Now().Before(c.deadline) {
+		if !c.enterWindow(ctx) {
+			return nil, gaveUp(ctx, cmp.Or(last, c.nodes.queueFailure()))
+		}
 		var reply *pb.Reply
 		// Connect first, so that the birth is above the clock of a new node.
 		from, failure := c.nodes.connect(ctx, c.deadline)
@@ -76,6 +88,7 @@ func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
 			reply, from, failure = c.attempt(ctx, from)
 		}
 		if failure == nil {
+			c.succeed()
 			c.unblockSession()
 			return reply, nil
 		}
@@ -94,59 +107,66 @@ func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
 		if !isTemporary(failure) {
 			return nil, rejected(failure)
 		}
-		if from != nil && failure.Reason != "RATE_LIMITED" {
-			c.judgeNode(from, failure, began)
-		}
-		wait := max(fromMillis(failure.RetryAfterMs), pause)
-		wait += rand.N(wait / 2)
-		pause = min(2*pause, pauseMax)
-		if wait >= time.Until(c.deadline) || !sleep(ctx, wait) {
+		if !c.prepareRetry(ctx, from, failure) {
 			break
 		}
 	}
 	return nil, gaveUp(ctx, last)
 }
 
-// attempt sends the command once. It returns the link too, unless the command was not sent or
-// timed out.
-func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Error) {
-	sent := time.Now()
-	left := c.deadline.Sub(sent)
-	c.command.TimeoutMs = uint32(max(min(c.patience, left).Milliseconds(), 1))
-	a, failure := l.send(c.command, c.session)
-	if failure != nil {
-		return nil, nil, failure
+func (c *call) enterWindow(ctx context.Context) bool {
+	if c.isUrgent || c.hasPlace {
+		return true
 	}
-	// The node replies with the cause shortly before the attempt's own timeout.
-	silence := time.NewTimer(min(c.patience+200*time.Millisecond, left) + 50*time.Millisecond)
-	defer silence.Stop()
-	var reply *pb.Reply
-	select {
-	case reply = <-a.reply:
-	case <-silence.C:
-		reply = l.abandon(a)
-	case <-ctx.Done():
-		reply = l.abandon(a)
-	}
-	if reply == nil {
-		l.noteSilence(sent, c.patience)
-		c.patience = min(2*c.patience, patienceMax)
-		return nil, nil, unanswered("no reply in time from %s", l.conn.address)
-	}
-	return reply, l, reply.GetError()
+	queued := time.Now()
+	c.hasPlace = c.nodes.window.enter(ctx, c.bytes, c.deadline)
+	c.began = c.began.Add(time.Since(queued))
+	return c.hasPlace
 }
 
-// judgeNode leaves the node if another one may serve the command sooner.
-func (c *call) judgeNode(l *link, failure *pb.Error, began time.Time) {
-	// This node may be cut off from the others, or the command may need more time.
-	if min(time.Since(began), time.Since(l.opened)) > c.patience*7/10 {
-		c.patience = min(2*c.patience, patienceMax)
-		c.nodes.avoid(l)
-		return
+func (c *call) leaveWindow() {
+	if c.hasPlace {
+		c.hasPlace = false
+		c.nodes.window.leave(c.bytes)
 	}
+}
+
+// prepareRetry waits until the next attempt is due, and reports whether there is time for it. l is
+// the link of the failure, or nil.
+func (c *call) prepareRetry(ctx context.Context, l *link, failure *pb.Error) bool {
+	if isOverload(failure) && !c.isUrgent {
+		if l != nil && l.servesNothing() && time.Since(c.began) > c.patience {
+			c.nodes.avoid(l)
+		}
+		// The call keeps its place, or the whole queue would run into the same refusal.
+		return c.wait(ctx, failure.RetryAfterMs, overloadPauseMax) && (l == nil || c.pay(ctx))
+	}
+	// Calls for an unavailable range must not keep the others out.
+	c.leaveWindow()
+	if l != nil && failure.Reason != "RATE_LIMITED" && !c.judgeNode(ctx, l, failure) {
+		return false
+	}
+	return c.wait(ctx, failure.RetryAfterMs, pauseMax)
+}
+
+// judgeNode leaves the node if another one may serve the command sooner. It returns false if the
+// budget allows no retry in time.
+func (c *call) judgeNode(ctx context.Context, l *link, failure *pb.Error) bool {
 	if isOfTheNode(failure) {
 		c.nodes.avoid(l)
 	}
+	if time.Since(latest(c.began, l.opened)) <= c.patience*7/10 {
+		return true
+	}
+	// This node may be cut off from the others, or the command may need more time.
+	if l.isAlive() && !c.isUrgent && !c.pay(ctx) {
+		return false
+	}
+	if !c.sparesTransfer(l) {
+		c.nodes.avoid(l)
+	}
+	c.patience = min(2*c.patience, patienceMax)
+	return true
 }
 
 // beginID gives a write its id, unless it has one.

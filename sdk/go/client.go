@@ -28,9 +28,9 @@ type Client struct {
 //
 //	latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]
 //
-// It takes [LoginToken], and the defaults of all calls.
+// It takes [LoginToken], [MaxInFlight], and the defaults of all calls.
 func Connect(ctx context.Context, url string, opts ...Option) (*Client, error) {
-	defaults, err := options{timeout: 10 * time.Second}.with(opts, callOptions|connectOptions)
+	defaults, err := options{timeout: 10 * time.Second, inFlightMax: inFlightDefault}.with(opts, callOptions|connectOptions)
 	if err != nil {
 		return nil, err
 	}
@@ -45,7 +45,8 @@ func Connect(ctx context.Context, url string, opts ...Option) (*Client, error) {
 		}
 		defaults.level = cmp.Or(defaults.level, level)
 	}
-	c := &Client{nodes: newNodes(t), session: &session{resets: true}, keyspace: t.keyspace, defaults: defaults}
+	shared := newNodes(t, defaults.inFlightMax)
+	c := &Client{nodes: shared, session: &session{resets: true}, keyspace: t.keyspace, defaults: defaults}
 	if err := c.Join(ctx); err != nil {
 		c.Close()
 		return nil, err

@@ -31,6 +31,13 @@ func deadlineOf(ctx context.Context, timeout time.Duration) time.Time {
 	return deadline
 }
 
+func latest(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
 // toMillis rounds a positive duration up.
 func toMillis(duration time.Duration) uint64 {
 	return uint64((duration-1)/time.Millisecond) + 1

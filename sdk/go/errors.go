@@ -101,6 +101,13 @@ func unsent(format string, args ...any) *pb.Error {
 	return failure
 }
 
+// overloaded is the failure of an attempt for which the client has no room.
+func overloaded(message string) *pb.Error {
+	failure := unsent("%s", message)
+	failure.Code, failure.Reason = int32(codes.ResourceExhausted), "TOO_MANY_REQUESTS"
+	return failure
+}
+
 // unanswered is the failure of an attempt that a node may have received.
 func unanswered(format string, args ...any) *pb.Error {
 	return &pb.Error{
@@ -127,6 +134,10 @@ func isOfTheNode(failure *pb.Error) bool {
 		return true
 	}
 	return false
+}
+
+func isOverload(failure *pb.Error) bool {
+	return failure.Reason == "TOO_MANY_REQUESTS"
 }
 
 func lacksRoom(failure *pb.Error) bool {

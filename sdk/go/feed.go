@@ -66,6 +66,7 @@ func (f *feed) next(ctx context.Context) (feedFrame, error) {
 }
 
 func (f *feed) run(ctx context.Context) error {
+	var pause time.Duration
 	for {
 		failure := f.follow(ctx)
 		f.failure.Store(failure)
@@ -80,7 +81,10 @@ func (f *feed) run(ctx context.Context) error {
 		} else if !isTemporary(failure) {
 			return rejected(failure)
 		}
-		if !sleep(ctx, max(fromMillis(failure.RetryAfterMs), 100*time.Millisecond)) {
+		if pause = min(2*pause, overloadPauseMax); pause == 0 || !isOverload(failure) {
+			pause = 100 * time.Millisecond
+		}
+		if !sleep(ctx, jitter(max(fromMillis(failure.RetryAfterMs), pause))) {
 			return ctx.Err()
 		}
 	}
@@ -105,11 +109,19 @@ func (f *feed) follow(ctx context.Context) *pb.Error {
 
 	f.request.Token, f.request.Position = f.at.token, f.at.marks
 	f.request.Initial = f.request.Initial && len(f.at.marks) == 0
+	f.request.ReportProgress = true
+	var large parts
 	stream, err := pb.NewLatitudeClient(conn).Watch(call, f.request)
 	for flowed := time.Now(); err == nil; silence.Reset(watchSilenceMax) {
 		var frame *pb.WatchFrame
 		if frame, err = stream.Recv(); err != nil {
 			break
+		}
+		if part := frame; len(part.Part) > 0 {
+			frame = &pb.WatchFrame{}
+			if err = large.add(part.Part, part.LastPart, frame); err != nil || !part.LastPart {
+				continue
+			}
 		}
 		silence.Stop()
 		if failure := f.pass(ctx, frame); failure != nil {

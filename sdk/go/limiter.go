@@ -7,7 +7,7 @@ import (
 	pb "latitude.invalid/sdk/latitudepb"
 )
 
-const takeAttemptTimeout = 2 * time.Second
+const takeSilenceMax = 2 * time.Second
 
 // Taken is the decision of a rate limit.
 type Taken struct {
@@ -34,16 +34,17 @@ func (c *Client) Take(ctx context.Context, key string, count uint64, period time
 	ctx, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
+	retries := backoff{budget: &c.nodes.budget, deadline: deadline}
 	for {
 		reply, failure := c.takeOnce(ctx, request, deadline)
 		if failure == nil {
+			retries.succeed()
 			return Taken{reply.Allowed, reply.Remaining, fromMillis(reply.RetryAfterMs), fromMillis(reply.ResetAfterMs)}, nil
 		}
 		if !isTemporary(failure) {
 			return Taken{}, rejected(failure)
 		}
-		pause := max(fromMillis(failure.RetryAfterMs), 50*time.Millisecond)
-		if pause >= time.Until(deadline) || !sleep(ctx, pause) {
+		if !retries.wait(ctx, failure.RetryAfterMs, pauseMax) || isOverload(failure) && !retries.pay(ctx) {
 			return Taken{}, gaveUp(ctx, failure)
 		}
 	}
@@ -54,8 +55,14 @@ func (c *Client) takeOnce(ctx context.Context, request *pb.TakeRequest, deadline
 	if failure != nil {
 		return nil, failure
 	}
-	attempt, cancel := context.WithTimeout(l.conn.login(ctx), takeAttemptTimeout)
+	attempt, cancel := context.WithCancel(l.conn.login(ctx))
 	defer cancel()
+	// The request shares the connection with commands, and may be behind a long transfer.
+	defer time.AfterFunc(takeSilenceMax, func() {
+		defer cancel()
+		for l.isAlive() && sleep(attempt, replyGrace) {
+		}
+	}).Stop()
 	sent := time.Now()
 	reply, err := pb.NewLimiterClient(l.conn).Take(attempt, request)
 	if err == nil {
@@ -65,7 +72,7 @@ func (c *Client) takeOnce(ctx context.Context, request *pb.TakeRequest, deadline
 	failure = l.conn.failure(err)
 	if ctx.Err() != nil || time.Until(deadline) < 10*time.Millisecond {
 		// One short timeout is no reason to leave the node.
-		l.noteSilence(sent, takeAttemptTimeout)
+		l.noteSilence(sent, takeSilenceMax)
 	} else if failure.Reason == "UNREACHABLE" || failure.Reason == "SHUTTING_DOWN" {
 		l.leave()
 	}

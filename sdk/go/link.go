@@ -27,7 +27,9 @@ type slot struct {
 
 // An attempt is a command in flight. It gets exactly one reply, unless it is abandoned.
 type attempt struct {
-	tag     uint64
+	tag uint64
+	// The number of its frame in the stream, from 1.
+	frame   uint64
 	session *session
 	slot    *slot
 	reply   chan *pb.Reply
@@ -55,19 +57,21 @@ type link struct {
 	pending   map[uint64]*attempt
 	freeSlots []uint32
 	lastTag   uint64
-	// When the last reply arrived, and when the first request was sent that was abandoned since.
-	heard, unansweredSince time.Time
+	lastFrame uint64
+	progress
+	// When the first request was sent that was abandoned after the last frame.
+	unansweredSince time.Time
 }
 
 func newLink(conn *connection, hello *pb.HelloReply, mu *sync.Mutex, ids *ids) *link {
 	l := &link{
 		conn: conn, region: hello.Region, opened: time.Now(),
 		mu: mu, hasFrames: sync.NewCond(mu), ids: ids, pending: map[uint64]*attempt{},
+		lastFrame: 1, // The first frame requests progress.
 	}
 	for number := min(hello.SessionSlots, slotsMax); number > 0; number-- {
 		l.freeSlots = append(l.freeSlots, number)
 	}
-	go l.run()
 	return l
 }
 
@@ -83,20 +87,25 @@ func (l *link) send(command *pb.Command, s *session) (*attempt, *pb.Error) {
 	a.slot = s.slot
 	isNew := a.slot == nil || a.slot.link != l
 	if isNew {
-		if len(l.freeSlots) == 0 {
-			return nil, unsent("too many sessions have calls in flight")
+		a.slot = &slot{link: l}
+		if len(l.freeSlots) > 0 {
+			a.slot.number = l.freeSlots[len(l.freeSlots)-1]
+		} else if command.GetRenewLock() == nil {
+			// Only a renewal is certain to be alone in its session, and so needs no slot.
+			return nil, overloaded("too many sessions have calls in flight")
 		}
-		a.slot = &slot{link: l, number: l.freeSlots[len(l.freeSlots)-1]}
 	}
+	takesSlot := isNew && a.slot.number > 0
 	l.lastTag++
 	a.tag = l.lastTag
-	command.Tag, command.Token, command.SessionSlot, command.SlotReset = a.tag, s.token, a.slot.number, isNew
+	command.Tag, command.Token, command.SessionSlot, command.SlotReset = a.tag, s.token, a.slot.number, takesSlot
 	if err := l.queue(alone); err != nil {
 		return nil, &pb.Error{Reason: "ARGUMENT_INVALID", Message: err.Error(), Outcome: pb.Outcome_OUTCOME_NOT_APPLIED}
 	}
-	if isNew {
-		s.slot, l.freeSlots = a.slot, l.freeSlots[:len(l.freeSlots)-1]
+	if takesSlot {
+		l.freeSlots = l.freeSlots[:len(l.freeSlots)-1]
 	}
+	s.slot, a.frame = a.slot, l.lastFrame
 	a.slot.commands++
 	l.pending[a.tag] = a
 	return a, nil
@@ -113,6 +122,9 @@ func (l *link) queue(alone *pb.CommandFrame) error {
 	bytes, err := proto.MarshalOptions{}.MarshalAppend(last.bytes, alone)
 	if err != nil {
 		return err
+	}
+	if at == len(l.frames) {
+		l.lastFrame++
 	}
 	l.frames = append(l.frames[:at], frame{bytes, last.commands + 1})
 	l.hasFrames.Signal()
@@ -151,6 +163,33 @@ func (l *link) noteReply() {
 	l.heard = time.Now()
 }
 
+// noteTransfer records that a long upload is in flight.
+func (l *link) noteTransfer() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.transferred = time.Now()
+}
+
+func (l *link) seen() progress {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.progress
+}
+
+// isAlive reports whether the link works, and the node has just sent a frame.
+func (l *link) isAlive() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.failure == nil && time.Since(l.heard) < patienceFirst+replyGrace
+}
+
+// servesNothing reports whether no command has succeeded lately, and none is in flight.
+func (l *link) servesNothing() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.pending) == 0 && time.Since(latest(l.served, l.opened)) > patienceFirst
+}
+
 // finish removes an attempt, or returns nil if it is not pending. The caller holds the mutex.
 func (l *link) finish(tag uint64, token []byte) *attempt {
 	a := l.pending[tag]
@@ -164,7 +203,9 @@ func (l *link) finish(tag uint64, token []byte) *attempt {
 		a.session.token = token
 	}
 	if a.slot.commands--; a.slot.commands == 0 {
-		l.freeSlots = append(l.freeSlots, a.slot.number)
+		if a.slot.number > 0 {
+			l.freeSlots = append(l.freeSlots, a.slot.number)
+		}
 		if isCurrent {
 			a.session.slot = nil
 		}
@@ -198,11 +239,12 @@ func (l *link) run() {
 		go l.write(stream)
 	}
 	hasReplied := false
+	var large parts
 	for err == nil {
 		var replies *pb.ReplyFrame
 		if replies, err = stream.Recv(); err == nil {
 			hasReplied = true
-			l.deliver(replies.Replies)
+			err = l.receive(replies, &large)
 		}
 	}
 	// The error is about the stream, so the node may have executed any command on it. Only a login
@@ -214,17 +256,25 @@ func (l *link) run() {
 	l.fail(failure)
 }
 
-func (l *link) deliver(replies []*pb.Reply) {
+func (l *link) receive(frame *pb.ReplyFrame, large *parts) error {
+	replies := frame.Replies
+	if len(frame.Part) > 0 {
+		whole := &pb.ReplyFrame{}
+		if err := large.add(frame.Part, frame.LastPart, whole); err != nil {
+			return err
+		}
+		replies = whole.Replies
+	}
 	attempts, clock := make([]*attempt, len(replies)), uint64(0)
 	l.mu.Lock()
+	l.observe(frame, time.Now())
 	for i, reply := range replies {
 		attempts[i] = l.finish(reply.Tag, reply.Token)
 		// An error shows the session nothing, and may come from a node whose clock is wrong.
 		if reply.GetError() == nil {
-			clock = max(clock, reply.Clock)
+			clock, l.served = max(clock, reply.Clock), l.heard
 		}
 	}
-	l.heard = time.Now()
 	l.ids.observe(clock, l.heard)
 	l.mu.Unlock()
 	for i, a := range attempts {
@@ -232,10 +282,14 @@ func (l *link) deliver(replies []*pb.Reply) {
 			a.reply <- replies[i]
 		}
 	}
+	return nil
 }
 
 // write sends frames until the link fails. If sending fails, run receives the cause.
 func (l *link) write(stream pb.Latitude_StreamClient) {
+	if stream.Send(&pb.CommandFrame{ReportProgress: true}) != nil {
+		return
+	}
 	for {
 		// Callers that are ready to run can still add their commands to the frame.
 		runtime.Gosched()

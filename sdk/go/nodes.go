@@ -19,6 +19,8 @@ type nodes struct {
 	// It ends when the client is closed.
 	ctx    context.Context
 	cancel context.CancelFunc
+	window window
+	budget budget
 
 	mu       sync.Mutex
 	ids      *ids
@@ -38,9 +40,12 @@ type search struct {
 	failure *pb.Error
 }
 
-func newNodes(t *target) *nodes {
+func newNodes(t *target, inFlightMax int) *nodes {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &nodes{target: t, ctx: ctx, cancel: cancel, ids: newIDs(), fullUntil: map[string]time.Time{}}
+	return &nodes{
+		target: t, ctx: ctx, cancel: cancel, window: window{commandsMax: inFlightMax},
+		ids: newIDs(), fullUntil: map[string]time.Time{},
+	}
 }
 
 // connect returns the current link, or waits for a new one.
@@ -103,8 +108,19 @@ func (n *nodes) replace(old *link, s *search) {
 		n.hello = found.hello
 		n.ids.observe(found.hello.Clock, time.Now())
 		n.link = newLink(found.conn, found.hello, &n.mu, n.ids)
+		go n.link.run()
 		s.link = n.link
 	}
+}
+
+// queueFailure is the failure of a call that has got no place in the window.
+func (n *nodes) queueFailure() *pb.Error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.link == nil || n.link.failure != nil {
+		return unsent("no reply in time from %s", strings.Join(n.target.seeds, ", "))
+	}
+	return overloaded("the call has waited too long behind others of this client: make fewer calls at once")
 }
 
 // avoid leaves a node that replies but cannot serve, unless there is no other or the client has

@@ -50,6 +50,7 @@ type options struct {
 	ackReplicas  uint32
 	receipt      pb.ReceiptDetail
 	loginToken   string
+	inFlightMax  int
 
 	ttl         *uint64
 	siblings    []byte
@@ -176,6 +177,16 @@ func FullReceipt() Option {
 // LoginToken makes [Connect] log in with a token.
 func LoginToken(token string) Option {
 	return option{"LoginToken", connectOptions, func(o *options) { o.loginToken = token }, nil}
+}
+
+// MaxInFlight makes [Connect] limit the commands in flight. Further calls wait in a queue until
+// their deadline. The default is 1024.
+func MaxInFlight(commands int) Option {
+	var err error
+	if commands < 1 {
+		err = invalid("MaxInFlight must be at least 1, not %d", commands)
+	}
+	return option{"MaxInFlight", connectOptions, func(o *options) { o.inFlightMax = commands }, err}
 }
 
 // TTL makes the key expire this long after a write.

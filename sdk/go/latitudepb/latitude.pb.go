@@ -3970,9 +3970,11 @@ type WatchRequest struct {
 	// needs a quorum in every range.
 	Barrier bool `protobuf:"varint,7,opt,name=barrier,proto3" json:"barrier,omitempty"`
 	// The session token. A causal watch needs the token of its last frame to resume without going back.
-	Token         []byte `protobuf:"bytes,8,opt,name=token,proto3" json:"token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Token []byte `protobuf:"bytes,8,opt,name=token,proto3" json:"token,omitempty"`
+	// Asks the node to send large frames in parts, so that the client can tell a slow link from a dead one.
+	ReportProgress bool `protobuf:"varint,9,opt,name=report_progress,json=reportProgress,proto3" json:"report_progress,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *WatchRequest) Reset() {
@@ -4061,6 +4063,13 @@ func (x *WatchRequest) GetToken() []byte {
 	return nil
 }
 
+func (x *WatchRequest) GetReportProgress() bool {
+	if x != nil {
+		return x.ReportProgress
+	}
+	return false
+}
+
 // Changes, and the position after them. An idle watch gets a frame without events once a second.
 type WatchFrame struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -4079,7 +4088,12 @@ type WatchFrame struct {
 	// commit timestamp has been reported, in all ranges of the span. Otherwise 0.
 	CompleteTo uint64 `protobuf:"fixed64,7,opt,name=complete_to,json=completeTo,proto3" json:"complete_to,omitempty"`
 	// The frame may omit changes up to this commit timestamp, because later ones replaced them. 0: it omits none.
-	MergedTo      uint64 `protobuf:"fixed64,8,opt,name=merged_to,json=mergedTo,proto3" json:"merged_to,omitempty"`
+	MergedTo uint64 `protobuf:"fixed64,8,opt,name=merged_to,json=mergedTo,proto3" json:"merged_to,omitempty"`
+	// With `report_progress`, a frame above 32 KiB is sent in consecutive parts. The joined parts are an encoded
+	// WatchFrame. Ignore the fields above in a frame that has a part.
+	Part []byte `protobuf:"bytes,9,opt,name=part,proto3" json:"part,omitempty"`
+	// Whether `part` is the last one.
+	LastPart      bool `protobuf:"varint,10,opt,name=last_part,json=lastPart,proto3" json:"last_part,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4168,6 +4182,20 @@ func (x *WatchFrame) GetMergedTo() uint64 {
 		return x.MergedTo
 	}
 	return 0
+}
+
+func (x *WatchFrame) GetPart() []byte {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *WatchFrame) GetLastPart() bool {
+	if x != nil {
+		return x.LastPart
+	}
+	return false
 }
 
 // A span of keys. `start` is inclusive and `end` is exclusive. Without `end`, it has no upper bound.
@@ -4432,10 +4460,13 @@ func (x *BatchReply) GetReplies() []*Reply {
 // Up to 1024 commands that were ready at the same time. A larger frame ends the stream, and none of its
 // commands is executed.
 type CommandFrame struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Commands      []*Command             `protobuf:"bytes,1,rep,name=commands,proto3" json:"commands,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Commands []*Command             `protobuf:"bytes,1,rep,name=commands,proto3" json:"commands,omitempty"`
+	// Asks the node to report progress for the rest of the stream, so that the client can tell a slow link or node
+	// from a dead one. Send it in a first frame without commands. A node that supports it replies at once.
+	ReportProgress bool `protobuf:"varint,2,opt,name=report_progress,json=reportProgress,proto3" json:"report_progress,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CommandFrame) Reset() {
@@ -4475,10 +4506,26 @@ func (x *CommandFrame) GetCommands() []*Command {
 	return nil
 }
 
+func (x *CommandFrame) GetReportProgress() bool {
+	if x != nil {
+		return x.ReportProgress
+	}
+	return false
+}
+
 // Replies that were ready at the same time.
 type ReplyFrame struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Replies       []*Reply               `protobuf:"bytes,1,rep,name=replies,proto3" json:"replies,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Replies []*Reply               `protobuf:"bytes,1,rep,name=replies,proto3" json:"replies,omitempty"`
+	// The number of command frames that the node has read from this stream. Set only after `report_progress`.
+	// The node then sends a frame at least every 250 ms, also without replies, while it has unanswered commands or
+	// receives bytes.
+	FramesRead uint64 `protobuf:"varint,2,opt,name=frames_read,json=framesRead,proto3" json:"frames_read,omitempty"`
+	// After `report_progress`, replies above 32 KiB are sent in consecutive parts. The joined parts are an encoded
+	// ReplyFrame.
+	Part []byte `protobuf:"bytes,3,opt,name=part,proto3" json:"part,omitempty"`
+	// Whether `part` is the last one.
+	LastPart      bool `protobuf:"varint,4,opt,name=last_part,json=lastPart,proto3" json:"last_part,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4518,6 +4565,27 @@ func (x *ReplyFrame) GetReplies() []*Reply {
 		return x.Replies
 	}
 	return nil
+}
+
+func (x *ReplyFrame) GetFramesRead() uint64 {
+	if x != nil {
+		return x.FramesRead
+	}
+	return 0
+}
+
+func (x *ReplyFrame) GetPart() []byte {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *ReplyFrame) GetLastPart() bool {
+	if x != nil {
+		return x.LastPart
+	}
+	return false
 }
 
 type HelloRequest struct {
@@ -5295,7 +5363,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12.\n" +
 	"\aversion\x18\x03 \x01(\v2\x14.latitude.v1.VersionR\aversion\x12-\n" +
 	"\x05typed\x18\x04 \x01(\v2\x17.latitude.v1.TypedValueR\x05typed\x12+\n" +
-	"\x06expiry\x18\x05 \x01(\v2\x13.latitude.v1.ExpiryR\x06expiry\"\xef\x01\n" +
+	"\x06expiry\x18\x05 \x01(\v2\x13.latitude.v1.ExpiryR\x06expiry\"\x98\x02\n" +
 	"\fWatchRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x15\n" +
@@ -5304,8 +5372,9 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\bposition\x18\x05 \x01(\fR\bposition\x12\x18\n" +
 	"\ainitial\x18\x06 \x01(\bR\ainitial\x12\x18\n" +
 	"\abarrier\x18\a \x01(\bR\abarrier\x12\x14\n" +
-	"\x05token\x18\b \x01(\fR\x05tokenB\x06\n" +
-	"\x04_end\"\xa1\x02\n" +
+	"\x05token\x18\b \x01(\fR\x05token\x12'\n" +
+	"\x0freport_progress\x18\t \x01(\bR\x0ereportProgressB\x06\n" +
+	"\x04_end\"\xd2\x02\n" +
 	"\n" +
 	"WatchFrame\x12*\n" +
 	"\x06events\x18\x01 \x03(\v2\x12.latitude.v1.EventR\x06events\x12\x1a\n" +
@@ -5316,7 +5385,10 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\astalled\x18\x06 \x03(\v2\x11.latitude.v1.SpanR\astalled\x12\x1f\n" +
 	"\vcomplete_to\x18\a \x01(\x06R\n" +
 	"completeTo\x12\x1b\n" +
-	"\tmerged_to\x18\b \x01(\x06R\bmergedTo\";\n" +
+	"\tmerged_to\x18\b \x01(\x06R\bmergedTo\x12\x12\n" +
+	"\x04part\x18\t \x01(\fR\x04part\x12\x1b\n" +
+	"\tlast_part\x18\n" +
+	" \x01(\bR\blastPart\";\n" +
 	"\x04Span\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x15\n" +
 	"\x03end\x18\x02 \x01(\fH\x00R\x03end\x88\x01\x01B\x06\n" +
@@ -5336,12 +5408,17 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\bcommands\x18\x01 \x03(\v2\x14.latitude.v1.CommandR\bcommands\":\n" +
 	"\n" +
 	"BatchReply\x12,\n" +
-	"\areplies\x18\x01 \x03(\v2\x12.latitude.v1.ReplyR\areplies\"@\n" +
+	"\areplies\x18\x01 \x03(\v2\x12.latitude.v1.ReplyR\areplies\"i\n" +
 	"\fCommandFrame\x120\n" +
-	"\bcommands\x18\x01 \x03(\v2\x14.latitude.v1.CommandR\bcommands\":\n" +
+	"\bcommands\x18\x01 \x03(\v2\x14.latitude.v1.CommandR\bcommands\x12'\n" +
+	"\x0freport_progress\x18\x02 \x01(\bR\x0ereportProgress\"\x8c\x01\n" +
 	"\n" +
 	"ReplyFrame\x12,\n" +
-	"\areplies\x18\x01 \x03(\v2\x12.latitude.v1.ReplyR\areplies\"&\n" +
+	"\areplies\x18\x01 \x03(\v2\x12.latitude.v1.ReplyR\areplies\x12\x1f\n" +
+	"\vframes_read\x18\x02 \x01(\x04R\n" +
+	"framesRead\x12\x12\n" +
+	"\x04part\x18\x03 \x01(\fR\x04part\x12\x1b\n" +
+	"\tlast_part\x18\x04 \x01(\bR\blastPart\"&\n" +
 	"\fHelloRequest\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\"\xb7\x02\n" +
 	"\n" +

@@ -29,6 +29,9 @@ func (r request) options() []latitude.Option {
 		switch name {
 		case "id", "op", "args", "session", "name", "keyspace", "wait", "per", "top_by":
 			continue
+		case "max_in_flight":
+			opts = append(opts, latitude.MaxInFlight(int(integer(value))))
+			continue
 		case "top":
 			opts = append(opts, latitude.Top(int(integer(value)), r.text("top_by")))
 			continue

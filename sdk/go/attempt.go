@@ -1,0 +1,127 @@
+package latitude
+
+import (
+	"context"
+	"time"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+const (
+	// A node replies with the cause of a timeout. The client waits this much longer for that reply,
+	// and less at the deadline of the call.
+	replyGrace, deadlineGrace = 250 * time.Millisecond, 50 * time.Millisecond
+	// How often an unanswered attempt checks the progress of its link.
+	checkInterval = 750 * time.Millisecond
+	// The timeout of an attempt without an alternative. It is limited, because only errors reset a
+	// blocked session.
+	soleTimeout = 10 * time.Second
+)
+
+// attempt sends the command once. It returns the link too, unless the command was not sent or the
+// call has ended without a reply.
+func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Error) {
+	sent := time.Now()
+	left := c.deadline.Sub(sent)
+	c.timeout = c.timeoutAt(l, sent)
+	c.command.TimeoutMs = uint32(max(min(c.timeout, left).Milliseconds(), 1))
+	a, failure := l.send(c.command, c.session)
+	if failure != nil {
+		return nil, nil, failure
+	}
+	reply := c.await(ctx, l, a, sent)
+	if reply == nil {
+		reply = l.abandon(a)
+	}
+	if reply != nil {
+		if reply.GetError() == nil {
+			c.nodes.window.observe(sent, time.Now())
+		}
+		return reply, l, reply.GetError()
+	}
+	l.noteSilence(sent, c.patience)
+	c.leaveAfterUpload(l, a)
+	failure = unanswered("no reply in time from %s", l.conn.address)
+	if l.isAlive() && l.seen().heard.After(sent) {
+		failure.Reason = "DEADLINE_EXCEEDED"
+	}
+	return nil, nil, failure
+}
+
+// timeoutAt returns the time that the node gets for an attempt. A slow node gets more, so that it
+// does not drop work that would come again.
+func (c *call) timeoutAt(l *link, now time.Time) time.Duration {
+	if c.isUrgent || len(c.weaker) > 0 || len(c.command.Accept) > 0 {
+		return c.patience
+	}
+	if l.seen().framesRead == 0 {
+		// Without progress frames, only its timeouts show that a slow node is alive.
+		return c.patience
+	}
+	if len(c.nodes.target.seeds) == 1 {
+		return max(c.patience, soleTimeout)
+	}
+	timeout := min(c.nodes.window.allowance(now), c.deadline.Sub(now)/2)
+	return max(c.patience, timeout)
+}
+
+// await returns the reply, or nil if the call has ended. It gives up earlier only by ending the
+// link, so a command is never in flight twice on one connection.
+func (c *call) await(ctx context.Context, l *link, a *attempt, sent time.Time) *pb.Reply {
+	end := c.deadline.Add(deadlineGrace)
+	check := time.NewTimer(min(checkInterval, end.Sub(sent)))
+	defer check.Stop()
+	for uploading := sent; ; {
+		select {
+		case reply := <-a.reply:
+			return reply
+		case <-ctx.Done():
+			return nil
+		case <-check.C:
+		}
+		now, seen := time.Now(), l.seen()
+		if seen.hasUnread(a.frame) && seen.heard.After(uploading) {
+			uploading, c.began = now, seen.heard
+			l.noteTransfer()
+		}
+		silentAt := latest(sent, seen.heard).Add(c.patience + replyGrace)
+		// The node has read the command before the next check. Its reply may be behind other replies.
+		stuckAt := latest(uploading, seen.replied).Add(checkInterval + c.timeout)
+		switch {
+		case !now.Before(silentAt):
+			l.fail(unanswered("no reply in time from %s", l.conn.address))
+			return <-a.reply
+		case !now.Before(end):
+			return nil
+		case now.Before(stuckAt):
+			check.Reset(min(checkInterval, silentAt.Sub(now), end.Sub(now), stuckAt.Sub(now)))
+		case len(c.nodes.target.seeds) > 1 && !c.sparesTransfer(l) && (c.isUrgent || c.tryPay()):
+			l.leave()
+			return <-a.reply
+		default:
+			check.Reset(min(checkInterval, silentAt.Sub(now), end.Sub(now)))
+		}
+	}
+}
+
+// sparesTransfer reports whether to stay with a node after a timeout, because leaving would restart
+// a long upload or download. Transfers may never cease, so a call stays only for its first timeout.
+func (c *call) sparesTransfer(l *link) bool {
+	return c.patience == patienceFirst && time.Since(l.seen().transferred) < patienceFirst
+}
+
+// leaveAfterUpload keeps the place of an abandoned command while its bytes occupy the link.
+// Otherwise expired commands would pile up in front of a slow link.
+func (c *call) leaveAfterUpload(l *link, a *attempt) {
+	if !c.hasPlace || !l.seen().hasUnread(a.frame) {
+		return
+	}
+	c.hasPlace = false
+	window, bytes := &c.nodes.window, c.bytes
+	go func() {
+		defer window.leave(bytes)
+		for l.isAlive() && l.seen().hasUnread(a.frame) {
+			time.Sleep(100 * time.Millisecond)
+		}
+	}()
+}

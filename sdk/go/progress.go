@@ -1,0 +1,58 @@
+package latitude
+
+import (
+	"errors"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+// progress is what the frames of a node show about a link. It tells a slow link from a dead one.
+type progress struct {
+	// The command frames that the node has read. It stays 0 if the node does not report progress.
+	framesRead uint64
+	// When the last frame arrived, the last one with replies or a part, and the last success.
+	heard, replied, served time.Time
+	// When a long upload or download was last seen in flight.
+	transferred time.Time
+	// When the first part of an incomplete frame arrived, or zero.
+	partsSince time.Time
+}
+
+func (p *progress) observe(frame *pb.ReplyFrame, now time.Time) {
+	p.heard, p.framesRead = now, max(p.framesRead, frame.FramesRead)
+	if len(frame.Replies) > 0 || len(frame.Part) > 0 {
+		p.replied = now
+	}
+	switch {
+	case len(frame.Part) == 0 || frame.LastPart:
+		p.partsSince = time.Time{}
+	case p.partsSince.IsZero():
+		p.partsSince = now
+	case now.Sub(p.partsSince) > checkInterval:
+		p.transferred = now
+	}
+}
+
+// hasUnread reports whether a command frame is known to be still on its way.
+func (p progress) hasUnread(frame uint64) bool {
+	return p.framesRead > 0 && p.framesRead < frame
+}
+
+// parts collects a large frame that a node sends in parts.
+type parts []byte
+
+// add appends a part. After the last one, it decodes the frame into whole.
+func (p *parts) add(part []byte, isLast bool, whole proto.Message) error {
+	if len(*p)+len(part) > replyBytesMax {
+		return errors.New("a frame has more than 20 MiB")
+	}
+	if *p = append(*p, part...); !isLast {
+		return nil
+	}
+	joined := *p
+	*p = nil
+	return proto.Unmarshal(joined, whole)
+}
