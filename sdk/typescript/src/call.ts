@@ -3,20 +3,24 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 
 import { serialize } from "./arguments.js";
+import { Backoff, OVERLOAD_PAUSE_MS_MAX } from "./backoff.js";
 import { EMPTY } from "./data.js";
 import { cancelled, LatitudeError, UnknownOutcomeError } from "./errors.js";
 import { Failure } from "./failure.js";
 import * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { Level, type OperationId } from "./generated/latitude/v1/types_pb.js";
-import type { Link } from "./link.js";
+import type { Link, Sent } from "./link.js";
 import type { Nodes } from "./nodes.js";
+import { CHECK_MS, GRACE_MS, PATIENCE_MS } from "./progress.js";
 import type { Session } from "./session.js";
 import { now, sleep, within } from "./wait.js";
 
 const COMMAND_BYTES_MAX = 16 << 20;
-// The first attempt gets this long, and each one that runs out of time doubles it.
-const PATIENCE_MS = 1000;
 const PATIENCE_MS_MAX = 300_000;
+// The timeout of an attempt without an alternative. It is limited, because only errors reset a blocked session.
+const SOLE_TIMEOUT_MS = 10_000;
+// How long after its deadline a call waits for the node's reply with the cause.
+const DEADLINE_GRACE_MS = 50;
 // How long a client's own session may be blocked before it begins again.
 const BLOCKED_MS_MAX = 30_000;
 // Another node may serve these at once.
@@ -32,6 +36,8 @@ const OF_THE_SESSION = ["REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE"];
 const NO_ROOM = ["DISK_FULL", "UNFOLDED_QUOTA"];
 export const OF_THE_TOKEN = ["TOKEN_FOREIGN", "TOKEN_INVALID"];
 const READS = ["get", "getMany", "scan", "query", "join"];
+// These need no place in the window, and no token for a retry. A write may wait for a join while it has a place.
+const URGENT = ["renewLock", "unlock", "join"];
 
 export type Command = Exclude<MessageInitShape<typeof pb.CommandSchema>, pb.Command>;
 
@@ -59,12 +65,19 @@ class Call {
   /** Encoded once, so that a caller who reuses a buffer cannot change a retry. */
   readonly #body: Uint8Array;
   readonly #isWrite: boolean;
+  readonly #isUrgent: boolean;
+  readonly #isRenewal: boolean;
+  readonly #acceptsWeaker: boolean;
+  readonly #backoff: Backoff;
   readonly #joinsTokens: boolean;
   readonly #keyspace: string | undefined;
   readonly #weaker: Level[];
   #level: Level;
   #id: OperationId | undefined;
   #patienceMs = PATIENCE_MS;
+  /** Since when nodes have failed to serve the command. Queueing and uploading do not count. */
+  #began = now();
+  #hasPlace = false;
   #isUnknown = false;
   #expiredBirths = 0;
   #futureBirths = 0;
@@ -81,6 +94,10 @@ class Call {
   ) {
     const { operation, accept = [], level = Level.UNSPECIFIED } = command;
     this.#isWrite = !READS.includes(operation?.case ?? "");
+    this.#isUrgent = URGENT.includes(operation?.case ?? "");
+    this.#isRenewal = operation?.case === "renewLock";
+    this.#acceptsWeaker = accept.length > 0;
+    this.#backoff = new Backoff(context.nodes.budget, deadline, signal);
     this.#joinsTokens = operation?.case === "join" && Boolean(operation.value.tokens?.length);
     this.#keyspace = command.keyspace;
     this.#level = level;
@@ -93,14 +110,14 @@ class Call {
   }
 
   async result(): Promise<pb.Reply> {
-    const began = now();
-    let pauseMs = 10;
+    const { nodes, session } = this.context;
     let last: Failure | undefined;
     try {
       for (;;) {
+        if (!this.#tryEnterWindow() && !(await this.#enterWindow())) throw (last ?? nodes.queueFailure()).toError();
         const outcome = await this.#attempt();
         if (!(outcome instanceof Failure)) {
-          const { session } = this.context;
+          this.#backoff.succeed();
           // A join does not wait for the session.
           if (session.blocked && session.blocked.scope === this.#scope && outcome.result.case !== "join") {
             session.blocked = undefined;
@@ -115,17 +132,30 @@ class Call {
         if (this.#resetsSession(outcome) || this.#fallsBack(outcome)) continue;
         if (this.#repairsId(outcome) || this.#leavesFullNode(outcome)) continue;
         if (!outcome.isTemporary) throw outcome.toError();
-        this.#judgeNode(outcome, began);
-        const waitMs = Math.max(outcome.retryAfterMs, pauseMs) * (1 + Math.random() / 2);
-        pauseMs = Math.min(2 * pauseMs, 250);
-        if (now() + waitMs >= this.deadline) throw last.toError();
-        await sleep(waitMs, this.signal);
+        if (!(await this.#prepareRetry(outcome))) throw last.toError();
       }
     } catch (error) {
       throw this.#isUnknown && error instanceof LatitudeError ? new UnknownOutcomeError(error) : error;
     } finally {
       this.#endId();
+      this.#leaveWindow();
     }
+  }
+
+  #tryEnterWindow(): boolean {
+    return this.#isUrgent || (this.#hasPlace ||= this.context.nodes.window.tryEnter(this.#body.length));
+  }
+
+  async #enterWindow(): Promise<boolean> {
+    const queued = now();
+    this.#hasPlace = await this.context.nodes.window.enter(this.#body.length, this.deadline, this.signal);
+    this.#began += now() - queued;
+    return this.#hasPlace;
+  }
+
+  #leaveWindow(): void {
+    if (this.#hasPlace) this.context.nodes.window.leave(this.#body.length);
+    this.#hasPlace = false;
   }
 
   async #attempt(): Promise<pb.Reply | Failure> {
@@ -140,34 +170,98 @@ class Call {
     }
     if (signal?.aborted) throw cancelled(signal);
     const started = now();
-    const timeoutMs = Math.max(Math.floor(Math.min(this.#patienceMs, deadline - started)), 1);
+    const timeoutMs = Math.max(Math.floor(Math.min(this.#timeoutMsAt(link), deadline - started)), 1);
     this.#token = session.token;
-    const sent = link.send({ body: this.#body, id: this.#id, level: this.#level, timeoutMs }, session);
+    const attempt = { body: this.#body, id: this.#id, level: this.#level, timeoutMs, isAlone: this.#isRenewal };
+    const sent = link.send(attempt, session);
     if (sent instanceof Failure) return sent;
     try {
-      // The node replies with the cause shortly before the attempt's own timeout.
-      const outcome = await within(sent.outcome, Math.min(this.#patienceMs + 250, deadline + 50 - started), signal);
+      const outcome = await this.#outcome(link, sent, started, timeoutMs);
       if (outcome) {
+        if (!(outcome instanceof Failure)) nodes.window.observe(now() - started);
         this.#link = link;
         return outcome;
       }
     } catch (error) {
       this.#isUnknown ||= this.#isWrite;
-      link.abandon(sent.tag);
+      void this.#abandon(link, sent);
       throw error;
     }
-    link.abandon(sent.tag);
-    const silence = link.timedOut(started, this.#patienceMs);
-    this.#patienceMs = Math.min(2 * this.#patienceMs, PATIENCE_MS_MAX);
-    return silence;
+    void this.#abandon(link, sent);
+    return link.timedOut(started, this.#patienceMs);
   }
 
-  #judgeNode({ reason }: Failure, began: number): void {
-    if (!this.#link || reason === "RATE_LIMITED") return;
+  /** The time that the node gets. A slow node gets more, so that it does not drop work that would come again. */
+  #timeoutMsAt(link: Link): number {
+    const { url, window } = this.context.nodes;
+    // Without progress frames, only its timeouts show that a slow node is alive.
+    if (this.#isUrgent || this.#acceptsWeaker || !link.progress.framesRead) return this.#patienceMs;
+    if (url.seeds.length === 1) return Math.max(this.#patienceMs, SOLE_TIMEOUT_MS);
+    return Math.max(this.#patienceMs, Math.min(window.allowanceMs, (this.deadline - now()) / 2));
+  }
+
+  /** Undefined at the deadline. It gives up earlier only by ending the link, so no link carries a command twice. */
+  async #outcome(link: Link, sent: Sent, started: number, timeoutMs: number): Promise<pb.Reply | Failure | undefined> {
+    const { progress } = link;
+    const end = this.deadline + DEADLINE_GRACE_MS;
+    for (let uploading = started, due = end; ; ) {
+      const outcome = await within(sent.outcome, Math.min(CHECK_MS, due - now()), this.signal);
+      if (outcome) return outcome;
+      if (progress.hasUnread(sent.frame) && progress.heard > uploading) {
+        uploading = progress.transferred = now();
+        this.#began = progress.heard;
+      }
+      const silentAt = Math.max(started, progress.heard) + this.#patienceMs + GRACE_MS;
+      // The node has read the command before the next check. Its reply may be behind other replies.
+      const stuckAt = Math.max(uploading, progress.replied) + CHECK_MS + timeoutMs;
+      due = Math.min(silentAt, end);
+      if (now() >= silentAt) link.leaveSilent();
+      else if (now() >= end) return undefined;
+      else if (now() < stuckAt) due = Math.min(due, stuckAt);
+      else if (this.context.nodes.url.seeds.length > 1 && !this.#sparesTransfer(link)) {
+        if (this.#isUrgent || this.#backoff.tryPay()) link.leave();
+      }
+    }
+  }
+
+  /** Keeps the place while the bytes occupy the link. Otherwise expired commands would pile up before a slow link. */
+  async #abandon(link: Link, { tag, frame }: Sent): Promise<void> {
+    link.abandon(tag);
+    if (!this.#hasPlace) return;
+    this.#hasPlace = false;
+    while (link.isAlive && link.progress.hasUnread(frame)) await sleep(100);
+    this.context.nodes.window.leave(this.#body.length);
+  }
+
+  /** Waits until the next attempt is due. Returns whether there is time for it. */
+  async #prepareRetry({ reason, isOverload, retryAfterMs }: Failure): Promise<boolean> {
+    const link = this.#link;
+    if (isOverload && !this.#isUrgent) {
+      if (link?.servesNothing && now() - this.#began > this.#patienceMs) this.context.nodes.switchFrom(link);
+      // The call keeps its place, or the whole queue would run into the same refusal.
+      return (await this.#backoff.wait(retryAfterMs, OVERLOAD_PAUSE_MS_MAX)) && (!link || this.#backoff.pay());
+    }
+    // Calls for an unavailable range must not keep the others out.
+    this.#leaveWindow();
+    if (link && reason !== "RATE_LIMITED" && !(await this.#judgeNode(link, reason))) return false;
+    return this.#backoff.wait(retryAfterMs);
+  }
+
+  /** Leaves the node if another may serve the command sooner. Returns false if the budget allows no retry in time. */
+  async #judgeNode(link: Link, reason: string): Promise<boolean> {
+    const { nodes } = this.context;
+    if (OF_THE_NODE.includes(reason)) nodes.switchFrom(link);
+    if (now() - Math.max(this.#began, link.opened) <= 0.7 * this.#patienceMs) return true;
     // This node may be cut off from the others, or the command may need more time.
-    const isStuck = now() - Math.max(began, this.#link.opened) > 0.7 * this.#patienceMs;
-    if (isStuck) this.#patienceMs = Math.min(2 * this.#patienceMs, PATIENCE_MS_MAX);
-    if (isStuck || OF_THE_NODE.includes(reason)) this.context.nodes.switchFrom(this.#link);
+    if (link.isAlive && !this.#isUrgent && !(await this.#backoff.pay())) return false;
+    if (!this.#sparesTransfer(link)) nodes.switchFrom(link);
+    this.#patienceMs = Math.min(2 * this.#patienceMs, PATIENCE_MS_MAX);
+    return true;
+  }
+
+  /** Leaving would restart a long transfer. Transfers may never cease, so a call stays only for its first timeout. */
+  #sparesTransfer(link: Link): boolean {
+    return this.#patienceMs === PATIENCE_MS && now() - link.progress.transferred < PATIENCE_MS;
   }
 
   get #scope(): string {

@@ -40,9 +40,11 @@ const SCAN_PAGE = 1000;
 const TOP_MAX = 1000;
 
 /** The URL is `latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]`. */
-export async function connect(url: string, { token, timeoutMs, signal }: ConnectOptions = {}): Promise<Client> {
+export async function connect(url: string, options: ConnectOptions = {}): Promise<Client> {
+  const { token, timeoutMs, maxInFlight, signal } = options;
+  if (natural(maxInFlight ?? 1, "maxInFlight") < 1) throw invalid("`maxInFlight` must be at least 1");
   const parsed = parse(url, token);
-  const context = new Context(new Nodes(parsed), new Session(true));
+  const context = new Context(new Nodes(parsed, maxInFlight), new Session(true));
   const client = new Client(context, parsed.keyspace, { level: parsed.level, timeoutMs });
   try {
     await client.join([], { signal });

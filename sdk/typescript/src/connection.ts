@@ -9,10 +9,11 @@ import * as grpc from "@grpc/grpc-js";
 
 import { Failure } from "./failure.js";
 import { ErrorSchema } from "./generated/latitude/v1/types_pb.js";
+import { REPLY_BYTES_MAX } from "./progress.js";
 import type { Url } from "./url.js";
 
 const OPTIONS: grpc.ChannelOptions = {
-  "grpc.max_receive_message_length": 20 << 20,
+  "grpc.max_receive_message_length": REPLY_BYTES_MAX,
   // Otherwise connections to one address share a socket, with its flow control and its backoff.
   "grpc.use_local_subchannel_pool": 1,
   "grpc.enable_http_proxy": 0,

@@ -33,6 +33,20 @@ export class Failure {
     return new Failure("UNREACHABLE", message, true, true, 0);
   }
 
+  /** The request was sent to a live node, and the call has no time left for its reply. */
+  static late(message: string): Failure {
+    return new Failure("DEADLINE_EXCEEDED", message, true, true, 0);
+  }
+
+  /** The client has no room for the request. */
+  static overloaded(message: string): Failure {
+    return new Failure("TOO_MANY_REQUESTS", message, true, false, 0);
+  }
+
+  get isOverload(): boolean {
+    return this.reason === "TOO_MANY_REQUESTS";
+  }
+
   toError(): LatitudeError {
     return new LatitudeError(this.reason, this.message);
   }

@@ -8,6 +8,7 @@ import { Failure } from "./failure.js";
 import * as pb from "./generated/latitude/v1/latitude_pb.js";
 import type { Level, OperationId } from "./generated/latitude/v1/types_pb.js";
 import type { Ids } from "./ids.js";
+import { GRACE_MS, Parts, PATIENCE_MS, Progress } from "./progress.js";
 import type { Session, Slot } from "./session.js";
 import { now } from "./wait.js";
 
@@ -22,10 +23,14 @@ export interface Attempt {
   id: OperationId | undefined;
   level: Level;
   timeoutMs: number;
+  /** Whether the session never has another command in flight, and so can do without a slot. */
+  isAlone: boolean;
 }
 
 export interface Sent {
   tag: bigint;
+  /** The number of its frame in the stream, from 1. */
+  frame: number;
   outcome: Promise<pb.Reply | Failure>;
 }
 
@@ -39,7 +44,9 @@ interface Pending {
 export class Link {
   readonly opened = now();
   readonly region: string;
+  readonly progress = new Progress();
   hasFailed = false;
+  readonly #parts = new Parts((bytes) => fromBinary(pb.ReplyFrameSchema, bytes));
   readonly #ids: Ids;
   readonly #stream: ReturnType<Connection["commands"]>;
   readonly #pending = new Map<bigint, Pending>();
@@ -48,7 +55,10 @@ export class Link {
   #frameCommands = 0;
   #frameBytes = 0;
   #lastTag = 0n;
-  #heard: number | undefined;
+  /** The first frame requests progress. */
+  #lastFrame = 1;
+  /** When a command last succeeded. */
+  #served = this.opened;
   /** When the first command was sent that timed out after the last frame. */
   #unansweredSince = -Infinity;
 
@@ -65,19 +75,31 @@ export class Link {
     this.#stream.on("data", (frame: Uint8Array) => this.#receive(frame));
     this.#stream.on("error", (error) => this.#break(connection.failure(error)));
     this.#stream.on("end", () => this.#break(Failure.unanswered(`${connection.address} has ended the stream`)));
+    this.#stream.write(toBinary(pb.CommandFrameSchema, create(pb.CommandFrameSchema, { reportProgress: true })));
   }
 
-  send({ body, id, level, timeoutMs }: Attempt, session: Session): Sent | Failure {
+  /** Whether the link works, and the node has just sent a frame. */
+  get isAlive(): boolean {
+    return !this.hasFailed && now() - this.progress.heard < PATIENCE_MS + GRACE_MS;
+  }
+
+  /** Whether no command has succeeded lately, and none is in flight. */
+  get servesNothing(): boolean {
+    return !this.#pending.size && now() - this.#served > PATIENCE_MS;
+  }
+
+  send({ body, id, level, timeoutMs, isAlone }: Attempt, session: Session): Sent | Failure {
     if (this.hasFailed) return Failure.unsent("the connection has failed");
     const held = session.slot?.link === this ? session.slot : undefined;
-    const sessionSlot = held?.number ?? this.#freeSlots.pop();
-    if (!sessionSlot) return Failure.unsent("too many sessions have calls in flight");
+    const sessionSlot = held?.number ?? this.#freeSlots.pop() ?? 0;
+    if (!sessionSlot && !isAlone) return Failure.overloaded("too many sessions have calls in flight");
     const slot = (session.slot = held ?? { link: this, number: sessionSlot, commands: 0 });
     slot.commands++;
     const tag = ++this.#lastTag;
-    const fields = { tag, id, level, timeoutMs, token: session.token, sessionSlot, slotReset: !held };
+    const fields = { tag, id, level, timeoutMs, token: session.token, sessionSlot, slotReset: !held && sessionSlot > 0 };
     this.#append(body, toBinary(pb.CommandSchema, create(pb.CommandSchema, fields)));
-    return { tag, outcome: new Promise((resolve) => this.#pending.set(tag, { resolve, session, slot })) };
+    const outcome: Sent["outcome"] = new Promise((resolve) => this.#pending.set(tag, { resolve, session, slot }));
+    return { tag, frame: this.#lastFrame, outcome };
   }
 
   /** Ignores the reply to a command. */
@@ -88,10 +110,14 @@ export class Link {
   /** Notes that a command has timed out. Short timeouts add up, so that they also find a silent node. */
   timedOut(sent: number, patienceMs: number): Failure {
     const silence = Failure.unanswered(`no reply in time from ${this.connection.address}`);
-    const heard = this.#heard ?? this.opened;
+    const heard = Math.max(this.progress.heard, this.opened);
     if (this.#unansweredSince < heard) this.#unansweredSince = sent;
     if (heard <= this.#unansweredSince && this.#unansweredSince < now() - patienceMs) this.#fail(silence);
-    return silence;
+    return this.isAlive && heard > sent ? Failure.late(silence.message) : silence;
+  }
+
+  leaveSilent(): void {
+    this.#fail(Failure.unanswered(`no reply in time from ${this.connection.address}`));
   }
 
   leave(): void {
@@ -101,7 +127,10 @@ export class Link {
   #append(body: Uint8Array, rest: Uint8Array): void {
     const length = body.length + rest.length;
     if (this.#frameCommands === FRAME_COMMANDS_MAX || this.#frameBytes + length > FRAME_BYTES) this.#flush();
-    if (this.#frameCommands++ === 0) setImmediate(() => this.#flush());
+    if (this.#frameCommands++ === 0) {
+      this.#lastFrame++;
+      setImmediate(() => this.#flush());
+    }
     this.#frameBytes += length;
     // Protobuf messages merge when they are concatenated.
     const field = pb.CommandFrameSchema.field.commands.number;
@@ -114,16 +143,18 @@ export class Link {
     this.#frameCommands = this.#frameBytes = 0;
   }
 
-  #receive(frame: Uint8Array): void {
+  #receive(bytes: Uint8Array): void {
     let replies;
     try {
-      replies = fromBinary(pb.ReplyFrameSchema, frame).replies;
+      const frame = this.#parts.decode(bytes);
+      this.progress.observe(frame);
+      replies = this.#parts.add(frame)?.replies ?? [];
     } catch {
       return this.#fail(Failure.unanswered(`${this.connection.address} has sent a malformed reply`));
     }
-    this.#heard = now();
     // An error shows the session nothing, and may come from a node whose clock is wrong.
     const served = replies.filter(({ result }) => result.case !== "error");
+    if (served.length) this.#served = this.progress.heard;
     this.#ids.observe(served.reduce((highest, { clock }) => (clock > highest ? clock : highest), 0n));
     for (const reply of replies) {
       const outcome = reply.result.case === "error" ? Failure.of(reply.result.value) : reply;
@@ -142,14 +173,14 @@ export class Link {
       if (token?.length) session.token = token;
       if (!slot.commands) session.slot = undefined;
     }
-    if (!slot.commands) this.#freeSlots.push(slot.number);
+    if (!slot.commands && slot.number) this.#freeSlots.push(slot.number);
     return pending;
   }
 
   #break(failure: Failure): void {
     // The error is about the stream, so the node may have executed any command on it. Only a login is checked
     // before the first one.
-    const isLogin = ["UNAUTHENTICATED", "RATE_LIMITED"].includes(failure.reason) && this.#heard === undefined;
+    const isLogin = ["UNAUTHENTICATED", "RATE_LIMITED"].includes(failure.reason) && this.progress.heard < this.opened;
     if (!isLogin) failure.mayHaveApplied = true;
     this.#fail(failure);
   }

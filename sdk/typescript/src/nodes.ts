@@ -3,6 +3,7 @@
 import { fromBinary } from "@bufbuild/protobuf";
 
 import { serialize } from "./arguments.js";
+import { Budget } from "./backoff.js";
 import { Connection } from "./connection.js";
 import { LatitudeError } from "./errors.js";
 import { Failure } from "./failure.js";
@@ -11,7 +12,9 @@ import { Ids } from "./ids.js";
 import { Link } from "./link.js";
 import type { Url } from "./url.js";
 import { now, onAbort, within } from "./wait.js";
+import { Window } from "./window.js";
 
+const IN_FLIGHT = 1024;
 const HELLO_MS = 5000;
 // How long a usable node waits for the reply of a better one.
 const CHOICE_MS = 500;
@@ -28,6 +31,8 @@ interface Candidate {
 /** The state that all handles of one client share. */
 export class Nodes {
   readonly ids = new Ids();
+  readonly budget = new Budget();
+  readonly window: Window;
   readonly #closing = new AbortController();
   /** Aborts when the client is closed. */
   readonly closed: AbortSignal = this.#closing.signal;
@@ -38,7 +43,12 @@ export class Nodes {
   /** Until when each address counts as full. */
   readonly #fullUntil = new Map<string, number>();
 
-  constructor(readonly url: Url) {}
+  constructor(
+    readonly url: Url,
+    maxInFlight: number | undefined,
+  ) {
+    this.window = new Window(maxInFlight ?? IN_FLIGHT);
+  }
 
   usableLink(): Link | undefined {
     if (this.closed.aborted) throw new LatitudeError("CLIENT_CLOSED", "the client is closed");
@@ -51,6 +61,13 @@ export class Nodes {
   async connect(deadline: number, signal: AbortSignal | undefined): Promise<Link | Failure> {
     const found = this.usableLink() ?? (await within(this.#find(), deadline - now(), signal));
     return found ?? Failure.unsent(`no reply in time from ${this.url.seeds.join(", ")}`);
+  }
+
+  /** The failure of a call that has got no place in the window. */
+  queueFailure(): Failure {
+    return this.usableLink()
+      ? Failure.overloaded("the call has waited too long behind others of this client: make fewer calls at once")
+      : Failure.unsent(`no reply in time from ${this.url.seeds.join(", ")}`);
   }
 
   /** Leaves a node that replies but cannot serve, unless there is no other or the client has just come. */

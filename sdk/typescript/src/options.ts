@@ -29,6 +29,8 @@ export interface ConnectOptions {
   token?: string;
   /** For connecting, and the default of all calls. 10 s if absent. */
   timeoutMs?: number;
+  /** The most commands in flight. Further calls wait in a queue until their timeout. 1024 if absent. */
+  maxInFlight?: number;
   /** Aborts only the connecting. */
   signal?: AbortSignal;
 }

@@ -3,6 +3,7 @@
 import { fromBinary } from "@bufbuild/protobuf";
 
 import { serialize } from "./arguments.js";
+import { jitter, OVERLOAD_PAUSE_MS_MAX } from "./backoff.js";
 import { type Context, OF_THE_TOKEN } from "./call.js";
 import { Connection } from "./connection.js";
 import { EMPTY } from "./data.js";
@@ -12,6 +13,7 @@ import * as pb from "./generated/latitude/v1/latitude_pb.js";
 import type { Link } from "./link.js";
 import type { WatchOptions } from "./options.js";
 import { decodePosition, encodePosition, type Position } from "./position.js";
+import { Parts } from "./progress.js";
 import { caughtUp, events, type WatchEvent } from "./results.js";
 import { now, onAbort, sleep, within } from "./wait.js";
 
@@ -19,6 +21,7 @@ import { now, onAbort, sleep, within } from "./wait.js";
 const SILENCE_MS = 4000;
 // How long a watch stays with a node that cannot reach some of its keys.
 const STALLED_MS = 5000;
+const PAUSE_MS = 100;
 
 type Request = Pick<pb.WatchRequest, "keyspace" | "start" | "end" | "level" | "initial">;
 
@@ -140,7 +143,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
       await this.#join([]);
       this.#returned = this.#received = { token: session.token, marks: EMPTY };
     }
-    for (;;) {
+    for (let pauseMs = PAUSE_MS; ; ) {
       const link = await nodes.connect(now() + this.#timeoutMs, signal);
       const failure = (this.#failure = link instanceof Failure ? link : await this.#follow(link));
       const { token, marks } = this.#received;
@@ -151,7 +154,8 @@ export class Watch implements AsyncIterable<WatchEvent> {
       } else if (!failure.isTemporary) {
         throw failure.toError();
       }
-      await sleep(Math.max(failure.retryAfterMs, 100), signal);
+      pauseMs = failure.isOverload ? Math.min(2 * pauseMs, OVERLOAD_PAUSE_MS_MAX) : PAUSE_MS;
+      await sleep(jitter(Math.max(failure.retryAfterMs, pauseMs)), signal);
     }
   }
 
@@ -160,10 +164,11 @@ export class Watch implements AsyncIterable<WatchEvent> {
     const { nodes } = this.#context;
     const { address } = link.connection;
     const { token, marks: position } = this.#received;
-    const request = serialize(pb.WatchRequestSchema, { ...this.#request, token, position });
+    const request = serialize(pb.WatchRequestSchema, { ...this.#request, token, position, reportProgress: true });
     const connection = new Connection(nodes.url, address);
     try {
       const frames = connection.watch(request);
+      const parts = new Parts((bytes) => fromBinary(pb.WatchFrameSchema, bytes));
       for (let flowed = now(); ; ) {
         const next = await within(frames.next(), SILENCE_MS, this.#closing.signal);
         const outcome = next?.value ?? Failure.unsent(`${address} sends no frames`);
@@ -171,7 +176,8 @@ export class Watch implements AsyncIterable<WatchEvent> {
           if (outcome.isTemporary) nodes.switchFrom(link);
           return outcome;
         }
-        const frame = fromBinary(pb.WatchFrameSchema, outcome);
+        const frame = parts.add(parts.decode(outcome));
+        if (!frame) continue;
         const failure = await this.#cover(frame);
         if (failure) return failure;
         this.#accept(frame);
