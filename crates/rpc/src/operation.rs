@@ -24,7 +24,7 @@ pub struct WireTraits {
 }
 
 /// The class of a wire operation. It determines how large the reply can be.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum OperationClass {
     /// Reads one key. The reply holds its value.
     Get,
@@ -69,6 +69,35 @@ impl Operation {
             Self::Join(op) => ("join", Get, op.tokens.iter().map(Bytes::len).sum()),
         };
         WireTraits { name, class, data_len }
+    }
+
+    /// The first key that the operation names, or the start of its span.
+    pub fn first_key(&self) -> Option<&Bytes> {
+        Some(match self {
+            Self::Get(op) => &op.key,
+            Self::Put(op) => &op.key,
+            Self::Delete(op) => &op.key,
+            Self::CompareAndSet(op) => &op.key,
+            Self::CounterAdd(op) => &op.key,
+            Self::CounterReset(op) => &op.key,
+            Self::SetAdd(op) => &op.key,
+            Self::SetRemove(op) => &op.key,
+            Self::MapPut(op) => &op.key,
+            Self::MapRemove(op) => &op.key,
+            Self::FlagEnable(op) => &op.key,
+            Self::FlagDisable(op) => &op.key,
+            Self::Lock(op) => &op.key,
+            Self::RenewLock(op) => &op.key,
+            Self::Unlock(op) => &op.key,
+            Self::Scan(op) => &op.start,
+            Self::Query(op) => &op.scan.as_ref()?.start,
+            Self::GetMany(op) => op.keys.first()?,
+            Self::Transact(op) => match op.conditions.first() {
+                Some(condition) => &condition.key,
+                None => written_key(op.writes.first()?.operation.as_ref()?),
+            },
+            Self::Join(_) => return None,
+        })
     }
 
     /// The number of keys that the operation names, from 1 to [`KEYS_MAX`]. A scan counts as one.

@@ -1,12 +1,13 @@
 //! The entry for commands on data, shared by all protocols.
 //!
 //! ```text
-//!   credentials still valid? ─▶ quota ─▶ admission ─▶ parse ─▶ authorize, access log ─▶ kv ─▶ metrics
+//!   deadline ─▶ credentials ─▶ quota ─▶ admission ─▶ parse ─▶ authorize, access log ─▶ kv ─▶ metrics
 //! ```
 //!
 //! A listener gets a [`Principal`] for its connection from the auth layer, translates each request into a
 //! [`v1::Command`], and translates the [`v1::Reply`] back. Both are plain structs: nothing here depends on gRPC.
 
+mod admission;
 mod rights;
 mod watch;
 
@@ -19,10 +20,12 @@ use latitude_directory::KeyspaceRecord;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
 use latitude_types::{Error, Reason};
-use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::admission::keeps_or_frees_lock;
+use self::admission::{Admission, Permit};
 use self::rights::authorize;
 pub(crate) use self::watch::GuardedWatch;
 use crate::admin::keyspaces::locks;
@@ -37,17 +40,15 @@ use crate::kv::request::{Request, keyspace_of};
 use crate::kv::serve::give_up_at;
 use crate::kv::{Kv, router};
 
-/// The renewals and releases of locks that are admitted beyond the limit of requests in flight.
-const LOCK_RESERVE: usize = 1024;
+/// How often a draining node checks for requests in flight.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Checks commands and passes them to the kv layer.
 pub(crate) struct Gateway {
-    host: Arc<Host>,
+    pub(super) host: Arc<Host>,
     auth: Arc<Auth>,
     kv: Arc<AfterJoin<Kv>>,
-    /// One permit for each request in flight.
-    admission: Semaphore,
-    lock_reserve: Semaphore,
+    admission: Admission,
     /// Locked while this node creates a keyspace for locks.
     creating_locks: Arc<Mutex<()>>,
     /// Cancelled when the node begins to drain.
@@ -60,23 +61,23 @@ impl Gateway {
             host: Arc::clone(&auth.host),
             auth: Arc::clone(auth),
             kv: Arc::clone(kv),
-            admission: Semaphore::new(auth.host.config.limits.requests_in_flight_max),
-            lock_reserve: Semaphore::new(LOCK_RESERVE),
+            admission: Admission::new(&auth.cluster),
             creating_locks: Arc::default(),
             draining: CancellationToken::new(),
         }
     }
 
-    /// Executes a command for a principal. An error becomes part of the reply.
+    /// Executes a command for a principal. Its timeout counts from `arrived`. An error becomes part of the reply.
     pub(crate) async fn execute(
         &self,
         principal: &Principal,
         command: &mut v1::Command,
+        arrived: Instant,
     ) -> v1::Reply {
         self.kv.wait_briefly().await;
         let (started, tag) = (Instant::now(), command.tag);
         let mut labels = CommandLabels::of(command);
-        let result = self.within_quota(principal, command, started, &mut labels).await;
+        let result = self.within_quota(principal, command, arrived, started, &mut labels).await;
         let mut reply = result.unwrap_or_else(|error| {
             access_log::call(&self.auth, principal, "command", Some(&error));
             error_reply(&error)
@@ -106,18 +107,17 @@ impl Gateway {
 
     /// The number of admitted requests that have no reply yet.
     pub(crate) fn in_flight(&self) -> usize {
-        let free = self.admission.available_permits() + self.lock_reserve.available_permits();
-        (self.host.config.limits.requests_in_flight_max + LOCK_RESERVE).saturating_sub(free)
+        self.admission.in_flight()
     }
 
     /// Ends the watches, rejects new commands, and waits up to `limit` for those in flight.
     pub(crate) async fn drain(&self, limit: Duration) {
         self.host.draining.store(true, Ordering::SeqCst);
         self.draining.cancel();
-        let all = self.host.config.limits.requests_in_flight_max as u32;
         let finished = async {
-            drop(self.admission.acquire_many(all).await);
-            drop(self.lock_reserve.acquire_many(LOCK_RESERVE as u32).await);
+            while self.in_flight() > 0 {
+                sleep(DRAIN_POLL_INTERVAL).await;
+            }
         };
         let _ = timeout(limit, finished).await;
     }
@@ -137,9 +137,14 @@ impl Gateway {
         &self,
         principal: &Principal,
         command: &mut v1::Command,
+        arrived: Instant,
         started: Instant,
         labels: &mut CommandLabels,
     ) -> Result<v1::Reply, Error> {
+        // A node that has not joined reports that instead, so that the client tries another one.
+        if self.kv.get().is_ok() {
+            self.admission.deduct_wait(command, started - arrived)?;
+        }
         principal.confirm(&self.auth)?;
         let quota = Quota::of(&self.auth.cluster, principal);
         match &quota {
@@ -166,7 +171,7 @@ impl Gateway {
         labels: &mut CommandLabels,
     ) -> Result<v1::Reply, Error> {
         let kv = self.kv.get()?;
-        let _permit = self.admit(command)?;
+        let mut permit = self.admit(principal, command, started)?;
         if let Some(Wire::Join(join)) = &command.operation {
             return Box::pin(kv.join_sessions(command, join, started)).await;
         }
@@ -179,7 +184,8 @@ impl Gateway {
         };
         labels.set_level(request.level_asked);
         authorize(&self.auth, principal, &request, &keyspace.name)?;
-        kv.execute(command, &mut request, &keyspace, started).await
+        let result = kv.execute(command, &mut request, &keyspace, started).await;
+        result.inspect(|_| permit.on_success(command))
     }
 
     /// Creates the keyspace of a lock that is valid and allowed, and parses the command again. Returns `unknown`
@@ -201,28 +207,19 @@ impl Gateway {
         kv.parse(command, started).await
     }
 
-    fn admit(&self, command: &v1::Command) -> Result<SemaphorePermit<'_>, Error> {
-        let mut permit = self.admission.try_acquire();
-        if permit.is_err() && keeps_or_frees_lock(command) {
-            permit = self.lock_reserve.try_acquire();
-        }
-        // Checked second: a draining node takes all permits, and must not report that as overload.
+    fn admit(
+        &self,
+        principal: &Principal,
+        command: &mut v1::Command,
+        now: Instant,
+    ) -> Result<Permit<'_>, Error> {
+        let permit = self.admission.admit(principal, command, now);
+        // Checked second, so that `drain` sees every request that passes.
         if self.host.is_draining() {
             return Err(stopping());
         }
-        permit.map_err(|_| {
-            let message = format!(
-                "the node has reached its limit of {} requests in flight: wait and retry",
-                self.host.config.limits.requests_in_flight_max
-            );
-            Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(50))
-        })
+        permit
     }
-}
-
-/// Whether a command renews or releases a lock. Other load must not delay these, or locks would expire.
-fn keeps_or_frees_lock(command: &v1::Command) -> bool {
-    matches!(command.operation, Some(Wire::RenewLock(_) | Wire::Unlock(_)))
 }
 
 fn stopping() -> Error {

@@ -4,6 +4,7 @@
 
 mod elections;
 mod latencies;
+pub(crate) mod shedding;
 mod traffic;
 
 use std::time::Duration;
@@ -22,6 +23,7 @@ use prometheus_client::registry::Registry;
 
 use self::elections::Elections;
 use self::latencies::Latencies;
+use self::shedding::Shedding;
 use self::traffic::Traffic;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -96,6 +98,7 @@ impl CommandLabels {
 pub(crate) struct Metrics {
     pub(crate) size_splits: Counter,
     pub(crate) load_splits: Counter,
+    pub(crate) shedding: Shedding,
     pub(crate) traffic: Traffic,
     pub(crate) latencies: Latencies,
     operations: Family<ResultLabels, Counter>,
@@ -124,6 +127,7 @@ impl Metrics {
         Self {
             size_splits: Counter::default(),
             load_splits: Counter::default(),
+            shedding: Shedding::default(),
             traffic: Traffic::new(),
             latencies: Latencies::new(),
             operations: Family::default(),
@@ -156,6 +160,7 @@ impl Metrics {
             "Hot ranges that this node has split",
             self.load_splits.clone(),
         );
+        self.shedding.register(registry);
         self.traffic.register(registry);
         let build = [("version", env!("CARGO_PKG_VERSION").to_string())];
         let build = build.into_iter().chain([("feature_level", LEVEL.to_string())]);

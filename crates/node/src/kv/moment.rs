@@ -365,6 +365,7 @@ impl Read<'_> {
     async fn get(&self, key: &Key, session: &Token) -> Result<v1::Reply, Error> {
         let get = v1::Get { key: Bytes::copy_from_slice(key.as_bytes()) };
         let mut command = v1::Command {
+            tag: self.command.tag,
             keyspace: self.keyspace.name.clone(),
             keyspace_id: self.keyspace.id.0,
             level: self.request.plan.level.to_wire(),

@@ -117,7 +117,7 @@ settings! {
         /// Reject writes while the store's disk has less free space than this. 0 disables the check
         free_space_floor: ByteCount { value: "BYTES", default: "512MiB" }
 
-        /// The maximum number of requests in flight. The node rejects further requests
+        /// The maximum number of requests in flight. Beyond it, only small reserves admit requests
         max_requests_in_flight: u32 { value: "N", default: "4096", bounds: "1"..="1000000" }
 
         /// The maximum size of a range's causal and eventual writes that are not in its Raft log yet

@@ -11,10 +11,10 @@ use latitude_rpc::pb::v1::latitude_server::Latitude;
 use latitude_rpc::{COMMANDS_MAX, FromWire};
 use latitude_types::{Error, Reason, Timestamp};
 use prost::Message as _;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Services, holding, principal, slots, status, stream, unsent, watch};
+use super::{Services, connection, holding, principal, slots, status, stream, unsent, watch};
 use crate::admin::locate;
 use crate::api::backpressure::{Held, Unsent};
 use crate::api::gateway::Gateway;
@@ -22,6 +22,7 @@ use crate::api::http::parse_timeout;
 use crate::auth::access::Principal;
 use crate::host::Host;
 use crate::host::frames::{fit_batch, fit_reply, refused};
+use crate::host::metrics::shedding::Cause;
 
 /// The maximum encoded size of a batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -77,9 +78,9 @@ impl Latitude for Services {
         &self,
         request: Request<Streaming<v1::CommandFrame>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
-        let (unsent, principal) = (unsent(&request)?, principal(&request)?);
+        let (connection, principal) = (connection(&request)?.clone(), principal(&request)?);
         let replies =
-            stream::open(Arc::clone(&self.gateway), principal, unsent, request.into_inner());
+            stream::open(Arc::clone(&self.gateway), principal, connection, request.into_inner());
         Ok(Response::new(replies.boxed()))
     }
 
@@ -135,22 +136,33 @@ impl Latitude for Services {
 /// A reply and its share of the reply budget.
 pub(super) type HeldReply = (v1::Reply, Held);
 
+/// Executes a command that has just arrived.
+pub(super) fn execute(
+    gateway: &Gateway,
+    principal: &Principal,
+    command: v1::Command,
+    held: Held,
+) -> impl Future<Output = HeldReply> {
+    execute_since(gateway, principal, command, held, Instant::now())
+}
+
 /// Executes a command. A reply that exceeds the message limit or the reply budget becomes an error.
 #[expect(
     clippy::manual_async_fn,
     reason = "the future of an async fn would hold the command twice"
 )]
-pub(super) fn execute(
+pub(super) fn execute_since(
     gateway: &Gateway,
     principal: &Principal,
     mut command: v1::Command,
     held: Held,
+    arrived: Instant,
 ) -> impl Future<Output = HeldReply> {
     async move {
-        let reply = fit_reply(gateway.execute(principal, &mut command).await);
+        let reply = fit_reply(gateway.execute(principal, &mut command, arrived).await);
         match held.resize_for(&reply) {
             Ok(held) => (reply, held),
-            Err(held) => (refused(&reply, &too_many_unread()), held),
+            Err(held) => (refused(&reply, &shed_unread(&gateway.host)), held),
         }
     }
 }
@@ -209,12 +221,13 @@ async fn reserve_reply(
             }
         }
     };
-    let held = timeout(wait_max, reserved).await.map_err(|_| too_many_unread())?;
+    let held = timeout(wait_max, reserved).await.map_err(|_| shed_unread(host))?;
     command.timeout_ms = (wait_max.as_millis() as u32).max(1);
     Ok(held)
 }
 
-fn too_many_unread() -> Error {
+fn shed_unread(host: &Host) -> Error {
+    host.metrics.shedding.count(Cause::UnreadReplies);
     let message = "too many unread replies: read them, then retry";
     Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(100))
 }

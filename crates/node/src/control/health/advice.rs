@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use latitude_rpc::pb::v1::{ClusterHealth, NeededNode};
+use latitude_rpc::pb::v1::{ClusterHealth, NeededNode, Shedding};
 use latitude_types::RangeId;
 
 use super::rule::Findings;
@@ -14,6 +14,12 @@ pub(super) fn explain(findings: Findings) -> ClusterHealth {
     let ids = |ranges: &[RangeId]| ranges.iter().map(|range| range.0).collect();
     let problems = problems(&findings);
     let needed = findings.needed.iter();
+    let shedding = findings.shedding.iter().map(|(node, shed)| Shedding {
+        node: node.0,
+        cause: shed.cause.clone(),
+        description: shed.description.clone(),
+        requests: shed.requests,
+    });
     ClusterHealth {
         nodes: findings.nodes as u32,
         ranges: findings.ranges as u32,
@@ -23,6 +29,7 @@ pub(super) fn explain(findings: Findings) -> ClusterHealth {
         without_leader: ids(&findings.without_leader),
         unstable: ids(&findings.unstable),
         needed: needed.map(|(node, of)| NeededNode { node: node.0, ranges: ids(of) }).collect(),
+        shedding: shedding.collect(),
         healthy: Some(problems.is_empty()),
         advice: advice(&findings),
         problems,

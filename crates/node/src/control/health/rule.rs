@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_directory::{Directory, KeyspaceRecord, RangeRecord, RegionReplicas};
 use latitude_placement::{REPLICAS_DEFAULT, meta_replicas};
-use latitude_rpc::pb::peer::{HealthReport, LeaderView, RunningReplica};
+use latitude_rpc::pb::peer::{HealthReport, LeaderView, RunningReplica, ShedRequests};
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 /// A range is unstable if its leaders were deposed this often in the last minute.
@@ -49,6 +49,8 @@ pub(super) struct Findings {
     pub(super) unstable: Vec<RangeId>,
     /// For each node, the ranges that are not known to keep a quorum without it.
     pub(super) needed: BTreeMap<NodeId, Vec<RangeId>>,
+    /// It does not affect the verdict: a probe that fails under load would take capacity away.
+    pub(super) shedding: Vec<(NodeId, ShedRequests)>,
 }
 
 impl Survey {
@@ -110,6 +112,9 @@ impl Survey {
             clock_unsynced: reporting(|report| report.clock_unsynced),
             ..Findings::default()
         };
+        for (node, report) in &self.nodes {
+            findings.shedding.extend(report.shedding.iter().map(|shed| (*node, shed.clone())));
+        }
         let keyspaces: BTreeMap<_, _> = directory.keyspaces().map(|of| (of.id, &**of)).collect();
         for range in directory.ranges() {
             let wanted = wanted(keyspaces.get(&range.keyspace).copied(), nodes.len());

@@ -1,0 +1,140 @@
+use std::collections::VecDeque;
+use std::iter::from_fn;
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn write(user: u32, connection: u32, range: u64) -> Arrival {
+    let class = Some(OperationClass::Write);
+    let queue = QueueId { range: Some(RangeId(range)), wire_level: 0, class };
+    Arrival { connection, user, queue, keeps_or_frees_lock: false, timeout: 10 * SECOND }
+}
+
+/// Admits requests until one is refused.
+fn fill(rule: &mut Rule, arrival: Arrival) -> Vec<Ticket> {
+    from_fn(|| rule.admit(arrival, Duration::ZERO).ok()).collect()
+}
+
+/// A range that serves one client's requests in order.
+struct Model {
+    rule: Rule,
+    arrival: Arrival,
+    queue: VecDeque<Ticket>,
+    now: Duration,
+    last_delay: Duration,
+}
+
+impl Model {
+    fn new() -> Self {
+        let (now, last_delay) = (Duration::ZERO, Duration::ZERO);
+        Self {
+            rule: Rule::new(1 << 20),
+            arrival: write(1, 1, 1),
+            queue: VecDeque::new(),
+            now,
+            last_delay,
+        }
+    }
+
+    /// Offers requests up to `window` in flight, and serves `rate` a second. Returns whether any was refused.
+    fn run(&mut self, seconds: usize, window: usize, rate: usize) -> bool {
+        let mut has_refused = false;
+        for _ in 0..seconds * 100 {
+            self.now += SECOND / 100;
+            for ticket in self.queue.drain(..self.queue.len().min(rate / 100)) {
+                self.last_delay = self.now - ticket.began;
+                self.rule.finish(&ticket, Some(self.last_delay), self.now);
+            }
+            let room = window.saturating_sub(self.queue.len());
+            self.queue.extend(from_fn(|| self.rule.admit(self.arrival, self.now).ok()).take(room));
+            has_refused |= self.queue.len() < window;
+        }
+        has_refused
+    }
+
+    fn overloaded() -> Self {
+        let mut model = Self::new();
+        assert!(model.run(10, 8_000, 4_000));
+        model
+    }
+
+    fn admitted(&mut self, arrival: Arrival) -> usize {
+        from_fn(|| self.rule.admit(arrival, self.now).ok()).take(100).count()
+    }
+}
+
+#[test]
+fn a_standing_queue_shrinks_to_the_target_and_shedding_ends_with_the_overload() {
+    let mut model = Model::overloaded();
+    for _ in 0..10 {
+        assert!(model.run(1, 8_000, 4_000));
+        assert!((400..600).contains(&model.last_delay.as_millis()), "{:?}", model.last_delay);
+    }
+    let refusal = model.rule.admit(model.arrival, model.now).unwrap_err();
+    assert_eq!(refusal, Refusal { cause: Cause::QueueDelay, retry_after: RETRY_AFTER_MIN });
+    model.run(1, 100, 4_000);
+    assert!(!model.run(1, 8_000, 4_000), "a burst is no overload");
+}
+
+#[test]
+fn a_standing_queue_spares_light_connections_locks_and_other_ranges() {
+    let mut model = Model::overloaded();
+    assert_eq!(model.admitted(write(1, 1, 1)), 0);
+    assert_eq!(model.admitted(write(1, 2, 1)), LIGHT_REQUESTS);
+    assert_eq!(model.admitted(write(1, 1, 2)), 100);
+    assert_eq!(model.admitted(Arrival { keeps_or_frees_lock: true, ..write(1, 1, 1) }), 100);
+}
+
+#[test]
+fn pauses_and_elections_are_no_overload() {
+    let mut model = Model::new();
+    for pause in [1, 2, 30, 1] {
+        assert!(!model.run(pause, 3_000, 0));
+        assert!(!model.run(1, 3_000, 20_000));
+    }
+}
+
+#[test]
+fn a_range_that_loses_its_quorum_is_no_longer_overloaded() {
+    let mut model = Model::overloaded();
+    model.run(3, 8_000, 0);
+    assert!(!model.run(1, 9_000, 0));
+}
+
+#[test]
+fn a_slow_node_refuses_one_client_only_if_its_requests_risk_their_deadline() {
+    let mut model = Model::new();
+    assert!(!model.run(20, 1_024, 300));
+    model.arrival.timeout = 4 * SECOND;
+    assert!(model.run(20, 1_024, 300));
+    assert!((1_800..2_200).contains(&model.last_delay.as_millis()), "{:?}", model.last_delay);
+}
+
+#[test]
+fn busy_connections_leave_room_for_a_light_one() {
+    let mut rule = Rule::new(4096);
+    for turn in 0..100_000 {
+        let _ = rule.admit(write(1, turn % 48, u64::from(turn % 997)), Duration::ZERO);
+    }
+    assert!(fill(&mut rule, write(1, 48, 1)).len() >= LIGHT_REQUESTS);
+}
+
+#[test]
+fn countless_connections_leave_room_for_other_users_ranges_and_locks() {
+    let mut rule = Rule::new(4096);
+    let mut tickets: Vec<_> =
+        (0..10_000).flat_map(|connection| fill(&mut rule, write(1, connection, 1))).collect();
+    assert_eq!(tickets.len(), 4096 + 512);
+    let renewal = Arrival { keeps_or_frees_lock: true, ..write(1, 0, 1) };
+    for (arrival, room) in [(write(2, 0, 1), 256), (write(1, 0, 2), 256), (renewal, 1024)] {
+        let admitted = fill(&mut rule, arrival);
+        assert_eq!(admitted.len(), room);
+        tickets.extend(admitted);
+    }
+    for ticket in &tickets {
+        rule.finish(ticket, None, SECOND);
+    }
+    assert_eq!(rule.in_flight(), 0);
+    assert!(rule.connections.is_empty() && rule.users.is_empty() && rule.queues.is_empty());
+}
