@@ -24,6 +24,7 @@ mod lock_service;
 mod memory;
 mod own_writes;
 mod probes;
+mod progress;
 mod ranges;
 mod released;
 mod rolling;

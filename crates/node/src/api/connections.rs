@@ -10,34 +10,34 @@
 //! limited. Some slots are reserved for peers, so that clients cannot cut the node off from its cluster.
 //! Operators and probes need no slot.
 
+mod activity;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use futures::task::AtomicWaker;
-use latitude_rpc::net::{self, Incoming, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
+use latitude_rpc::net::{self, Incoming};
 use latitude_types::{Error, Reason};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, sleep};
 use tonic::transport::server::Connected;
 
+pub(crate) use self::activity::Activity;
 use crate::api::backpressure::{ReplyBudget, Unsent};
 use crate::api::watches::Watches;
 use crate::auth::access::Remote;
 
 /// One in this many slots is reserved for peers.
 const PEERS_SHARE: usize = 4;
-/// A connection that receives nothing is closed after one to two times this duration. A live remote end is
-/// never idle for that long, because it replies to keepalive pings.
-const IDLE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_add(KEEPALIVE_TIMEOUT);
 /// The pause after a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often to check for connections that do not read their replies.
@@ -82,6 +82,7 @@ struct State {
     /// Set by the first request that needs a slot. Only a client's slot holds a permit.
     slot: OnceLock<Option<OwnedSemaphorePermit>>,
     unsent: Arc<Unsent>,
+    activity: Activity,
     /// Whether the connection must end.
     closed: AtomicBool,
     reader: AtomicWaker,
@@ -94,6 +95,7 @@ impl Connection {
             remote,
             slot: OnceLock::new(),
             unsent: Arc::new(Unsent::new(Arc::clone(budget))),
+            activity: Activity::default(),
             closed: AtomicBool::new(false),
             reader: AtomicWaker::new(),
         }))
@@ -107,6 +109,10 @@ impl Connection {
     /// The connection's unsent replies.
     pub(crate) fn unsent(&self) -> &Arc<Unsent> {
         &self.0.unsent
+    }
+
+    pub(crate) fn activity(&self) -> &Activity {
+        &self.0.activity
     }
 
     /// The remote end.
@@ -180,13 +186,11 @@ impl Connections {
         let connection = Connection::new(number, remote, &self.budget);
         open.by_number.insert(number, connection.clone());
         open.without_slot.insert(number);
-        let idle_timer = Box::pin(sleep(IDLE_TIMEOUT));
         Some(GuardedIo {
-            io,
+            io: io.closing_when_silent(),
             connection,
             connections: Arc::clone(self),
-            received_data: false,
-            idle_timer,
+            is_full: false,
         })
     }
 
@@ -228,7 +232,9 @@ impl Connections {
         self.watches.close_stuck();
         if self.budget.is_exceeded() {
             let open = self.open.lock();
-            let stuck = open.by_number.values().filter(|connection| connection.0.unsent.is_stuck());
+            let stuck = open.by_number.values().filter(|connection| {
+                connection.0.unsent.is_stuck() && !connection.activity().is_draining()
+            });
             let closed = stuck.inspect(|connection| connection.close()).count();
             if closed > 0 {
                 tracing::warn!(closed, "closed connections that do not read their replies");
@@ -251,9 +257,8 @@ pub(crate) struct GuardedIo {
     io: net::Connection,
     connection: Connection,
     connections: Arc<Connections>,
-    /// Whether data arrived since `idle_timer` was last set.
-    received_data: bool,
-    idle_timer: Pin<Box<Sleep>>,
+    /// Whether the last write had to wait.
+    is_full: bool,
 }
 
 impl GuardedIo {
@@ -263,12 +268,12 @@ impl GuardedIo {
         if self.connection.is_closed() {
             return Poll::Ready(io::ErrorKind::ConnectionAborted.into());
         }
-        loop {
-            ready!(self.idle_timer.as_mut().poll(cx));
-            if !std::mem::take(&mut self.received_data) {
-                return Poll::Ready(io::ErrorKind::TimedOut.into());
-            }
-            self.idle_timer.as_mut().reset(Instant::now() + IDLE_TIMEOUT);
+        Poll::Pending
+    }
+
+    fn on_write(&mut self, must_wait: bool) {
+        if std::mem::replace(&mut self.is_full, must_wait) && !must_wait {
+            self.connection.activity().on_drained();
         }
     }
 
@@ -296,8 +301,9 @@ impl AsyncRead for GuardedIo {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
         let polled = Pin::new(&mut self.io).poll_read(cx, buf);
-        self.received_data |= polled.is_ready();
+        self.connection.activity().on_received((buf.filled().len() - before) as u64);
         self.or_end(polled, cx)
     }
 }
@@ -309,6 +315,7 @@ impl AsyncWrite for GuardedIo {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write(cx, buf);
+        self.on_write(polled.is_pending());
         self.or_end(polled, cx)
     }
 
@@ -328,6 +335,7 @@ impl AsyncWrite for GuardedIo {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        self.on_write(polled.is_pending());
         self.or_end(polled, cx)
     }
 
@@ -341,5 +349,32 @@ impl Connected for GuardedIo {
 
     fn connect_info(&self) -> Connection {
         self.connection.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_reader_is_not_closed_as_stuck() {
+        let connections = Arc::new(Connections::new(8, 1 << 10));
+        let (mut client, socket) = duplex(64);
+        let mut io = connections.admit(net::Connection::new(socket)).unwrap();
+        let slot = connections.watches.assign_slot(&io.connection, None, 1).unwrap();
+        let _unsent = (slot.hold(vec![0; 1 << 20]).unwrap(), io.connection.unsent().hold(1 << 20));
+        for _ in 0..4 {
+            assert!(io.write_all(&[0; 128]).now_or_never().is_none());
+            connections.close_stuck();
+            assert!(!io.connection.is_closed());
+            client.read_exact(&mut [0; 64]).await.unwrap();
+            sleep(STUCK_INTERVAL).await;
+        }
+        sleep(3 * STUCK_INTERVAL).await;
+        connections.close_stuck();
+        assert!(io.connection.is_closed());
     }
 }

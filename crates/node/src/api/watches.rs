@@ -140,7 +140,9 @@ impl Watches {
     /// The HTTP/2 library holds the frame, and releases it only with its connection.
     pub(crate) fn close_stuck(&self) {
         if self.is_exceeded() {
-            let watches = self.close_unread(STUCK_INTERVAL, SMALL_FRAME_LEN);
+            let watches = self.close_unread(STUCK_INTERVAL, |connection, len| {
+                len > SMALL_FRAME_LEN && !connection.activity().is_draining()
+            });
             if watches > 0 {
                 tracing::warn!(watches, "closed connections that do not read their watches");
             }
@@ -149,13 +151,16 @@ impl Watches {
 
     /// Closes the connections that do not read a watch, because a stopping server would wait for them.
     pub(crate) fn close_before_stop(&self) {
-        self.close_unread(Duration::from_secs(1), 0);
+        self.close_unread(Duration::from_secs(1), |_, _| true);
     }
 
-    /// Closes the connection of each unsent frame that is older and longer than this. Returns their number.
-    fn close_unread(&self, age: Duration, len: usize) -> usize {
+    /// Closes the connection of each unsent frame that is older than `age`, if `must_close` holds for the connection
+    /// and the length of the frame. Returns their number.
+    fn close_unread(&self, age: Duration, must_close: fn(&Connection, usize) -> bool) -> usize {
         let is_unread = |outbox: &&Arc<Outbox>| {
-            outbox.unsent.lock().is_some_and(|(since, bytes)| since.elapsed() > age && bytes > len)
+            outbox.unsent.lock().is_some_and(|(since, bytes)| {
+                since.elapsed() > age && must_close(&outbox.connection, bytes)
+            })
         };
         let open = self.open.lock();
         let unread = open.by_number.values().filter(is_unread);

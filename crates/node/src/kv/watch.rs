@@ -319,6 +319,7 @@ impl Watch {
             stalled: stalled_to_wire(&self.stalled),
             complete_to: if passes_barrier { self.complete_to.0 } else { 0 },
             merged_to: merged_to.0,
+            ..v1::WatchFrame::default()
         };
         (frame, scanned)
     }

@@ -1,33 +1,37 @@
 //! The command streams of the SDK. A frame carries many commands. They run concurrently, and each reply is
 //! sent when it is ready.
 
-use std::collections::VecDeque;
+mod progress;
+mod waiting;
+
 use std::iter::from_fn;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
+use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, Stream, StreamExt};
 use latitude_rpc::COMMANDS_MAX;
 use latitude_rpc::pb::v1;
+use prost::Message;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, yield_now};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::data::{HeldReply, execute, too_many_commands};
+use self::progress::ProgressTimer;
+use self::waiting::{Startable, Waiting};
+use super::data::{HeldReply, execute_since, too_many_commands};
 use super::middleware::malformed;
+use super::parts::{self, PART_LEN};
 use super::slots::Slots;
 use crate::api::backpressure::{Held, Unsent};
+use crate::api::connections::Connection;
 use crate::api::gateway::Gateway;
 use crate::auth::access::Principal;
 use crate::host::frames::gather::expects_more_replies;
 use crate::host::frames::{error_reply, take_frame_messages};
 use crate::host::tasks::spawn_detached;
 
-/// The limit on a stream's commands that are running or have an unsent reply. Further commands stay in the
-/// connection.
-const STREAM_COMMANDS_MAX: usize = 1024;
 /// The number of commands that one task runs concurrently.
 const TASK_COMMANDS: usize = 32;
 /// The number of reply frames that are buffered for the connection.
@@ -73,22 +77,25 @@ impl InFlight {
         self.inline.len() + self.spawned
     }
 
-    fn begin(&mut self, mut commands: Vec<(v1::Command, Held)>) {
-        let mut errors = Vec::new();
-        let is_refused = |(command, _): &mut (v1::Command, Held)| {
-            self.slots.begin(command).map_err(|error| errors.push(error)).is_err()
-        };
-        let refused: Vec<_> = commands.extract_if(.., is_refused).collect();
-        for ((command, held), error) in refused.into_iter().zip(errors) {
+    /// Enters the commands of a frame in their session slots. Removes and answers those with an invalid slot.
+    fn assign_slots(&mut self, commands: &mut Vec<v1::Command>, unsent: &Arc<Unsent>) {
+        commands.retain(|command| {
+            let Err(error) = self.slots.begin(command) else { return true };
             let reply = v1::Reply { tag: command.tag, ..error_reply(&error) };
-            self.inline.push(std::future::ready((reply, held)).boxed());
-        }
+            self.inline.push(std::future::ready((reply, unsent.hold(0))).boxed());
+            false
+        });
+    }
+
+    fn begin(&mut self, commands: Vec<Startable>) {
         let mut commands = commands.into_iter();
         let room = TASK_COMMANDS.saturating_sub(self.inline.len());
-        for (command, held) in commands.by_ref().take(room) {
+        for (command, held, arrived) in commands.by_ref().take(room) {
             let (gateway, principal) = (Arc::clone(&self.gateway), self.principal.clone());
-            self.inline
-                .push(async move { execute(&gateway, &principal, command, held).await }.boxed());
+            self.inline.push(
+                async move { execute_since(&gateway, &principal, command, held, arrived).await }
+                    .boxed(),
+            );
         }
         while self.tasks.try_join_next().is_some() {}
         loop {
@@ -127,11 +134,12 @@ impl InFlight {
 async fn serve_chunk(
     gateway: Arc<Gateway>,
     principal: Principal,
-    commands: Vec<(v1::Command, Held)>,
+    commands: Vec<Startable>,
     replies_tx: mpsc::UnboundedSender<HeldReply>,
 ) {
-    let replies =
-        commands.into_iter().map(|(command, held)| execute(&gateway, &principal, command, held));
+    let replies = commands.into_iter().map(|(command, held, arrived)| {
+        execute_since(&gateway, &principal, command, held, arrived)
+    });
     let mut replies: FuturesUnordered<_> = replies.collect();
     while let Some(reply) = replies.next().await {
         // A send fails only if the stream has ended, which also aborts this task.
@@ -143,25 +151,46 @@ async fn serve_chunk(
 pub(super) fn open(
     gateway: Arc<Gateway>,
     principal: Principal,
-    unsent: Arc<Unsent>,
+    connection: Connection,
     incoming: Streaming<v1::CommandFrame>,
 ) -> impl Stream<Item = Result<v1::ReplyFrame, Status>> + Send + 'static {
     let (frames, replies) = mpsc::channel(FRAMES_AHEAD);
-    spawn_detached("command stream", serve(gateway, principal, unsent, incoming, frames));
-    // `HeldBody` accounts for the encoded bytes from here on.
-    ReceiverStream::new(replies).map(|frame| frame.map(|(frame, _held)| frame))
+    spawn_detached("command stream", serve(gateway, principal, connection, incoming, frames));
+    ReceiverStream::new(replies).flat_map(|frame| match frame {
+        Ok((frame, held)) if frame.frames_read > 0 && frame.encoded_len() > PART_LEN => {
+            stream::iter(into_parts(frame, held).map(Ok)).left_stream()
+        }
+        // `HeldBody` accounts for the encoded bytes from here on.
+        whole => stream::iter([whole.map(|(frame, _held)| frame)]).right_stream(),
+    })
+}
+
+/// The parts of a frame. They share one buffer, which stays reserved until the last part.
+fn into_parts(
+    mut frame: v1::ReplyFrame,
+    mut held: Vec<Held>,
+) -> impl Iterator<Item = v1::ReplyFrame> {
+    let frames_read = std::mem::take(&mut frame.frames_read);
+    parts::split(&frame).map(move |(part, last_part)| {
+        if last_part {
+            held.clear();
+        }
+        v1::ReplyFrame { replies: Vec::new(), frames_read, part, last_part }
+    })
 }
 
 /// Serves a stream of commands. Replies that are ready together share a frame.
 async fn serve(
     gateway: Arc<Gateway>,
     principal: Principal,
-    unsent: Arc<Unsent>,
+    connection: Connection,
     mut incoming: Streaming<v1::CommandFrame>,
     frames: mpsc::Sender<Result<HeldFrame, Status>>,
 ) {
-    // The commands of the last frame that have not started.
-    let mut waiting: VecDeque<v1::Command> = VecDeque::new();
+    let unsent = connection.unsent();
+    let mut progress = ProgressTimer::new(connection.activity());
+    let (mut reports_progress, mut is_report_due, mut frames_read) = (false, false, 0);
+    let mut waiting = Waiting::default();
     let mut in_flight = InFlight::new(gateway, principal);
     let mut ready: Vec<v1::Reply> = Vec::new();
     let mut ready_held: Vec<Held> = Vec::new();
@@ -178,21 +207,22 @@ async fn serve(
                 ready_held.push(held);
             }
         }
-        let mut begin = Vec::new();
-        while in_flight.len() + begin.len() + ready.len() < STREAM_COMMANDS_MAX
-            && let Some(held) = waiting.front().and_then(|command| unsent.reserve(command))
-            && let Some(command) = waiting.pop_front()
-        {
-            begin.push((command, held));
-        }
-        in_flight.begin(begin);
+        in_flight.begin(waiting.take_startable(in_flight.len() + ready.len(), unsent));
+        let has_commands = in_flight.len() > 0 || !waiting.is_empty();
+        let has_frame = is_report_due || !ready.is_empty();
+        let may_report = reports_progress && !has_frame && (open || has_commands);
+        let may_read = open && waiting.has_room(in_flight.len() + ready.len());
         tokio::select! {
             biased;
-            permit = frames.reserve(), if !ready.is_empty() => match permit {
+            permit = frames.reserve(), if has_frame => match permit {
                 Ok(permit) => {
                     let replies = take_frame_messages(&mut ready);
                     let held = ready_held.drain(..replies.len()).collect();
-                    permit.send(Ok((v1::ReplyFrame { replies }, held)));
+                    let frames_read = if reports_progress { frames_read } else { 0 };
+                    let frame = v1::ReplyFrame { replies, frames_read, ..Default::default() };
+                    permit.send(Ok((frame, held)));
+                    progress.on_frame_sent();
+                    is_report_due = false;
                 }
                 // The client has disconnected. Writes that were already submitted may still take effect.
                 Err(_) => return,
@@ -201,12 +231,19 @@ async fn serve(
                 ready.push(reply);
                 ready_held.push(held);
             }
-            frame = incoming.next(), if open && waiting.is_empty() => match frame {
+            () = progress.due(has_commands), if may_report => is_report_due = true,
+            frame = incoming.next(), if may_read => match frame {
                 Some(Ok(frame)) if frame.commands.len() > COMMANDS_MAX => {
                     drop(frames.send(Err(too_many_commands("frame"))).await);
                     return;
                 }
-                Some(Ok(frame)) => waiting = frame.commands.into(),
+                Some(Ok(mut frame)) => {
+                    frames_read += 1;
+                    reports_progress |= frame.report_progress;
+                    is_report_due |= frame.report_progress;
+                    in_flight.assign_slots(&mut frame.commands, unsent);
+                    waiting.push_frame(frame.commands);
+                }
                 Some(Err(broken)) => {
                     if let Some(status) = malformed(&broken) {
                         // The start of the next command is unknown, so end the stream with the error.

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::HeaderMap;
-use bytes::{BufMut, Bytes};
-use futures::StreamExt;
+use bytes::{Buf, BufMut, Bytes};
 use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
 use http_body::Frame;
 use latitude_rpc::pb::v1;
 use latitude_types::Error;
@@ -23,6 +23,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
 
+use super::parts::{self, PART_LEN};
 use super::{Services, connection, principal, status};
 use crate::api::gateway::GuardedWatch;
 use crate::api::watches::{SMALL_FRAME_LEN, Slot};
@@ -55,12 +56,13 @@ pub(super) async fn open(
     let (connection, principal) = (connection(&request)?.clone(), principal(&request)?);
     let request = request.into_inner();
     let is_busy = request.initial || !request.position.is_empty();
+    let sends_parts = request.report_progress;
     let watch = services.gateway.watch(principal.clone(), request).await.map_err(status)?;
     let watches = &services.connections.watches;
     let slot = watches.assign_slot(&connection, principal.user(), watch.range_count());
     let slot = slot.map_err(status)?;
     let drained = services.gateway.drained();
-    let sender = Sender { watch, slot, is_busy, heartbeat: None };
+    let sender = Sender { watch, slot, is_busy, sends_parts, heartbeat: None };
     let frames = stream::unfold(Some((sender, Box::pin(drained))), |state| async move {
         let (mut sender, mut drained) = state?;
         let next = tokio::select! {
@@ -73,7 +75,7 @@ pub(super) async fn open(
             Err(error) => (Frame::trailers(trailers(error)), None),
         })
     });
-    let body = Body::new(Frames(frames.fuse().boxed()));
+    let body = Body::new(Frames(frames.flat_map(one_per_message).fuse().boxed()));
     let mut response = Response::new(stream::empty());
     response.extensions_mut().insert(WatchBody(Arc::new(Mutex::new(Some(body)))));
     Ok(response)
@@ -85,6 +87,8 @@ struct Sender {
     slot: Arc<Slot>,
     /// Whether the next frame is likely to be large.
     is_busy: bool,
+    /// Whether the client has requested large frames in parts.
+    sends_parts: bool,
     /// A frame that repeats the state of the last one. `None` until the client has a position.
     heartbeat: Option<v1::WatchFrame>,
 }
@@ -100,11 +104,11 @@ impl Sender {
             self.watch.confirm()?;
             if let Some(frame) = self.heartbeat.as_ref().filter(|_| Instant::now() >= heartbeat_at)
             {
-                return self.slot.hold(encode(frame));
+                return self.slot.hold(self.encode(frame));
             }
         }
         let frame = self.watch.next().await?;
-        let bytes = self.slot.hold(encode(&frame))?;
+        let bytes = self.slot.hold(self.encode(&frame))?;
         self.watch.count_sent(&frame);
         self.is_busy = bytes.len() > SMALL_FRAME_LEN;
         self.heartbeat = Some(v1::WatchFrame {
@@ -115,16 +119,41 @@ impl Sender {
         });
         Ok(bytes)
     }
+
+    /// A frame as one gRPC message, or as one for each part.
+    fn encode(&self, frame: &v1::WatchFrame) -> Vec<u8> {
+        let len = frame.encoded_len();
+        if !self.sends_parts || len <= PART_LEN {
+            return message(frame, len);
+        }
+        let messages = parts::split(frame).map(|(part, last_part)| {
+            let frame = v1::WatchFrame { part, last_part, ..v1::WatchFrame::default() };
+            message(&frame, frame.encoded_len())
+        });
+        messages.collect::<Vec<_>>().concat()
+    }
 }
 
-/// A frame as an uncompressed gRPC message.
-fn encode(frame: &v1::WatchFrame) -> Vec<u8> {
-    let len = frame.encoded_len();
+/// A frame of `len` encoded bytes as an uncompressed gRPC message.
+fn message(frame: &v1::WatchFrame, len: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(MESSAGE_HEADER_LEN + len);
     bytes.put_u8(0);
     bytes.put_u32(len as u32);
     frame.encode_raw(&mut bytes);
     bytes
+}
+
+/// Gives each part an HTTP/2 frame of its own, because a client sees nothing of a frame until it is complete.
+fn one_per_message(frame: Frame<Bytes>) -> impl Stream<Item = Frame<Bytes>> {
+    match frame.into_data() {
+        Ok(messages) => {
+            // All parts but the last are as long as the first.
+            let len = MESSAGE_HEADER_LEN + (&messages[1..]).get_u32() as usize;
+            stream::iter(parts::chunks(messages, len).map(|(bytes, _)| Frame::data(bytes)))
+                .left_stream()
+        }
+        Err(trailers) => stream::iter([trailers]).right_stream(),
+    }
 }
 
 /// The trailers that end a call with an error.
