@@ -271,6 +271,20 @@ impl ClientHost {
         })
     }
 
+    /// Opens a stream of commands to one node, on a new connection.
+    pub async fn stream(
+        &self,
+        node: u32,
+        frames: BoxStream<'static, wire::CommandFrame>,
+    ) -> latitude_client::Result<BoxStream<'static, latitude_client::Result<wire::ReplyFrame>>>
+    {
+        let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)
+            .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
+        let opened = LatitudeClient::new(channel).stream(frames).await;
+        let frames = opened.map_err(|status| error_from_status(&status))?.into_inner();
+        Ok(frames.map_err(|status| error_from_status(&status)).boxed())
+    }
+
     /// Opens a watch at one node. It does not resume after an error.
     pub async fn watch(
         &self,

@@ -15,6 +15,7 @@ mod locks;
 mod moves;
 mod no_meta_quorum;
 mod nodes;
+mod overload;
 mod quiet;
 mod repair;
 mod restarts;

@@ -1,0 +1,160 @@
+//! Which requests an overloaded node sheds, and how it reports that.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use latitude_client::wire::command::Operation;
+use latitude_client::{Level, wire};
+use latitude_sim::Layout;
+use tokio::time::{sleep, timeout};
+
+use super::script::{SECOND, Script, command, get, layout, play, put, regions, split_at};
+
+type Frames = BoxStream<'static, latitude_client::Result<wire::ReplyFrame>>;
+
+fn puts(key: &'static str, count: usize) -> wire::CommandFrame {
+    vec![command(Level::Strict, put(key, "v")); count].into()
+}
+
+/// Sends the frames on a new connection, and ends the stream.
+async fn send(script: &Script, node: u32, frames: Vec<wire::CommandFrame>) -> Result<Frames> {
+    Ok(script.host.stream(node, stream::iter(frames).boxed()).await?)
+}
+
+async fn replies(frames: Frames) -> Result<Vec<wire::Reply>> {
+    Ok(frames.map_ok(|frame| frame.replies).try_concat().await?)
+}
+
+fn error(reply: &wire::Reply) -> Option<&wire::Error> {
+    match &reply.result {
+        Some(wire::reply::Result::Error(error)) => Some(error),
+        _ => None,
+    }
+}
+
+/// The nodes that shed load and their causes, according to n1.
+async fn shedding(script: &Script) -> Result<Vec<String>> {
+    let health = script.host.client.status_of("node-1:7400").await?.health.context("no health")?;
+    Ok(health.shedding.iter().map(|shed| format!("n{} {}", shed.node, shed.cause)).collect())
+}
+
+fn with_64_slots(mut layout: Layout) -> Layout {
+    layout.limits.requests_in_flight_max = 64;
+    layout
+}
+
+#[test]
+fn a_light_client_passes_a_busy_one_also_when_both_are_forwarded() {
+    play(with_64_slots(layout(1, 3)), split_at(&[]), async |script| {
+        script.lead("k", 2).await?;
+        script.send(3, Level::Strict, put("k", "v")).await?;
+        for node in [1, 3] {
+            script.on(move |cluster| cluster.delay(2, node, SECOND / 5)).await;
+        }
+        let busy = send(script, 3, vec![puts("k", 100)]).await?;
+        script.send(3, Level::Strict, put("k", "light")).await?;
+
+        let replies = replies(busy).await?;
+        let errors: Vec<_> = replies.iter().filter_map(error).collect();
+        ensure!(errors.len() == 36, "{errors:?}");
+        ensure!(errors[0].reason == "TOO_MANY_REQUESTS" && errors[0].retry_after_ms > 0);
+        ensure!(errors[0].outcome() == wire::Outcome::NotApplied);
+        ensure!(shedding(script).await? == ["n3 in_flight"]);
+        sleep(10 * SECOND).await;
+        ensure!(shedding(script).await?.is_empty());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_range_that_takes_all_slots_sheds_no_request_of_another() {
+    play(with_64_slots(regions(2)), split_at(&["m"]), async |script| {
+        let (frame, other) = (puts("a", 100), command(Level::Strict, put("z", "v")));
+        let later = stream::once(async move {
+            sleep(SECOND / 50).await;
+            vec![wire::Command { tag: 1, ..other }].into()
+        });
+        let frames = stream::iter([frame]).chain(later).boxed();
+        let replies = replies(script.host.stream(1, frames).await?).await?;
+        let refused: Vec<_> = replies.iter().filter(|reply| error(reply).is_some()).collect();
+        ensure!(!refused.is_empty() && refused.iter().all(|reply| reply.tag == 0), "{refused:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn in_a_full_stream_a_renewal_goes_first_and_an_expired_write_is_dropped() {
+    play(regions(3), split_at(&[]), async |script| {
+        script.lead("k", 1).await?;
+        let late =
+            wire::Command { tag: 1, timeout_ms: 20, ..command(Level::Strict, put("late", "v")) };
+        // It is invalid, so its reply shows when it started.
+        let renew = Operation::RenewLock(wire::RenewLock::default());
+        let renewal = wire::Command { tag: 2, ..command(Level::Strict, renew) };
+        let frames = vec![puts("k", 1024), vec![late].into(), vec![renewal].into()];
+        let replies = replies(send(script, 1, frames).await?).await?;
+        ensure!(replies[0].tag == 2, "{:?}", replies[0]);
+
+        let late = replies.iter().find(|reply| reply.tag == 1).and_then(error);
+        ensure!(late.is_some_and(|error| error.reason == "DEADLINE_PAST"), "{late:?}");
+        let read = script.send(1, Level::Strict, get("late")).await?.result;
+        ensure!(matches!(&read, Some(wire::reply::Result::Get(got)) if got.value.is_none()));
+        ensure!(shedding(script).await? == ["n1 deadline"]);
+        Ok(())
+    });
+}
+
+/// Sends 100 writes a second to n1, for 10 s.
+async fn steady_load(script: &Script, timeout_ms: u32) -> Result<Vec<wire::Reply>> {
+    let frames = stream::iter(0..200).then(move |_| async move {
+        sleep(SECOND / 20).await;
+        vec![wire::Command { timeout_ms, ..command(Level::Strict, put("k", "v")) }; 5].into()
+    });
+    replies(script.host.stream(1, frames.boxed()).await?).await
+}
+
+#[test]
+fn a_lasting_delay_from_the_disk_sheds_load() {
+    play(layout(4, 1), split_at(&[]), async |script| {
+        script.on(|cluster| cluster.slow_disk(1, SECOND)).await;
+        steady_load(script, 1_600).await?;
+        ensure!(shedding(script).await? == ["n1 queue_delay"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lasting_delay_from_distance_sheds_nothing() {
+    let far = Duration::from_millis(150);
+    play(Layout { far: (far, far), ..regions(5) }, split_at(&[]), async |script| {
+        script.lead("k", 2).await?;
+        let replies = steady_load(script, 1_100).await?;
+        ensure!(replies.iter().filter_map(error).count() < replies.len() / 2);
+        ensure!(shedding(script).await?.is_empty());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_stream_reports_progress_while_a_command_waits_and_is_silent_afterwards() {
+    play(layout(6, 3), split_at(&[]), async |script| {
+        script.lead("k", 1).await?;
+        script.on(|cluster| cluster.isolate(1)).await;
+        let first = wire::CommandFrame { report_progress: true, ..Default::default() };
+        let frames = stream::iter([first, puts("k", 1)]).chain(stream::pending());
+        let mut frames = script.host.stream(1, frames.boxed()).await?;
+        let mut frames_read = Vec::new();
+        loop {
+            let frame = timeout(SECOND / 4, frames.try_next()).await??.context("it has ended")?;
+            frames_read.push(frame.frames_read);
+            if !frame.replies.is_empty() {
+                break;
+            }
+        }
+        ensure!(frames_read.starts_with(&[1, 2, 2]), "{frames_read:?}");
+        ensure!(timeout(5 * SECOND, frames.next()).await.is_err());
+        Ok(())
+    });
+}
