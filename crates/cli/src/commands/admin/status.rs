@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use latitude_client::Client;
-use latitude_client::wire::{ClusterHealth, StatusReply};
+use latitude_client::wire::{ClusterHealth, Shedding, StatusReply};
 use latitude_types::{Error, NodeId, Timestamp};
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
@@ -167,6 +167,15 @@ fn health(status: &StatusReply) -> String {
     format!("NOT HEALTHY: {}{advice}", health.problems.join("; "))
 }
 
+fn shedding_line(Shedding { node, cause, description, requests }: &Shedding) -> String {
+    let (node, requests) = (NodeId(*node), count(*requests, "request"));
+    format!("{node} sheds load, because {description} ({cause}: {requests})\n")
+}
+
+fn shedding_json(Shedding { node, cause, description, requests }: &Shedding) -> Json {
+    json!({ "node": node, "cause": cause, "description": description, "requests": requests })
+}
+
 /// The status as text: the health of the cluster, the details of the node, and a table of all nodes.
 fn status_text(status: &StatusReply) -> String {
     let cluster = if status.cluster_id.is_empty() && !status.not_serving.is_empty() {
@@ -210,7 +219,9 @@ fn status_text(status: &StatusReply) -> String {
         ("snapshots", snapshots),
         ("uptime", format!("{} s", status.uptime_ms / 1000)),
     ];
-    let mut text = health(status) + "\n\n";
+    let mut text = health(status) + "\n";
+    text.extend(status.health.iter().flat_map(|health| &health.shedding).map(shedding_line));
+    text += "\n";
     for warning in &status.warnings {
         text += &format!("warning: {warning}\n\n");
     }
@@ -262,6 +273,7 @@ pub fn status_json(status: &StatusReply) -> Json {
             "unstable": health.unstable,
             "problems": health.problems,
             "advice": health.advice,
+            "shedding": health.shedding.iter().map(shedding_json).collect::<Vec<_>>(),
         })),
         "warnings": status.warnings,
         "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
@@ -291,6 +303,17 @@ mod tests {
         health.problems = vec!["n3 is stopping".into(), "r2 has no leader".into()];
         health.advice = vec!["Wait.".into()];
         assert_eq!(head(&health), "NOT HEALTHY: n3 is stopping; r2 has no leader\nWait.");
+    }
+
+    #[test]
+    fn status_shows_which_node_sheds_load_and_why() {
+        let (cause, description) = ("in_flight".into(), "it is full".into());
+        let shedding = vec![Shedding { node: 2, cause, description, requests: 7 }];
+        let health = ClusterHealth { nodes: 3, ranges: 2, shedding, ..Default::default() };
+        let status = StatusReply { health: Some(health), ..Default::default() };
+        let line = "2 ranges\nn2 sheds load, because it is full (in_flight: 7 requests)\n\n";
+        assert!(status_text(&status).contains(line), "{}", status_text(&status));
+        assert_eq!(status_json(&status)["health"]["shedding"][0]["cause"], "in_flight");
     }
 
     #[test]
