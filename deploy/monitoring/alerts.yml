@@ -133,6 +133,13 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the operations at {{ $labels.instance }} fail"
           description: "latitude_operations_total has the reasons, docs/reference/errors.md what they mean."
+      - alert: LatitudeShedsLoad
+        expr: sum by (instance, cause) (rate(latitude_requests_shed_total[2m])) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} sheds {{ $value | humanize }} requests a second: {{ $labels.cause }}"
+          description: "`latitude top` shows the busy ranges. docs/operating/overload.md has the remedy for each cause."
       - alert: LatitudeManyElections
         expr: sum(increase(latitude_elections_total[10m])) > 5 * sum(latitude_leaders)
         for: 5m
