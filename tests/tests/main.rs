@@ -31,6 +31,7 @@ mod rolling;
 mod sdks;
 mod serving;
 mod settings;
+mod slow_clients;
 mod snapshots;
 mod starts;
 mod stores;

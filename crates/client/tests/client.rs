@@ -222,7 +222,7 @@ async fn the_client_honours_retry_after() {
     cluster.script(1, [Act::Fail(full.clone())]);
     zones(&cluster).put("a", "1").await.unwrap();
     let at: Vec<_> = cluster.seen().iter().map(|seen| seen.at).collect();
-    assert!((700..710).contains(&(at[1] - at[0]).as_millis()), "{at:?}");
+    assert!((710..=721).contains(&(at[1] - at[0]).as_millis()), "{at:?}");
 
     // The wait exceeds the deadline, so the call fails immediately.
     let full = full.retry_after(Duration::from_secs(60));

@@ -7,6 +7,7 @@ mod client;
 mod entries;
 mod layers;
 mod locks;
+mod overload;
 mod sequential;
 mod sessions;
 mod support;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::api::admin::Admin;
 use crate::api::keyspace::Keyspace;
-use crate::api::run::Budget;
+use crate::api::run::{Budget, RetryBudget};
 use crate::model::session::Session;
 use crate::net::connection::OwnCluster;
 use crate::net::ids::{Ids, system_rng};
@@ -31,6 +32,8 @@ use crate::net::transport::{Transport, may_hold_password};
 
 /// The default timeout of an operation, including retries.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// A node runs this many commands of a stream at once, so more would only wait there.
+const IN_FLIGHT_DEFAULT: usize = 1024;
 
 /// A client of one cluster. Create it with [`Client::builder`].
 ///
@@ -73,6 +76,7 @@ impl Client {
             credentials: None,
             random_seed: None,
             hedged_reads: true,
+            in_flight_max: IN_FLIGHT_DEFAULT,
         }
     }
 
@@ -119,11 +123,16 @@ impl Client {
         regions.into_iter().collect()
     }
 
-    /// Returns the identity of the cluster, from the first node that replies.
+    /// Returns the identity of the cluster, from the first node that replies within the timeout.
     pub async fn cluster(&self) -> Result<Cluster> {
         let links = self.inner.candidate_links()?;
-        let greeted =
-            race(links.iter().map(|link| link.hello(attempt_timeout(link, 0))).collect()).await;
+        let greeted = race(
+            links
+                .iter()
+                .map(|link| link.hello(attempt_timeout(link, 0).max(self.inner.timeout)))
+                .collect(),
+        )
+        .await;
         match greeted {
             Ok(reply) => Cluster::from_hello(reply),
             Err(failures) => {
@@ -263,6 +272,7 @@ pub struct Builder {
     credentials: Option<Credentials>,
     random_seed: Option<u64>,
     hedged_reads: bool,
+    in_flight_max: usize,
 }
 
 impl Builder {
@@ -287,6 +297,13 @@ impl Builder {
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Sets how many requests may be in flight to each node: at least 1, and 1,024 by default. Further requests
+    /// wait in the client, and fail with [`Reason::TooManyRequests`] if their turn comes too late.
+    #[must_use]
+    pub fn max_in_flight(self, requests: usize) -> Self {
+        Self { in_flight_max: requests, ..self }
     }
 
     /// Turns hedged reads on or off. They are on by default: a read below level strict also goes to a second
@@ -349,14 +366,18 @@ impl Builder {
                 net: self.net,
                 credentials: self.credentials,
                 cluster: OwnCluster::default(),
+                timeout: self.timeout,
+                in_flight_max: self.in_flight_max,
             },
             ids,
             is_simulated: self.random_seed.is_some(),
             hedges: self.hedged_reads.then(Budget::default),
+            retries: RetryBudget::default(),
             rng: Mutex::new(rng),
             routes: Mutex::default(),
             links: Mutex::default(),
             locating: tokio::sync::Mutex::default(),
+            lookup_timeouts: AtomicU32::new(0),
             routes_updated: tokio::sync::Notify::new(),
             backoff_cause: tokio::sync::watch::Sender::new(None),
         };
@@ -385,12 +406,15 @@ pub(crate) struct Inner {
     is_simulated: bool,
     /// `None` if reads are not hedged.
     pub(crate) hedges: Option<Budget>,
+    pub(crate) retries: RetryBudget,
     rng: Mutex<SmallRng>,
     pub(crate) routes: Mutex<Routes>,
     /// By address. Lock order: routes before links.
     links: Mutex<BTreeMap<String, Arc<Link>>>,
     /// Held during a `Locate` request, so that only one runs at a time.
     pub(crate) locating: tokio::sync::Mutex<()>,
+    /// How many lookups in a row got no reply in time.
+    pub(crate) lookup_timeouts: AtomicU32,
     /// Wakes the operations that wait for `locating` when the route cache has new routes.
     pub(crate) routes_updated: tokio::sync::Notify,
     /// The error that caused the latest backoff.

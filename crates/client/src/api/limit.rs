@@ -53,7 +53,8 @@ impl Keyspace {
             };
             let is_down =
                 started.elapsed() >= STARTUP_GRACE && self.client().inner.nothing_listens();
-            let wait = last.retry_after.unwrap_or(RETRY_INTERVAL);
+            let jitter = self.client().inner.jittered(RETRY_INTERVAL, RETRY_INTERVAL);
+            let wait = last.retry_after.unwrap_or_default() + jitter;
             if !last.is_retryable() || is_down || Instant::now() + wait >= deadline {
                 break;
             }

@@ -1,6 +1,7 @@
 //! Looks up the range of a key that is not in the route cache.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use latitude_rpc::pb::v1;
@@ -8,9 +9,12 @@ use latitude_types::{Error, Reason, Result};
 use tokio::time::{Instant, timeout_at};
 
 use crate::api::client::Inner;
-use crate::net::link::{Link, attempt_timeout};
+use crate::net::link::{ATTEMPT_TIMEOUT_MIN, Link, attempt_timeout};
 use crate::net::race::race;
 use crate::net::routes::{Route, Target};
+
+/// How often the timeout of a lookup doubles while all nodes are slow. Other lookups wait for it, so it stays short.
+const DOUBLINGS_MAX: u32 = 2;
 
 impl Inner {
     /// Requests the target's range from the known nodes and seeds, nearest first, and concurrently if they
@@ -44,7 +48,10 @@ impl Inner {
             let first = turn % links.len();
             links.rotate_left(first);
             let tried = links.iter().map(|link| self.locate_at(link, keyspace, target));
-            match race(tried.collect()).await {
+            let began = Instant::now();
+            let raced = race(tried.collect()).await;
+            self.count_timeout(raced.as_ref().err().map(Vec::as_slice), began);
+            match raced {
                 Ok(route) => {
                     self.routes_updated.notify_waiters();
                     Ok(route)
@@ -66,8 +73,17 @@ impl Inner {
         })
     }
 
+    /// Gives the next lookup more time if this one timed out without a reply from any node.
+    fn count_timeout(&self, failures: Option<&[Error]>, began: Instant) {
+        let is_unreachable = |failure: &Error| failure.reason == Reason::Unreachable;
+        let timed_out = began.elapsed() >= ATTEMPT_TIMEOUT_MIN
+            && failures.is_some_and(|failures| failures.iter().all(is_unreachable));
+        let timeouts = if timed_out { self.lookup_timeouts.load(Relaxed) + 1 } else { 0 };
+        self.lookup_timeouts.store(timeouts.min(DOUBLINGS_MAX), Relaxed);
+    }
+
     async fn locate_at(&self, link: &Link, keyspace: &str, target: &Target) -> Result<Arc<Route>> {
-        let timeout = attempt_timeout(link, 0);
+        let timeout = attempt_timeout(link, self.lookup_timeouts.load(Relaxed));
         if self.ids.needs_clock() {
             link.hello(timeout).await?;
         }

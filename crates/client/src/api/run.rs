@@ -17,12 +17,18 @@
 //! remaining time, and then the next nearest is tried. Each round tries every replica once, including the
 //! leader. The first attempt of such a read may be [hedged](hedge).
 //!
+//! An attempt may first [`queue`] for its link. One that is [`overdue`] stays open beside the next ones. Retries
+//! that add to the load of a live node draw on a [`budget`].
+//!
 //! Invariant: once any attempt of a write may have taken effect, the operation's error has the outcome
 //! `Unknown`.
 
 mod attempt;
+mod budget;
 mod failure;
 mod hedge;
+mod overdue;
+mod queue;
 mod replica_choice;
 mod retry;
 mod unrouted;
@@ -41,7 +47,9 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
+pub(crate) use self::budget::RetryBudget;
 pub(crate) use self::hedge::Budget;
+use self::overdue::Outstanding;
 use crate::api::client::Inner;
 use crate::api::keyspace::Keyspace;
 use crate::model::session::{Scope, Sent};
@@ -62,6 +70,8 @@ pub(crate) struct Call<'a> {
     pub(crate) write: bool,
     /// Goes through the log at every level.
     pub(crate) conditional: bool,
+    /// Bypasses the queue and the retry budget.
+    pub(crate) is_urgent: bool,
     pub(crate) ttl_ms: Option<u64>,
     /// Whether the server creates the keyspace for this operation if it does not exist.
     pub(crate) creates_keyspace: bool,
@@ -98,6 +108,7 @@ impl<'a> Call<'a> {
             target: Target::At(key.clone()),
             write: false,
             conditional: false,
+            is_urgent: false,
             ttl_ms: None,
             creates_keyspace: false,
             unsettled: None,
@@ -176,6 +187,13 @@ struct Run<'a> {
     tried: BTreeSet<NodeId>,
     /// Whether the last attempt got only a share of the remaining time.
     shared: bool,
+    /// Whether the last attempt timed out at a live node.
+    is_overdue: bool,
+    /// The last node at which that happened.
+    slow_node: Option<NodeId>,
+    outstanding: &'a Outstanding,
+    /// Whether the operation has paid for a retry after a refusal.
+    was_refused: bool,
     /// Whether any node accepted the session token.
     token_accepted: bool,
     /// The session state that the last attempt was sent with.
@@ -204,6 +222,8 @@ enum Step {
 enum Place {
     /// Before a node was chosen, typically in the range lookup.
     Seeds,
+    /// In the queue of a link, so nothing was sent.
+    Queue,
     Node {
         node: NodeId,
         /// The route that the attempt used.
@@ -215,6 +235,7 @@ impl std::fmt::Display for Place {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Seeds => f.write_str("the range lookup"),
+            Self::Queue => f.write_str("the client's queue"),
             Self::Node { node, .. } => std::fmt::Display::fmt(node, f),
         }
     }
@@ -273,7 +294,10 @@ impl Inner {
                 }
                 Err(error) => error,
             };
-            let can_fall_back = matches!(error.kind(), Kind::Unavailable | Kind::Deadline)
+            // A range without a quorum can fill the client's own queue, whose error has no `retry_after`.
+            let was_queued = error.reason == Reason::TooManyRequests && error.retry_after.is_none();
+            let can_fall_back = (was_queued
+                || matches!(error.kind(), Kind::Unavailable | Kind::Deadline))
                 && !error.may_have_applied();
             let Some(level) = next.filter(|_| can_fall_back) else { return Err(error) };
             debug!(operation = call.name, %error, %level, "falling back to a weaker level");
@@ -290,6 +314,7 @@ impl Inner {
         deadline: Instant,
         may_fall_back: bool,
     ) -> Result<Served> {
+        let outstanding = Outstanding::default();
         let mut run = Run {
             client: self,
             call,
@@ -314,6 +339,10 @@ impl Inner {
             next: None,
             tried: BTreeSet::new(),
             shared: false,
+            is_overdue: false,
+            slow_node: None,
+            outstanding: &outstanding,
+            was_refused: false,
             token_accepted: false,
             sent: Sent::default(),
             scope: None,
@@ -324,7 +353,16 @@ impl Inner {
         if let Some((ticket, written_to)) = call.unsettled.and_then(|kept| kept.0.lock().take()) {
             (run.ticket, run.written_to, run.unknown) = (Some(ticket), written_to, true);
         }
-        let served = run.run().await;
+        let served = tokio::select! {
+            biased;
+            served = run.run() => served,
+            (attempt, reply) = outstanding.success() => {
+                run.read_reply(attempt, reply).map_err(|(error, _)| error)
+            }
+        };
+        if served.is_ok() {
+            self.retries.on_success(run.was_refused);
+        }
         if let Some(kept) = call.unsettled.filter(|_| served.is_err() && run.unknown) {
             *kept.0.lock() = run.ticket.take().map(|ticket| (ticket, run.written_to));
         }
@@ -349,24 +387,41 @@ impl Run<'_> {
             if Instant::now() >= self.deadline {
                 return Err(self.no_room.take().unwrap_or_else(|| self.timed_out()));
             }
-            let step = match self.attempt().await {
+            let (error, place) = match self.attempt().await {
                 Ok(served) => return Ok(served),
-                Err((error, place)) => self.on_failure(error, place),
+                Err(failure) => failure,
             };
-            match step {
+            // An overdue attempt has paid already.
+            let is_load = !self.is_overdue
+                && matches!(error.reason, Reason::TooManyRequests | Reason::DeadlineExceeded);
+            match self.on_failure(error, place) {
                 Step::Fail(error) => return Err(error),
                 Step::AtOnce => {}
-                Step::Wait(retry_after) => {
-                    let wait =
-                        self.client.jittered(WAIT_MIN * 2u32.pow(self.waits.min(8)), WAIT_MAX);
-                    let wait = retry_after.map_or(wait, |least| least.max(wait));
-                    self.waits += 1;
-                    self.redirects = 0;
-                    let why = self.cause().map(|(error, _)| error.clone());
-                    self.client.backoff_cause.send_replace(why);
-                    sleep(wait.min(self.deadline.saturating_duration_since(Instant::now()))).await;
+                Step::Wait(retry_after) => self.back_off(retry_after).await,
+            }
+            if is_load {
+                while Instant::now() < self.deadline && !self.pay_for_retry() {
+                    self.back_off(None).await;
                 }
+                self.was_refused = !self.call.is_urgent;
             }
         }
+    }
+
+    fn pay_for_retry(&self) -> bool {
+        self.call.is_urgent || self.client.retries.spend()
+    }
+
+    async fn back_off(&mut self, retry_after: Option<Duration>) {
+        // Added to the node's hint, so that requests that were refused together do not return together.
+        let jitter = self.client.jittered(WAIT_MIN * 2u32.pow(self.waits.min(8)), WAIT_MAX);
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        let wait =
+            retry_after.map_or(jitter, |least| least + jitter.min(left.saturating_sub(least) / 2));
+        self.waits += 1;
+        self.redirects = 0;
+        let why = self.cause().map(|(error, _)| error.clone());
+        self.client.backoff_cause.send_replace(why);
+        sleep(wait.min(left)).await;
     }
 }

@@ -105,12 +105,24 @@ impl Watch {
         self.reader.request_barrier();
     }
 
+    /// Returns when a part of a large frame last arrived. On a slow link, that shows progress between two results.
+    #[doc(hidden)]
+    pub fn last_part_at(&self) -> Option<Instant> {
+        self.reader.last_part_at()
+    }
+
     /// Waits until a node has accepted the watch. One that begins now also waits until all its ranges have a
     /// position, and skips the events up to there.
     async fn establish(&mut self, begins_now: bool) -> Result<()> {
         let deadline = self.keyspace.deadline(Instant::now());
         loop {
-            let update = self.receive_until(deadline, "watch").await?;
+            let update = match self.receive_until(deadline, "watch").await {
+                // A part proves that a node has accepted the watch. The rest of its frame may take long.
+                Err(_) if !begins_now && self.ended.is_none() && self.last_part_at().is_some() => {
+                    return Ok(());
+                }
+                received => received?,
+            };
             let is_last = if begins_now { update.changes.caught_up } else { update.step.is_some() };
             if is_last && !begins_now {
                 self.held.push_back(update);

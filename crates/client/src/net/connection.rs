@@ -15,12 +15,14 @@ use latitude_rpc::net::{self, Incoming, Net};
 use latitude_types::{Error, NodeId, Reason, Result};
 use parking_lot::Mutex;
 
+use crate::net::traffic::Traffic;
 use crate::net::transport::{Channel, Transport};
 
 /// A connection to one address, opened by its first call. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Connection {
     channel: Channel,
+    traffic: Traffic,
     state: Arc<Mutex<State>>,
 }
 
@@ -38,13 +40,21 @@ struct State {
 
 impl Connection {
     pub(crate) fn new(transport: &Transport, address: &str) -> Result<Self> {
-        let state = Arc::default();
-        let dialer = Dialer { net: Arc::clone(&transport.net), state: Arc::clone(&state) };
-        Ok(Self { channel: transport.channel(Arc::new(dialer), address)?, state })
+        let (state, traffic) = (Arc::default(), Traffic::default());
+        let dialer = Dialer {
+            net: Arc::clone(&transport.net),
+            state: Arc::clone(&state),
+            traffic: traffic.clone(),
+        };
+        Ok(Self { channel: transport.channel(Arc::new(dialer), address)?, traffic, state })
     }
 
     pub(crate) fn channel(&self) -> Channel {
         self.channel.clone()
+    }
+
+    pub(crate) fn traffic(&self) -> &Traffic {
+        &self.traffic
     }
 
     /// The node at the other end, if it has passed the check.
@@ -77,6 +87,7 @@ impl Connection {
 /// The network of one [`Connection`].
 struct Dialer {
     net: Arc<dyn Net>,
+    traffic: Traffic,
     state: Arc<Mutex<State>>,
 }
 
@@ -91,10 +102,11 @@ impl Net for Dialer {
         }
         drop(state);
         let (dialed, state) = (self.net.dial(address), Arc::clone(&self.state));
+        let traffic = self.traffic.clone();
         Box::pin(async move {
             let socket = dialed.await?;
             state.lock().socket = Some(socket.watch());
-            Ok(socket)
+            Ok(traffic.meter(socket))
         })
     }
 

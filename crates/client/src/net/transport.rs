@@ -19,12 +19,16 @@ pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A channel to one node.
 pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Authorization>;
 
-/// The network, credentials and cluster that all links of a client share.
+/// The network, credentials, cluster and limits that all links of a client share.
 #[derive(Clone)]
 pub(crate) struct Transport {
     pub(crate) net: Arc<dyn Net>,
     pub(crate) credentials: Option<Credentials>,
     pub(crate) cluster: OwnCluster,
+    /// How long a unary call waits on a connection that is not silent.
+    pub(crate) timeout: Duration,
+    /// The most commands in flight on one link.
+    pub(crate) in_flight_max: usize,
 }
 
 impl Transport {

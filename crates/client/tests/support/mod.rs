@@ -10,6 +10,7 @@ mod watches;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +24,7 @@ use latitude_rpc::pb::v1::admin_server::AdminServer;
 use latitude_rpc::pb::v1::latitude_server::{Latitude, LatitudeServer};
 use latitude_rpc::{error_to_pb, status_from_error};
 use latitude_types::{ClusterId, CommitTimestamp, Epoch, LeaderHint, Timestamp};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -87,6 +88,7 @@ struct State {
     /// Commands per frame.
     frames: Vec<usize>,
     streams: usize,
+    reports_progress: bool,
     locates: usize,
     clock_ms: u64,
     admin_calls: Vec<(u32, &'static str)>,
@@ -171,6 +173,11 @@ impl Cluster {
     /// Sets how a node handles all commands after its script has ended.
     pub(crate) fn set_default(&self, node: u32, act: Act) {
         self.state.lock().unwrap().defaults.insert(node, act);
+    }
+
+    /// Makes later streams report progress. Otherwise the nodes behave like those of older releases.
+    pub(crate) fn report_progress(&self) {
+        self.state.lock().unwrap().reports_progress = true;
     }
 
     pub(crate) fn set_feature_level(&self, node: u32, level: u32) {
@@ -545,17 +552,28 @@ impl Latitude for FakeNode {
         self.cluster.state.lock().unwrap().streams += 1;
         let mut incoming = request.into_inner();
         let (replies, mut ready) = mpsc::unbounded_channel();
+        let reports_progress = self.cluster.state.lock().unwrap().reports_progress;
+        let (read, frames_read) = watch::channel(0);
         let node = Self { node: self.node, cluster: self.cluster.clone() };
         tokio::spawn(async move {
             while let Ok(Some(frame)) = incoming.message().await {
-                node.cluster.state.lock().unwrap().frames.push(frame.commands.len());
+                read.send_modify(|frames| *frames += u64::from(reports_progress));
+                if !frame.commands.is_empty() {
+                    node.cluster.state.lock().unwrap().frames.push(frame.commands.len());
+                }
                 for command in frame.commands {
                     node.take(command, &replies);
                 }
             }
         });
-        let outgoing = futures::stream::poll_fn(move |cx| ready.poll_recv(cx))
-            .map(|reply| Ok(v1::ReplyFrame { replies: vec![reply] }));
+        let mut reports = tokio::time::interval(Duration::from_millis(250));
+        let outgoing = futures::stream::poll_fn(move |cx| match ready.poll_recv(cx) {
+            Poll::Pending if reports_progress => reports.poll_tick(cx).map(|_| Some(Vec::new())),
+            polled => polled.map(|reply| Some(vec![reply?])),
+        })
+        .map(move |replies| {
+            Ok(v1::ReplyFrame { replies, frames_read: *frames_read.borrow(), ..Default::default() })
+        });
         Ok(Response::new(outgoing.boxed()))
     }
 

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use latitude_probe::Mark;
 use latitude_rpc::pb::v1;
-use latitude_rpc::{FromWire, ToWire};
+use latitude_rpc::{FromWire, OperationClass, ToWire};
 use latitude_types::{Error, KeyspaceId, Level, NodeId, Outcome, Reason, Result};
 use tokio::time::Instant;
 
 use super::{Next, Place, Run, Served};
 use crate::api::client::IntoRead;
 use crate::model::receipt::ReceiptDetail;
-use crate::model::session::Session;
+use crate::model::session::{Sent, Session};
 use crate::net::ids::Ticket;
-use crate::net::link::{Link, Reach, attempt_timeout};
+use crate::net::link::{Flight, Link, Permit, Reach, Unanswered, attempt_timeout, is_success};
 use crate::net::routes::Route;
 
 /// Where an attempt is sent.
@@ -26,9 +26,51 @@ pub(super) struct Destination {
     pub(super) for_node: Option<NodeId>,
 }
 
+/// The facts about a sent command that are needed to read its reply.
+pub(super) struct Attempt {
+    pub(super) route: Arc<Route>,
+    pub(super) node: NodeId,
+    /// The bytes of its keys and values.
+    pub(super) data_len: usize,
+    may_forward: bool,
+    /// The node's share of the remaining time. `None` if it has all of it.
+    share: Option<Duration>,
+    sent: Sent,
+}
+
+impl Attempt {
+    fn place(&self) -> Place {
+        Place::Node { node: self.node, route: Arc::clone(&self.route) }
+    }
+}
+
 impl Run<'_> {
-    /// Makes one attempt. An error includes where it occurred.
+    /// Makes one attempt, or continues the one that the chosen node has not answered yet. An error includes where
+    /// it occurred.
     pub(super) async fn attempt(&mut self) -> Result<Served, (Error, Place)> {
+        self.is_overdue = false;
+        loop {
+            let destination = self.route().await.map_err(|error| (error, Place::Seeds))?;
+            if let Some((attempt, mut flight)) = self.outstanding.take(&destination.link) {
+                // A gateway serves any choice of replica.
+                let attempt = Attempt { node: destination.next.node, ..attempt };
+                let timeout = attempt_timeout(&destination.link, self.timeouts);
+                let waited = self.wait(&attempt, &mut flight, timeout).await;
+                return self.conclude(attempt, flight, waited);
+            }
+            let operation = (self.call.operation)(&destination.route);
+            let data_len = operation.traits().data_len;
+            let permit = if self.call.is_urgent {
+                None
+            } else {
+                let Some(permit) = self.queue(&destination, data_len).await? else { continue };
+                Some(permit)
+            };
+            return self.send(destination, operation, permit).await;
+        }
+    }
+
+    async fn route(&mut self) -> Result<Destination> {
         let keyspace = self.call.keyspace.name();
         let known = self.client.routes.lock().find(keyspace, &self.call.target);
         let located = match known {
@@ -39,35 +81,67 @@ impl Run<'_> {
                 client.locate(keyspace, &call.target, *located - 1, *deadline).await
             }
         };
-        let Destination { route, next, link, for_node } = match located {
+        match located {
             Ok(route) => self.destination(route),
             Err(error) => self.unrouted(error.into_read()),
         }
-        .map_err(|error| (error, Place::Seeds))?;
+    }
+
+    async fn send(
+        &mut self,
+        destination: Destination,
+        operation: v1::command::Operation,
+        permit: Option<Permit>,
+    ) -> Result<Served, (Error, Place)> {
+        let Destination { route, next, link, for_node } = destination;
         let options = self.call.keyspace.options();
         // Read the token before assigning the id, so that the birth is above every timestamp in it.
         self.sent = options.session.as_ref().map(Session::to_send).unwrap_or_default();
         if self.call.write && self.ticket.is_none() {
             self.ticket = Some(self.assign_id(&link).await?);
         }
-        let now = Instant::now();
-        let left = self.deadline.saturating_duration_since(now);
+        let left = self.deadline.saturating_duration_since(Instant::now());
         let timeout = attempt_timeout(&link, self.timeouts);
-        let (time, timeout) = match self.share(&route, next.node, left) {
-            Some(share) => {
-                let time = share.min(timeout);
-                // Allow a round trip more, so that the node's own timeout error arrives before ours.
-                (time, time + self.client.distance(next.node).round_trip)
-            }
-            None => (left, timeout),
+        let share = self.share(&route, next.node, left).map(|share| share.min(timeout));
+        // Allow a round trip more, so that the node's own timeout error arrives before ours.
+        let timeout =
+            share.map_or(timeout, |share| share + self.client.distance(next.node).round_trip);
+        self.scope = Some((route.range, options.level));
+        // If the leader is unavailable, any node can detect that and serve a fallback level.
+        let any_node = !self.call.write && !options.accept.is_empty() && self.attempts > 0;
+        // After trying all replicas, the client lets them forward the command: they may be able to reach each
+        // other.
+        let may_forward = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
+        self.attempts += 1;
+        if self.unknown {
+            Mark::RetriedUnknown.hit();
+        }
+        let (data_len, sent) = (operation.traits().data_len, std::mem::take(&mut self.sent));
+        let attempt = Attempt { route, node: next.node, data_len, may_forward, share, sent };
+        let is_get = operation.traits().class == OperationClass::Get;
+        let command = self.command(&attempt, operation);
+        let mut flight = link
+            .send(command, permit, for_node, self.deadline)
+            .map_err(|error| (error, attempt.place()))?;
+        let waited = if for_node.is_some() && self.may_hedge(&attempt.route) {
+            let usual = if is_get { &link.pace.gets } else { &link.pace.pages };
+            self.wait_hedged(&attempt, &mut flight, usual, timeout).await
+        } else {
+            self.wait(&attempt, &mut flight, timeout).await
         };
-        self.shared = time < left;
-        let read = !self.call.write;
+        self.conclude(attempt, flight, waited)
+    }
+
+    pub(super) fn command(
+        &self,
+        attempt: &Attempt,
+        operation: v1::command::Operation,
+    ) -> v1::Command {
+        let (route, options, read) =
+            (&attempt.route, self.call.keyspace.options(), !self.call.write);
+        let token = attempt.sent.token.clone();
         // A server returns a token only if the command has one or requests a receipt. So a new session must
         // request a receipt to get its first token.
-        let scope = (route.range, options.level);
-        self.scope = Some(scope);
-        let token = self.sent.token.clone();
         let receipt = match options.receipt {
             ReceiptDetail::None if options.session.is_some() && token.is_empty() => {
                 ReceiptDetail::Short
@@ -76,48 +150,68 @@ impl Run<'_> {
         };
         // Writes fall back in the client, not on the server.
         let accept: &[Level] = if read { &options.accept } else { &[] };
-        // If the leader is unavailable, any node can detect that and serve a fallback level.
-        let any_node = read && !accept.is_empty() && self.attempts > 0;
-        // After trying all replicas, the client lets them forward the command: they may be able to reach each
-        // other.
-        let may_forward = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
-        self.attempts += 1;
-        let command = || v1::Command {
+        v1::Command {
             // This client merges tokens itself.
             session_slot: 0,
             slot_reset: false,
             tag: 0,
-            keyspace: keyspace.to_string(),
+            keyspace: self.call.keyspace.name().to_string(),
             keyspace_id: route.keyspace.0,
             range_id: route.range.0,
             range_epoch: route.epoch.0,
             level: options.level.map_or(v1::Level::Unspecified as i32, |level| level.to_wire()),
             accept: accept.iter().map(ToWire::to_wire).collect(),
             id: self.ticket.as_ref().map(Ticket::to_wire),
-            token: token.clone(),
-            timeout_ms: time.as_millis().clamp(1, u128::from(u32::MAX)) as u32,
+            token,
+            // The link lowers it to the time that is left when the command is sent.
+            timeout_ms: attempt.share.map_or(u32::MAX, whole_ms),
             receipt: receipt.to_wire(),
             max_staleness_ms: options.staleness_max.filter(|_| read).map(whole_ms),
             request_id: options.request_id.as_deref().unwrap_or_default().to_string(),
-            no_forward: !may_forward,
+            no_forward: !attempt.may_forward,
             region: self.client.region.clone(),
             ack_replicas: if read { 0 } else { options.ack_replicas },
-            operation: Some((self.call.operation)(&route)),
+            operation: Some(operation),
             ttl_ms: self.call.ttl_ms,
-        };
-        if self.unknown {
-            Mark::RetriedUnknown.hit();
         }
-        let place = Place::Node { node: next.node, route: Arc::clone(&route) };
-        let sent = match for_node.filter(|_| self.may_hedge(&route)) {
-            Some(node) => self.send_hedged(command, (node, &link), &route, timeout).await,
-            None => link.send(command(), for_node, timeout, self.deadline).await,
+    }
+
+    /// Reads the reply, or keeps the attempt if its reply may still come.
+    #[expect(clippy::result_large_err, reason = "the reply is larger than the error")]
+    fn conclude(
+        &mut self,
+        attempt: Attempt,
+        flight: Flight,
+        waited: Result<Result<v1::Reply>, Unanswered>,
+    ) -> Result<Served, (Error, Place)> {
+        self.shared = attempt.share.is_some();
+        let unanswered = match waited {
+            Ok(Ok(reply)) => return self.read_reply(attempt, reply),
+            Ok(Err(error)) => return Err((error, attempt.place())),
+            Err(unanswered) => unanswered,
         };
-        let mut reply = match sent {
-            Ok(reply) => reply,
-            Err(error) => return Err((error, place)),
-        };
-        let refused = matches!(reply.result, Some(v1::reply::Result::Error(_)));
+        let (error, place) = (flight.time_out(unanswered), attempt.place());
+        self.is_overdue = unanswered == Unanswered::Overdue;
+        if self.is_overdue {
+            self.slow_node = Some(attempt.node);
+        }
+        let was_sent = error.may_have_applied();
+        if was_sent && unanswered != Unanswered::Unreported {
+            self.outstanding.keep(attempt, flight);
+        }
+        Err((error, place))
+    }
+
+    #[expect(clippy::result_large_err, reason = "the reply is larger than the error")]
+    pub(super) fn read_reply(
+        &mut self,
+        attempt: Attempt,
+        mut reply: v1::Reply,
+    ) -> Result<Served, (Error, Place)> {
+        let (place, options) = (attempt.place(), self.call.keyspace.options());
+        let Attempt { route, node, may_forward, sent, .. } = attempt;
+        self.sent = sent;
+        let (scope, refused) = ((route.range, options.level), !is_success(&reply));
         if let Some(session) = &options.session
             // An error reply may have no token.
             && !(refused && reply.token.is_empty())
@@ -139,6 +233,17 @@ impl Run<'_> {
                 }
                 if options.receipt == ReceiptDetail::None {
                     reply.receipt = None;
+                }
+                // A stuck leader sends no redirect, so only this reply shows its successor.
+                if self.slow_node.is_some_and(|slow| slow != node)
+                    && !may_forward
+                    && self.wants_leader(&route)
+                {
+                    self.client.routes.lock().set_leader(
+                        self.call.keyspace.name(),
+                        &route,
+                        Some(node),
+                    );
                 }
                 Ok(Served { reply, route, attempts: self.attempts })
             }
@@ -204,7 +309,7 @@ fn narrow_outcome(error: Error) -> Error {
     }
 }
 
-/// Rounds down to milliseconds, so that the staleness bound is never loosened.
+/// Rounds down to milliseconds, so that a bound is never loosened.
 fn whole_ms(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

@@ -11,7 +11,7 @@ impl Run<'_> {
         let last = self.last.as_ref()?;
         let reported =
             self.reported.as_ref().filter(|(reported, _)| explains_failure(reported.reason));
-        Some(reported.filter(|_| last.0.reason == Reason::Unreachable).unwrap_or(last))
+        Some(reported.filter(|_| self.is_unanswered(&last.0)).unwrap_or(last))
     }
 
     pub(super) fn timed_out(&self) -> Error {
@@ -59,5 +59,6 @@ fn explains_failure(reason: Reason) -> bool {
             | Reason::NotFolded
             | Reason::TokenFromFuture
             | Reason::UnfoldedQuota
+            | Reason::TooManyRequests
     )
 }

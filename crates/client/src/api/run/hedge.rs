@@ -2,22 +2,24 @@
 //!
 //! After Dean and Barroso: *The Tail at Scale* (CACM 2013).
 
-use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use latitude_rpc::OperationClass;
 use latitude_rpc::pb::v1;
-use latitude_types::{NodeId, Result};
+use latitude_types::Result;
 use tokio::time::{Instant, sleep};
 
 use super::Run;
-use crate::net::link::{Link, Reach};
+use super::attempt::Attempt;
+use crate::net::link::{Flight, Reach, Unanswered, is_success};
+use crate::net::pace::Median;
 use crate::net::routes::Route;
 
 /// A read is hedged after this multiple of its usual time, but not before the minimum.
 const DELAY_FACTOR: u32 = 3;
 const DELAY_MIN: Duration = Duration::from_millis(5);
+const DOWNLOAD_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// This many reads pay for one hedge, so hedges add at most 5 % of requests.
 const READS_PER_HEDGE: u32 = 20;
 /// The most hedges that a client can save up.
@@ -60,23 +62,26 @@ impl Run<'_> {
             && !self.wants_leader(route)
     }
 
-    /// Sends a read to `node`, and to the next replica if it is slow. Only `node` can make it fail.
-    pub(super) async fn send_hedged(
+    /// Waits for the reply to a read, and sends the read to the next replica if it takes longer than `usual`. Only
+    /// the first node can make it fail.
+    pub(super) async fn wait_hedged(
         &self,
-        command: impl Fn() -> v1::Command,
-        (node, link): (NodeId, &Link),
-        route: &Route,
+        attempt: &Attempt,
+        flight: &mut Flight,
+        usual: &Median,
         timeout: Duration,
-    ) -> Result<v1::Reply> {
-        let (first, began, frames) = (command(), Instant::now(), link.frames_received());
-        let is_get =
-            first.operation.as_ref().is_some_and(|it| it.traits().class == OperationClass::Get);
-        let usual = if is_get { &link.pace.gets } else { &link.pace.pages };
+    ) -> Result<Result<v1::Reply>, Unanswered> {
+        let (route, node, link) = (&*attempt.route, attempt.node, Arc::clone(flight.link()));
+        let (began, frames) = (Instant::now(), link.frames_received());
         let hedge = async {
             let budget = self.client.hedges.as_ref()?;
             budget.earn();
             let delay = (usual.get()? * DELAY_FACTOR).max(DELAY_MIN);
             sleep(delay).await;
+            // A second copy would compete for the bandwidth that delays the first.
+            while link.is_downloading() {
+                sleep(delay.max(DOWNLOAD_CHECK_INTERVAL)).await;
+            }
             let others = self.untried(route).filter(|other| *other != node);
             let other = others.min_by_key(|other| self.rank(*other))?;
             let to =
@@ -85,18 +90,18 @@ impl Run<'_> {
                 sleep(delay).await;
                 budget.spend(0).then_some(())?;
             }
-            // Boxed, so that the future of a read stays small.
-            let reply =
-                Box::pin(to.send(command(), Some(other), timeout, self.deadline)).await.ok()?;
-            Some(reply).filter(|reply| !matches!(reply.result, Some(v1::reply::Result::Error(_))))
+            // A hedge never queues.
+            let permit = to.window.try_enter(attempt.data_len)?;
+            let command = self.command(attempt, (self.call.operation)(route));
+            let mut hedge = to.send(command, Some(permit), Some(other), self.deadline).ok()?;
+            hedge.reply().await.ok().filter(is_success)
         };
-        let first = pin!(link.send(first, Some(node), timeout, self.deadline));
         let reply = tokio::select! {
             biased;
-            reply = first => reply,
+            reply = self.wait(attempt, flight, timeout) => reply,
             Some(reply) = hedge => {
                 link.pace.lost_after.store(frames + 1, Relaxed);
-                Ok(reply)
+                Ok(Ok(reply))
             }
         };
         usual.observe(began.elapsed());

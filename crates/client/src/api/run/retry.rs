@@ -29,7 +29,7 @@ impl Run<'_> {
             self.written_to = route.known_keyspace();
         }
         let step = self.decide(&error, &place);
-        let answered = matches!(place, Place::Node { .. }) && error.reason != Reason::Unreachable;
+        let answered = matches!(place, Place::Node { .. }) && !self.is_unanswered(&error);
         self.token_accepted |= answered && error.reason != Reason::TokenFromFuture;
         // A node that only ran out of its share of the time adds nothing to an earlier explanation.
         if answered && (self.reported.is_none() || error.kind() != Kind::Deadline) {
@@ -44,12 +44,18 @@ impl Run<'_> {
         step
     }
 
+    /// Whether the error of the last attempt stands for a missing reply.
+    pub(super) fn is_unanswered(&self, error: &Error) -> bool {
+        error.reason == Reason::Unreachable || self.is_overdue
+    }
+
     fn decide(&mut self, error: &Error, place: &Place) -> Step {
         let keyspace = self.call.keyspace.name();
         if self.repair_id(error.reason) {
             return Step::AtOnce;
         }
         match (error.reason, place) {
+            (_, Place::Queue) => return Step::Fail(error.clone()),
             (Reason::TokenFromFuture, Place::Node { node, route }) => {
                 return self.on_token_from_future(error, *node, route);
             }
@@ -62,6 +68,7 @@ impl Run<'_> {
         }
         let routes = || self.client.routes.lock();
         let kind = match error.kind() {
+            _ if self.is_overdue => Kind::Unavailable,
             // Only this attempt's share of the time expired, not the operation's deadline.
             Kind::Deadline if self.shared && matches!(place, Place::Node { .. }) => {
                 Kind::Unavailable
@@ -129,12 +136,12 @@ impl Run<'_> {
                     self.tried.insert(*node);
                     let silent = error.reason == Reason::Unreachable && error.may_have_applied();
                     self.timeouts += u32::from(silent);
-                    // A lagging replica does not mean that the route is stale.
+                    // A slow or lagging replica does not mean that the route is stale.
                     let behind = matches!(
                         error.reason,
                         Reason::ReplicaBehind | Reason::StalenessUnproved | Reason::NotFolded
                     );
-                    if !behind && route.leader == Some(*node) {
+                    if !behind && !self.is_overdue && route.leader == Some(*node) {
                         routes().set_leader(keyspace, route, None);
                     }
                     // `Inner::run` sends the write again at the next level.
@@ -147,7 +154,7 @@ impl Run<'_> {
                         self.tried.remove(node);
                     }
                     let any_replica = !self.wants_leader(route)
-                        || self.may_fall_back && error.reason == Reason::Unreachable;
+                        || self.may_fall_back && self.is_unanswered(error);
                     if any_replica && self.untried(route).next().is_some() {
                         return Step::AtOnce;
                     }

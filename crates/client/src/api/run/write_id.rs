@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use latitude_types::{Error, Reason, Result, Timestamp};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Place, Run};
 use crate::model::session::Session;
@@ -23,7 +23,7 @@ impl Run<'_> {
         let above = seen.unwrap_or_default();
         if ids.needs_clock_for(above) {
             // Ignore a failure: an old clock is better than none, and the attempt will report the error.
-            let _ = self.read_clock(link).await;
+            self.read_clock(link).await;
         }
         let doubt = self.clock_doubt.take();
         if doubt.is_some() || ids.is_disputed() {
@@ -76,7 +76,8 @@ impl Run<'_> {
         let mut links = self.client.candidate_links().unwrap_or_default();
         links.truncate(CLOCK_READS_MAX + 1);
         let read = |link: Arc<Link>| async move {
-            let hello = link.hello(attempt_timeout(&link, 0).min(share)).await.ok()?;
+            let limit = attempt_timeout(&link, 0).min(share);
+            let hello = timeout(limit, link.hello(limit)).await.ok()?.ok()?;
             let reading = Reading { clock: Timestamp(hello.clock), sent, received: Instant::now() };
             (hello.clock != 0).then_some((hello.node, reading))
         };
@@ -86,9 +87,9 @@ impl Run<'_> {
         by_node.into_values().collect()
     }
 
-    async fn read_clock(&self, link: &Link) -> Result<()> {
+    async fn read_clock(&self, link: &Link) {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        link.hello(attempt_timeout(link, 0).min(left)).await.map(drop)
+        drop(timeout(left, link.hello(attempt_timeout(link, 0).min(left))).await);
     }
 
     /// Reads the clocks of nodes other than `tried`, until the estimate is close enough to `above`.
@@ -97,7 +98,7 @@ impl Run<'_> {
         others.retain(|other| other.address() != tried.address());
         others.truncate(CLOCK_READS_MAX);
         for other in others {
-            let _ = self.read_clock(&other).await;
+            self.read_clock(&other).await;
             if !self.client.ids.needs_clock_for(above) {
                 return;
             }

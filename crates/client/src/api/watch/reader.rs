@@ -26,6 +26,7 @@ use crate::api::keyspace::Keyspace;
 use crate::api::run::STARTUP_GRACE;
 use crate::model::answer::unexpected_reply;
 use crate::net::link::WatchSlot;
+use crate::net::parts::Parts;
 use crate::net::routes::Target;
 
 /// The bytes of unread updates. One more frame may wait for room.
@@ -33,7 +34,7 @@ const BUFFER_BYTES: u32 = 4 << 20;
 /// How long the call stays open while the buffer is full.
 const FULL_WAIT: Duration = Duration::from_millis(20);
 /// A node sends a frame every second, so a call that is silent for this long has failed. The time doubles after
-/// each such failure in a row, so that a large frame passes a slow link.
+/// each such failure in a row, so that a node that is only slow is not left forever.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const SILENCE_DOUBLINGS_MAX: u32 = 3;
 const WAIT_MIN: Duration = Duration::from_millis(20);
@@ -58,6 +59,7 @@ pub(super) struct Reader {
     updates: mpsc::UnboundedReceiver<Buffered>,
     barriers: watch::Sender<u64>,
     failure: Arc<Mutex<Option<Error>>>,
+    last_part_at: Arc<Mutex<Option<Instant>>>,
     task: AbortHandle,
 }
 
@@ -65,7 +67,7 @@ impl Reader {
     pub(super) fn start(keyspace: Keyspace, span: KeySpan, cursor: Cursor, initial: bool) -> Self {
         let (sender, updates) = mpsc::unbounded_channel();
         let (barriers, requested) = watch::channel(0);
-        let failure = Arc::default();
+        let (failure, last_part_at) = (Arc::default(), Arc::default());
         let task = Task {
             keyspace,
             span,
@@ -74,6 +76,7 @@ impl Reader {
             updates: sender,
             room: Arc::new(Semaphore::new(BUFFER_BYTES as usize)),
             failure: Arc::clone(&failure),
+            last_part_at: Arc::clone(&last_part_at),
             barrier: 0,
             barrier_passed: 0,
             must_locate: true,
@@ -84,7 +87,7 @@ impl Reader {
             status: None,
         };
         let task = tokio::spawn(task.run(requested)).abort_handle();
-        Self { updates, barriers, failure, task }
+        Self { updates, barriers, failure, last_part_at, task }
     }
 
     /// Cancel-safe.
@@ -99,6 +102,10 @@ impl Reader {
     pub(super) fn request_barrier(&mut self) -> u64 {
         self.barriers.send_modify(|requested| *requested += 1);
         *self.barriers.borrow()
+    }
+
+    pub(super) fn last_part_at(&self) -> Option<Instant> {
+        *self.last_part_at.lock()
     }
 
     /// The error of the last call, unless a frame has arrived since.
@@ -124,6 +131,7 @@ struct Task {
     /// One permit for each free byte of the buffer.
     room: Arc<Semaphore>,
     failure: Arc<Mutex<Option<Error>>>,
+    last_part_at: Arc<Mutex<Option<Instant>>>,
     /// The last barrier that was requested, and the last one that was passed.
     barrier: u64,
     barrier_passed: u64,
@@ -264,19 +272,26 @@ impl Task {
             position: Bytes::copy_from_slice(&self.cursor.marks),
             initial: self.initial && self.cursor.marks.is_empty(),
             barrier: self.barrier > self.barrier_passed,
+            report_progress: true,
             ..self.request_from_now()
         };
-        let opened = timeout(self.silence_max(), slot.open(request)).await;
-        let mut frames = opened.map_err(|_| self.on_silence(slot))??;
+        let opened = slot.unless_silent(self.silence_max(), slot.open(request)).await;
+        let mut frames = opened.ok_or_else(|| self.on_silence(slot))??;
+        let mut parts = Parts::default();
         self.status = None;
         let mut better: BoxFuture<'_, WatchSlot> = Box::pin(std::future::pending());
         loop {
             let frame = tokio::select! {
                 biased;
                 better = &mut better => return Ok(Closed::Moving(better)),
-                frame = timeout(self.silence_max(), slot.next(&mut frames)) => frame,
+                frame = slot.unless_silent(self.silence_max(), slot.next(&mut frames)) => frame,
             };
-            let frame = frame.map_err(|_| self.on_silence(slot))??;
+            let mut frame = frame.ok_or_else(|| self.on_silence(slot))??;
+            if !frame.part.is_empty() {
+                *self.last_part_at.lock() = Some(Instant::now());
+                let Some(joined) = parts.join(&frame.part, frame.last_part)? else { continue };
+                frame = joined;
+            }
             self.on_frame();
             let status = (frame.caught_up, stalled_spans(&frame));
             let update = self.parse(frame, &status.1)?;

@@ -3,7 +3,9 @@
 //! A node accepts 1,024 streams on a connection, and all streams share one flow-control window. So watches have
 //! connections of their own, and never delay commands.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason, Result};
@@ -14,10 +16,13 @@ use tonic::{Code, Status, Streaming};
 use super::{Link, Shared, client};
 use crate::net::connection::Connection;
 use crate::net::feature::{VERSIONS_LEVEL, not_enabled};
+use crate::net::traffic::BYTES_PER_SECOND_MIN;
 use crate::net::transport::OPEN_TIMEOUT;
 
 /// The most watches on one connection.
 const WATCHES_MAX: usize = 512;
+/// How many timeouts a watch waits behind other data. That data may be of other watches, while this one is stuck.
+const BUSY_TIMEOUTS_MAX: u32 = 10;
 
 /// The open connections. Each reference to one, except the pool's, is a watch.
 #[derive(Default)]
@@ -96,6 +101,25 @@ impl WatchSlot {
         frames.message().await.map_err(|status| self.explain(&status))?.ok_or_else(|| {
             Error::new(Reason::Unreachable, format!("{} closed the watch", self.address()))
         })
+    }
+
+    /// Waits for a step of the call. `None` after `limit`, unless the connection is busy with a transfer.
+    pub(crate) async fn unless_silent<T>(
+        &self,
+        limit: Duration,
+        step: impl Future<Output = T>,
+    ) -> Option<T> {
+        let (mut step, traffic) = (pin!(step), self.pooled.connection.traffic());
+        for _ in 0..BUSY_TIMEOUTS_MAX {
+            let before = traffic.bytes();
+            if let Ok(output) = timeout(limit, &mut step).await {
+                return Some(output);
+            }
+            if traffic.bytes() - before < BYTES_PER_SECOND_MIN * limit.as_secs() {
+                break;
+            }
+        }
+        None
     }
 
     /// Keeps later watches off a connection that has gone silent, and returns the error for that.

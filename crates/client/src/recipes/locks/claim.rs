@@ -137,7 +137,11 @@ impl Claim {
         let ttl_ms = self.ttl.as_millis() as u64;
         let renew = |_: &_| Wire::RenewLock(v1::RenewLock { key: self.key.clone(), fence, ttl_ms });
         let sent = self.stopwatch();
-        let result = send(&Call::log_write("lock renewal", &keyspace, &self.key, &renew)).await?;
+        let call = Call {
+            is_urgent: true,
+            ..Call::log_write("lock renewal", &keyspace, &self.key, &renew)
+        };
+        let result = send(&call).await?;
         Ok(result.applied.then(|| Term::new(sent, result.valid_ms, self.ttl)))
     }
 
@@ -166,8 +170,7 @@ impl Claim {
 }
 
 async fn send(call: &Call<'_>) -> Result<v1::LockResult> {
-    // Boxed, because the state of an operation is large and a guard's task mostly sleeps.
-    match Box::pin(call.keyspace.send(call)).await?.value {
+    match call.keyspace.send(call).await?.value {
         Some(v1::reply::Result::Lock(result)) => Ok(result),
         _ => Err(unexpected_reply(call.name, true)),
     }
