@@ -145,6 +145,11 @@ async fn a_retry_after_overload_waits_for_the_hint() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn typescript_passes_the_tests_of_its_queue_and_its_retries() -> Result<()> {
+    install::shell(install::typescript().await?, "node source/test/load.mjs").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn python_passes_the_tests_of_its_queue_and_its_retries() -> Result<()> {
     install::shell(install::python().await?, "bin/python source/tests/load.py").await.map(drop)
 }
