@@ -38,7 +38,7 @@ fn is_refusal(error: &Error) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_leader_gets_a_write_once_and_followers_get_no_large_one() {
-    for (bytes, reaches_followers) in [(1, true), (17 << 10, false)] {
+    for (bytes, reaches_followers) in [(1, true), (3 << 10, false)] {
         let (cluster, keys) = start(8).await;
         cluster.set_default(1, Act::After(7 * SECOND));
         assert_eq!(keys.put("key", vec![0; bytes]).await.unwrap().latency, 7 * SECOND);
@@ -50,7 +50,7 @@ async fn a_slow_leader_gets_a_write_once_and_followers_get_no_large_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stuck_leader_is_left_for_its_successor() {
-    for bytes in [1, 17 << 10] {
+    for bytes in [1, 3 << 10] {
         let (cluster, keys) = start(8).await;
         cluster.set_default(1, Act::Silent);
         cluster.set_leader(2);

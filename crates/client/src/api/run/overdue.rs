@@ -18,7 +18,7 @@ use super::attempt::Attempt;
 use crate::net::link::{Flight, Link, Unanswered, is_success};
 
 /// A larger command is not sent to a follower just to learn whether the leader has changed.
-const TRIAL_BYTES_MAX: usize = 16 << 10;
+const TRIAL_BYTES_MAX: usize = 2 << 10;
 
 /// The unanswered attempts of one operation, at most one on each link.
 #[derive(Default)]
