@@ -119,6 +119,18 @@ func TestASilentNodeIsLeft(t *testing.T) {
 	})
 }
 
+func TestAQueueReportsOverloadDuringAReconnection(t *testing.T) {
+	inScene(t, 1, func(s *scene) {
+		for range 3 {
+			s.put(0)
+		}
+		queued := s.put(0, Timeout(2*time.Second))
+		s.reply(1, nil)
+		expect(s.T, <-queued, Reason("TOO_MANY_REQUESTS"), NotApplied)
+		s.expectLeft()
+	})
+}
+
 func TestAStuckNodeIsLeftOnlyForAnother(t *testing.T) {
 	inScene(t, 1, func(s *scene) {
 		s.put(0)

@@ -116,8 +116,10 @@ func (n *nodes) replace(old *link, s *search) {
 // queueFailure is the failure of a call that has got no place in the window.
 func (n *nodes) queueFailure() *pb.Error {
 	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.link == nil || n.link.failure != nil {
+	isConnected := n.link != nil && n.link.failure == nil
+	n.mu.Unlock()
+	// A short reconnection is not the cause of a long wait.
+	if !isConnected && !n.window.hasServed() {
 		return unsent("no reply in time from %s", strings.Join(n.target.seeds, ", "))
 	}
 	return overloaded("the call has waited too long behind others of this client: make fewer calls at once")

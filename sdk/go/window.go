@@ -98,6 +98,13 @@ func (w *window) allowance(now time.Time) time.Duration {
 	return 4*w.latencyLocked(now) + time.Duration(w.bytes)*timePerByte
 }
 
+// hasServed reports whether a command has succeeded lately.
+func (w *window) hasServed() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return time.Since(w.measured) <= latencyAgeMax
+}
+
 func (w *window) latencyLocked(now time.Time) time.Duration {
 	if now.Sub(w.measured) > latencyAgeMax {
 		return 0

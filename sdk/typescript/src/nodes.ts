@@ -65,7 +65,8 @@ export class Nodes {
 
   /** The failure of a call that has got no place in the window. */
   queueFailure(): Failure {
-    return this.usableLink()
+    // A short reconnection is not the cause of a long wait.
+    return this.usableLink() || this.window.latencyMs > 0
       ? Failure.overloaded("the call has waited too long behind others of this client: make fewer calls at once")
       : Failure.unsent(`no reply in time from ${this.url.seeds.join(", ")}`);
   }
