@@ -95,6 +95,22 @@ async fn a_deposed_leader_is_not_confirmed_by_a_voter_that_has_voted_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reply_with_a_higher_vote_confirms_no_read() {
+    let (cluster, token) = sharing().await;
+    cluster.net.isolate(1);
+    let (node, successor) = cluster.leader_other_than(1).await;
+    cluster.group(node).read_index(WAIT).await.expect("two are up");
+    cluster.put(node, successor, "k", "new").await.expect("two are up");
+    // Node 1 learns of the election only from the replies to its own appends.
+    cluster.net.heal();
+    cluster.net.block(1, OF_RANGE);
+    // A leader with leases confirms a read with appends instead of shared heartbeats.
+    cluster.net.promise_lease(1);
+    assert_eq!(cluster.group(1).leadership().token, Some(token));
+    assert!(cluster.group(1).read_index(WAIT).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_has_voted_for_another_is_not_confirmed_by_its_last_follower() {
     let (cluster, token) = sharing().await;
     cluster.net.cut(2, 3);

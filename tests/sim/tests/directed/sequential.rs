@@ -90,6 +90,44 @@ fn the_nearest_replica_serves_a_read_and_bounds_its_staleness() {
 }
 
 #[test]
+fn a_read_has_every_write_up_to_the_timestamp_in_its_receipt() {
+    let mut cluster = cluster(19);
+    let (key, leader) = led_by(&mut cluster)[0];
+    run_near(&mut cluster, leader, move |host| async move {
+        let strict = host.client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Full);
+        let sequential = strict.clone().with_level(Level::Sequential);
+        strict.put(key, "first").await?;
+        let is_done = Cell::new(false);
+        let (mut versions, mut reads) = (Vec::new(), Vec::new());
+        let write = async {
+            for _ in 0..30 {
+                let receipt = strict.put(key, "next").await?.receipt.context("no receipt")?;
+                versions.push((receipt.as_of.context("no timestamp")?, receipt.version));
+            }
+            is_done.set(true);
+            anyhow::Ok(())
+        };
+        let read = async {
+            while !is_done.get() {
+                let answer = sequential.get(key).await?;
+                let as_of = answer.receipt.and_then(|receipt| receipt.as_of);
+                let version = answer.value.map(|value| value.version);
+                reads.push((as_of.context("no timestamp")?, version));
+            }
+            anyhow::Ok(())
+        };
+        tokio::try_join!(write, read)?;
+        ensure!(reads.len() > versions.len(), "only {} reads", reads.len());
+        for (as_of, version) in reads {
+            if let Some((_, expected)) = versions.iter().rfind(|(commit, _)| *commit <= as_of) {
+                ensure!(version == *expected, "as of {as_of}: {version:?}, not {expected:?}");
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn an_idle_range_costs_one_request_and_the_leader_serves_a_zero_bound() {
     let mut cluster = cluster(12);
     let led = led_by(&mut cluster);
