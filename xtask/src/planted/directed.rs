@@ -35,6 +35,16 @@ pub(super) const ALL: &[Directed] = &[
     bug("moment-unchecked", "sim", "v20_"),
     bug("dropped-tombstone-ignored", "sim", "v21_"),
     bug("joins-round-in-flight", "latitude_consistency", "a_round_serves_only_"),
+    bug("acknowledged-without-vote", "consensus", "a_reply_with_a_higher_vote_"),
+    bug("snapshot-wipes-first", "consensus", "a_crash_at_any_step_twice_"),
+    bug("two-snapshots", "sim", "a_read_has_every_write_up_to_"),
+    bug("log-deps-dropped", "sim", "a_session_that_reads_a_log_write_"),
+    bug("fold-gap", "range", "p3_overlapping_"),
+    bug("retried-remove-skipped", "range", "golden_scripts_"),
+    bug("relay-forgets", "sim", "a_node_that_lags_beyond_"),
+    bug("install-wipes-overlay", "sim", "a_snapshot_that_is_installed_"),
+    bug("seal-ignored", "sim", "a_sealed_node_forwards_"),
+    bug("retry-counted-twice", "sim", "an_add_accepted_by_two_nodes_counts_once_after_"),
 ];
 
 /// Whether a test must first pass without its bug.
