@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
+use futures::future::LocalBoxFuture;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use latitude_client::{Client, wire};
 use latitude_clock::{MAX_CLOCK_OFFSET_DEFAULT, PhysicalClock, SkewedClock};
@@ -517,12 +518,36 @@ impl Cluster {
         timeout: Duration,
         program: impl FnOnce(ClientHost) -> F,
     ) -> Pending<T> {
+        let client = self.new_client(&region, timeout);
+        let pending = Pending { host: Arc::clone(&client.host), result: Arc::default() };
+        let (program, slot) = (program(client), Arc::clone(&pending.result));
+        let task = async move {
+            let value = program.await;
+            *slot.lock().expect(NO_PANIC) = Some(value);
+            Ok(())
+        };
+        self.spawn_client(&pending.host, region, Box::pin(task));
+        pending
+    }
+
+    /// Takes a boxed task, or the compiler would copy tokio's task code for each of several hundred programs.
+    fn spawn_client(
+        &mut self,
+        host: &Arc<str>,
+        region: String,
+        task: LocalBoxFuture<'static, turmoil::Result>,
+    ) {
+        self.sim.client(&**host, task);
+        self.place(host, region);
+    }
+
+    fn new_client(&mut self, region: &str, timeout: Duration) -> ClientHost {
         self.clients += 1;
         let host: Arc<str> = format!("client-{}", self.clients).into();
         let seed = derive(self.layout.seed, &host);
         let net = SimNet::new(Arc::clone(&host), self.links.clone(), self.trace.clone());
         let net: Arc<dyn Net> = Arc::new(net);
-        let (dialled, seeds, here) = (Arc::clone(&net), self.seeds(), region.clone());
+        let (dialled, seeds, here) = (Arc::clone(&net), self.seeds(), region.to_owned());
         let build = move |seed, at: Option<u32>| {
             let known = match at {
                 Some(at) => vec![seeds[at as usize % seeds.len()].clone()],
@@ -532,26 +557,17 @@ impl Cluster {
             client.net(Arc::clone(&dialled)).random_seed(seed).build()
         };
         let random = SmallRng::seed_from_u64(derive(seed, "program"));
-        let program = program(ClientHost {
+        ClientHost {
             client: build(seed, None),
             random,
-            region: region.clone(),
+            region: region.to_owned(),
             build: Box::new(build),
             net,
-            host: Arc::clone(&host),
+            host,
             clock: self.clock.clone(),
             trace: self.trace.clone(),
             invariants: self.invariants.clone(),
-        });
-        let result = Arc::new(Mutex::new(None));
-        let slot = Arc::clone(&result);
-        self.sim.client(&*host, async move {
-            let value = program.await;
-            *slot.lock().expect(NO_PANIC) = Some(value);
-            Ok(())
-        });
-        self.place(&host, region);
-        Pending { host, result }
+        }
     }
 
     /// Runs a client's program, which must end `within` this time.
