@@ -185,7 +185,8 @@ impl Gateway {
         labels.set_level(request.level_asked);
         authorize(&self.auth, principal, &request, &keyspace.name)?;
         let result = kv.execute(command, &mut request, &keyspace, started).await;
-        result.inspect(|_| permit.on_success(command))
+        permit.on_result(command, result.as_ref().err());
+        result
     }
 
     /// Creates the keyspace of a lock that is valid and allowed, and parses the command again. Returns `unknown`

@@ -118,9 +118,10 @@ async fn steady_load(script: &Script, timeout_ms: u32) -> Result<Vec<wire::Reply
 #[test]
 fn a_lasting_delay_from_the_disk_sheds_load() {
     play(layout(4, 1), split_at(&[]), async |script| {
-        script.on(|cluster| cluster.slow_disk(1, SECOND)).await;
-        steady_load(script, 1_600).await?;
-        ensure!(shedding(script).await? == ["n1 queue_delay"]);
+        script.on(|cluster| cluster.slow_disk(1, SECOND / 2)).await;
+        let failed = steady_load(script, 1_600).await?.iter().filter_map(error).count();
+        let shedding = shedding(script).await?;
+        ensure!(shedding == ["n1 queue_delay"], "{shedding:?} after {failed} failures");
         Ok(())
     });
 }

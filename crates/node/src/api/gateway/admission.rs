@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::rule::{Arrival, DELAY_DRAINED, QueueId, Refusal, Rule, Ticket};
+use self::rule::{Arrival, DELAY_DRAINED, End, QueueId, Refusal, Rule, Ticket};
 use crate::auth::access::Principal;
 use crate::cluster::Cluster;
 use crate::host::metrics::shedding::Cause;
@@ -34,7 +34,7 @@ pub(super) struct Admission {
 pub(super) struct Permit<'a> {
     admission: &'a Admission,
     ticket: Ticket,
-    shows_delay: bool,
+    end: End,
 }
 
 impl Admission {
@@ -86,7 +86,7 @@ impl Admission {
         };
         let admitted = self.rule.lock().admit(arrival, now - self.cluster.host.started);
         let ticket = admitted.map_err(|refusal| self.shed(refusal))?;
-        Ok(Permit { admission: self, ticket, shows_delay: false })
+        Ok(Permit { admission: self, ticket, end: End::Other })
     }
 
     fn timeout(&self, command: &v1::Command) -> Duration {
@@ -122,10 +122,15 @@ impl Admission {
 }
 
 impl Permit<'_> {
-    /// Lets the command's duration count as the delay of its queue. A failure may have waited for an election or a
-    /// quorum instead, and a write with `ack_replicas` for a replica that is down.
-    pub(super) fn on_success(&mut self, command: &v1::Command) {
-        self.shows_delay = command.ack_replicas <= 1;
+    /// Records the result of the command.
+    pub(super) fn on_result(&mut self, command: &v1::Command, error: Option<&Error>) {
+        self.end = match error.map(|error| error.reason) {
+            // It may have waited for a replica that is down.
+            _ if command.ack_replicas > 1 => End::Other,
+            None => End::Served,
+            Some(Reason::DeadlineExceeded) => End::TimedOut,
+            Some(_) => End::Other,
+        };
     }
 }
 
@@ -133,8 +138,8 @@ impl Drop for Permit<'_> {
     fn drop(&mut self) {
         let now = self.admission.cluster.host.started.elapsed();
         let took = now.saturating_sub(self.ticket.began);
-        let delay = self.shows_delay.then(|| self.admission.queueing_delay(took));
-        self.admission.rule.lock().finish(&self.ticket, delay, now);
+        let delay = self.admission.queueing_delay(took);
+        self.admission.rule.lock().finish(&self.ticket, self.end, delay, now);
     }
 }
 

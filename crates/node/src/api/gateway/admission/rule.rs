@@ -26,7 +26,7 @@ const DELAY_TARGET: Duration = Duration::from_millis(500);
 pub(super) const DELAY_DRAINED: Duration = Duration::from_millis(250);
 /// A delay persists if it affects a request that began this long after the first delayed one ended.
 const PERSISTS_AFTER: Duration = Duration::from_secs(1);
-/// A queue without a success for this long is stuck, and its earlier delay says nothing.
+/// A queue without a success or a timeout for this long is stuck, and its earlier delay says nothing.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 /// A connection or queue with fewer requests in flight is never refused because of a delay.
 const LIGHT_REQUESTS: usize = 32;
@@ -71,6 +71,16 @@ pub(super) struct Ticket {
     position: usize,
 }
 
+/// How a request ended, which decides what its delay says about its queue.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum End {
+    Served,
+    /// It confirms a delay that successes have shown. On its own, it may be due to a stuck range.
+    TimedOut,
+    /// It may have waited for something else, such as an election or a quorum.
+    Other,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Refusal {
     pub(super) cause: Cause,
@@ -105,7 +115,7 @@ struct Queue {
     delayed: Option<Delayed>,
 }
 
-/// An unbroken series of delayed successes.
+/// An unbroken series of delayed requests. It begins with a success.
 #[derive(Clone, Copy)]
 struct Delayed {
     first: Duration,
@@ -138,13 +148,18 @@ impl Rule {
         Ok(Ticket { arrival, pool, began: now, position: queue.len })
     }
 
-    /// Frees a request's slot. `delay` is the time that it spent in queues, or `None` if that is unknown.
-    pub(super) fn finish(&mut self, ticket: &Ticket, delay: Option<Duration>, now: Duration) {
+    /// Frees a request's slot. `delay` is the time that it spent in queues.
+    pub(super) fn finish(&mut self, ticket: &Ticket, end: End, delay: Duration, now: Duration) {
         self.used[ticket.pool as usize] -= 1;
         count_down(&mut self.connections, ticket.arrival.connection);
         count_down(&mut self.users, ticket.arrival.user);
         let queue = self.queues.get_mut(&ticket.arrival.queue).expect("a ticket has a queue");
-        if let Some(delay) = delay {
+        let shows_delay = match end {
+            End::Served => true,
+            End::TimedOut => delay >= DELAY_DRAINED && queue.recent_delay(now).is_some(),
+            End::Other => false,
+        };
+        if shows_delay {
             queue.observe(ticket, delay, now);
         }
         queue.len -= 1;

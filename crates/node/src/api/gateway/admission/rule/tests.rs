@@ -44,7 +44,12 @@ impl Model {
             self.now += SECOND / 100;
             for ticket in self.queue.drain(..self.queue.len().min(rate / 100)) {
                 self.last_delay = self.now - ticket.began;
-                self.rule.finish(&ticket, Some(self.last_delay), self.now);
+                let end = if self.last_delay < self.arrival.timeout {
+                    End::Served
+                } else {
+                    End::TimedOut
+                };
+                self.rule.finish(&ticket, end, self.last_delay, self.now);
             }
             let room = window.saturating_sub(self.queue.len());
             self.queue.extend(from_fn(|| self.rule.admit(self.arrival, self.now).ok()).take(room));
@@ -112,6 +117,17 @@ fn a_slow_node_refuses_one_client_only_if_its_requests_risk_their_deadline() {
 }
 
 #[test]
+fn timeouts_count_as_overload_only_after_delayed_successes() {
+    for (stuck_seconds, is_overload) in [(0, true), (2, false)] {
+        let mut model = Model::new();
+        model.arrival.timeout = SECOND;
+        model.run(stuck_seconds, 8_000, 0);
+        assert_eq!(model.run(10, 8_000, 4_000), is_overload);
+        assert_eq!(model.last_delay < SECOND, is_overload);
+    }
+}
+
+#[test]
 fn busy_connections_leave_room_for_a_light_one() {
     let mut rule = Rule::new(4096);
     for turn in 0..100_000 {
@@ -133,7 +149,7 @@ fn countless_connections_leave_room_for_other_users_ranges_and_locks() {
         tickets.extend(admitted);
     }
     for ticket in &tickets {
-        rule.finish(ticket, None, SECOND);
+        rule.finish(ticket, End::Other, SECOND, SECOND);
     }
     assert_eq!(rule.in_flight(), 0);
     assert!(rule.connections.is_empty() && rule.users.is_empty() && rule.queues.is_empty());
