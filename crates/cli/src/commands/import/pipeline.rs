@@ -395,8 +395,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_rows_are_limited_by_their_bytes() {
-        assert_eq!(peak_by_default(66, 1 << 20, Duration::ZERO).await, 31);
+    async fn a_fast_cluster_gets_more_and_more_large_rows() {
+        assert!(peak_by_default(20, 100_000, Duration::ZERO).await > 3);
     }
 
     #[tokio::test(start_paused = true)]

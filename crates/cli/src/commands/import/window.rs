@@ -101,6 +101,17 @@ mod tests {
     }
 
     #[test]
+    fn the_bytes_follow_those_of_the_last_second() {
+        let (mut window, now) = (Window::new(None, ValueType::Register), Instant::now());
+        for (written, limit) in [(0, 128 << 10), (1 << 20, 1 << 20), (40 << 20, 32 << 20)] {
+            window.on_written(written, now);
+            assert!(window.allows(2, limit, now) && !window.allows(2, limit + 1, now));
+            assert!(window.allows(1, limit + 1, now));
+        }
+        assert!(!window.allows(2, 1 << 20, now + 2 * PERIOD));
+    }
+
+    #[test]
     fn an_explicit_limit_is_fixed() {
         assert_eq!(limits(2, ValueType::Register), [2; 4]);
         assert_eq!(limits(5_000, ValueType::Map), [5_000; 4]);
