@@ -48,12 +48,12 @@ impl Followed {
     /// Opens the watch, with a barrier.
     pub(super) async fn start(&mut self, client: &Client) -> Result<()> {
         let keyspace = client.keyspace(&self.settings.name).with_level(Level::Sequential);
-        let watch = keyspace.without_session().watch("");
+        let watch = keyspace.without_session().watch("").with_barrier();
         self.watch = Some(match &self.position[..] {
             [] => watch.initial().await?,
             position => watch.from(Position::from_bytes(position)?).await?,
         });
-        self.start_barrier();
+        self.barrier = Barrier::Waiting(Instant::now());
         Ok(())
     }
 

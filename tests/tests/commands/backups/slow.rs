@@ -77,6 +77,8 @@ async fn a_backup_and_a_restore_end_over_a_slow_link() -> Result<()> {
         source.cli.ok("backup create place").await?;
         source.cli.ok("import rows.tsv").await?;
         source.slowly("backup create place").await?;
+        let received = source.link.counts().back.delivered as usize;
+        ensure!(received < ROWS * VALUE_LEN * 5 / 4, "rows crossed twice: {received} bytes");
         target.slowly("restore place").await.map(drop)
     })
     .await

@@ -19,6 +19,7 @@ pub struct WatchBuilder {
     keyspace: Keyspace,
     span: Result<KeySpan>,
     initial: bool,
+    has_barrier: bool,
     from: Option<Position>,
 }
 
@@ -67,7 +68,13 @@ impl Keyspace {
     }
 
     fn watch_keys(&self, span: Result<KeySpan>) -> WatchBuilder {
-        WatchBuilder { keyspace: self.clone(), span, initial: false, from: None }
+        WatchBuilder {
+            keyspace: self.clone(),
+            span,
+            initial: false,
+            has_barrier: false,
+            from: None,
+        }
     }
 }
 
@@ -82,6 +89,13 @@ impl WatchBuilder {
     /// gets too old, but an old one may cause an [`Event::Reset`](super::Event::Reset).
     pub fn from(self, position: Position) -> Self {
         Self { from: Some(position), ..self }
+    }
+
+    /// Begins the initial content or a resumed watch with [`Watch::start_barrier`]. A later barrier opens the call
+    /// again, so the frames in flight cross the network twice.
+    #[doc(hidden)]
+    pub fn with_barrier(self) -> Self {
+        Self { has_barrier: true, ..self }
     }
 
     /// Starts the watch without waiting for a node.
@@ -104,7 +118,11 @@ impl WatchBuilder {
             }
             .token;
         }
-        Ok(Watch::start(self.keyspace, self.span?, cursor, initial))
+        let mut watch = Watch::start(self.keyspace, self.span?, cursor, initial);
+        if self.has_barrier {
+            watch.start_barrier();
+        }
+        Ok(watch)
     }
 }
 

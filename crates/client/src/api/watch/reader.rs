@@ -275,7 +275,10 @@ impl Task {
             report_progress: true,
             ..self.request_from_now()
         };
-        let opened = slot.unless_silent(self.silence_max(), slot.open(request)).await;
+        // The parts of the previous call may still be crossing a slow link.
+        let last_part_at = Arc::clone(&self.last_part_at);
+        let on_part = || *last_part_at.lock() = Some(Instant::now());
+        let opened = slot.unless_silent(self.silence_max(), slot.open(request), on_part).await;
         let mut frames = opened.ok_or_else(|| self.on_silence(slot))??;
         let mut parts = Parts::default();
         self.status = None;
@@ -284,11 +287,11 @@ impl Task {
             let frame = tokio::select! {
                 biased;
                 better = &mut better => return Ok(Closed::Moving(better)),
-                frame = slot.unless_silent(self.silence_max(), slot.next(&mut frames)) => frame,
+                frame = slot.unless_silent(self.silence_max(), slot.next(&mut frames), || {}) => frame,
             };
             let mut frame = frame.ok_or_else(|| self.on_silence(slot))??;
             if !frame.part.is_empty() {
-                *self.last_part_at.lock() = Some(Instant::now());
+                on_part();
                 let Some(joined) = parts.join(&frame.part, frame.last_part)? else { continue };
                 frame = joined;
             }

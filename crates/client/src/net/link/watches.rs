@@ -103,11 +103,13 @@ impl WatchSlot {
         })
     }
 
-    /// Waits for a step of the call. `None` after `limit`, unless the connection is busy with a transfer.
+    /// Waits for a step of the call. `None` after `limit`, unless the connection is busy with a transfer. Then
+    /// it calls `on_busy`, and goes on waiting.
     pub(crate) async fn unless_silent<T>(
         &self,
         limit: Duration,
         step: impl Future<Output = T>,
+        on_busy: impl Fn(),
     ) -> Option<T> {
         let (mut step, traffic) = (pin!(step), self.pooled.connection.traffic());
         for _ in 0..BUSY_TIMEOUTS_MAX {
@@ -118,6 +120,7 @@ impl WatchSlot {
             if traffic.bytes() - before < BYTES_PER_SECOND_MIN * limit.as_secs() {
                 break;
             }
+            on_busy();
         }
         None
     }
