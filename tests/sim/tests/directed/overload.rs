@@ -98,7 +98,7 @@ fn in_a_full_stream_a_renewal_goes_first_and_an_expired_write_is_dropped() {
         ensure!(replies[0].tag == 2, "{:?}", replies[0]);
 
         let late = replies.iter().find(|reply| reply.tag == 1).and_then(error);
-        ensure!(late.is_some_and(|error| error.reason == "DEADLINE_PAST"), "{late:?}");
+        ensure!(late.is_some_and(|error| error.reason == "DEADLINE_EXCEEDED"), "{late:?}");
         let read = script.send(1, Level::Strict, get("late")).await?.result;
         ensure!(matches!(&read, Some(wire::reply::Result::Get(got)) if got.value.is_none()));
         ensure!(shedding(script).await? == ["n1 deadline"]);

@@ -58,7 +58,8 @@ impl Admission {
             self.cluster.host.metrics.shedding.count(Cause::Deadline);
             let message = "the deadline passed before the node could start the request: send fewer \
                 requests at once, or use a longer timeout";
-            return Err(Error::new(Reason::DeadlinePast, message));
+            // Not `DEADLINE_PAST`: the locks and aggregates of the SDK continue only after this reason.
+            return Err(Error::new(Reason::DeadlineExceeded, message));
         }
         command.timeout_ms = left_ms as u32;
         Ok(())
