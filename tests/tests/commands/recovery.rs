@@ -219,6 +219,12 @@ async fn an_old_parent_a_living_child_and_a_backup_make_a_cluster_without_the_me
     let site = Site::start("recover-pieces", 7).await?;
     let (all, admin) = (site.cli(&site.ids), site.fixture.client(EU).admin());
     admin.pause_rebalancer(true).await?;
+    // A move that began before the pause could bring r1 to a survivor.
+    eventually("no replica moves", async || {
+        ensure!(admin.moves().await?.moves.iter().all(|status| status.ended_unix_ms > 0));
+        Ok(())
+    })
+    .await?;
     let ranges = admin.ranges("").await?;
     let meta =
         ranges.iter().find(|range| range.range_id == RangeId::META.0).context("r1 is listed")?;
