@@ -169,7 +169,7 @@ fn health(status: &StatusReply) -> String {
 
 fn shedding_line(Shedding { node, cause, description, requests }: &Shedding) -> String {
     let (node, requests) = (NodeId(*node), count(*requests, "request"));
-    format!("{node} sheds load, because {description} ({cause}: {requests})\n")
+    format!("{node} sheds load, because {description} ({cause}: {requests} shed)\n")
 }
 
 fn shedding_json(Shedding { node, cause, description, requests }: &Shedding) -> Json {
@@ -311,7 +311,7 @@ mod tests {
         let shedding = vec![Shedding { node: 2, cause, description, requests: 7 }];
         let health = ClusterHealth { nodes: 3, ranges: 2, shedding, ..Default::default() };
         let status = StatusReply { health: Some(health), ..Default::default() };
-        let line = "2 ranges\nn2 sheds load, because it is full (in_flight: 7 requests)\n\n";
+        let line = "2 ranges\nn2 sheds load, because it is full (in_flight: 7 requests shed)\n\n";
         assert!(status_text(&status).contains(line), "{}", status_text(&status));
         assert_eq!(status_json(&status)["health"]["shedding"][0]["cause"], "in_flight");
     }
