@@ -28,7 +28,7 @@ const STEPS: &[Step] = &[
 /// With names, runs only the matching tests.
 pub(crate) fn test(names: &[String]) -> Result<()> {
     if names.is_empty() {
-        println!("On two cores, the first run may take up to about 80 minutes.");
+        println!("On two cores, the first run may take up to about 90 minutes.");
         return run_steps(STEPS);
     }
     for name in names {
