@@ -191,10 +191,15 @@ impl Node {
     pub fn local_marks(&self) -> Option<LocalWatermarks> {
         let mut marks = self.services.control.get().ok()?.streams.watermarks();
         // A replica that was closed for its rebuild keeps its overlay, but serves no read and delays no delta.
-        marks.held.retain(|(range, ..)| {
-            self.services.replicas.get(*range).is_some()
-                || !self.services.replicas.is_quarantined(*range)
-        });
+        // Its quarantine ends before the replacement is installed and opened.
+        let replicas = &self.services.replicas;
+        let is_rebuilding = |range| {
+            let directory = replicas.cluster.catalog.current();
+            let joining = directory.range(range).and_then(|record| Some(record.joining()?.node));
+            replicas.is_quarantined(range)
+                || replicas.cluster.node().is_ok_and(|node| joining == Some(node))
+        };
+        marks.held.retain(|(range, ..)| replicas.get(*range).is_some() || !is_rebuilding(*range));
         Some(marks)
     }
 
