@@ -9,5 +9,4 @@ pub(crate) mod parts;
 pub(crate) mod race;
 pub(crate) mod routes;
 pub(crate) mod stopwatch;
-pub(crate) mod traffic;
 pub(crate) mod transport;

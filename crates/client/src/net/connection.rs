@@ -15,14 +15,13 @@ use latitude_rpc::net::{self, Incoming, Net};
 use latitude_types::{Error, NodeId, Reason, Result};
 use parking_lot::Mutex;
 
-use crate::net::traffic::Traffic;
 use crate::net::transport::{Channel, Transport};
 
 /// A connection to one address, opened by its first call. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Connection {
     channel: Channel,
-    traffic: Traffic,
+    traffic: net::Progress,
     state: Arc<Mutex<State>>,
 }
 
@@ -40,7 +39,7 @@ struct State {
 
 impl Connection {
     pub(crate) fn new(transport: &Transport, address: &str) -> Result<Self> {
-        let (state, traffic) = (Arc::default(), Traffic::default());
+        let (state, traffic) = (Arc::default(), net::Progress::default());
         let dialer = Dialer {
             net: Arc::clone(&transport.net),
             state: Arc::clone(&state),
@@ -53,7 +52,7 @@ impl Connection {
         self.channel.clone()
     }
 
-    pub(crate) fn traffic(&self) -> &Traffic {
+    pub(crate) fn traffic(&self) -> &net::Progress {
         &self.traffic
     }
 
@@ -87,7 +86,7 @@ impl Connection {
 /// The network of one [`Connection`].
 struct Dialer {
     net: Arc<dyn Net>,
-    traffic: Traffic,
+    traffic: net::Progress,
     state: Arc<Mutex<State>>,
 }
 
@@ -106,7 +105,7 @@ impl Net for Dialer {
         Box::pin(async move {
             let socket = dialed.await?;
             state.lock().socket = Some(socket.watch());
-            Ok(traffic.meter(socket))
+            Ok(socket.reporting_to(traffic))
         })
     }
 

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use latitude_rpc::net;
 use tokio::time::Instant;
 
-use crate::net::traffic::{BYTES_PER_SECOND_MIN, Traffic};
+/// A transfer below this rate counts as stuck.
+pub(super) const BYTES_PER_SECOND_MIN: u64 = 8 << 10;
 
 #[derive(Default)]
 pub(super) struct Progress {
     /// The traffic of the stream's connection. `None` without a stream, or if its node reports no progress.
-    traffic: Option<Traffic>,
+    traffic: Option<net::Progress>,
     /// When the oldest unread frame will have crossed even the slowest link. After that, the node has stopped
     /// reading.
     uploaded_by: Option<Instant>,
@@ -19,7 +21,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn on_report(&mut self, traffic: &Traffic) {
+    pub(super) fn on_report(&mut self, traffic: &net::Progress) {
         self.traffic.get_or_insert_with(|| traffic.clone());
     }
 
@@ -34,7 +36,7 @@ impl Progress {
 
     /// The last sign of life. `None` if the node reports no progress.
     pub(super) fn received_at(&self) -> Option<Instant> {
-        self.traffic.as_ref()?.received_at()
+        self.traffic.as_ref()?.last_received()
     }
 
     /// The time up to which transfers explain why a command has no reply. `read_at`: when the node read it.

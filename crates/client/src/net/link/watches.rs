@@ -13,10 +13,10 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
+use super::progress::BYTES_PER_SECOND_MIN;
 use super::{Link, Shared, client};
 use crate::net::connection::Connection;
 use crate::net::feature::{VERSIONS_LEVEL, not_enabled};
-use crate::net::traffic::BYTES_PER_SECOND_MIN;
 use crate::net::transport::OPEN_TIMEOUT;
 
 /// The most watches on one connection.
@@ -113,11 +113,11 @@ impl WatchSlot {
     ) -> Option<T> {
         let (mut step, traffic) = (pin!(step), self.pooled.connection.traffic());
         for _ in 0..BUSY_TIMEOUTS_MAX {
-            let before = traffic.bytes();
+            let before = traffic.received();
             if let Ok(output) = timeout(limit, &mut step).await {
                 return Some(output);
             }
-            if traffic.bytes() - before < BYTES_PER_SECOND_MIN * limit.as_secs() {
+            if traffic.received() - before < BYTES_PER_SECOND_MIN * limit.as_secs() {
                 break;
             }
             on_busy();
