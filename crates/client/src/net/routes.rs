@@ -179,6 +179,12 @@ impl Routes {
                 replicas: range.nodes.into_iter().map(NodeId).collect(),
                 leader: Some(NodeId(range.leader)).filter(|node| node.0 != 0),
             };
+            // After a recovery, a range can still list lost nodes, which have no address.
+            let has_address = |node: &NodeId| self.nodes.contains_key(node);
+            if route.replicas.iter().any(has_address) {
+                route.replicas.retain(has_address);
+                route.leader = route.leader.filter(has_address);
+            }
             let replaced = ranges.overlapping(&route);
             let newer = |known: &Route| known.range == route.range && known.epoch > route.epoch;
             if replaced.iter().any(|known| newer(known)) {
@@ -317,6 +323,17 @@ mod tests {
         routes.refresh("k", at_version(8, vec![1, 2, 4], 0)).unwrap();
         assert_eq!(known(&routes).replicas, [NodeId(1), NodeId(2), NodeId(4)]);
         assert_eq!(known(&routes).leader, Some(NodeId(2)), "the leader is still a replica");
+    }
+
+    #[test]
+    fn a_replica_without_an_address_is_left_out() {
+        let mut located = reply(16, vec![range(1, 1, "", None)]);
+        located.nodes.resize_with(1, Default::default);
+        located.nodes[0].node = 3;
+        let mut routes = Routes::default();
+        routes.learn("k", located).unwrap();
+        let route = routes.find("k", &at("a")).unwrap();
+        assert_eq!((&route.replicas[..], route.leader), (&[NodeId(3)][..], None));
     }
 
     #[test]
