@@ -22,6 +22,7 @@ pub use self::event::{Changes, Event};
 pub(crate) use self::position::Cursor;
 pub use self::position::Position;
 use self::reader::{Reader, Update};
+use crate::api::client::IntoRead;
 use crate::api::keyspace::Keyspace;
 use crate::model::session::Sent;
 
@@ -169,7 +170,9 @@ impl Watch {
         let message = format!("the {name} in keyspace {keyspace:?} timed out after {timeout:?}");
         let status = self.held.back().map_or(&self.status, |update| &update.changes);
         Err(match self.reader.failure() {
-            Some(cause) => Error { message: format!("{message}: {}", cause.message), ..cause },
+            Some(cause) => {
+                Error { message: format!("{message}: {}", cause.message), ..cause.into_read() }
+            }
             None if status.stalled.is_empty() => Error::new(Reason::DeadlineExceeded, message),
             None => Error::new(
                 Reason::NoQuorum,

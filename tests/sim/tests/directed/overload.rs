@@ -1,4 +1,4 @@
-//! Which requests an overloaded node sheds, and how it reports that.
+//! Load shedding and its reports.
 
 use std::time::Duration;
 
@@ -156,6 +156,17 @@ fn a_stream_reports_progress_while_a_command_waits_and_is_silent_afterwards() {
         }
         ensure!(frames_read.starts_with(&[1, 2, 2]), "{frames_read:?}");
         ensure!(timeout(5 * SECOND, frames.next()).await.is_err());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_watch_of_paused_nodes_fails_as_not_applied() {
+    play(layout(9, 3), split_at(&[]), async |script| {
+        script.on(|cluster| (1..=3).for_each(|node| cluster.pause(node))).await;
+        let error = script.strict().watch("").await.err().context("the watch started")?;
+        script.on(|cluster| (1..=3).for_each(|node| cluster.resume(node))).await;
+        ensure!(!error.may_have_applied(), "{error:?}");
         Ok(())
     });
 }

@@ -23,6 +23,9 @@ impl Run<'_> {
         if let (Some((last, place)), Some((cause, reported_at))) = (&self.last, self.cause()) {
             message = match self.attempts {
                 // No node was found, so no command was sent.
+                0 if last.reason == Reason::Unreachable && cause == last => {
+                    format!("{message}: {}", last.message)
+                }
                 0 => format!("{message}: {last}"),
                 attempts => {
                     format!("{message} and {attempts} attempts; last error, at {place}: {last}")

@@ -125,6 +125,7 @@ impl Shared {
         };
         // Stop ranking this node as the nearest until it is measured again.
         self.round_trips.lock().clear();
+        let waited = Duration::new(waited.as_secs(), waited.subsec_millis() * 1_000_000);
         let message = format!("{} did not reply within {waited:?}", self.address);
         Err(Error::unknown(Reason::Unreachable, message))
     }
