@@ -1,7 +1,7 @@
 //! The clients of a bucket. They distinguish a slow link from a dead server.
 //!
 //! A download or a small request fails when no byte arrives for the timeout. The library does not report the progress
-//! of an upload, so a large one has no such timeout. Three other things end it:
+//! of an upload, so a large one has no such timeout. It fails in these cases:
 //!
 //! | failure | detected by |
 //! | --- | --- |
