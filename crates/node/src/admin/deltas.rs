@@ -1,5 +1,9 @@
 //! Lists the local writes that are not folded yet, with the reason for each delay.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use latitude_directory::RangeRecord;
 use latitude_rpc::pb::v1::{self, HeldBack};
 use latitude_types::{Error, NodeId, Timestamp};
 
@@ -16,32 +20,40 @@ pub(crate) async fn list(
     let node = kv.cluster.node()?;
     let wanted = lookup::listed(&kv.replicas, &request.keyspace).await?;
     let directory = kv.cluster.catalog.current();
-    let name_of = |handle: &Replica| {
-        let mut keyspaces = directory.keyspaces();
-        let found = keyspaces.find(|keyspace| keyspace.id == handle.record.keyspace);
-        found.map(|keyspace| keyspace.name.clone()).unwrap_or_default()
-    };
     let now_ms = kv.streams.now_ms();
-    let mut deltas = Vec::new();
-    for handle in kv.replicas.all() {
-        if wanted.is_some_and(|wanted| wanted != handle.record.keyspace) {
-            continue;
+    let row = |record: &RangeRecord, total: &OfOrigin, held_back: HeldBack| {
+        let keyspace = directory.keyspaces().find(|keyspace| keyspace.id == record.keyspace);
+        v1::UnfoldedDeltas {
+            range_id: record.id.0,
+            keyspace: keyspace.map(|keyspace| keyspace.name.clone()).unwrap_or_default(),
+            origin: total.origin.0,
+            count: total.count as u64,
+            bytes: total.bytes as u64,
+            oldest_ms: now_ms.saturating_sub(total.first.ms()),
+            held_back: held_back as i32,
+            ..v1::UnfoldedDeltas::default()
         }
-        let origins = handle.group.origins();
-        for OfOrigin { origin, count, first, bytes } in kv.streams.unfolded_of(handle.id()) {
-            let (held_back, by) = held_back(kv, &handle, origin, first);
-            let folded = origins.borrow().iter().find(|o| o.node == origin).map(|o| o.folded);
+    };
+    let is_wanted = |record: &RangeRecord| wanted.is_none_or(|wanted| wanted == record.keyspace);
+    let (mut deltas, mut listed) = (Vec::new(), BTreeSet::new());
+    for handle in kv.replicas.all().iter().filter(|handle| is_wanted(&handle.record)) {
+        listed.insert(handle.id());
+        let origins = Arc::clone(&handle.group.origins().borrow());
+        for total in kv.streams.unfolded_of(handle.id()) {
+            let (held_back, by) = held_back(kv, handle, total.origin, total.first);
+            let origin = origins.iter().find(|origin| origin.node == total.origin);
             deltas.push(v1::UnfoldedDeltas {
-                range_id: handle.id().0,
-                keyspace: name_of(&handle),
-                origin: origin.0,
-                count: count as u64,
-                bytes: bytes as u64,
-                oldest_ms: now_ms.saturating_sub(first.ms()),
-                folded: folded.unwrap_or_default().0,
-                held_back: held_back as i32,
+                folded: origin.map_or(0, |origin| origin.folded.0),
                 held_back_by: by.into_iter().map(|node| node.0).collect(),
+                ..row(&handle.record, &total, held_back)
             });
+        }
+    }
+    // Backups and operators take an empty list as proof that all writes are in the log.
+    for (_, record) in directory.replicas_on(node) {
+        if is_wanted(record) && listed.insert(record.id) {
+            let totals = kv.streams.stored_for(record);
+            deltas.extend(totals.iter().map(|total| row(record, total, HeldBack::ReplicaClosed)));
         }
     }
     let mut others = Vec::new();

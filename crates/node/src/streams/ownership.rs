@@ -54,11 +54,19 @@ impl Unclaimed {
         self.0.get(&keyspace).is_some_and(|keys| keys.contains_key(key))
     }
 
-    pub(super) fn take(&mut self, keyspace: KeyspaceId, span: &KeySpan) -> Vec<Arc<Delta>> {
-        let Some(keys) = self.0.get_mut(&keyspace) else { return Vec::new() };
+    pub(super) fn in_span(
+        &self,
+        keyspace: KeyspaceId,
+        span: &KeySpan,
+    ) -> impl Iterator<Item = (&Key, &Vec<Arc<Delta>>)> {
         let bounds =
             (Bound::Included(span.start()), span.end().map_or(Bound::Unbounded, Bound::Excluded));
-        let taken: Vec<_> = keys.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
+        self.0.get(&keyspace).map(|keys| keys.range::<[u8], _>(bounds)).into_iter().flatten()
+    }
+
+    pub(super) fn take(&mut self, keyspace: KeyspaceId, span: &KeySpan) -> Vec<Arc<Delta>> {
+        let taken: Vec<_> = self.in_span(keyspace, span).map(|(key, _)| key.clone()).collect();
+        let Some(keys) = self.0.get_mut(&keyspace) else { return Vec::new() };
         taken.iter().filter_map(|key| keys.remove(key)).flatten().collect()
     }
 }

@@ -1,5 +1,8 @@
 //! Counts the deltas that are not folded yet.
 
+use std::collections::BTreeMap;
+
+use latitude_directory::RangeRecord;
 use latitude_range::Overlay;
 use latitude_types::{NodeId, RangeId, Timestamp};
 
@@ -46,6 +49,24 @@ impl Streams {
     /// Returns the physical time, because the hybrid clock of an idle node does not advance.
     pub(crate) fn now_ms(&self) -> u64 {
         Timestamp::from_unix_ms(self.inner.clock.hybrid().physical_us() / 1000).ms()
+    }
+
+    /// The stored deltas of a replica that is not open. Other replicas may have folded them.
+    pub(crate) fn stored_for(&self, record: &RangeRecord) -> Vec<OfOrigin> {
+        let in_overlay = self.unfolded_of(record.id).into_iter();
+        let mut totals: BTreeMap<_, _> = in_overlay.map(|total| (total.origin, total)).collect();
+        let state = self.state();
+        for delta in
+            state.unclaimed.in_span(record.keyspace, &record.span).flat_map(|(_, deltas)| deltas)
+        {
+            let (origin, first) = (delta.origin, delta.origin_ts);
+            let total =
+                totals.entry(origin).or_insert(OfOrigin { origin, count: 0, first, bytes: 0 });
+            total.count += 1;
+            total.first = total.first.min(first);
+            total.bytes += delta.size();
+        }
+        totals.into_values().collect()
     }
 
     pub(crate) fn unfolded_of(&self, range: RangeId) -> Vec<OfOrigin> {

@@ -68,3 +68,25 @@ fn local_writes_avoid_a_sealed_node() {
         writes_go_elsewhere(script).await
     });
 }
+
+#[test]
+fn the_local_writes_of_a_replica_that_is_not_open_are_listed() {
+    play(regions(9), split_at(&[]), async |script| {
+        let range = RangeId(script.range_of("k").await?.range_id);
+        script.send(3, Level::Eventual, put("k", "first")).await?;
+        script.on(|cluster| cluster.isolate(3)).await;
+        script.send(3, Level::Eventual, put("k", "unfolded")).await?;
+        let damage = script.on(move |cluster| {
+            cluster.crash(3, Crash::Killed);
+            assert!(cluster.damage_log(3, range, 1));
+            cluster.restart(3);
+        });
+        damage.await;
+        sleep(5 * SECOND).await;
+        let listed = script.host.client.deltas_at("node-3:7400", "").await?.deltas;
+        let rows: Vec<_> =
+            listed.iter().map(|row| (row.range_id, row.origin, row.held_back())).collect();
+        ensure!(rows == [(range.0, 3, wire::HeldBack::ReplicaClosed)], "{listed:?}");
+        Ok(())
+    });
+}

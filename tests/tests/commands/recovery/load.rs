@@ -111,28 +111,23 @@ async fn recovers(name: &str, nodes: usize, survivors: &[u32]) -> Result<()> {
     site.apply(survivors, " --accept-empty").await?;
 
     let cli = site.cli(survivors);
-    let writes = writes.into_inner()?;
-    let count_promised = async |through_log: bool| {
-        let rows = cli.ok("export -k keys --level strict").await?;
-        let values: BTreeMap<_, _> = rows.lines().filter_map(|row| row.split_once('\t')).collect();
-        ensure!(values.iter().all(|(key, value)| key == value));
+    let rows = cli.ok("export -k keys --level strict").await?;
+    let values: BTreeMap<_, _> = rows.lines().filter_map(|row| row.split_once('\t')).collect();
+    ensure!(values.iter().all(|(key, value)| key == value));
+    let mut checked = [0, 0];
+    for write in writes.into_inner()? {
         // A clock may be a little ahead of the wall clock.
-        let margin_ms = if through_log { 0 } else { 20 };
-        let mut count = 0;
-        for write in writes.iter().filter(|write| write.level.writes_through_log() == through_log) {
-            let Write { key, unix_ms, .. } = write;
-            if unix_ms + margin_ms < promised(&preview, write)? {
-                ensure!(values.contains_key(&**key), "{key} at {unix_ms} is missing: {preview}");
-                count += 1;
-            }
+        let margin_ms = if write.level.writes_through_log() { 0 } else { 20 };
+        if write.unix_ms + margin_ms < promised(&preview, &write)? {
+            ensure!(
+                values.contains_key(&*write.key),
+                "{} at {} is missing: {preview}",
+                write.key,
+                write.unix_ms
+            );
+            checked[usize::from(write.level.writes_through_log())] += 1;
         }
-        Ok(count)
-    };
-    // A node lists no unfolded writes of a replica that it has not opened yet, so `apply` may end before their fold.
-    let checked = [
-        count_promised(true).await?,
-        eventually("the local writes are folded", async || count_promised(false).await).await?,
-    ];
+    }
     ensure!(checked.iter().all(|count| *count > 20), "{checked:?}: {preview}");
 
     // Every range serves every level, and gets its three voters back.

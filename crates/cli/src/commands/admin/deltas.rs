@@ -82,6 +82,7 @@ pub fn why_unfolded(of: &UnfoldedDeltas) -> String {
     let nodes = nodes.join(", ");
     match of.held_back() {
         HeldBack::Unspecified => "-".into(),
+        HeldBack::ReplicaClosed => "unknown: the replica is not open".into(),
         HeldBack::BeingFolded => "being folded".into(),
         HeldBack::NoQuorum => format!("no quorum: {nodes} unreachable"),
         HeldBack::NoLeader if nodes.is_empty() => "no leader".into(),
