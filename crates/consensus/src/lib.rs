@@ -30,6 +30,7 @@
 //! This crate does not depend on gRPC, on the meaning of operations, or on clients.
 
 mod apply;
+mod background;
 #[cfg(test)]
 mod conformance;
 mod driver;
@@ -58,6 +59,7 @@ pub use apply::hints::{Hints, Unhinted};
 pub use apply::point_read::{Base, Summary};
 pub use apply::spans::Bases;
 pub use apply::split::CHILD_GENERATION;
+pub use background::{BackgroundBudget, Work};
 pub use election::transfer::TransferError;
 pub use group::{
     Appended, Birth, Group, GroupContext, GroupStatus, Leadership, LogPosition, OpenError,

@@ -52,6 +52,7 @@ use crate::apply::feed::ChangeBuffers;
 use crate::apply::floors::FloorsInUse;
 use crate::apply::hints::Hints;
 use crate::apply::spans::Bases;
+use crate::background::BackgroundBudget;
 use crate::log::{CacheBudget, LogBudget};
 use crate::wire;
 
@@ -170,6 +171,7 @@ pub struct Snapshots {
     interrupted: Arc<Semaphore>,
     installations: receive::Installations,
     pub(crate) pace: Arc<Pace>,
+    background: Arc<BackgroundBudget>,
     bases: Bases,
     /// The fold cache of all replicas. A replica starts a new section of it whenever it installs a snapshot.
     pub(crate) recent: Arc<latitude_range::FoldCacheTable>,
@@ -208,6 +210,7 @@ impl Snapshots {
         Ok(Self {
             settings,
             stats: Arc::default(),
+            background: Arc::default(),
             bases: Bases::default(),
             recipients: Default::default(),
             failpoints,
@@ -223,6 +226,17 @@ impl Snapshots {
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
             next: Arc::new(AtomicU64::new(next)),
         })
+    }
+
+    /// Replaces the default budget for background work. Call it before the first clone.
+    #[must_use]
+    pub fn with_background(self, budget: BackgroundBudget) -> Self {
+        Self { background: Arc::new(budget), ..self }
+    }
+
+    /// The node's budget for background work.
+    pub fn background(&self) -> &Arc<BackgroundBudget> {
+        &self.background
     }
 
     /// The bases that snapshots create and replace.
