@@ -10,10 +10,11 @@ mod generator;
 mod ledger;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
 use futures::future::try_join_all;
 use latitude_client::Guard;
@@ -33,11 +34,13 @@ use crate::run::Progress;
 use crate::scrape::totals;
 
 pub(super) const HELP: &str = "\
-The capacity is the rate of strict puts to one range with 512 in flight. The command then offers half of it, each \
+The capacity is the rate of strict puts with 512 in flight. The command then offers half of it, each \
 multiple of --load, and half again. No put waits for an earlier reply. Each client holds a lock with a TTL of 5 s.
 
   OFFERED       puts per second that were passed to the SDK. The command skips a put at --pending, or if it is \
 250 ms behind
+  TIMES         OFFERED divided by the capacity. If it stays below --load, this command lacks CPU: confine the nodes \
+with --node-cpus, and lower their capacity with --ranges
   OK/S          successful replies per second that arrived in the phase
   P50, P99      latency of successful puts, from the time at which they were due
   NORMAL AFTER  time until two seconds in a row are normal: 95 % of their puts succeed within twice the first P99. \
@@ -47,12 +50,14 @@ A dash in the last row means never
 
 Examples:
   latitude bench overload
-  latitude bench overload --load 3 --seconds 60 --timeout-seconds 1";
+  latitude bench overload --load 3 --seconds 60 --timeout-seconds 1
+  latitude bench overload --node-cpus 0 --ranges 64";
 
 const COLUMNS: &[Column] = &[
     ("PHASE", "/phase", 0),
     ("PLANNED", "/planned_per_second", 0),
     ("OFFERED", "/offered_per_second", 0),
+    ("TIMES", "/offered_to_capacity", 1),
     ("OK/S", "/operations_per_second", 0),
     ("P50", "/latency_ms/p50", 1),
     ("P99 ms", "/latency_ms/p99", 1),
@@ -87,6 +92,12 @@ pub struct OverloadArgs {
     /// Size of each value
     #[arg(long, value_name = "BYTES", default_value_t = 1_000, value_parser = value_parser!(u32).range(..=100_000))]
     value_size: u32,
+    /// Number of ranges. With more ranges, a put costs the nodes more
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = value_parser!(u32).range(1..=3_844))]
+    ranges: u32,
+    /// Run the nodes only on these CPUs, such as 0 or 0-3, which leaves the others to this command. Needs `taskset`
+    #[arg(long, value_name = "LIST")]
+    node_cpus: Option<String>,
     /// Build of Latitude that the nodes run [default: this program]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
@@ -151,6 +162,8 @@ pub(super) async fn measure(
     for (mut row, sample) in ledger.rows().into_iter().zip(samples) {
         row["elections"] =
             json!(sample.elections.zip(first.elections).map(|(now, before)| now - before));
+        row["offered_to_capacity"] =
+            json!(row["offered_per_second"].as_f64().map(|offered| offered / capacity));
         row["locks_lost"] = json!(sample.locks_lost);
         row["client_cpu_seconds"] = json!(sample.own.cpu.saturating_sub(cpu_before).as_secs_f64());
         row["client_resident_mib"] = json!(sample.own.resident >> 20);
@@ -164,10 +177,16 @@ async fn start(args: &OverloadArgs, this: &Path) -> Result<Subject> {
     let binary = args.binary.as_deref().unwrap_or(this);
     let subject =
         Subject::start(binary, String::new(), args.dir.as_ref(), NODES, Wiring::Direct).await?;
+    if let Some(cpus) = &args.node_cpus {
+        for pid in subject.pids().await?.unwrap_or_default() {
+            confine(pid, cpus)?;
+        }
+    }
     let creator = subject.creator();
     for name in [KEYSPACE, LOCKS] {
         let request = CreateKeyspaceRequest {
             name: name.into(),
+            ranges: if name == LOCKS { 1 } else { args.ranges },
             log_only: name == LOCKS,
             // A leader that moves on purpose would count as an election.
             follow_readers: Some(false),
@@ -177,6 +196,20 @@ async fn start(args: &OverloadArgs, this: &Path) -> Result<Subject> {
     }
     await_stable_leaders(&creator).await?;
     Ok(subject)
+}
+
+/// Restricts all threads of a process to these CPUs. A lower priority would not do: the nodes' capacity would then
+/// shrink as the generator takes more CPU.
+fn confine(pid: u32, cpus: &str) -> Result<()> {
+    let mut taskset = Command::new("taskset");
+    taskset.args(["--all-tasks", "--pid", "--cpu-list", cpus, &pid.to_string()]);
+    let ran = taskset.output().context("cannot run taskset, which --node-cpus needs")?;
+    ensure!(
+        ran.status.success(),
+        "cannot apply --node-cpus {cpus}: {}",
+        String::from_utf8_lossy(&ran.stderr).trim()
+    );
+    Ok(())
 }
 
 /// The state of the cluster and of this process at the boundary of a phase.
