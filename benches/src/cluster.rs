@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use latitude_client::{Builder, Client, Tls};
-use latitude_testbed::{AP, Certs, Cluster, ClusterBuilder, EU, RoundTrips, US};
+use latitude_testbed::{AP, Certs, Cluster, ClusterBuilder, EU, Node, RoundTrips, US};
 use tempfile::TempDir;
 
 use crate::peer::{Peer, Running};
@@ -55,7 +55,7 @@ pub(crate) enum Wiring {
 }
 
 /// Creates a directory for the stores, which is removed on drop.
-fn new_dir(parent: Option<&PathBuf>) -> Result<TempDir> {
+pub(crate) fn new_dir(parent: Option<&PathBuf>) -> Result<TempDir> {
     let mut temp = tempfile::Builder::new();
     temp.prefix("latitude-bench-");
     let temp = match parent {
@@ -123,6 +123,18 @@ impl Subject {
         nodes: usize,
         wiring: Wiring,
     ) -> Result<Self> {
+        Self::start_with(binary, label, dir, nodes, wiring, &[]).await
+    }
+
+    /// The same as [`Subject::start`], with additional flags for every node.
+    pub(crate) async fn start_with(
+        binary: &Path,
+        label: String,
+        dir: Option<&PathBuf>,
+        nodes: usize,
+        wiring: Wiring,
+        flags: &[&str],
+    ) -> Result<Self> {
         if let Some(peer) = Peer::of(binary) {
             bail!(
                 "{} does not support this measurement, only workloads without simulated latency",
@@ -134,7 +146,7 @@ impl Subject {
         let regions: Vec<&str> = [EU, US, AP].into_iter().cycle().take(nodes).collect();
         let builder = ClusterBuilder::new(binary, temp.path()).nodes_in(&regions);
         // Keep the number of ranges at the configured value during the run.
-        let builder = builder.flags(["--auto-split", "false"]);
+        let builder = builder.flags(["--auto-split", "false"]).flags(flags);
         let mut client = Client::builder();
         let builder = match wiring {
             Wiring::Encrypted => {
@@ -184,6 +196,11 @@ impl Subject {
             Nodes::Latitude(cluster) => Some(cluster),
             Nodes::Peer(_) => None,
         }
+    }
+
+    /// The nodes of Latitude that this process started.
+    pub(crate) fn nodes(&self) -> &[Node] {
+        self.cluster().map(Cluster::nodes).unwrap_or_default()
     }
 
     /// Shuts instrumented nodes down gracefully, because a killed node writes no profile.

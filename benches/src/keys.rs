@@ -65,6 +65,18 @@ pub(crate) fn key(index: u64) -> [u8; KEY_LEN] {
     key
 }
 
+/// The key of an index below `count`, such that keys sort like their indexes. They are spread evenly too.
+pub(crate) fn ascending_key(index: u64, count: u64) -> [u8; KEY_LEN] {
+    const DIGITS: usize = KEY_LEN / 2;
+    let mut key = key(index);
+    let mut position = index * (62_u64.pow(DIGITS as u32) / count);
+    for symbol in key[..DIGITS].iter_mut().rev() {
+        *symbol = SYMBOLS[(position % 62) as usize];
+        position /= 62;
+    }
+    key
+}
+
 /// Draws indexes below a count.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Chooser {

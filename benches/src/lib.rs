@@ -15,7 +15,7 @@
 //! omission*. On a shared machine, CPU time per operation is the more stable figure.
 //!
 //! `peer` puts the same load on etcd or Redis, in rounds that alternate with Latitude's. `ycsb` has the
-//! published workloads A to F, and open loops. `scenario` measures expiry, watches, locks and overload.
+//! published workloads A to F, and open loops. `scenario` measures expiry, watches, locks, overload and large data.
 //!
 //! The workloads follow Cooper, Silberstein, Tam, Ramakrishnan, Sears: *Benchmarking Cloud Serving Systems
 //! with YCSB* (SoCC 2010). This crate reads clocks and files, and spawns processes.

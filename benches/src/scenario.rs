@@ -1,7 +1,7 @@
-//! Scenarios that measure expiry, watches, locks, backups and overload, each in a temporary cluster of three nodes.
+//! Scenarios that measure expiry, watches, locks, backups, overload and large data, each on three temporary nodes.
 //!
 //! ```text
-//!   backup, expiry, idle_watch, overload ──▶ Latitude
+//!   backup, expiry, idle_watch, large, overload ──▶ Latitude
 //!   watch, locks ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
 //! ```
 //!
@@ -11,6 +11,7 @@ mod backup;
 mod connection;
 mod expiry;
 mod idle_watch;
+mod large;
 mod locks;
 mod overload;
 mod steady;
@@ -49,6 +50,9 @@ pub enum Scenario {
     /// Offer several times the capacity, and measure what succeeds and how fast latency recovers
     #[command(after_help = overload::HELP)]
     Overload(overload::OverloadArgs),
+    /// Load more data than fits in memory, and measure gets, restarts, outages, a backup and a restore
+    #[command(after_help = large::HELP)]
+    Large(large::LargeArgs),
 }
 
 impl Scenario {
@@ -71,6 +75,7 @@ impl Scenario {
             Self::IdleWatch(args) => Box::pin(idle_watch::measure(args, &this, progress)).await,
             Self::Backup(args) => Box::pin(backup::measure(args, &this, progress)).await,
             Self::Overload(args) => Box::pin(overload::measure(args, &this, progress)).await,
+            Self::Large(args) => Box::pin(large::measure(args, &this, progress)).await,
             Self::Locks(args) => Box::pin(locks::measure(args, this, progress)).await,
         }
     }

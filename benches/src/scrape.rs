@@ -78,7 +78,7 @@ async fn fetch(address: &str) -> Result<String> {
 }
 
 /// Fetches `/metrics` with a timeout.
-async fn metrics(address: &str) -> Result<String> {
+pub(crate) async fn metrics(address: &str) -> Result<String> {
     let response =
         timeout(TIMEOUT, fetch(address)).await.map_err(|_| anyhow!("the request timed out"));
     response.and_then(|response| response).with_context(|| format!("http://{address}/metrics"))
@@ -106,7 +106,7 @@ pub(crate) async fn totals<const N: usize>(
 }
 
 /// Sums a metric over its labels; `None` if it has no sample.
-fn sum(text: &str, name: &str) -> Option<f64> {
+pub(crate) fn sum(text: &str, name: &str) -> Option<f64> {
     let sample = |line: &str| {
         let rest = line.strip_prefix(name)?;
         let rest = if rest.starts_with('{') { rest.rsplit_once('}')?.1 } else { rest };

@@ -114,7 +114,39 @@ fn an_overload_reports_each_phase_and_skips_the_puts_beyond_its_bound() -> Resul
     let [offered, planned] =
         ["offered_per_second", "planned_per_second"].map(|rate| rows[2][rate].as_f64());
     ensure!(offered.is_some() && offered < planned, "{rows:?}");
+    ensure!(rows[2]["offered_to_capacity"].is_f64(), "{rows:?}");
     ensure!(rows[3].get("normal_after_seconds").is_some(), "{rows:?}");
+    Ok(())
+}
+
+#[test]
+fn large_data_is_loaded_read_overwritten_and_restored() -> Result<()> {
+    let rows = json_lines("bench large --rows 2000 --ranges 1 --seconds 1 --output json")?;
+    let steps: Vec<_> = rows.iter().filter_map(|row| row["step"].as_str()).collect();
+    let wanted = "load gets-during compactions gets-after restart strict-failover strict-outage strict-return \
+                  causal-failover causal-outage causal-return backup restore verify";
+    ensure!(steps.join(" ") == wanted && rows[0]["operations"] == 2000, "{rows:?}");
+    for (step, figure) in [
+        ("load", "/disk_mb"),
+        ("gets-after", "/resident_mb"),
+        ("restart", "/details/ready_s"),
+        ("strict-outage", "/details/missed_mb"),
+        ("causal-outage", "/details/get_p99_ms"),
+        ("backup", "/details/backup_mb"),
+        ("verify", "/operations"),
+    ] {
+        let row = rows.iter().find(|row| row["step"] == step).unwrap();
+        ensure!(row.pointer(figure).and_then(Value::as_f64) > Some(0.0), "{figure}: {row}");
+    }
+    Ok(())
+}
+
+#[test]
+fn large_data_that_exceeds_the_disk_is_refused() -> Result<()> {
+    let line = "bench large --rows 1000000000000 --load-seconds 1";
+    let ran = Command::new(binary()?).args(line.split(' ')).output()?;
+    let printed = String::from_utf8_lossy(&ran.stderr);
+    ensure!(!ran.status.success() && printed.contains("lower --rows"), "{ran:?}");
     Ok(())
 }
 

@@ -15,6 +15,11 @@ pub struct Figures {
 }
 
 impl Figures {
+    /// Whether a part of the scenario failed. The figures of the other parts are valid.
+    pub fn has_failure(&self) -> bool {
+        self.rows.iter().any(|row| row.get("failure").is_some())
+    }
+
     /// Renders every row, without a final newline.
     pub fn render(&self, style: Style) -> String {
         if style == Style::JsonLines {

@@ -8,7 +8,7 @@
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -78,9 +78,18 @@ pub struct BackupArgs {
 }
 
 /// The cost of one command.
-struct Cost {
+pub(super) struct Cost {
     seconds: f64,
-    peak_mib: u64,
+    pub(super) peak_mib: u64,
+}
+
+/// Ends a command whose measurement is cancelled.
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
 }
 
 pub(super) async fn measure(
@@ -151,13 +160,13 @@ async fn put(keyspace: &Keyspace, row: u32) -> Result<()> {
     Ok(keyspace.put(key(row.into()), BASE64.encode(random)).await.map(drop)?)
 }
 
-async fn cost_of(command: &mut Command) -> Result<Cost> {
+pub(super) async fn cost_of(command: &mut Command) -> Result<Cost> {
     let mut errors = tempfile::NamedTempFile::new()?;
     let started = Instant::now();
-    let mut child = command.stdout(Stdio::null()).stderr(errors.reopen()?).spawn()?;
+    let mut child = KillOnDrop(command.stdout(Stdio::null()).stderr(errors.reopen()?).spawn()?);
     let mut peak_kib = 0;
     loop {
-        if let Some(status) = child.try_wait()? {
+        if let Some(status) = child.0.try_wait()? {
             ensure!(
                 status.success(),
                 "{command:?} failed: {}",
@@ -165,7 +174,7 @@ async fn cost_of(command: &mut Command) -> Result<Cost> {
             );
             return Ok(Cost { seconds: started.elapsed().as_secs_f64(), peak_mib: peak_kib >> 10 });
         }
-        let status = std::fs::read_to_string(format!("/proc/{}/status", child.id()))?;
+        let status = std::fs::read_to_string(format!("/proc/{}/status", child.0.id()))?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
         peak_kib = line.and_then(|kib| kib.trim().parse().ok()).unwrap_or(peak_kib);
         sleep(POLL_INTERVAL).await;

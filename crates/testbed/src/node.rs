@@ -248,6 +248,15 @@ impl Node {
         }
     }
 
+    /// Checks that the node is running, unless it was stopped on purpose.
+    ///
+    /// # Errors
+    /// If it has exited by itself. The error includes the end of its log.
+    pub async fn ensure_not_crashed(&self) -> Result<()> {
+        let was_stopped = self.process.lock().await.is_none();
+        if was_stopped { Ok(()) } else { self.ensure_running().await }
+    }
+
     pub(crate) async fn ensure_running(&self) -> Result<()> {
         let ended = match self.process.lock().await.as_mut() {
             Some(process) => process.exit_status()?,

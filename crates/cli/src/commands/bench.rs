@@ -214,6 +214,7 @@ async fn measure(mut args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, F
     };
     // The measurement is valid even if its progress cannot be printed.
     let mut progress = |message: &str| drop(output.note(message));
+    let mut exit = Exit::Success;
     let report = match args.command.take() {
         Some(BenchCommand::Ycsb(ycsb)) => {
             let options =
@@ -221,12 +222,16 @@ async fn measure(mut args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, F
             ycsb::run(&options, invocation(), &mut progress).await?.render(style)
         }
         Some(BenchCommand::Scenario(scenario)) => {
-            scenario.run(own_program()?, &mut progress).await?.render(style)
+            let figures = scenario.run(own_program()?, &mut progress).await?;
+            if figures.has_failure() {
+                exit = Exit::Fault;
+            }
+            figures.render(style)
         }
         None => latitude_bench::run(&options(args)?, &mut progress).await?.render(style),
     };
     output.line(&report)?;
-    Ok(Exit::Success)
+    Ok(exit)
 }
 
 fn invocation() -> ycsb::Invocation {
