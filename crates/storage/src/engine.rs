@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::key::Span;
-use crate::{Batch, Column, Error, Result};
+use crate::{Backlog, Batch, Column, Error, Result};
 
 /// The keys and values of a scan, in the requested order. The iterator ends after an error.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes)>> + Send + 'a>;
@@ -146,6 +146,12 @@ pub trait Engine: View + 'static {
     /// The size of the store and its backlog, for metrics. Cheap enough to call for each scrape.
     fn usage(&self) -> Usage {
         Usage::default()
+    }
+
+    /// The flushes and compactions that are due. It reads no file but takes the engine's locks, so sample it
+    /// instead of calling it for each request.
+    fn backlog(&self) -> Backlog {
+        Backlog::default()
     }
 
     /// Registers a callback for the store's first fatal failure, in a write, a sync or background work. It

@@ -22,6 +22,7 @@
 //! The calls of an engine are synchronous. [`offload`] runs them on the engine's threads. This crate does not
 //! depend on RocksDB, Raft, or the meaning of values.
 
+mod backlog;
 mod batch;
 mod column;
 #[cfg(any(test, feature = "conformance"))]
@@ -34,6 +35,7 @@ pub mod memory;
 mod midpoint;
 mod offload;
 
+pub use backlog::Backlog;
 pub use batch::{Batch, Write};
 pub use column::Column;
 pub use engine::{

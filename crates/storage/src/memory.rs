@@ -28,8 +28,8 @@ use rpds::RedBlackTreeMapSync;
 
 use crate::key::Span;
 use crate::{
-    Batch, Column, Damage, Done, Engine, Error, Kind, Result, Rows, Scan, SetName, Staging, View,
-    Write,
+    Backlog, Batch, Column, Damage, Done, Engine, Error, Kind, Result, Rows, Scan, SetName,
+    Staging, View, Write,
 };
 
 /// How many synced batches [`MemoryDisk::lose_synced`] can lose.
@@ -78,6 +78,7 @@ struct State {
     failed: bool,
     sync_fails: bool,
     free_space: u64,
+    backlog: Backlog,
     /// Counts how often the files were copied.
     created_at: u64,
 }
@@ -154,6 +155,11 @@ impl MemoryDisk {
     /// free space.
     pub fn set_free_space(&self, bytes: u64) {
         self.lock().free_space = bytes;
+    }
+
+    /// Sets the result of `backlog`. Writes neither change it nor stall.
+    pub fn set_backlog(&self, backlog: Backlog) {
+        self.lock().backlog = backlog;
     }
 
     /// Loses the last `count` synced batches, and everything unsynced, like a disk that lied about a sync, or
@@ -374,6 +380,10 @@ impl Engine for MemoryEngine {
     fn size_of(&self, column: Column, span: &Span) -> u64 {
         let rows = self.scan(column, span.clone().into());
         rows.flatten().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+    }
+
+    fn backlog(&self) -> Backlog {
+        self.disk.lock().backlog
     }
 
     fn room_needed(&self) -> u64 {

@@ -160,6 +160,10 @@ impl Engine for SimEngine {
         self.engine.size_of(column, span)
     }
 
+    fn backlog(&self) -> latitude_storage::Backlog {
+        self.engine.backlog()
+    }
+
     fn room_needed(&self) -> u64 {
         self.engine.room_needed()
     }
