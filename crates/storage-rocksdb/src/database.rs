@@ -19,6 +19,12 @@ pub(crate) fn family(db: &DB, column: Column) -> &ColumnFamily {
     db.cf_handle(column.name()).expect("every column was opened with the database")
 }
 
+/// The families of all columns, and that of the checkpoint.
+pub(crate) fn families(db: &DB) -> impl Iterator<Item = &ColumnFamily> {
+    let columns = Column::ALL.into_iter().map(|column| family(db, column));
+    columns.chain(db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME))
+}
+
 /// Converts the batch that ends at `end` to a RocksDB batch. A write with a pointer stores the pointer
 /// instead of its value.
 pub(crate) fn writes(
@@ -27,32 +33,61 @@ pub(crate) fn writes(
     end: Position,
     pointers: &[Option<Pointer>],
 ) -> WriteBatch {
-    let saved = batch.iter().zip(pointers).map(|pointed| match pointed {
-        (Write::Put { value, .. }, Some(_)) => value.len() - Pointer::LEN,
-        _ => 0,
-    });
-    let saved: usize = saved.sum();
-    let mut writes = WriteBatch::with_capacity_bytes(
-        FIXED_LEN + batch.len() * FRAMING_LEN + batch.byte_size() - saved,
-    );
-    let mut families = [None; Column::ALL.len()];
-    let mut of =
-        |column: &Column| *families[*column as usize].get_or_insert_with(|| family(db, *column));
-    for (at, write) in batch.iter().enumerate() {
-        match write {
-            Write::Put { column, key, value } => match pointers.get(at) {
-                Some(Some(pointer)) => writes.put_cf(of(column), key, pointer.encode()),
-                _ if is_transient(*column) => writes.put_cf(of(column), key, Stored::inline(value)),
-                _ => writes.put_cf(of(column), key, value),
-            },
-            Write::Delete { column, key } => writes.delete_cf(of(column), key),
-            Write::DeleteRange { column, start, end } => {
-                writes.delete_range_cf(of(column), start, end)
+    Conversion::begin(db, batch, pointers).finish(end, pointers)
+}
+
+/// A batch that is partly converted to a RocksDB batch. The writes of each column keep their order.
+pub(crate) struct Conversion<'a> {
+    db: &'a DB,
+    batch: &'a Batch,
+    writes: WriteBatch,
+}
+
+impl<'a> Conversion<'a> {
+    /// Converts the columns that do not depend on the batch's place in the journal. The pointers only size the buffer.
+    pub(crate) fn begin(db: &'a DB, batch: &'a Batch, pointers: &[Option<Pointer>]) -> Self {
+        let saved = batch.iter().zip(pointers).map(|pointed| match pointed {
+            (Write::Put { value, .. }, Some(_)) => value.len() - Pointer::LEN,
+            _ => 0,
+        });
+        let saved: usize = saved.sum();
+        let writes = WriteBatch::with_capacity_bytes(
+            FIXED_LEN + batch.len() * FRAMING_LEN + batch.byte_size() - saved,
+        );
+        let mut conversion = Self { db, batch, writes };
+        conversion.add(|column| !is_transient(column), &[]);
+        conversion
+    }
+
+    /// Adds the other columns and the checkpoint.
+    pub(crate) fn finish(mut self, end: Position, pointers: &[Option<Pointer>]) -> WriteBatch {
+        self.add(is_transient, pointers);
+        checkpoint::stage(end, &mut self.writes);
+        self.writes
+    }
+
+    fn add(&mut self, includes: impl Fn(Column) -> bool, pointers: &[Option<Pointer>]) {
+        let (db, writes) = (self.db, &mut self.writes);
+        let mut families = [None; Column::ALL.len()];
+        for (at, write) in self.batch.iter().enumerate() {
+            let (Write::Put { column, .. }
+            | Write::Delete { column, .. }
+            | Write::DeleteRange { column, .. }) = *write;
+            if !includes(column) {
+                continue;
+            }
+            let family = *families[column as usize].get_or_insert_with(|| family(db, column));
+            match write {
+                Write::Put { key, value, .. } => match pointers.get(at) {
+                    Some(Some(pointer)) => writes.put_cf(family, key, pointer.encode()),
+                    _ if is_transient(column) => writes.put_cf(family, key, Stored::inline(value)),
+                    _ => writes.put_cf(family, key, value),
+                },
+                Write::Delete { key, .. } => writes.delete_cf(family, key),
+                Write::DeleteRange { start, end, .. } => writes.delete_range_cf(family, start, end),
             }
         }
     }
-    checkpoint::stage(end, &mut writes);
-    writes
 }
 
 /// Write options that skip RocksDB's write-ahead log, and fail with `Incomplete` instead of waiting during a
@@ -66,8 +101,7 @@ pub(crate) fn without_waiting() -> WriteOptions {
 
 /// Flushes all column families. A flush of only some would not persist a prefix of the batches.
 pub(crate) fn flush(db: &DB) -> Result<()> {
-    let columns = Column::ALL.into_iter().map(|column| family(db, column));
-    let families: Vec<_> = columns.chain(db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME)).collect();
+    let families: Vec<_> = families(db).collect();
     db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| convert(&error))
 }
 

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{
-    Batch, Column, Damage, Done, Engine, Error, Job, Kind, Lane, OnFailure, Result, Rows, Scan,
-    SetName, Staging, Tier, Usage, View,
+    Backlog, Batch, Column, Damage, Done, Engine, Error, Job, Kind, Lane, OnFailure, Result, Rows,
+    Scan, SetName, Staging, Tier, Usage, View,
 };
 use latitude_types::StoreId;
 use parking_lot::Mutex;
@@ -23,10 +23,8 @@ use crate::pool::Pool;
 use crate::staging::StagingArea;
 use crate::store::Store;
 use crate::ticker::Ticker;
-use crate::{Options, database, reclaim, recovery, status};
+use crate::{Options, database, priority, reclaim, recovery, status};
 
-/// The maximum number of reads that wait for the disk at the same time.
-const FOREGROUND_THREADS: usize = 16;
 /// The maximum number of background jobs that run at the same time.
 const BACKGROUND_THREADS: usize = 4;
 
@@ -106,6 +104,7 @@ impl RocksEngine {
     fn open_in(directory: Directory, options: &Options) -> Result<Self> {
         let recovery::Opened { store, incomplete, was_migrated } =
             recovery::open(directory, options)?;
+        priority::lower_for_compactions();
         let store = Arc::new(store);
         let directory = &store.directory;
         let (marker, synced) = Marker::open(directory.path()).map_err(|error| {
@@ -123,7 +122,7 @@ impl RocksEngine {
         let mut tickers = vec![Collector::new(Arc::clone(&store), options.clone()).start()?];
         tickers.extend(compactor.start()?);
         Ok(Self {
-            foreground: Pool::new("storage-read", FOREGROUND_THREADS),
+            foreground: Pool::new("storage-read", options.read_threads),
             background: Pool::new("storage-work", BACKGROUND_THREADS),
             staging: StagingArea::new(directory.path()),
             options: options.clone(),
@@ -141,6 +140,13 @@ impl RocksEngine {
 
     fn column(&self, column: Column) -> &ColumnFamily {
         database::family(&self.store.db, column)
+    }
+
+    /// The highest value of a RocksDB property in any column family.
+    fn highest(&self, property: &properties::PropName) -> u64 {
+        let db = &self.store.db;
+        let value = |family| db.property_int_value_cf(family, property).ok()?;
+        database::families(db).filter_map(value).max().unwrap_or(0)
     }
 
     /// Sums a RocksDB property over all columns.
@@ -260,10 +266,13 @@ impl Engine for RocksEngine {
         sizes.iter().sum()
     }
 
-    /// The size of the memtables, plus the output of one compaction.
+    /// The size of the memtables, plus the output of the compactions that may run at the same time.
     fn room_needed(&self) -> u64 {
-        let compacted =
-            self.sum(properties::LIVE_SST_FILES_SIZE).min(Options::COMPACTION_BYTES_MAX);
+        // Many cores must not reserve most of a small disk, whose few files allow few compactions anyway.
+        let fitting = self.total_space().unwrap_or(0) / 16 / Options::COMPACTION_BYTES_MAX;
+        let compactions = fitting.clamp(1, self.options.compactions_max().into());
+        let output_max = compactions * Options::COMPACTION_BYTES_MAX;
+        let compacted = self.sum(properties::LIVE_SST_FILES_SIZE).min(output_max);
         self.sum(properties::SIZE_ALL_MEM_TABLES) + compacted
     }
 
@@ -273,6 +282,17 @@ impl Engine for RocksEngine {
         Usage {
             data_bytes: self.sum(properties::LIVE_SST_FILES_SIZE) + journal,
             compaction_pending_bytes: self.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
+        }
+    }
+
+    fn backlog(&self) -> Backlog {
+        Backlog {
+            debt_bytes: self.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
+            first_level_bytes: self.options.first_level_bytes(),
+            level0_files: self.highest(&properties::num_files_at_level(0)),
+            full_memtables: self.highest(properties::NUM_IMMUTABLE_MEM_TABLE),
+            stalls: self.store.stalls.load(Ordering::Relaxed),
+            is_stalled: self.store.is_stalled.load(Ordering::Relaxed),
         }
     }
 

@@ -2,13 +2,14 @@
 //! files.
 //!
 //! ```text
-//!   prepare ──▶ pending ──commit──▶ unwritten ──sync──▶ segment files
-//!                  └─abort          a value can be read by its pointer from `prepare` on
+//!   encode ──▶ draft ──prepare──▶ pending ──commit──▶ unwritten ──sync──▶ segment files
+//!                                    └─abort          a value can be read by its pointer from `prepare` on
 //! ```
 //!
 //! A record is pending while RocksDB writes the batch: readers may already follow its pointers, and RocksDB
 //! may still reject it. This module does not depend on RocksDB.
 
+mod draft;
 mod packed;
 mod pointer;
 mod record;
@@ -28,6 +29,7 @@ use bytes::Bytes;
 use latitude_storage::{Batch, Column, Error, Kind, Result, Write};
 use parking_lot::Mutex;
 
+pub(crate) use self::draft::Draft;
 pub(crate) use self::pointer::{Pointer, Stored};
 pub(crate) use self::replay::replay;
 pub(crate) use self::salvage::{read_synced, salvage};
@@ -35,12 +37,8 @@ pub(crate) use self::segment::{Segment, Segments};
 use self::window::Window;
 use self::writer::Writer;
 use crate::directory::io_error;
-use crate::options::is_transient;
 use crate::status::Status;
 
-/// The minimum length of a value that RocksDB stores as a pointer. A shorter one is as cheap as the pointer.
-/// Votes are shorter, so they keep no segment alive.
-const POINTED_LEN_MIN: usize = 256;
 /// This many bytes of written records stay in memory, because deltas are sent to other nodes right after
 /// their sync.
 const RECENT_BYTES: usize = 512 << 10;
@@ -79,6 +77,15 @@ struct Record {
     bytes: Bytes,
 }
 
+/// A record that has its place in the journal.
+pub(crate) struct Prepared {
+    pub(crate) end: Position,
+    /// For each write, the pointer that replaces its value.
+    pub(crate) pointers: Vec<Option<Pointer>>,
+    /// The record, if rows point to it. Only such a record can be read before it is written.
+    pointed: Option<Record>,
+}
+
 /// The end of the journal, in memory.
 #[derive(Default)]
 struct Tail {
@@ -96,7 +103,7 @@ pub(crate) struct Journal {
     segment_bytes: u64,
     status: Arc<Status>,
     tail: Mutex<Tail>,
-    window: Mutex<Window>,
+    window: Window,
     segments: Mutex<Segments>,
     /// Allows one sync at a time. The kernel reports a failure only once, so a concurrent sync could wrongly
     /// succeed.
@@ -120,7 +127,7 @@ impl Journal {
             segment_bytes,
             status,
             tail: Mutex::new(Tail { end, ..Tail::default() }),
-            window: Mutex::new(Window::new(COPIES_MAX * segment_bytes)),
+            window: Window::new(COPIES_MAX * segment_bytes),
             segments: Mutex::new(segments),
             writer: Mutex::new(Writer::new(directory)),
             durable: AtomicU64::new(end.sequence),
@@ -132,61 +139,56 @@ impl Journal {
         self.tail.lock().end
     }
 
-    /// Makes the record of a batch pending. Returns its end, and for each write the pointer that replaces its value.
-    ///
-    /// The caller must commit or abort it before the next call.
-    pub(crate) fn prepare(&self, batch: &Batch) -> (Position, Vec<Option<Pointer>>) {
+    /// Encodes a batch. Any number of writers may do so at the same time.
+    pub(crate) fn encode(&self, batch: &Batch) -> Draft {
+        let segment = self.location_after(self.end()).segment;
+        Draft::new(batch, segment, |value| self.window.repeats(segment, value))
+    }
+
+    /// Makes the draft of a batch the pending record. The caller must commit or abort it before the next call.
+    pub(crate) fn prepare(&self, batch: &Batch, mut draft: Draft) -> Prepared {
         let before = self.end();
-        let location = match before.location.offset < self.segment_bytes {
-            true => before.location,
-            false => Location { segment: before.location.segment + 1, offset: 0 },
-        };
-        let (bytes, chain, pointers) = self.encode(batch, location, before.chain);
+        let location = self.location_after(before);
+        if draft.segment != location.segment {
+            // Other writers have filled the draft's segment, and a record must not refer to another one.
+            draft = Draft::new(batch, location.segment, |_| Vec::new());
+        }
+        let Draft { record, mut pointers, .. } = draft;
+        let segment = self.segment(location.segment);
+        for pointed in batch.iter().zip(&mut pointers) {
+            if let (Write::Put { column, key, .. }, Some(pointer)) = pointed {
+                pointer.location = location.plus(pointer.location.offset);
+                segment.record(*column, key);
+            }
+        }
+        let (bytes, chain) = record.finish(before.chain);
         let sequence = before.sequence + batch.len() as u64;
         let end = Position { location: location.plus(bytes.len() as u64), sequence, chain };
         let record = Record { location, end, bytes };
+        let pointed = pointers.iter().any(Option::is_some).then(|| record.clone());
         let mut tail = self.tail.lock();
-        if pointers.iter().any(Option::is_some) {
+        if pointed.is_some() {
             tail.recent_bytes += record.bytes.len();
             tail.recent.push_back(record.clone());
         }
         tail.pending = Some(record);
-        (end, pointers)
+        Prepared { end, pointers, pointed }
     }
 
-    /// Encodes a batch. Returns the record, its checksum, and the pointers to its values.
-    fn encode(
-        &self,
-        batch: &Batch,
-        location: Location,
-        chain: u64,
-    ) -> (Bytes, u64, Vec<Option<Pointer>>) {
-        let (segment, mut window) = (self.segment(location.segment), self.window.lock());
-        window.continue_at(location);
-        let repeats = batch.iter().map(|write| match write {
-            Write::Put { column: Column::Log | Column::Base, value, .. } => window.repeats(value),
-            _ => Vec::new(),
-        });
-        let repeats: Vec<_> = repeats.collect();
-        let mut record = record::Builder::new(batch, &repeats);
-        let pointers = batch.iter().zip(&repeats).map(|(write, repeats)| {
-            let (offset, stored) = record.push(write, repeats);
-            let Write::Put { column, key, value } = write else { return None };
-            (is_transient(*column) && value.len() >= POINTED_LEN_MIN).then(|| {
-                segment.record(*column, key);
-                Pointer::new(location.plus(offset), stored, !repeats.is_empty())
-            })
-        });
-        let pointers: Vec<_> = pointers.collect();
-        let (bytes, chain) = record.finish(chain);
-        // Only these records can be read before they are written.
-        if pointers.iter().any(Option::is_some) {
-            let has_deltas = batch
-                .iter()
-                .any(|write| matches!(write, Write::Put { column: Column::Stream, .. }));
-            window.push(location.offset, bytes.clone(), has_deltas);
+    /// Lets later values refer to the record of a batch. The record must be committed.
+    pub(crate) fn share(&self, batch: &Batch, committed: Prepared) {
+        let Some(Record { location, bytes, .. }) = committed.pointed else { return };
+        let has_deltas =
+            batch.iter().any(|write| matches!(write, Write::Put { column: Column::Stream, .. }));
+        self.window.push(location, bytes, has_deltas);
+    }
+
+    /// The location of the record that follows `end`.
+    fn location_after(&self, end: Position) -> Location {
+        match end.location.offset < self.segment_bytes {
+            true => end.location,
+            false => Location { segment: end.location.segment + 1, offset: 0 },
         }
-        (bytes, chain, pointers)
     }
 
     pub(crate) fn has_pending(&self) -> bool {

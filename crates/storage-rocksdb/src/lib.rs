@@ -42,6 +42,7 @@ mod journal;
 mod marker;
 mod options;
 mod pool;
+mod priority;
 mod reclaim;
 mod recovery;
 mod salvage;
@@ -55,5 +56,5 @@ mod view;
 
 pub use directory::FORMAT;
 pub use engine::{RocksEngine, Wait};
-pub use options::Options;
+pub use options::{Compression, Options};
 pub use salvage::{SalvagedStore, Unreadable};

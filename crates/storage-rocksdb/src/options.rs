@@ -1,11 +1,23 @@
 //! The options of the engine, and the configuration of RocksDB.
 
-use latitude_storage::Column;
+use latitude_storage::{Backlog, Column};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
+    DBRecoveryMode,
 };
 
 const MIB: usize = 1 << 20;
+/// The size of a table's blocks before compression. Smaller blocks need a larger index, and more CPU in compactions.
+const BLOCK_BYTES: usize = 16 << 10;
+
+/// The compression of the last level, which holds most rows. The levels above it are rewritten soon, and use LZ4.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Compression {
+    /// Needs less CPU.
+    Lz4,
+    /// Needs less disk space.
+    Zstd,
+}
 
 /// The engine options that operators can set. All other RocksDB options are fixed in this module.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,6 +35,10 @@ pub struct Options {
     pub background_jobs: i32,
     /// The combined write rate limit of flushes and compactions; bytes per second.
     pub background_bytes_per_second: i64,
+    /// The compression of new table files. Existing files are readable with any value.
+    pub compression: Compression,
+    /// The maximum number of reads that wait for the disk at the same time.
+    pub read_threads: usize,
     /// The approximate size of files with staged rows; bytes.
     pub staged_file_bytes: u64,
     /// The maximum number of files that RocksDB keeps open; `None`: no limit.
@@ -39,6 +55,8 @@ impl Default for Options {
             journal_bytes_max: 1024 * MIB as u64,
             background_jobs: 2,
             background_bytes_per_second: 128 * MIB as i64,
+            compression: Compression::Lz4,
+            read_threads: 16,
             staged_file_bytes: 64 * MIB as u64,
             open_files_max: None,
         }
@@ -48,6 +66,17 @@ impl Default for Options {
 impl Options {
     /// The approximate limit for the output of one compaction, at any level.
     pub(crate) const COMPACTION_BYTES_MAX: u64 = 512 * MIB as u64;
+
+    /// The maximum number of concurrent compactions. RocksDB keeps a quarter of the jobs for flushes.
+    pub(crate) fn compactions_max(&self) -> u32 {
+        (self.background_jobs - (self.background_jobs / 4).max(1)).max(1).unsigned_abs()
+    }
+
+    /// The target size of the first level below level 0. Each compaction of level 0 rewrites that level, so it
+    /// follows the size of the flushed files. It holds at least one file, and fits into one compaction.
+    pub(crate) fn first_level_bytes(&self) -> u64 {
+        (8 * self.write_buffer_bytes as u64).clamp(64 * MIB as u64, Self::COMPACTION_BYTES_MAX)
+    }
 
     /// RocksDB's options for the whole database.
     pub(crate) fn database(&self) -> rocksdb::Options {
@@ -66,7 +95,8 @@ impl Options {
         options.set_max_open_files(files);
 
         options.set_max_background_jobs(self.background_jobs);
-        options.set_max_subcompactions(1);
+        // Only one compaction at a time can empty level 0, so several threads share it.
+        options.set_max_subcompactions(self.compactions_max().div_ceil(2).min(4));
         // A fixed rate. RocksDB's self-tuning rate falls to a twentieth when the store is idle and recovers
         // by a twentieth in ten seconds: the first burst of writes after an idle time then fills every
         // buffer, and each write waits for seconds (`TuneLocked` in rate_limiter.cc).
@@ -108,12 +138,17 @@ impl Options {
     fn column(&self, column: Column, cache: &Cache) -> rocksdb::Options {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(cache);
+        table.set_block_size(BLOCK_BYTES);
         // Indexes and filters count as cache, so that one limit covers all.
         table.set_cache_index_and_filter_blocks(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+        // Once they outgrow the cache, a get loads 4 KiB of each, instead of those of a whole file.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_pin_top_level_index_and_filter(true);
         if matches!(column, Column::Base | Column::Overlay) {
             // These columns have point lookups, often of missing keys. The others are scanned.
             table.set_bloom_filter(10.0, false);
+            table.set_partition_filters(true);
             table.set_optimize_filters_for_memory(true);
         }
 
@@ -123,8 +158,10 @@ impl Options {
             options.set_compression_type(DBCompressionType::None);
         } else {
             options.set_compression_type(DBCompressionType::Lz4);
-            // Data at the lowest level stays long.
-            options.set_bottommost_compression_type(DBCompressionType::Zstd);
+            options.set_bottommost_compression_type(match self.compression {
+                Compression::Lz4 => DBCompressionType::Lz4,
+                Compression::Zstd => DBCompressionType::Zstd,
+            });
         }
         if column == Column::Base {
             // A lookup of a key that was not written recently skips the memtable.
@@ -137,10 +174,23 @@ impl Options {
             // Each key with a TTL has a row here, and a full memtable flushes all columns.
             Column::Node => self.write_buffer_bytes / 4,
         });
-        options.set_max_write_buffer_number(3);
+        options.set_max_bytes_for_level_base(self.first_level_bytes());
         options.set_max_compaction_bytes(Self::COMPACTION_BYTES_MAX);
+        set_stall_limits(&mut options);
         options
     }
+}
+
+/// Makes RocksDB stop writes at the limits of [`Backlog`], and never slow them. Its slowdown would delay votes and log
+/// appends as much as client writes. It also charges each refused attempt, so a large batch might never pass.
+fn set_stall_limits(options: &mut rocksdb::Options) {
+    // RocksDB checks for a stop first, so a slowdown at the same limit never starts.
+    options.set_level_zero_slowdown_writes_trigger(Backlog::LEVEL0_FILES_STOP as i32);
+    options.set_level_zero_stop_writes_trigger(Backlog::LEVEL0_FILES_STOP as i32);
+    options.set_soft_pending_compaction_bytes_limit(Backlog::DEBT_BYTES_STOP as usize);
+    options.set_hard_pending_compaction_bytes_limit(Backlog::DEBT_BYTES_STOP as usize);
+    const { assert!(Backlog::FULL_MEMTABLES_STOP <= 3, "with more, RocksDB slows writes to the last") };
+    options.set_max_write_buffer_number(Backlog::FULL_MEMTABLES_STOP as i32);
 }
 
 /// Whether the column's rows are read about once and deleted soon. Their values stay in the journal, and it does not

@@ -1,7 +1,7 @@
 //! RocksDB and the journal together: both get the same batches in the same order.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,9 +9,9 @@ use latitude_storage::{Batch, Column, Error, Kind, Result};
 use parking_lot::Mutex;
 use rocksdb::{DB, ErrorKind, WriteBatch, WriteOptions};
 
-use crate::database::{self, convert};
+use crate::database::{self, Conversion, convert};
 use crate::directory::Directory;
-use crate::journal::{Journal, Pointer, Stored};
+use crate::journal::{Draft, Journal, Pointer, Prepared, Stored};
 use crate::status::Status;
 use crate::{Wait, checkpoint};
 
@@ -35,6 +35,10 @@ pub(crate) struct Store {
     stalled: Mutex<usize>,
     /// Serializes the writes during a stall.
     stalled_turn: Mutex<()>,
+    /// Whether a write waits for RocksDB to accept it.
+    pub(crate) is_stalled: AtomicBool,
+    /// The number of stalls that have begun.
+    pub(crate) stalls: AtomicU64,
     /// Set when the engine is dropped, so that the collector stops waiting for a stall to end.
     pub(crate) is_closing: AtomicBool,
 
@@ -55,6 +59,8 @@ impl Store {
             status,
             stalled: Mutex::new(0),
             stalled_turn: Mutex::new(()),
+            is_stalled: AtomicBool::new(false),
+            stalls: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
             directory,
         }
@@ -62,16 +68,35 @@ impl Store {
 
     /// Writes a batch to memory, without a system call.
     pub(crate) fn write(&self, batch: &Batch, wait: Wait) -> Result<()> {
-        self.write_serialized(wait, |options| {
-            let (end, pointers) = self.journal.prepare(batch);
-            let written =
-                self.db.write_opt(database::writes(&self.db, batch, end, &pointers), options);
-            match written {
-                Ok(()) => self.journal.commit(end),
-                Err(_) => self.journal.abort(),
-            }
-            written
-        })
+        let encode = || {
+            let draft = self.journal.encode(batch);
+            let conversion = Conversion::begin(&self.db, batch, &draft.pointers);
+            (draft, conversion)
+        };
+        let mut encoded = Some(encode());
+        let committed = self.write_serialized(wait, |options| {
+            // A stalled attempt consumes the encoding.
+            let (draft, conversion) = encoded.take().unwrap_or_else(encode);
+            self.write_locked(batch, draft, conversion, options)
+        })?;
+        self.journal.share(batch, committed);
+        Ok(())
+    }
+
+    /// The part of a write that runs under the lock. It is never inlined, so that a profile shows its cost.
+    #[inline(never)]
+    fn write_locked(
+        &self,
+        batch: &Batch,
+        draft: Draft,
+        conversion: Conversion<'_>,
+        options: &WriteOptions,
+    ) -> Result<Prepared, rocksdb::Error> {
+        let prepared = self.journal.prepare(batch, draft);
+        let writes = conversion.finish(prepared.end, &prepared.pointers);
+        self.db.write_opt(writes, options).inspect_err(|_| self.journal.abort())?;
+        self.journal.commit(prepared.end);
+        Ok(prepared)
     }
 
     /// Moves values from the journal into RocksDB, unless their rows have changed. Only a flush makes that durable.
@@ -112,42 +137,49 @@ impl Store {
     /// HAZARD: no write may wait inside RocksDB. Its recovery from a full disk would queue behind that write
     /// forever.
     #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
-    fn write_serialized(
+    fn write_serialized<T>(
         &self,
         wait: Wait,
-        write: impl Fn(&WriteOptions) -> Result<(), rocksdb::Error>,
-    ) -> Result<()> {
+        mut write: impl FnMut(&WriteOptions) -> Result<T, rocksdb::Error>,
+    ) -> Result<T> {
         let options = database::without_waiting();
-        let attempt = || {
+        let mut attempt = || {
             self.status.check()?;
             if self.is_closing.load(Ordering::Relaxed) {
                 return Err(Error::new(Kind::Fatal, "the store is being closed"));
             }
             match write(&options) {
-                Ok(()) => Ok(true),
+                Ok(written) => Ok(Some(written)),
                 // Nothing was written: the store is stalled until it has flushed or compacted.
-                Err(error) if error.kind() == ErrorKind::Incomplete => Ok(false),
+                Err(error) if error.kind() == ErrorKind::Incomplete => {
+                    let is_new = !self.is_stalled.swap(true, Ordering::Relaxed);
+                    self.stalls.fetch_add(u64::from(is_new), Ordering::Relaxed);
+                    Ok(None)
+                }
                 Err(error) => Err(self.refused(&error)),
             }
         };
         let mut stalled = self.stalled.lock();
-        if *stalled == 0 && attempt()? {
-            return Ok(());
+        if *stalled == 0
+            && let Some(written) = attempt()?
+        {
+            return Ok(written);
         }
         *stalled += 1;
         drop(stalled);
-        let mut is_written = Ok(false);
+        let mut outcome = None;
         wait(&mut || {
             let (_turn, mut pause) = (self.stalled_turn.lock(), PAUSE.0);
-            is_written = attempt();
-            while is_written == Ok(false) {
+            outcome = attempt().transpose();
+            while outcome.is_none() {
                 std::thread::sleep(pause);
                 pause = PAUSE.1.min(pause * 2);
-                is_written = attempt();
+                outcome = attempt().transpose();
             }
+            self.is_stalled.store(false, Ordering::Relaxed);
         });
         *self.stalled.lock() -= 1;
-        is_written.map(drop)
+        outcome.expect("`wait` runs its operation")
     }
 
     fn refused(&self, error: &rocksdb::Error) -> Error {

@@ -12,4 +12,6 @@ mod power;
 mod salvage;
 mod space;
 mod suite;
+mod tables;
 mod tiers;
+mod writers;

@@ -3,11 +3,14 @@
 //! About one offset in 128 is an anchor. Only the bytes at the offset decide that, so a repeated part has the
 //! same anchors wherever it occurs. A table maps the hash of a sample at each anchor to its offset in the
 //! segment. From there the bytes are compared in both directions. The table is only a hint: a stale or
-//! missing entry never changes a value.
+//! missing entry never changes a value, so the table needs no lock.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Location;
@@ -36,68 +39,69 @@ struct Record {
 }
 
 pub(super) struct Window {
+    recent: RwLock<Recent>,
+    slots: Vec<AtomicU32>,
+    repeated_max: u64,
+}
+
+/// The recent records of one segment.
+#[derive(Default)]
+struct Recent {
     segment: u64,
-    /// The recent records, oldest first.
+    /// In the order of their offsets.
     records: VecDeque<Record>,
     bytes: usize,
-    slots: Vec<u32>,
-    /// The total length of the repeats in this segment, and its limit.
-    repeated: u64,
-    repeated_max: u64,
+    /// The total length of the repeats in this segment.
+    repeated: AtomicU64,
 }
 
 impl Window {
     /// Each segment gets at most about `repeated_max` bytes of repeats, which bounds the work of its replay.
     pub(super) fn new(repeated_max: u64) -> Self {
-        Self {
-            segment: 0,
-            records: VecDeque::new(),
-            bytes: 0,
-            slots: vec![0; SLOTS],
-            repeated: 0,
-            repeated_max,
-        }
+        let slots = std::iter::repeat_with(AtomicU32::default).take(SLOTS).collect();
+        Self { recent: RwLock::default(), slots, repeated_max }
     }
 
-    /// Prepares for a record at `location`. Drops the records of other segments, and an aborted record at the
-    /// same place.
-    pub(super) fn continue_at(&mut self, location: Location) {
-        if location.segment != self.segment {
-            self.records.clear();
-            (self.segment, self.bytes, self.repeated) = (location.segment, 0, 0);
-        }
-        if let Some(aborted) = self.records.pop_back_if(|last| last.offset >= location.offset) {
-            self.bytes -= aborted.bytes.len();
-        }
-    }
-
-    /// Lets later values refer to a record.
-    pub(super) fn push(&mut self, offset: u64, record: Bytes, has_deltas: bool) {
+    /// Lets later values refer to a committed record. Concurrent writers may push their records in any order.
+    pub(super) fn push(
+        &self,
+        Location { segment, offset }: Location,
+        record: Bytes,
+        has_deltas: bool,
+    ) {
         let mut from = 0;
         while let Some(Anchor { at, slot, tag }) = Anchor::next(&record, from) {
-            self.slots[slot] = tag | (offset + at as u64) as u32 & OFFSET_MASK;
+            self.slots[slot].store(tag | (offset + at as u64) as u32 & OFFSET_MASK, Relaxed);
             from = at + SAMPLE_LEN;
         }
-        self.bytes += record.len();
-        let bytes_max = if has_deltas { BYTES_MAX } else { ENTRY_BYTES_MAX };
-        self.records.push_back(Record { offset, bytes: record, bytes_max });
-        while let Some(old) =
-            self.records.pop_front_if(|old| self.bytes - old.bytes.len() > old.bytes_max)
-        {
-            self.bytes -= old.bytes.len();
+        let mut recent = self.recent.write();
+        if segment > recent.segment {
+            *recent = Recent { segment, ..Recent::default() };
+        }
+        if segment == recent.segment {
+            let bytes_max = if has_deltas { BYTES_MAX } else { ENTRY_BYTES_MAX };
+            recent.insert(Record { offset, bytes: record, bytes_max });
         }
     }
 
-    /// The repeats in a value, in order.
-    pub(super) fn repeats(&mut self, value: &[u8]) -> Vec<Repeat> {
+    /// The parts of a value that a segment contains, in order.
+    pub(super) fn repeats(&self, segment: u64, value: &[u8]) -> Vec<Repeat> {
         let (mut repeats, mut done, mut from) = (Vec::new(), 0, 0);
-        while done + REPEAT_MIN <= value.len()
-            && self.repeated < self.repeated_max
-            && let Some(anchor) = Anchor::next(value, from)
+        if value.len() < REPEAT_MIN {
+            return repeats;
+        }
+        let recent = self.recent.read();
+        while recent.segment == segment
+            && done + REPEAT_MIN <= value.len()
+            && recent.repeated.load(Relaxed) < self.repeated_max
+            && let Some(Anchor { at, slot, tag }) = Anchor::next(value, from)
         {
-            from = anchor.at + ((anchor.at - done) / 4).clamp(SAMPLE_LEN, SKIP_MAX);
-            if let Some(repeat) = self.repeat_at(value, done, anchor) {
-                self.repeated += repeat.len as u64;
+            from = at + ((at - done) / 4).clamp(SAMPLE_LEN, SKIP_MAX);
+            let offset = self.slots[slot].load(Relaxed) ^ tag;
+            if offset <= OFFSET_MASK
+                && let Some(repeat) = recent.repeat_at(offset.into(), value, done, at)
+            {
+                recent.repeated.fetch_add(repeat.len as u64, Relaxed);
                 done = repeat.start + repeat.len;
                 from = done;
                 repeats.push(repeat);
@@ -105,16 +109,23 @@ impl Window {
         }
         repeats
     }
+}
 
-    /// Finds the repeat around an anchor. It starts at or after `done`.
-    fn repeat_at(
-        &self,
-        value: &[u8],
-        done: usize,
-        Anchor { at, slot, tag }: Anchor,
-    ) -> Option<Repeat> {
-        let offset =
-            u64::from(Some(self.slots[slot] ^ tag).filter(|offset| *offset <= OFFSET_MASK)?);
+impl Recent {
+    fn insert(&mut self, record: Record) {
+        let later = self.records.iter().rev().take_while(|other| other.offset > record.offset);
+        let index = self.records.len() - later.count();
+        self.bytes += record.bytes.len();
+        self.records.insert(index, record);
+        while let Some(old) =
+            self.records.pop_front_if(|old| self.bytes - old.bytes.len() > old.bytes_max)
+        {
+            self.bytes -= old.bytes.len();
+        }
+    }
+
+    /// Compares the segment around `offset` with the value around `at`. The repeat starts at or after `done`.
+    fn repeat_at(&self, offset: u64, value: &[u8], done: usize, at: usize) -> Option<Repeat> {
         let holder =
             self.records.partition_point(|record| record.offset <= offset).checked_sub(1)?;
         let record = &self.records[holder];
@@ -174,4 +185,25 @@ fn common_suffix(a: &[u8], b: &[u8]) -> usize {
 /// The number of items before the first that differs.
 fn equal<T: Eq>(a: impl Iterator<Item = T>, b: impl Iterator<Item = T>) -> usize {
     a.zip(b).take_while(|(a, b)| a == b).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_that_is_pushed_late_is_found_only_in_its_own_segment() {
+        let value = |seed: u8| -> Bytes {
+            (0..=u8::MAX).flat_map(|part| xxh3_64(&[seed, part]).to_be_bytes()).collect()
+        };
+        let window = Window::new(u64::MAX);
+        for (seed, segment, offset) in [(1, 2, 5_000), (2, 2, 0), (3, 1, 9_000)] {
+            window.push(Location { segment, offset }, value(seed), false);
+        }
+        let found = |segment, seed| {
+            window.repeats(segment, &value(seed)).first().map(|repeat| repeat.offset)
+        };
+        assert_eq!([found(2, 1), found(2, 2)], [Some(5_000), Some(0)]);
+        assert_eq!([found(2, 3), found(1, 1), found(3, 1)], [None; 3]);
+    }
 }

@@ -93,9 +93,10 @@ fn a_sync_covers_a_batch_that_is_visible_before_its_write_returns() {
         engine.sync().unwrap();
         open(killed(&engine).path()).get(Column::Node, b"a").unwrap().is_some()
     };
-    let (end, pointers) = store.journal.prepare(&batch);
+    let prepared = store.journal.prepare(&batch, store.journal.encode(&batch));
     assert!(!survives(), "RocksDB may still refuse it");
-    store.db.write_without_wal(database::writes(&store.db, &batch, end, &pointers)).unwrap();
+    let writes = database::writes(&store.db, &batch, prepared.end, &prepared.pointers);
+    store.db.write_without_wal(writes).unwrap();
     assert!(survives());
 }
 
@@ -104,7 +105,7 @@ fn a_refused_batch_leaves_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let (engine, mut batch) = (open(directory.path()), Batch::new());
     batch.put(Column::Log, "refused", vec![1; 2000]);
-    engine.store.journal.prepare(&batch);
+    engine.store.journal.prepare(&batch, engine.store.journal.encode(&batch));
     engine.store.journal.abort();
     put(&engine, "a");
     engine.sync().unwrap();

@@ -59,7 +59,8 @@ fn a_delta_its_fold_and_its_row_take_little_more_than_one_of_them() {
 fn no_value_refers_to_a_refused_batch() {
     let directory = tempfile::tempdir().unwrap();
     let (engine, value) = (open(directory.path()), noise("", 1000));
-    engine.store.journal.prepare(&batch(Column::Log, "a", &value));
+    let refused = batch(Column::Log, "a", &value);
+    engine.store.journal.prepare(&refused, engine.store.journal.encode(&refused));
     engine.store.journal.abort();
     engine.write(batch(Column::Log, "a", &value)).unwrap();
     engine.sync().unwrap();

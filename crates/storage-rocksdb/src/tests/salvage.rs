@@ -17,7 +17,7 @@ fn key(number: usize) -> Vec<u8> {
 
 /// Does not compress, so a table has many blocks.
 fn value(number: usize) -> Vec<u8> {
-    (0..20).flat_map(|part| xxh3_128(&[key(number), vec![part]].concat()).to_le_bytes()).collect()
+    (0..80).flat_map(|part| xxh3_128(&[key(number), vec![part]].concat()).to_le_bytes()).collect()
 }
 
 /// The files of a running store with `flushed` rows in its tables, and `recent` ones that are each a record of the

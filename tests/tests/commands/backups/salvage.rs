@@ -84,7 +84,7 @@ async fn a_damaged_block_is_named_by_its_keys() -> Result<()> {
     with_node("salvage-block", async |cli, _| {
         // The values do not compress, and are too large for one block.
         let value = |number: u64| {
-            (1..40)
+            (1..160)
                 .map(|part| format!("{:016x}", (number * part).wrapping_mul(0x9e37_79b9_7f4a_7c15)))
                 .collect::<String>()
         };
