@@ -20,6 +20,7 @@ mod reference;
 mod rules;
 mod schema;
 mod sources;
+pub(crate) mod storage;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -27,7 +27,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use self::cpu::SystemCpu;
 use self::signals::Signals;
-use crate::settings::{Shares, StartOptions};
+use crate::settings::{Shares, StartOptions, storage};
 
 /// How a leader confirms a strict read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Deserialize, Serialize)]
@@ -163,6 +163,10 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
     let store_options = latitude_storage_rocksdb::Options {
         block_cache_bytes: settings.cache_size.0 as usize,
         write_buffer_bytes: shares.write_buffer.0 as usize,
+        background_jobs: settings.compaction_jobs.try_into()?,
+        background_bytes_per_second: settings.compaction_bytes_per_second.0.try_into()?,
+        compression: settings.table_compression.into(),
+        read_threads: storage::read_threads(storage::cores(), settings.memory),
         // The rest is for connections.
         open_files_max: u32::try_from(open_files::limit() / 2).ok(),
         ..latitude_storage_rocksdb::Options::default()

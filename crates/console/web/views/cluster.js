@@ -70,7 +70,7 @@ function nodes(status) {
   ]);
   return card(
     "Nodes",
-    `Round trips and clock offsets are measured from ${nodeName(status.node)}. Stored sizes omit a node's last 32 MiB of writes.`,
+    `Round trips and clock offsets are measured from ${nodeName(status.node)}. Stored sizes omit a node's latest writes.`,
     table(headings, rows),
   );
 }

@@ -10,6 +10,7 @@ use latitude_cli::address::{Address, PlaceName, by_region};
 use latitude_cli::units::{ByteCount, Millis};
 
 use super::schema::Row;
+use super::storage::TableCompression;
 use super::table::{Flags, ROWS};
 use crate::start::ReadMode;
 use crate::telemetry::{LogFilter, LogFormat};
@@ -118,7 +119,7 @@ macro_rules! single_values {
 }
 
 single_values!(u32, String, PathBuf, Address, PlaceName, ByteCount, Millis);
-single_values!(ReadMode, LogFormat, LogFilter);
+single_values!(ReadMode, TableCompression, LogFormat, LogFilter);
 
 /// The flag alone means `true`.
 impl FlagValue for bool {

@@ -14,6 +14,8 @@ const FALLBACK: ByteCount = ByteCount::mib(1024);
 
 /// The block cache leaves this much of a budget out of its share, for the program and about 1,000 replicas.
 const RESERVED_MIB: u64 = 384;
+/// Most other parts have reached their caps at this budget, so the block cache takes half of the excess.
+const LARGE_MIB: u64 = 8 << 10;
 
 /// The parts of a budget. Together they take two thirds of it at most; replicas and requests need the rest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,10 +38,11 @@ impl Shares {
     pub(crate) fn of(memory: ByteCount) -> Self {
         let mib = memory.0 >> 20;
         let part = |divisor: u64, mib_max| ByteCount::mib((mib / divisor).min(mib_max));
+        let cache_mib = (mib.saturating_sub(RESERVED_MIB) + mib.saturating_sub(LARGE_MIB)) / 4;
         Self {
-            block_cache: ByteCount::mib((mib.saturating_sub(RESERVED_MIB) / 4).max(mib / 16))
-                .min(ByteCount(1 << 40)),
-            write_buffer: part(64, 32),
+            block_cache: ByteCount::mib(cache_mib.max(mib / 16)).min(ByteCount(1 << 40)),
+            // A restart replays the memtables, so they grow slowly beyond 32 MiB.
+            write_buffer: part(64, 32).max(part(256, 128)),
             log_cache: part(32, 64),
             unfolded: part(8, 512),
             unsent: part(8, 256),

@@ -9,6 +9,7 @@ use latitude_cli::units::{ByteCount, Millis};
 
 use super::memory::{self, Shares};
 use super::schema::{self, settings};
+use super::storage::{self, TableCompression};
 use crate::start::ReadMode;
 use crate::telemetry::{LogFilter, LogFormat};
 
@@ -64,7 +65,7 @@ settings! {
 
         /// Split a range whose size on disk exceeds this
         ///
-        /// Any value that you set, even 512MiB, is a fixed limit. The size omits the node's last 32MiB of writes.
+        /// Any value that you set, even 512MiB, is a fixed limit. The size omits the node's writes that are still in memtables.
         split_size: ByteCount {
             value: "BYTES",
             default: "512MiB until a keyspace has one range per node, then 16GiB" => ByteCount::mib(512),
@@ -110,7 +111,8 @@ settings! {
         /// The size of the block cache
         cache_size: ByteCount {
             value: "BYTES",
-            default: "1/4 of --memory above 384MiB, at least 1/16 of it" => Shares::of(memory).block_cache,
+            default: "1/4 of --memory above 384MiB and 1/2 above 8GiB, at least 1/16 of it" =>
+                Shares::of(memory).block_cache,
             bounds: "8MiB"..="1TiB",
         }
 
@@ -142,6 +144,31 @@ settings! {
 
         /// The maximum clock offset between nodes. A node rejects writes if its clock differs from the majority by more than half of it
         max_clock_offset: Millis { value: "MS", default: "500ms", bounds: "1ms"..="1m" }
+    }
+
+    [storage] Storage {
+        /// The maximum number of compactions and flushes that run at the same time
+        ///
+        /// A quarter of the jobs, and at least one, is reserved for flushes.
+        compaction_jobs: u32 {
+            value: "N",
+            default: "half of the cores plus 1, from 2 to 16" => storage::compaction_jobs(storage::cores()),
+            bounds: "2"..="256",
+        }
+
+        /// The rate limit for the disk writes of all compactions and flushes
+        ///
+        /// Keep it below the disk's bandwidth, so that syncs and reads stay fast.
+        compaction_bytes_per_second: ByteCount {
+            value: "BYTES",
+            default: "64MiB for each of --compaction-jobs" => ByteCount::mib(64 * u64::from(compaction_jobs)),
+            bounds: "1MiB"..="1TiB",
+        }
+
+        /// The compression of the last level of table files, which holds most rows
+        ///
+        /// A change applies to new files. Existing files stay readable.
+        table_compression: TableCompression { value: "NAME", default: "lz4" => TableCompression::Lz4 }
     }
 
     [raft] Raft {
