@@ -7,6 +7,7 @@ pub(crate) mod feed;
 pub(crate) mod floors;
 pub(crate) mod hints;
 pub(crate) mod point_read;
+mod prefetch;
 pub(crate) mod spans;
 pub(crate) mod split;
 pub(crate) mod state_machine;

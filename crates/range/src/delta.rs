@@ -26,6 +26,9 @@ const CHECKSUM_LEN: usize = 8;
 /// The memory that an overlay's three indexes and the allocator use for a delta, as measured with 200,000 adds.
 const IN_OVERLAY: usize = 384;
 
+/// The fields of an encoded delta, from its version to its key.
+type Head<'a> = (u8, NodeId, Timestamp, RangeId, CommitTimestamp, KeyspaceId, &'a [u8]);
+
 /// One local write, as its origin accepted it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Delta {
@@ -96,13 +99,17 @@ impl Delta {
     /// # Errors
     /// [`DecodeError`] for damage, and for an unknown version.
     pub fn key_of(bytes: &[u8]) -> Result<(KeyspaceId, &[u8]), DecodeError> {
-        type Head<'a> = (u8, NodeId, Timestamp, RangeId, CommitTimestamp, KeyspaceId, &'a [u8]);
         let what = "delta";
         match postcard::from_bytes::<Head<'_>>(checked(bytes)?) {
             Ok((VERSION, .., keyspace, key)) => Ok((keyspace, key)),
             Ok((found, ..)) => Err(DecodeError::Version { what, found, known: VERSION }),
             Err(error) => Err(DecodeError::Damaged { what, message: error.to_string() }),
         }
+    }
+
+    /// The key of an encoded delta, whose checksum and version are not verified.
+    pub(crate) fn unverified_key_of(bytes: &[u8]) -> Option<&[u8]> {
+        postcard::from_bytes::<Head<'_>>(bytes).ok().map(|(.., key)| key)
     }
 
     /// The origin timestamp of an encoded delta, whose checksum is not verified.

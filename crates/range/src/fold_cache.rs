@@ -51,6 +51,17 @@ impl FoldCache {
         Self { table: Arc::clone(table), owner: table.owners.fetch_add(1, Ordering::Relaxed) }
     }
 
+    /// Whether a row is cached. It compares only hashes, so it may rarely report a row that is not.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        let Some(buckets) = self.table.buckets.get() else { return false };
+        let hash = xxh3_64(key);
+        let bucket = bucket(buckets, hash);
+        bucket
+            .iter()
+            .flatten()
+            .any(|(found, register)| *found == hash && register.owner == self.owner)
+    }
+
     /// Removes a row from the cache, and returns its version and dependencies if it was cached.
     pub(crate) fn take(&self, key: &[u8]) -> Option<(WriteTime, Dependencies)> {
         let (buckets, hash) = (self.table.buckets.get()?, xxh3_64(key));

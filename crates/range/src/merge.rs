@@ -142,22 +142,7 @@ impl MergeContext {
     /// old value are dropped, because a reader of the new value is past the entry. Other types keep data from
     /// earlier writes, or may expose it again.
     fn overwrites(&self, write: &Write<'_>) -> bool {
-        let replaces_value = match write.op {
-            Op::Put { .. } | Op::Delete => true,
-            Op::CompareAndSet { .. }
-            | Op::Add { .. }
-            | Op::AddWithin { .. }
-            | Op::Reset
-            | Op::SetAdd { .. }
-            | Op::SetRemove { .. }
-            | Op::MapPut { .. }
-            | Op::MapRemove { .. }
-            | Op::Enable
-            | Op::Disable
-            | Op::Lock(_)
-            | Op::Transact => false,
-        };
-        self.value_type == ValueType::Register && write.logged.is_some() && replaces_value
+        self.value_type == ValueType::Register && write.logged.is_some() && replaces_value(write.op)
     }
 
     /// Whether a write leaves the row as it is: the fold of a register's older write, or of a second copy of its
@@ -322,6 +307,25 @@ impl Delta {
             meta.last_commit_ts.max(CommitTimestamp { time: self.origin_ts, node: self.origin });
         let at = WritePosition { commit_ts, ordinal: FOLDED };
         MergeContext { keyspace, value_type, feature_level, at }.fold(self, staged)
+    }
+}
+
+/// Whether the operation replaces a register's value unconditionally.
+pub(crate) fn replaces_value(op: &Op) -> bool {
+    match op {
+        Op::Put { .. } | Op::Delete => true,
+        Op::CompareAndSet { .. }
+        | Op::Add { .. }
+        | Op::AddWithin { .. }
+        | Op::Reset
+        | Op::SetAdd { .. }
+        | Op::SetRemove { .. }
+        | Op::MapPut { .. }
+        | Op::MapRemove { .. }
+        | Op::Enable
+        | Op::Disable
+        | Op::Lock(_)
+        | Op::Transact => false,
     }
 }
 

@@ -13,10 +13,14 @@ use crate::changes::{Cause, Change, Recording};
 use crate::fold_cache::FoldCache;
 use crate::row::ValueRow;
 
+/// Rows of the base that were read in advance, by key. `None`: the row does not exist.
+pub type Prefetched = BTreeMap<Vec<u8>, Option<Bytes>>;
+
 /// The base as it will be after the writes collected here. Several entries can be applied on top of each
 /// other and written as one batch.
 pub struct Staged<'a> {
     view: &'a dyn View,
+    prefetched: Prefetched,
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
     pub(crate) cache: Option<&'a FoldCache>,
     littered: Option<(Key, Key)>,
@@ -34,6 +38,7 @@ impl<'a> Staged<'a> {
     pub fn new(view: &'a dyn View) -> Self {
         Self {
             view,
+            prefetched: Prefetched::new(),
             writes: BTreeMap::new(),
             cache: None,
             littered: None,
@@ -48,6 +53,11 @@ impl<'a> Staged<'a> {
     /// Lets folds use and update the replica's fold cache.
     pub fn with_cache(self, cache: &'a FoldCache) -> Self {
         Self { cache: Some(cache), ..self }
+    }
+
+    /// Reads these rows from memory. They must equal those of the view.
+    pub fn with_prefetched(self, prefetched: Prefetched) -> Self {
+        Self { prefetched, ..self }
     }
 
     /// Records the changes of keys for [`Self::take_changes`], if `is_watched`.
@@ -93,8 +103,8 @@ impl<'a> Staged<'a> {
 
     /// The row, including the writes so far.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        match self.writes.get(key) {
-            Some(written) => Ok(written.clone()),
+        match self.writes.get(key).or_else(|| self.prefetched.get(key)) {
+            Some(row) => Ok(row.clone()),
             None => self.view.get(Column::Base, key),
         }
     }
@@ -198,6 +208,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_write_hides_a_prefetched_row() {
+        let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
+        let old = Some(Bytes::from_static(b"old"));
+        let mut staged = Staged::new(&engine).with_prefetched([(vec![1], old.clone())].into());
+        assert_eq!(staged.get(&[1]), Ok(old));
+        staged.delete(vec![1]);
+        assert_eq!(staged.get(&[1]), Ok(None));
+    }
 
     proptest! {
         #[test]

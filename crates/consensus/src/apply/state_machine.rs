@@ -17,7 +17,8 @@ use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{
-    Applied, Audit, Entry as RangeEntry, FoldCache, Garbage, GarbageRow, Range, RangeMeta, Staged,
+    Applied, Audit, Entry as RangeEntry, FoldCache, Garbage, GarbageRow, Prefetched, Range,
+    RangeMeta, ReadSet, Staged,
 };
 use latitude_storage::{Batch, Column, Engine, Tier, View, key};
 use latitude_types::{CommitTimestamp, RangeId, ReplicaId, Timestamp};
@@ -29,6 +30,7 @@ use tokio::sync::watch;
 use crate::apply::audit::Audits;
 use crate::apply::feed::Feed;
 use crate::apply::point_read::{Published, Summary};
+use crate::apply::prefetch::prefetch;
 use crate::apply::{spans, split};
 use crate::log::RangeLog;
 use crate::members::{Configuration, Origins};
@@ -67,6 +69,15 @@ impl ClosedUsed {
     fn get(&self) -> Timestamp {
         Timestamp(self.0.load(Ordering::SeqCst))
     }
+}
+
+/// Committed entries that are ready to be applied as one batch.
+#[derive(Default)]
+struct Prepared {
+    entries: Vec<EntryResponder<TypeConfig>>,
+    /// The proposals among `entries`, in order.
+    decoded: Vec<RangeEntry>,
+    rows: Prefetched,
 }
 
 /// The state machine of one replica.
@@ -225,31 +236,42 @@ impl StateMachine {
         Some(Snapshot { meta, snapshot: SnapshotData::Base })
     }
 
-    /// Applies a batch. A row that misses the cache stalls only this task, and so do the reads of a sweep.
-    fn apply_without_stalling(
-        &mut self,
-        mut entries: Vec<EntryResponder<TypeConfig>>,
-    ) -> io::Result<()> {
-        if !entries.iter().any(reads_many) {
-            return self.apply_batch(entries, None);
+    /// Decodes the entries of a batch, and reads the rows that they need.
+    async fn prepare(&self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<Prepared> {
+        let mut reads = ReadSet::new(self.range.meta(), &self.recent);
+        let mut decoded = Vec::with_capacity(entries.len());
+        for (entry, _) in &entries {
+            if let EntryPayload::Normal(proposal) = &entry.payload {
+                let entry = RangeEntry::decode(&proposal.0).map_err(io::Error::other)?;
+                reads.add(&entry);
+                decoded.push(entry);
+            }
+        }
+        let rows = prefetch(&self.engine, reads.into_row_keys()).await;
+        Ok(Prepared { entries, decoded, rows })
+    }
+
+    /// Applies a batch. A cold row that was not prefetched stalls only this task, and so do the reads of a sweep.
+    fn apply_without_stalling(&mut self, mut prepared: Prepared) -> io::Result<()> {
+        if !prepared.entries.iter().any(reads_many) {
+            return self.apply_batch(prepared, None);
         }
         let (engine, mut result) = (Arc::clone(&self.engine), Ok(()));
         engine.block(&mut || {
             let view = engine.snapshot_in(Tier::Bulk);
-            result = self.apply_batch(std::mem::take(&mut entries), Some(&*view));
+            result = self.apply_batch(std::mem::take(&mut prepared), Some(&*view));
         });
         result
     }
 
     /// Applies entries as one batch and replies to their proposers. An audit or a split must be the last
     /// entry. They read the base from `view`, or else from the engine.
-    fn apply_batch(
-        &mut self,
-        entries: Vec<EntryResponder<TypeConfig>>,
-        view: Option<&dyn View>,
-    ) -> io::Result<()> {
+    fn apply_batch(&mut self, prepared: Prepared, view: Option<&dyn View>) -> io::Result<()> {
+        let Prepared { entries, decoded, rows } = prepared;
+        let mut decoded = decoded.into_iter();
         let mut staged = Staged::new(view.unwrap_or(&*self.engine))
             .with_cache(&self.recent)
+            .with_prefetched(rows)
             .recording(self.feed.begin());
         let (mut audit, mut child) = (None, None);
         let mut replies = Vec::with_capacity(entries.len());
@@ -268,7 +290,7 @@ impl StateMachine {
                 EntryPayload::Blank => Applied::default(),
                 EntryPayload::Normal(proposal) => {
                     audit = audit_of(proposal)?;
-                    let entry = RangeEntry::decode(&proposal.0).map_err(io::Error::other)?;
+                    let entry = decoded.next().expect("each proposal was decoded");
                     self.check_closed(&entry)?;
                     let entry =
                         entry.for_membership(self.membership.log_id().map_or(0, |id| id.index));
@@ -466,7 +488,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 ended = ends_batch(&next)?;
                 group.push(next);
             }
-            self.apply_without_stalling(group)?;
+            let prepared = self.prepare(group).await?;
+            self.apply_without_stalling(prepared)?;
             self.last_delayed = (!delay.is_zero()).then(tokio::time::Instant::now);
         }
         Ok(())

@@ -1,0 +1,163 @@
+//! Predicts the value rows that an entry reads, so that a replica can fetch them before it applies the entry.
+//!
+//! A wrong prediction costs only time: apply reads any other row itself, and reports any damage.
+
+use latitude_crdt::{Op, ValueType};
+use latitude_storage::key;
+use latitude_types::Key;
+
+use crate::delta::Delta;
+use crate::entry::{Body, Entry, Operation, SegmentDelta};
+use crate::fold_cache::FoldCache;
+use crate::merge::replaces_value;
+use crate::meta::RangeMeta;
+
+/// The keys of the rows that a range will probably read for some entries.
+pub struct ReadSet<'a> {
+    meta: &'a RangeMeta,
+    cache: &'a FoldCache,
+    row_keys: Vec<Vec<u8>>,
+}
+
+impl<'a> ReadSet<'a> {
+    /// Starts an empty set for a replica.
+    pub fn new(meta: &'a RangeMeta, cache: &'a FoldCache) -> Self {
+        Self { meta, cache, row_keys: Vec::new() }
+    }
+
+    /// Adds the rows of an entry.
+    pub fn add(&mut self, entry: &Entry) {
+        match &entry.body {
+            Body::Write(write) => {
+                let deltas = write.segments.iter().flat_map(|segment| &segment.deltas);
+                deltas.for_each(|delta| self.add_fold(delta));
+                write.operations.iter().for_each(|operation| self.add_operation(operation));
+            }
+            Body::Expire(expire) => expire.keys.iter().for_each(|key| self.add_key(key)),
+            _ => {}
+        }
+    }
+
+    /// The keys of the rows, ascending and distinct.
+    pub fn into_row_keys(mut self) -> Vec<Vec<u8>> {
+        self.row_keys.sort_unstable();
+        self.row_keys.dedup();
+        self.row_keys
+    }
+
+    fn add_fold(&mut self, delta: &SegmentDelta) {
+        let SegmentDelta::Whole(bytes) = delta else { return };
+        let Some(Ok(key)) = Delta::unverified_key_of(bytes).map(Key::new) else { return };
+        let row_key = key::base::value_key(self.meta.keyspace, &key);
+        if !self.cache.contains(&row_key) {
+            self.row_keys.push(row_key);
+        }
+    }
+
+    fn add_operation(&mut self, operation: &Operation) {
+        if !matches!(operation.op, Op::Transact) {
+            self.add_write(&operation.key, &operation.op, operation.ttl_ms());
+        } else if let Ok(Some(transaction)) = operation.transaction() {
+            transaction.conditions.iter().for_each(|condition| self.add_key(&condition.key));
+            for write in &transaction.writes {
+                self.add_write(&write.key, &write.op, write.ttl_ms);
+            }
+        }
+    }
+
+    fn add_write(&mut self, key: &Key, op: &Op, ttl_ms: Option<u64>) {
+        let overwrites = self.meta.value_type == ValueType::Register && replaces_value(op);
+        if !overwrites || ttl_ms.is_some() {
+            self.add_key(key);
+        }
+    }
+
+    fn add_key(&mut self, key: &Key) {
+        self.row_keys.push(key::base::value_key(self.meta.keyspace, key));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use latitude_crdt::Expected;
+    use latitude_types::{
+        ClientId, CommitTimestamp, Dependencies, Epoch, KeySpan, KeyspaceId, Level, NodeId,
+        OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp, WriteTime,
+    };
+
+    use super::*;
+    use crate::entry::{Segment, Write};
+
+    const KEYSPACE: KeyspaceId = KeyspaceId(16);
+    const ID: OperationId = OperationId {
+        birth: Timestamp::ZERO,
+        client: ClientId([1; 16]),
+        sequence: 1,
+        kind: OperationKind::Local,
+    };
+
+    fn row_key(name: &str) -> Vec<u8> {
+        key::base::value_key(KEYSPACE, &Key::new(name.as_bytes()).unwrap())
+    }
+
+    fn delta(name: &str) -> SegmentDelta {
+        let delta = Delta {
+            origin: NodeId(1),
+            origin_ts: Timestamp(1),
+            range: RangeId(4),
+            admitted: CommitTimestamp::ZERO,
+            keyspace: KEYSPACE,
+            key: Key::new(name.as_bytes()).unwrap(),
+            op: Op::Delete,
+            id: ID,
+            level: Level::Causal,
+            removed_ids: vec![],
+            extensions: vec![],
+            deps: Dependencies::default(),
+        };
+        SegmentDelta::Whole(delta.encode())
+    }
+
+    fn operation(name: &str, op: Op) -> Operation {
+        Operation {
+            id: ID,
+            answered_below: 1,
+            level: Level::Strict,
+            key: Key::new(name.as_bytes()).unwrap(),
+            op,
+            removed_ids: vec![],
+            must_fold: OriginTimestamps::default(),
+            deps: Dependencies::default(),
+            extensions: vec![],
+        }
+    }
+
+    #[test]
+    fn conditions_and_uncached_folds_need_their_rows_but_puts_do_not() {
+        let meta = RangeMeta::new(RangeId(4), KEYSPACE, KeySpan::all(), 1024, false);
+        let cache = FoldCache::new(&Arc::default());
+        cache.insert(&row_key("hot"), WriteTime::of_local_write(&ID), &Dependencies::default());
+        let segments = vec![Segment {
+            origin: NodeId(1),
+            from: Timestamp::ZERO,
+            to: Timestamp(1),
+            span: KeySpan::all(),
+            deltas: ["cold", "hot", "cold"].map(delta).into(),
+        }];
+        let operations = vec![
+            operation("put", Op::Put { value: "v".into() }),
+            operation("cas", Op::CompareAndSet { expected: Expected::Absent, new_value: None }),
+        ];
+        let mut reads = ReadSet::new(&meta, &cache);
+        reads.add(&Entry {
+            commit_ts: CommitTimestamp::ZERO,
+            range: meta.id,
+            epoch: Epoch(1),
+            keyspace: KEYSPACE,
+            body: Body::Write(Write { segments, operations }),
+        });
+        assert_eq!(reads.into_row_keys(), ["cas", "cold"].map(row_key));
+    }
+}
