@@ -25,6 +25,7 @@ mod batching;
 mod checkpoint;
 mod delivery;
 mod dependencies;
+mod flow_control;
 mod folding;
 mod freshness;
 #[cfg(test)]
@@ -151,6 +152,7 @@ struct State {
     followed: BTreeMap<NodeId, Arc<Spans<RangeId>>>,
     /// How far the streams have arrived at other nodes.
     delivery: delivery::Delivery,
+    flow_control: flow_control::FlowControl,
     /// The age of this node's view of each remote stream.
     freshness: freshness::Freshness,
     /// For each range, the store has all of this node's own deltas above this origin timestamp.
@@ -228,6 +230,7 @@ impl Streams {
             followers: Followers::default(),
             followed: BTreeMap::new(),
             delivery: delivery::Delivery::default(),
+            flow_control: flow_control::FlowControl::default(),
             freshness: freshness::Freshness::new(clock.hybrid().peek()),
             own_above: BTreeMap::new(),
             own_changes: 1,

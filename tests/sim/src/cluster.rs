@@ -259,7 +259,7 @@ impl ClientHost {
     }
 
     /// Returns a function like [`Self::send`] that keeps its connection.
-    pub(crate) fn connect(
+    pub fn connect(
         &self,
         node: u32,
     ) -> latitude_client::Result<impl AsyncFn(wire::Command) -> latitude_client::Result<wire::Reply>>

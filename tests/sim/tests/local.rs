@@ -3,6 +3,7 @@
 
 mod clocks;
 mod fairness;
+mod flow_control;
 mod folds;
 mod forwarding;
 mod healing;

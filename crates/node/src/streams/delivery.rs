@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_types::{NodeId, RangeId, Timestamp};
 
-use super::Streams;
+use super::{State, Streams};
 
 /// Folds do not wait for a subscriber that lags by more than this.
 const LAG_MS_MAX: u64 = 30_000;
@@ -30,9 +30,12 @@ pub(super) struct Delivery {
 impl Streams {
     /// Returns the timestamp up to which the live subscribers of `origin` have confirmed its stream, if that is known.
     pub(super) fn delivered(&self, origin: NodeId) -> Option<Timestamp> {
+        self.delivered_in(&self.state(), origin)
+    }
+
+    pub(super) fn delivered_in(&self, state: &State, origin: NodeId) -> Option<Timestamp> {
         let oldest_ms = self.inner.clock.hybrid().peek().ms().saturating_sub(LAG_MS_MAX);
         let is_recent = |held: &Timestamp| held.ms() > oldest_ms;
-        let state = self.state();
         let Delivery { live, reported } = &state.delivery;
         if origin != self.inner.node {
             let held = reported.get(&origin).filter(|_| live.contains(&origin));

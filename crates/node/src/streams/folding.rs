@@ -148,7 +148,10 @@ impl Folder {
                 next_poll = now + POLL_INTERVAL;
                 let nodes = replicas.cluster.other_nodes().into_iter();
                 let live = nodes.filter(|node| replicas.cluster.is_live(*node)).collect();
-                streams.state().delivery.live = live;
+                let round_trip = replicas.cluster.peers.round_trip_max();
+                let mut state = streams.state();
+                state.delivery.live = live;
+                state.flow_control.round_trip = round_trip;
             }
             for range in if is_poll { changed.take_or_all(&replicas) } else { changed.take() } {
                 ranges.entry(range).or_default().needs_visit = true;

@@ -142,6 +142,7 @@ impl Streams {
     pub(crate) fn close_range(&self, range: RangeId) {
         let mut state = self.state();
         state.overlays.close(range);
+        state.flow_control.forget(range);
         state.passive.remove(&range);
         state.removed.retain(|(of, _)| *of != range);
         state.release(range);
@@ -178,13 +179,14 @@ impl Streams {
         if let Some(end) = origins.span.end() {
             state.shrink(range, end);
         }
+        // Ignore an outdated base, which could make a sealed origin appear active.
+        if state.folded.get(&range).is_some_and(|known| known.at >= origins.at) {
+            return;
+        }
+        self.control_flow(state, range, origins);
         let State { overlays, watermarks, visible, folded, checkpoint, stopped, removed, .. } =
             state;
         let Some(overlay) = overlays.get_mut(&range) else { return };
-        // Ignore an outdated base, which could make a sealed origin appear active.
-        if folded.get(&range).is_some_and(|known| known.at >= origins.at) {
-            return;
-        }
         let before = folded.insert(range, Arc::clone(origins));
         self.observe_folded(overlay, origins);
         stopped.retain(range, origins);

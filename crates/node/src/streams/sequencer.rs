@@ -68,8 +68,15 @@ impl Streams {
     /// # Errors
     /// [`Reason::UnfoldedQuota`] if the range or the node has reached its quota of unfolded deltas. The
     /// outcome is unknown only if the disk failed or the node stopped.
-    pub(crate) async fn write(&self, draft: Draft) -> Result<Accepted, Error> {
-        if let Some(pause) = self.throttle_delay(draft.range) {
+    pub(crate) async fn write(&self, draft: Draft, deadline: Instant) -> Result<Accepted, Error> {
+        let (granted, pause) = {
+            let mut state = self.state();
+            (state.take_credit(&draft), self.throttle_delay(&state, draft.range))
+        };
+        if let Some(granted) = granted {
+            // Boxed, so that the future of a write that does not wait stays small.
+            Box::pin(self.wait_for_credit(draft.range, granted, deadline)).await;
+        } else if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
         }
         loop {
@@ -92,15 +99,12 @@ impl Streams {
 
     /// Returns the delay for a write whose range or node has used more than half of its quota. The delay
     /// grows with the usage, so that folding can catch up before writes are refused.
-    fn throttle_delay(&self, range: RangeId) -> Option<Duration> {
+    fn throttle_delay(&self, State { overlays, .. }: &State, range: RangeId) -> Option<Duration> {
         let excess = |unfolded: usize, quota: usize| {
             unfolded.saturating_sub(quota / 2) as f64 / (quota / 2).max(1) as f64
         };
-        let share = {
-            let overlays = &self.state().overlays;
-            let of_range = excess(overlays.get(&range)?.bytes(), self.inner.quota);
-            of_range.max(excess(overlays.bytes(), self.inner.node_quota))
-        };
+        let of_range = excess(overlays.get(&range)?.bytes(), self.inner.quota);
+        let share = of_range.max(excess(overlays.bytes(), self.inner.node_quota));
         // At the limit the write is refused immediately, so that the error reaches the client before its
         // deadline.
         (share > 0.0 && share < 1.0).then(|| {

@@ -104,7 +104,7 @@ impl Serving<'_> {
         let taken = match in_base {
             // Folded already: every node with the base has it.
             true => None,
-            false => Some(kv.streams.write(draft).await?),
+            false => Some(kv.streams.write(draft, request.deadline).await?),
         };
         let durable_on = match taken {
             Some(taken) => {
