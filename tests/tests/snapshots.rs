@@ -19,7 +19,14 @@ fn value(key: usize) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_behind_a_purge_is_caught_up_though_it_is_killed_while_it_installs() -> Result<()> {
     let fixture = Fixture::start("snapshots", |builder| {
-        builder.without_wan().flags(["--snapshot-log-bytes", "1MiB", "--round-trip-max", "20ms"])
+        builder.without_wan().flags([
+            "--snapshot-log-bytes",
+            "1MiB",
+            "--kept-log-percent",
+            "0",
+            "--round-trip-max",
+            "20ms",
+        ])
     })
     .await?;
     fixture.keyspace(KEYSPACE, 1).await?;

@@ -89,7 +89,7 @@ fn peer_messages() {
             Request::Vote(body) | Request::PreVote(body) => {
                 let _ = openraft::raft::VoteRequest::from(body);
             }
-            Request::Quiet { .. } | Request::Wake | Request::Leads { .. } => {}
+            Request::Quiet { .. } | Request::Wake | Request::Leads { .. } | Request::Position => {}
             Request::Snapshot(part) => {
                 if let Part::Chunk { rows, .. } = part.part {
                     let _ = wire::decode::<Vec<(Bytes, Bytes)>>(&rows);

@@ -65,6 +65,7 @@ pub use group::{
     Appended, Birth, Group, GroupContext, GroupStatus, Leadership, LogPosition, OpenError,
     ProposeError, ReadError, Role,
 };
+pub use log::LogRoom;
 pub use log::committer::{CommitStats, Committer, Flush, FlushInline};
 pub use members::{Configuration, MembersError, Origins};
 pub use quiet::LiveNodes;

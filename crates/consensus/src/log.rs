@@ -7,10 +7,14 @@
 //! Writes go to the engine unsynced and are readable at once. They become durable with the [`Committer`]'s
 //! next sync, and only then are they reported to openraft as flushed.
 //!
-//! The submodules hold the group commit, the node's budgets for logs and for their caches, and log truncation.
+//! The submodules hold the group commit, the node's budgets for logs and for their caches, log truncation, and the
+//! retention of entries for absent members.
 
 mod budget;
 mod cache;
+mod load;
+mod retention;
+mod room;
 
 use std::collections::VecDeque;
 use std::io;
@@ -32,6 +36,8 @@ use tokio::time::Instant;
 
 pub(crate) use self::budget::LogBudget;
 pub(crate) use self::cache::CacheBudget;
+use self::load::StoredLog;
+pub use self::room::LogRoom;
 use crate::log::committer::Committer;
 use crate::log::sizes::Sizes;
 use crate::types::{Entry, LogId, Proposal, TypeConfig, Vote};
@@ -42,6 +48,8 @@ use crate::wire;
 const CACHE_BYTES_MAX: usize = 1 << 20;
 /// The largest size of a replication request, unless a single entry is larger.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// The size of the first request that a replication stream reads from a kept log.
+const REQUEST_BYTES_MIN: usize = 16 << 10;
 
 /// The distance between the latest size marks (see [`Sizes`]), in bytes. It is shorter in a log whose size limit
 /// would give it fewer than [`MARKS_PER_LIMIT`].
@@ -52,6 +60,9 @@ const MARKS_PER_LIMIT: u64 = 64;
 #[derive(Clone)]
 pub(crate) struct RangeLog {
     shared: Arc<Shared>,
+    /// The index after this clone's last replication request, and that request's size limit. Each replication stream
+    /// has its own clone.
+    last_request: Option<(u64, usize)>,
 }
 
 struct Shared {
@@ -91,6 +102,8 @@ struct State {
     sizes: Sizes,
     /// The last entry of the latest purge that the [`LogBudget`] has assigned.
     purge_due: Option<u64>,
+    /// Whether a purge waits for an absent or lagging member.
+    is_kept: bool,
 }
 
 impl RangeLog {
@@ -127,22 +140,9 @@ impl RangeLog {
             charged_at: 0,
             sizes: Sizes::new(MARK_BYTES.min(bytes_max / MARKS_PER_LIMIT)),
             purge_due: None,
+            is_kept: false,
         };
-        let all = key::log::entries_from(range, generation, 0).scan();
-        let mut expected = first;
-        for row in engine.scan(Column::Log, all) {
-            let (_, row) = row.map_err(io::Error::other)?;
-            let entry = wire::decode_entry(&row)?;
-            if entry.log_id.index < expected {
-                // This row is at or below the purged index, so it counts as deleted.
-                continue;
-            }
-            if entry.log_id.index != expected {
-                return Err(hole(range, expected));
-            }
-            expected += 1;
-            state.push(entry);
-        }
+        StoredLog { engine: &*engine, range, generation }.load(&mut state)?;
         Ok(Self {
             shared: Arc::new(Shared {
                 engine,
@@ -156,6 +156,7 @@ impl RangeLog {
                 account: OnceLock::new(),
                 state: Mutex::new(state),
             }),
+            last_request: None,
         })
     }
 
@@ -302,6 +303,18 @@ impl RangeLog {
     /// Whether a write has been blocking the replica's Raft task for longer than `limit`.
     pub(crate) fn is_stalled(&self, limit: Duration) -> bool {
         self.shared.writing_since.lock().is_some_and(|since| since.elapsed() > limit)
+    }
+
+    /// The size limit of the replication request that begins at `start`.
+    ///
+    /// In a kept log it starts small, and doubles while the stream advances. Otherwise each retry for an absent member,
+    /// and each probe for the end of its log, would read and send a full request.
+    fn request_bytes(&self, start: u64) -> usize {
+        match self.last_request {
+            _ if !self.state().is_kept => REQUEST_BYTES_MAX,
+            Some((next, bytes)) if next == start => REQUEST_BYTES_MAX.min(2 * bytes),
+            _ => REQUEST_BYTES_MIN,
+        }
     }
 
     /// Reads the entries `start..end` that fit into `bytes_max`, and at least the first one. Ignores indexes
@@ -510,7 +523,10 @@ impl RaftLogReader<TypeConfig> for RangeLog {
             // These entries were purged, and later ones would not connect to the follower's log.
             return Ok(Vec::new());
         }
-        self.read(start, end, REQUEST_BYTES_MAX).await
+        let bytes_max = self.request_bytes(start);
+        let entries = self.read(start, end, bytes_max).await?;
+        self.last_request = Some((start + entries.len() as u64, bytes_max));
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -53,7 +53,7 @@ use crate::apply::floors::FloorsInUse;
 use crate::apply::hints::Hints;
 use crate::apply::spans::Bases;
 use crate::background::BackgroundBudget;
-use crate::log::{CacheBudget, LogBudget};
+use crate::log::{CacheBudget, LogBudget, LogRoom};
 use crate::wire;
 
 /// The bounds of the chunk size, unless a single row is larger. Within them, a chunk takes an eighth of a
@@ -180,6 +180,7 @@ pub struct Snapshots {
     floors_in_use: Arc<FloorsInUse>,
     pub(crate) log_cache: Arc<CacheBudget>,
     pub(crate) log_budget: Arc<LogBudget>,
+    log_room: Arc<LogRoom>,
     pub(crate) recipients: recipients::Recipients,
     /// The next number for a staged set or a transfer.
     next: Arc<AtomicU64>,
@@ -223,6 +224,7 @@ impl Snapshots {
             floors_in_use: Arc::default(),
             log_cache: Arc::new(CacheBudget::new(settings.log_cache_bytes)),
             log_budget: Arc::new(LogBudget::new(settings.log_bytes_total())),
+            log_room: Arc::default(),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
             next: Arc::new(AtomicU64::new(next)),
         })
@@ -257,6 +259,11 @@ impl Snapshots {
     /// The expiry hints of all replicas.
     pub fn hints(&self) -> &Hints {
         &self.hints
+    }
+
+    /// The room for logs that are kept for absent members.
+    pub fn log_room(&self) -> &LogRoom {
+        &self.log_room
     }
 
     /// The counters.

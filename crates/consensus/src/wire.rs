@@ -82,6 +82,8 @@ pub(crate) enum Request {
     Wake,
     // Checks whether the receiver is still the leader, without waking it.
     Leads { vote: Vote },
+    // Requests the first entry that the receiver may still need, without waking it. Since feature level 6.
+    Position,
 }
 
 /// A part of a snapshot, in order.
@@ -147,7 +149,7 @@ impl Request {
     pub(crate) fn leadership(&self) -> Option<types::LeaderToken> {
         match self {
             Self::Append { vote, .. } => Some(vote.leadership()),
-            Self::Quiet { .. } | Self::Wake | Self::Leads { .. } => None,
+            Self::Quiet { .. } | Self::Wake | Self::Leads { .. } | Self::Position => None,
             // Parts of a snapshot do not reach Raft, so a replica that accepts them makes no promise.
             Self::Vote(_) | Self::PreVote(_) | Self::TransferLeader { .. } | Self::Snapshot(_) => {
                 None
@@ -166,6 +168,7 @@ pub(crate) enum Response {
     Agreed(bool),
     // A thin entry could not be restored, so Raft has not seen the append.
     LacksDeltas,
+    Position(u64),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -5,6 +5,7 @@ mod cluster;
 mod common;
 mod durability;
 mod heartbeats;
+mod kept_logs;
 mod leases;
 mod members;
 mod slow_links;

@@ -170,6 +170,7 @@ impl Node {
         });
 
         host.start(cpu);
+        crate::replica::log_room::watch(&services.replicas);
         let server = services
             .start(incoming, console)
             .map_err(|error| StartError::Internal(error.to_string()))?;

@@ -12,6 +12,7 @@ pub(crate) mod changes;
 pub(crate) mod closed_timestamps;
 mod floors;
 pub(crate) mod handle;
+pub(crate) mod log_room;
 pub(crate) mod proposer;
 pub(crate) mod quarantine;
 pub(crate) mod quiescence;

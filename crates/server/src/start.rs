@@ -202,6 +202,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
             memory_bytes: settings.memory.0,
             requests_in_flight_max: settings.max_requests_in_flight as usize,
             free_space_floor: settings.free_space_floor.0,
+            kept_log_percent: settings.kept_log_percent,
             permissions_age_max: settings.permissions_max_age.0,
             connections_max: connections_max(),
             unfolded_bytes_max: usize::try_from(settings.unfolded_bytes.0).unwrap_or(usize::MAX),

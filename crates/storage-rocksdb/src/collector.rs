@@ -4,20 +4,27 @@
 //!   ├── too old ──┼────── kept while rows point to them ──────┼── needed for a replay ──┤ end
 //!   values move into RocksDB                              checkpoint
 //! ```
+//!
+//! An old segment that Raft logs still fill is [`kept`] as it is, while the disk has room.
+
+mod kept;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_storage::{Column, Kind, Result, Scan, Tier};
 
+use self::kept::Kept;
 use crate::journal::{Pointer, Segment, Segments};
 use crate::store::{PointerRow, Store};
 use crate::ticker::Ticker;
 use crate::{Options, checkpoint, database};
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// RocksDB is flushed when a replay would read more than this many segments.
+/// RocksDB is flushed when a replay would read more than this many segments ...
 const REPLAYED_MAX: u64 = 6;
+/// ... or one for each this many bytes of a memtable, if that is more. A memtable then usually fills first.
+const MEMTABLE_BYTES_PER_SEGMENT: usize = 10 << 20;
 /// The journal uses at most one part in this many of the space that is available to it: free space plus its
 /// own size.
 const SPACE_DIVISOR: u64 = 8;
@@ -34,6 +41,7 @@ const MOVED_BYTES: usize = 128 << 10;
 pub(crate) struct Collector {
     store: Arc<Store>,
     options: Options,
+    kept: Kept,
     /// Segments that readers may still hold.
     retired: Vec<Arc<Segment>>,
     /// Values have moved since the last flush: after a crash their rows would point into the journal again.
@@ -46,7 +54,15 @@ pub(crate) struct Collector {
 
 impl Collector {
     pub(crate) fn new(store: Arc<Store>, options: Options) -> Self {
-        Self { store, options, retired: Vec::new(), must_flush: false, paused: None, idle: (0, 0) }
+        Self {
+            store,
+            options,
+            kept: Kept::default(),
+            retired: Vec::new(),
+            must_flush: false,
+            paused: None,
+            idle: (0, 0),
+        }
     }
 
     /// Starts a thread that runs one round per interval.
@@ -74,6 +90,7 @@ impl Collector {
         self.store.status.check()?;
         let last = self.store.journal.end().location.segment;
         self.idle = (last, if last == self.idle.0 { self.idle.1.saturating_add(1) } else { 0 });
+        self.kept.fit(&self.options, free);
         let free = free / self.options.segment_bytes;
         let used = self.store.journal.segments().len() as u64;
         let most = ((free + used) / SPACE_DIVISOR)
@@ -92,7 +109,7 @@ impl Collector {
                 Err(held) => self.retired.push(held),
             }
         }
-        let room = (most as usize).saturating_sub(journal.segments().len());
+        let room = (most as usize + self.kept.count()).saturating_sub(journal.segments().len());
         journal.keep_spares(if self.idle.1 < IDLE_ROUNDS { room } else { room.min(1) });
         retired
     }
@@ -107,10 +124,19 @@ impl Collector {
     /// segments that are older than the newest `most`.
     fn retire(&mut self, last: u64, most: u64, movable: usize) -> Result<()> {
         let (store, segments) = (&*self.store, self.store.journal.segments());
-        let Some((oldest, _)) = segments.range(..last).next() else { return Ok(()) };
-        if last - oldest >= most {
-            // Move a quarter more than needed, so that several segments share the flush.
-            for (number, segment) in segments.range(..=last - most + most / 4).take(movable) {
+        self.kept.release_purged(store)?;
+        if segments.range(..last).next().is_none() {
+            return Ok(());
+        }
+        // Move a quarter more than needed, so that several segments share the flush.
+        let old = segments.iter().take_while(|(number, _)| **number + most - most / 4 <= last);
+        let old: Vec<_> =
+            old.filter(|(number, _)| !self.kept.contains(**number)).take(movable).collect();
+        if old.first().is_some_and(|(oldest, _)| **oldest + most <= last) {
+            for (number, segment) in old {
+                if self.kept.try_keep(store, &self.options, *number)? {
+                    continue;
+                }
                 self.must_flush = true;
                 segment.clear(|column, scan| {
                     self.inline(&segments, *number, column, scan).map(|()| true)
@@ -119,7 +145,8 @@ impl Collector {
         }
         let flushed =
             || checkpoint::flushed(&store.db).map(|at| at.unwrap_or_default().location.segment);
-        if self.must_flush || flushed()? + REPLAYED_MAX <= last {
+        let for_memtable = (self.options.write_buffer_bytes / MEMTABLE_BYTES_PER_SEGMENT) as u64;
+        if self.must_flush || flushed()? + REPLAYED_MAX.max(for_memtable) <= last {
             database::flush(&store.db).inspect_err(|_| {
                 self.paused = Some((PAUSED_ROUNDS, store.journal.end().sequence))
             })?;
@@ -130,7 +157,7 @@ impl Collector {
                 // Every round repeats this read, even on an idle node, so its blocks must be cached.
                 Ok(self.pointers(*number, column, scan, Tier::Disk).next().transpose()?.is_none())
             };
-            if segment.clear(is_clear)? {
+            if !self.kept.contains(*number) && segment.clear(is_clear)? {
                 // A crash must not bring back the deleted rows.
                 store.sync()?;
                 self.retired.extend(store.journal.retire(*number));

@@ -31,6 +31,8 @@ pub struct Options {
     pub segment_bytes: u64,
     /// The size of the journal at which its oldest values move into RocksDB; bytes. Less on a small disk.
     pub journal_bytes_max: u64,
+    /// The maximum number of further segments that stay because Raft logs fill them. Fewer on a small disk.
+    pub kept_segments_max: u64,
     /// Threads for flushes and compactions.
     pub background_jobs: i32,
     /// The combined write rate limit of flushes and compactions; bytes per second.
@@ -53,6 +55,7 @@ impl Default for Options {
             write_buffer_bytes: 32 * MIB,
             segment_bytes: 32 * MIB as u64,
             journal_bytes_max: 1024 * MIB as u64,
+            kept_segments_max: 8192,
             background_jobs: 2,
             background_bytes_per_second: 128 * MIB as i64,
             compression: Compression::Lz4,

@@ -25,7 +25,8 @@ const CALLER_PAUSES: u64 = 5;
 pub(crate) fn start(store: Arc<Store>, column: Column, span: Span) -> Option<JoinHandle<()>> {
     let deleted_at = store.db.latest_sequence_number();
     // Files cannot be deleted later, because the caller may then write new rows in the span.
-    if wait_for_snapshots(&store, deleted_at, CALLER_PAUSES) {
+    // In a log, the file with the deletion could go first, and uncover pointers to segments that are gone.
+    if column != Column::Log && wait_for_snapshots(&store, deleted_at, CALLER_PAUSES) {
         delete_files(&store.db, column, &span);
     }
     let compact = move || {

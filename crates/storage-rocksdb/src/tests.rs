@@ -4,6 +4,7 @@ mod collection;
 mod completeness;
 mod crash;
 mod files;
+mod kept_logs;
 mod migration;
 mod mirror;
 mod packing;

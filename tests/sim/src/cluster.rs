@@ -99,7 +99,8 @@ impl Layout {
             far: (Duration::from_millis(40), Duration::from_millis(40)),
             snapshots: SnapshotSettings::default(),
             read_mode: ReadMode::ReadIndex,
-            limits: Limits::default(),
+            // Without kept logs, a short outage exercises snapshots.
+            limits: Limits { kept_log_percent: 0, ..Limits::default() },
             rebalance: false,
             thresholds: Thresholds::default(),
             founded_by_one: false,

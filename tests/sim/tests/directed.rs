@@ -9,6 +9,7 @@ mod detours;
 mod disk;
 mod expiry;
 mod health;
+mod kept_logs;
 mod learners;
 mod leases;
 mod locks;

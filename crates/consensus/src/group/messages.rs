@@ -32,6 +32,7 @@ impl Group {
         match &request {
             Request::Quiet { vote, last_index } => agreed = self.accept_quiet(*vote, *last_index),
             Request::Leads { vote } => agreed = self.leads_by(*vote),
+            Request::Position => {}
             Request::Vote(_) | Request::TransferLeader { .. } => self.wake_to_elect(),
             Request::Append { .. } | Request::PreVote(_) | Request::Snapshot(_) | Request::Wake => {
                 self.wake()
@@ -44,6 +45,7 @@ impl Group {
                 Request::Quiet { .. } | Request::Wake | Request::Leads { .. } => {
                     Response::Agreed(agreed)
                 }
+                Request::Position => Response::Position(group.position().await?),
                 // This includes the vote request of a transfer. It makes voters break their promise to the
                 // leader, and an earlier incarnation of that leader may have started it (pitfall 9).
                 Request::Vote(_) | Request::PreVote(_) if silent => {

@@ -56,8 +56,8 @@ impl RangeLog {
             && let Some((_, (log, charged))) = charges.by_append.pop_first()
         {
             charges.bytes -= charged;
-            if let Some(log) = log.upgrade().map(|shared| Self { shared }) {
-                let mut state = log.state();
+            if let Some(log) = log.upgrade() {
+                let mut state = log.state.lock();
                 (state.cache, state.cache_bytes) = (VecDeque::new(), 0);
             }
         }

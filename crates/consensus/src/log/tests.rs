@@ -1,3 +1,5 @@
+mod long;
+
 use latitude_range::{Body, Entry as RangeEntry, Write};
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_types::{Epoch, KeyspaceId, NodeId, ReplicaId, Timestamp};

@@ -9,6 +9,8 @@
 //! A log is also purged when the node's [budget](super::budget) assigns it a cut. Followers delay that cut in the
 //! same way, until all logs together exceed four times the budget.
 //!
+//! While the disk has room, [retention](super::retention) lowers each cut further, for members that are absent or lag.
+//!
 //! openraft purges only entries that a snapshot covers, so each purge first builds one. That costs nothing:
 //! the snapshot only records this replica's applied position.
 //!
@@ -21,11 +23,14 @@ use latitude_probe::Mark;
 use latitude_types::ReplicaId;
 use openraft::async_runtime::WatchReceiver;
 
+use super::retention::Retention;
 use crate::group::Group;
 use crate::snapshot::{SnapshotStats, Step};
 
 /// The retry interval for a log that cannot be purged yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a replica checks whether a member has installed the snapshot that it needs.
+const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Group {
     /// Purges the log whenever it exceeds its size limit, or its share of the node's budget.
@@ -34,9 +39,14 @@ impl Group {
         let group = self.clone();
         async move {
             let _account = group.log.limit_size(&group.snapshots.log_budget);
+            let mut retention = Retention::new(&group);
             loop {
                 let too_large = group.exceeds_log_limit() || group.log.purge_due().is_some();
-                if too_large && group.trim().await.is_none() {
+                if !too_large {
+                    retention.release();
+                }
+                retention.reclaim().await;
+                if too_large && group.trim(&mut retention).await.is_none() {
                     return;
                 }
                 group.receiver.abort_if_timed_out();
@@ -47,6 +57,10 @@ impl Group {
                         biased;
                         () = group.log.grown() => {}
                         () = group.receiver.begun() => {}
+                        // Otherwise no log would be kept for that member's next absence.
+                        () = tokio::time::sleep(SNAPSHOT_CHECK_INTERVAL), if retention.awaits_snapshot() => {
+                            retention.request_positions(group.log.first_index()).await;
+                        }
                     }
                 }
             }
@@ -58,8 +72,12 @@ impl Group {
     }
 
     /// Purges as many entries as possible. `None`: the group has stopped, or a failpoint fired.
-    async fn trim(&self) -> Option<()> {
-        let Some(upto) = self.cut() else { return Some(()) };
+    async fn trim(&self, retention: &mut Retention<'_>) -> Option<()> {
+        let applied = self.progress.borrow().index;
+        let Some(wanted) = self.cut(applied) else { return Some(()) };
+        let Some(unneeded) = retention.limit(wanted).await else { return Some(()) };
+        let Some(upto) = self.cut(self.last_unneeded_by_followers()) else { return Some(()) };
+        let upto = upto.min(unneeded);
         let mut metrics = self.raft.metrics();
         self.raft.trigger().snapshot().await.ok()?;
         let has = |id: &Option<crate::types::LogId>| id.as_ref().is_some_and(|id| id.index >= upto);
@@ -83,8 +101,8 @@ impl Group {
         self.snapshots.reached(self.range(), Step::Purge).ok()
     }
 
-    /// The last entry to purge.
-    fn cut(&self) -> Option<u64> {
+    /// The last applied entry that the followers of this replica allow to be purged, even without room for kept logs.
+    fn last_unneeded_by_followers(&self) -> u64 {
         let settings = &self.snapshots.settings;
         let applied = self.progress.borrow().index;
         let mut read_by_all = applied;
@@ -115,7 +133,12 @@ impl Group {
         if upto < applied {
             Mark::LogCutWaits.hit();
         }
-        let for_limit = self.log.purgeable(upto, settings.log_bytes_kept());
+        upto
+    }
+
+    /// The last entry to purge, at most `upto`.
+    fn cut(&self, upto: u64) -> Option<u64> {
+        let for_limit = self.log.purgeable(upto, self.snapshots.settings.log_bytes_kept());
         let for_budget = self.log.purge_due().map(|due| due.min(upto));
         let cut = for_limit.filter(|_| self.exceeds_log_limit()).max(for_budget)?;
         // Index 0 also stands for a follower that has no entry, or a replica that has applied none.

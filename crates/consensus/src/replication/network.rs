@@ -417,8 +417,11 @@ where
             if self.in_flight.is_empty() {
                 std::mem::take(&mut self.held).into_iter().for_each(|request| self.send(request));
             }
-            let takes_more =
-                !self.ended && self.held.is_empty() && self.in_flight.len() < PIPELINE_MAX;
+            let room = self.peer.network.store.snapshots.log_room();
+            let takes_more = !self.ended
+                && self.held.is_empty()
+                && self.in_flight.len() < PIPELINE_MAX
+                && room.admits(self.in_flight.iter().rev().map(|sent| &sent.request));
             tokio::select! {
                 biased;
                 request = self.input.next(), if takes_more => match request {

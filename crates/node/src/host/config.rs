@@ -78,6 +78,8 @@ pub struct Limits {
     /// Writes are refused while the free disk space is below this many bytes, or below the store's own needs.
     /// 0 disables the check.
     pub free_space_floor: u64,
+    /// The limit for the logs that are kept for absent members, in percent of the free space above that floor.
+    pub kept_log_percent: u32,
     /// The timeout of a request that sets none.
     pub default_timeout: Duration,
     /// The approximate memory limit for one range's unfolded local writes, in bytes. Further writes are
@@ -106,6 +108,7 @@ impl Default for Limits {
             memory_bytes: 4 << 30,
             requests_in_flight_max: 4096,
             free_space_floor: 512 << 20,
+            kept_log_percent: 25,
             default_timeout: Duration::from_secs(10),
             unfolded_bytes_max: 64 << 20,
             node_unfolded_bytes_max: 512 << 20,

@@ -16,9 +16,16 @@ pub(super) fn watch(host: &Arc<Host>) {
     host.tasks.every("disk watch", CHECK_INTERVAL, move || check(&watched));
 }
 
+impl Host {
+    /// Writes are refused below this many free bytes.
+    pub(crate) fn free_space_floor(&self) -> u64 {
+        let least = self.config.limits.free_space_floor;
+        if least == 0 { 0 } else { least.max(self.engine.room_needed()) }
+    }
+}
+
 fn check(host: &Host) {
-    let least = host.config.limits.free_space_floor;
-    let floor = if least == 0 { 0 } else { least.max(host.engine.room_needed()) };
+    let floor = host.free_space_floor();
     let free = match host.engine.free_space() {
         Ok(free) => free,
         Err(error) => return tracing::warn!(%error, "cannot read the free disk space"),

@@ -135,9 +135,14 @@ settings! {
 
         /// Truncate a range's Raft log when it reaches this size
         ///
-        /// A replica that returns and lags by more than half of this size receives a snapshot. The logs of all
-        /// ranges on a node share a budget of 8 times this size.
+        /// The logs of all ranges on a node share a budget of 8 times this size. They grow further for a replica that
+        /// is absent or lags.
         snapshot_log_bytes: ByteCount { value: "BYTES", default: "64MiB", bounds: "1MiB"..="1TiB" }
+
+        /// The limit for the Raft logs that are kept for absent or lagging replicas, in percent of the free disk space
+        ///
+        /// A replica whose entries were not kept receives a snapshot. 0 keeps none.
+        kept_log_percent: u32 { value: "N", default: "25", bounds: "0"..="50" }
 
         /// The rate limit for the snapshots that this node sends and the audits that it runs, for all ranges together
         snapshot_bytes_per_second: ByteCount { value: "BYTES", default: "32MiB", bounds: "64KiB"..="1TiB" }

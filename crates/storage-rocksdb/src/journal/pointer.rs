@@ -29,7 +29,7 @@ pub(crate) struct Pointer {
     pub(crate) location: Location,
     pub(crate) len: u32,
     checksum: u64,
-    pub(super) is_packed: bool,
+    pub(crate) is_packed: bool,
 }
 
 impl Pointer {

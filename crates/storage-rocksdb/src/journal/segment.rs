@@ -65,6 +65,13 @@ impl Segment {
         }
     }
 
+    /// The recorded key spans of a column.
+    pub(crate) fn spans(&self, column: Column) -> Vec<Scan> {
+        let keys = self.keys.lock();
+        let bounds = keys.get(&column).into_iter().flat_map(BTreeMap::values);
+        bounds.map(|(first, last)| inclusive(first, last)).collect()
+    }
+
     /// Drops recorded key spans while `is_clear` confirms that no row in them points here. Returns whether
     /// none is left.
     pub(crate) fn clear(
@@ -74,7 +81,7 @@ impl Segment {
         for (column, bounds) in self.keys.lock().iter_mut() {
             while let Some(span) = bounds.first_entry() {
                 let (first, last) = span.get();
-                if !is_clear(*column, Scan::between(&first[..], [&last[..], &[0]].concat()))? {
+                if !is_clear(*column, inclusive(first, last))? {
                     return Ok(false);
                 }
                 span.remove();
@@ -98,4 +105,8 @@ impl Segment {
     pub(super) fn damaged(&self, offset: u64) -> Error {
         Error::new(Kind::Corrupt, format!("{} is damaged at byte {offset}", self.path.display()))
     }
+}
+
+fn inclusive(first: &[u8], last: &[u8]) -> Scan {
+    Scan::between(first, [last, &[0]].concat())
 }

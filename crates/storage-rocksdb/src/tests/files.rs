@@ -30,6 +30,7 @@ pub(super) fn try_open(path: &Path) -> Result<RocksEngine> {
         staged_file_bytes: 256 << 10,
         segment_bytes: SEGMENT_BYTES,
         journal_bytes_max: SEGMENTS_MAX * SEGMENT_BYTES,
+        kept_segments_max: 0,
         ..Options::default()
     };
     let mut engine = RocksEngine::open_or_create(path, STORE, &options)?;

@@ -60,6 +60,14 @@ impl Cluster {
         Some(counts)
     }
 
+    /// The size of the Raft logs in a node's store; 0 while it is down.
+    pub fn log_bytes(&self, node: u32) -> u64 {
+        let Some(engine) = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade() else {
+            return 0;
+        };
+        engine.scan(Column::Log, Scan::all()).flatten().map(|(_, row)| row.len() as u64).sum()
+    }
+
     /// How many replicas of a node are quiet; `None` while it is down.
     pub fn quiet_replicas(&self, node: u32) -> Option<usize> {
         Some(self.sim_node(node).node.lock().expect(NO_PANIC).upgrade()?.quiet_replicas())

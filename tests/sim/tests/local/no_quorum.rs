@@ -171,7 +171,7 @@ fn the_sdk_falls_back_at_once_near_a_former_leader_and_near_a_follower() {
 
 #[test]
 fn a_quiet_range_a_transfer_an_election_and_a_restart_are_no_lost_quorum() {
-    let limits = Limits { leaders_kept_awake: 0, ..Limits::default() };
+    let limits = Limits { leaders_kept_awake: 0, kept_log_percent: 0, ..Limits::default() };
     let mut cluster = founded(Layout { limits, ..layout(74) });
     let first = leader_of(&mut cluster, DEFAULT, "k");
     // The range becomes quiet, for longer than a lease.

@@ -109,6 +109,9 @@ const GAUGES: &[Reading] = &[
     ("log_bytes", "Bytes in the logs of this node's replicas", |at| {
         at.ranges.iter().map(|handle| handle.group.log_bytes()).sum()
     }),
+    ("kept_log_bytes", "Bytes in the logs that are kept for absent or lagging replicas", |at| {
+        at.services.replicas.snapshots.log_room().kept_bytes()
+    }),
     ("unfolded_writes", "Local writes held here that are not in their range's log yet", |at| {
         at.unfolded.count as u64
     }),

@@ -1,0 +1,37 @@
+//! Gives a share of the free disk space to the logs that are kept for absent members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_directory::REGIONS_LEVEL;
+
+use super::Replicas;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sets the room now, and periodically until the node stops. Call it before a replica opens and purges its log.
+pub(crate) fn watch(replicas: &Arc<Replicas>) {
+    if replicas.host.config.limits.kept_log_percent > 0 {
+        update(replicas);
+        let watched = Arc::clone(replicas);
+        replicas.host.tasks.every("log room", CHECK_INTERVAL, move || update(&watched));
+    }
+}
+
+fn update(replicas: &Replicas) {
+    let (host, directory) = (&replicas.host, replicas.cluster.catalog.current());
+    let room = replicas.snapshots.log_room();
+    // Older nodes do not report their positions. A node that is starting does not know the level yet.
+    if directory.version() > 0 && directory.enabled_level() < REGIONS_LEVEL {
+        return room.set(0);
+    }
+    let leaving = directory
+        .ranges()
+        .flat_map(|range| range.leaving().iter().map(move |replica| (range.id, *replica)));
+    room.set_replaced(leaving.collect());
+    // The disk watch reports a failure.
+    let Ok(free) = host.engine.free_space() else { return };
+    // The room shrinks to nothing before writes are refused.
+    let spare = free.saturating_sub(host.free_space_floor());
+    room.set(spare / 100 * u64::from(host.config.limits.kept_log_percent));
+}
