@@ -70,6 +70,7 @@ pub use log::committer::{CommitStats, Committer, Flush, FlushInline};
 pub use members::{Configuration, MembersError, Origins};
 pub use quiet::LiveNodes;
 pub use registry::{DispatchError, Registry};
+pub use replication::append_class::{SMALL_BYTES_MAX, is_large};
 pub use replication::network::{Class, Transport, TransportError, transmit_time};
 pub use replication::stall::unless_stalled;
 pub use replication::thin::{DeltaSource, Evidence};

@@ -3,7 +3,7 @@
 //! The acknowledgements also confirm the leader for leases and read indexes. `pacing` batches messages under load.
 
 pub(crate) mod acks;
-mod append_class;
+pub(crate) mod append_class;
 pub(crate) mod known_logs;
 pub(crate) mod network;
 pub(crate) mod pacing;

@@ -22,6 +22,7 @@ mod replies;
 mod retries;
 mod sessions;
 mod slow_forwarding;
+mod slow_links;
 mod streams;
 mod thresholds;
 mod token_pruning;

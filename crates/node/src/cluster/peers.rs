@@ -10,6 +10,7 @@
 //! clocks. This file holds the state of each peer.
 
 mod addresses;
+mod backlog;
 mod calls;
 mod forwarding;
 mod link;

@@ -78,6 +78,14 @@ impl Transport for WithStreams {
         Transport::last_progress(&self.peers, node, class)
     }
 
+    fn backlog(&self, node: NodeId, class: Class) -> usize {
+        self.peers.backlog(node, class)
+    }
+
+    fn is_near(&self, node: NodeId) -> bool {
+        self.peers.is_near(node)
+    }
+
     fn delta_source(&self) -> Option<&dyn latitude_consensus::DeltaSource> {
         Some(self)
     }

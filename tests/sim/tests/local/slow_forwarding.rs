@@ -115,8 +115,8 @@ fn overdue_commands_are_not_sent_again_on_a_live_link() {
     for node in [follower, outsider] {
         cluster.throttle(node, leader, RATE);
         run_near(&mut cluster, node, |host| async move {
-            let command = strict(put("k", &"v".repeat(50_000)), 24 * SECOND);
-            try_join_all((0..8).map(|_| host.send(node, command.clone()))).await?;
+            let command = strict(put("k", &"v".repeat(3_900)), 24 * SECOND);
+            try_join_all((0..100).map(|_| host.send(node, command.clone()))).await?;
             // A copy would still occupy the link.
             Ok(host.send(node, strict(get("none"), SECOND)).await?)
         });

@@ -12,6 +12,7 @@ use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::backlog::Share;
 use crate::host::frames::gather::Sharing;
 use crate::host::frames::{FRAME_BYTES_MAX, take_frame_messages};
 
@@ -21,6 +22,7 @@ pub(super) struct Call {
     pub(super) range: RangeId,
     pub(super) to: ReplicaId,
     pub(super) body: Bytes,
+    pub(super) share: Option<Share>,
     pub(super) reply: oneshot::Sender<Result<Message, Failure>>,
 }
 
@@ -66,6 +68,7 @@ pub(super) struct CallsInFlight {
 struct Waiting {
     range: RangeId,
     len: usize,
+    share: Option<Share>,
     reply: oneshot::Sender<Result<Message, Failure>>,
 }
 
@@ -82,7 +85,7 @@ impl CallsInFlight {
     }
 
     pub(super) fn add(&mut self, call: Call) {
-        let Call { kind, range, to, body, reply } = call;
+        let Call { kind, range, to, body, share, reply } = call;
         // A backlog must not use the link for commands whose clients have given up.
         if kind == pb::MessageKind::Forward && reply.is_closed() {
             return;
@@ -90,7 +93,7 @@ impl CallsInFlight {
         self.next += 1;
         let len = body.len();
         self.bytes += len;
-        self.waiting.insert(self.next, Waiting { range, len, reply });
+        self.waiting.insert(self.next, Waiting { range, len, share, reply });
         self.sharing.on_request(range);
         let generation = to.generation.0;
         self.unsent.push(Message {
@@ -154,9 +157,11 @@ impl CallsInFlight {
 
     pub(super) fn reply(&mut self, message: Message) {
         // A reply to an unknown call is ignored.
-        if let Some(Waiting { range, len, reply }) = self.waiting.remove(&message.call) {
+        if let Some(Waiting { range, len, share, reply }) = self.waiting.remove(&message.call) {
             self.sharing.on_reply(range);
             self.bytes -= len;
+            // The caller may check the backlog as soon as it has the reply.
+            drop(share);
             let result = if message.failure.is_empty() {
                 Ok(message)
             } else {
@@ -185,7 +190,7 @@ mod tests {
     fn call(range: u64, len: usize) -> Call {
         let (kind, range) = (pb::MessageKind::Unspecified, RangeId(range));
         let (to, body) = (ReplicaId::default(), Bytes::from(vec![0; len]));
-        Call { kind, range, to, body, reply: oneshot::channel().0 }
+        Call { kind, range, to, body, share: None, reply: oneshot::channel().0 }
     }
 
     #[tokio::test(start_paused = true)]

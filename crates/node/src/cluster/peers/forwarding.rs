@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The sender cannot know the size of a reply. So the peer parks a large one, and returns a ticket for it. That costs
-//! the large reply a round trip, and keeps it from delaying the small ones.
+//! the large reply a round trip, and keeps it from delaying the small ones. Many replies below that size can still
+//! fill the link from a distant peer. Small writes, such as lock renewals, then use `Lane::Writes`.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -14,6 +15,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use latitude_consensus::{Transport, is_large};
 use latitude_directory::REGIONS_LEVEL;
 use latitude_rpc::pb::peer::MessageKind;
 use latitude_types::{Error, NodeId, RangeId, Reason, ReplicaId};
@@ -24,8 +26,8 @@ use super::Peers;
 use super::calls::{Failure, PendingReply};
 use super::link::Lane;
 
-/// A longer command or reply is large.
-const SMALL_LEN_MAX: usize = 64 << 10;
+/// A longer reply is large.
+const REPLY_LEN_MAX: usize = 64 << 10;
 
 /// A forwarded command. Resolves with the encoded reply, or fails when its connection breaks.
 pub(crate) struct Forwarded<'a> {
@@ -66,11 +68,10 @@ impl Peers {
     }
 
     /// Queues an encoded command. It is not sent if the result is dropped while the command is in the queue.
-    pub(crate) fn forward(&self, node: NodeId, command: Bytes) -> Forwarded<'_> {
-        let is_large = command.len() > SMALL_LEN_MAX;
-        let lane = if is_large { Lane::LargeCommands } else { Lane::Commands };
+    pub(crate) fn forward(&self, node: NodeId, command: Bytes, is_write: bool) -> Forwarded<'_> {
+        let lane = self.choose_lane(node, command.len(), is_write);
         let reply = self.call_node(MessageKind::Forward, node, lane, command);
-        let transit = match is_large {
+        let transit = match lane == Lane::LargeCommands {
             true => Transit::Command(self.call_node(MessageKind::Ping, node, lane, Bytes::new())),
             false => Transit::None,
         };
@@ -79,7 +80,7 @@ impl Peers {
 
     /// The kind and body of the response to a forwarded command: its encoded reply, or a ticket for it.
     pub(crate) fn reply_or_ticket(&self, reply: Bytes) -> (MessageKind, Bytes) {
-        if reply.len() <= SMALL_LEN_MAX {
+        if reply.len() <= REPLY_LEN_MAX {
             return (MessageKind::Forward, reply);
         }
         // With the start number, a ticket from before a restart cannot fetch the reply to another command.
@@ -101,6 +102,14 @@ impl Peers {
     /// Removes a parked reply. `None` if it has expired.
     pub(crate) fn take_parked(&self, ticket: &Bytes) -> Option<Bytes> {
         self.inner.parked.lock().replies.remove(ticket)
+    }
+
+    fn choose_lane(&self, node: NodeId, bytes: usize, is_write: bool) -> Lane {
+        let is_far = !self.is_near(node);
+        let avoids_replies = is_far && is_write && self.receives_long_frames(node, Lane::Commands);
+        let lane = if avoids_replies { Lane::Writes } else { Lane::Commands };
+        let backlog = || if is_far { self.backlog_in(node, lane) } else { 0 };
+        if is_large(bytes, backlog) { Lane::LargeCommands } else { lane }
     }
 
     fn call_node(&self, kind: MessageKind, node: NodeId, lane: Lane, body: Bytes) -> PendingReply {

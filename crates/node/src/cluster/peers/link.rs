@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::addresses::client;
+use super::backlog::Backlog;
 use super::calls::{Call, CallsInFlight, Failure, PendingReply};
 use super::transfer::Transfer;
 use super::{CLOCK_REFUSED, Peers};
@@ -42,6 +43,7 @@ pub(super) enum Lane {
     Class(Class),
     /// The lanes of [forwarding](super::forwarding).
     Commands,
+    Writes,
     LargeCommands,
     LargeReplies,
 }
@@ -53,7 +55,9 @@ impl Lane {
             Self::Class(Class::Raft | Class::LargeAppends) => pb::Class::Raft,
             Self::Class(Class::Bulk) => pb::Class::Bulk,
             Self::Class(Class::Stream) => pb::Class::Stream,
-            Self::Commands | Self::LargeCommands | Self::LargeReplies => pb::Class::Forward,
+            Self::Commands | Self::Writes | Self::LargeCommands | Self::LargeReplies => {
+                pb::Class::Forward
+            }
         }
     }
 }
@@ -61,6 +65,7 @@ impl Lane {
 /// The handle of a link's task. When it is dropped, the task finishes its calls and ends.
 pub(super) struct Link {
     queue: mpsc::UnboundedSender<Call>,
+    backlog: Backlog,
     transfer: Arc<Mutex<Transfer>>,
 }
 
@@ -71,6 +76,17 @@ impl Link {
 }
 
 impl Peers {
+    /// The bytes of a link's unanswered calls, without the small ones.
+    pub(super) fn backlog_in(&self, node: NodeId, lane: Lane) -> usize {
+        self.inner.links.lock().get(&(node, lane)).map_or(0, |link| link.backlog.bytes())
+    }
+
+    /// Whether replies may be queueing on a link.
+    pub(super) fn receives_long_frames(&self, node: NodeId, lane: Lane) -> bool {
+        let links = self.inner.links.lock();
+        links.get(&(node, lane)).is_some_and(|link| link.transfer.lock().receives_long_frames())
+    }
+
     /// Queues a call for its node and class. The call is queued before the future is polled.
     pub(super) fn queue(
         &self,
@@ -101,13 +117,15 @@ impl Peers {
         let mut links = self.inner.links.lock();
         let link = links.entry((to.node, lane)).or_insert_with(|| {
             let (sender, queue) = mpsc::unbounded_channel();
-            let link = Link { queue: sender, transfer: Arc::default() };
+            let link =
+                Link { queue: sender, backlog: Backlog::default(), transfer: Arc::default() };
             let task = self.clone().run(to.node, lane, queue, Arc::clone(&link.transfer));
             self.inner.host.tasks.spawn("peer link", task);
             link
         });
+        let share = link.backlog.add(body.len());
         // This fails only while the node stops. Dropping the call then fails its reply.
-        let _ = link.queue.send(Call { kind, range, to, body, reply });
+        let _ = link.queue.send(Call { kind, range, to, body, share, reply });
         pending
     }
 
@@ -115,7 +133,7 @@ impl Peers {
     /// and a client should not wait for an idle link to detect that, or for the pause before a reconnect.
     fn renew_forwarding(&self, node: NodeId) {
         let mut links = self.inner.links.lock();
-        for lane in [Lane::Commands, Lane::LargeCommands, Lane::LargeReplies] {
+        for lane in [Lane::Commands, Lane::Writes, Lane::LargeCommands, Lane::LargeReplies] {
             links.remove(&(node, lane));
         }
     }

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::Peers;
 use super::link::Lane;
+use crate::host::frames::gather::NEAR;
 
 impl Peers {
     /// Pings a node, and records its round trip, its clock offset and the peers that it suspects.
@@ -181,6 +182,14 @@ impl Transport for Peers {
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         self.queue(pb::MessageKind::Unspecified, to, range, class, body)
+    }
+
+    fn backlog(&self, node: NodeId, class: Class) -> usize {
+        self.backlog_in(node, Lane::Class(class))
+    }
+
+    fn is_near(&self, node: NodeId) -> bool {
+        self.state(node).round_trip.is_some_and(|round_trip| round_trip <= NEAR)
     }
 
     fn last_progress(&self, node: NodeId, class: Class) -> Option<Instant> {

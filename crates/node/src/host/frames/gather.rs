@@ -22,7 +22,7 @@ const SHARED_FOR: u32 = 32;
 /// A frame is held for at most this long after the previous one.
 const HOLD_MAX: Duration = Duration::from_millis(2);
 /// The longest round trip over which frames are held. Over longer ones, every frame would wait for [`HOLD_MAX`].
-const NEAR: Duration = Duration::from_millis(5);
+pub(crate) const NEAR: Duration = Duration::from_millis(5);
 /// A frame of this size gains nothing from more messages.
 const LARGE: usize = 256 << 10;
 /// A frame with fewer replies to a client is small.

@@ -109,6 +109,10 @@ impl<'a> Search<'a> {
         }
     }
 
+    pub(super) fn is_write(&self) -> bool {
+        self.request.operation.is_write()
+    }
+
     /// Whether an attempt of a write may have taken effect.
     pub(super) fn may_have_applied(&self) -> bool {
         self.unknown || (self.request.operation.is_write() && !self.unanswered.is_empty())
