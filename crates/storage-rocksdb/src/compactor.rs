@@ -1,4 +1,4 @@
-//! Compacts the table files of the base in which deleted rows take much space.
+//! Compacts the table files of the base in which deleted or replaced rows take much space.
 //!
 //! ```text
 //!   released keys ─▶ measure: read a sample of their old rows ─▶ Freed ─▶ compact: files with a quarter freed
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use latitude_storage::key::Span;
 use latitude_storage::{Column, Result, Tier};
 use parking_lot::Mutex;
 use rocksdb::{LiveFile, ReadTier};
@@ -126,6 +127,25 @@ impl Compactor {
         }
     }
 
+    /// See [`Engine::release_span`](latitude_storage::Engine::release_span). The new rows count as freed too.
+    /// That costs little, because a compaction skips files of the lowest level that no other file overlaps.
+    pub(crate) fn release_span(&self, span: &Span) {
+        // A slice begins with each file, so that each file gets its own share of the bytes.
+        let starts = self.base_files().into_iter().filter_map(|file| file.start_key);
+        let mut bounds: Vec<_> = starts.filter(|key| span.contains(key)).collect();
+        bounds.extend([span.start.clone(), span.end.clone()]);
+        bounds.sort_unstable();
+        bounds.dedup();
+        let slices: Vec<_> =
+            bounds.windows(2).map(|pair| rocksdb::Range::new(&pair[0], &pair[1])).collect();
+        let db = &self.store.db;
+        let sizes = db.get_approximate_sizes_cf(family(db, Column::Base), &slices);
+        self.change(|freed| {
+            bounds.iter().zip(sizes).for_each(|(start, bytes)| freed.add(start.clone(), bytes));
+        });
+        self.save();
+    }
+
     /// Estimates the bytes that the rows of the released keys take in files.
     pub(crate) fn measure(&self) {
         let mut keys = std::mem::take(&mut *self.released.lock());
@@ -158,8 +178,7 @@ impl Compactor {
             state.freed.clone()
         };
         let db = &self.store.db;
-        let mut files = db.live_files().unwrap_or_default();
-        files.retain(|file| file.column_family_name == Column::Base.name());
+        let mut files = self.base_files();
         // The lowest level comes first, because its files have the narrowest spans.
         files.sort_by_key(|file| -file.level);
         let candidates = candidates(&files, freed);
@@ -180,6 +199,12 @@ impl Compactor {
             self.change(|freed| freed.clear(first, last));
             db.compact_range_cf(family(db, Column::Base), Some(first), Some(last));
         }
+    }
+
+    fn base_files(&self) -> Vec<LiveFile> {
+        let mut files = self.store.db.live_files().unwrap_or_default();
+        files.retain(|file| file.column_family_name == Column::Base.name());
+        files
     }
 
     fn change(&self, change: impl FnOnce(&mut Freed)) {

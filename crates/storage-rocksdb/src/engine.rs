@@ -237,6 +237,10 @@ impl Engine for RocksEngine {
         self.compactor.release(keys);
     }
 
+    fn release_span(&self, span: &Span) {
+        self.compactor.release_span(span);
+    }
+
     fn damage(&self) -> Option<&Damage> {
         self.damage.as_ref()
     }

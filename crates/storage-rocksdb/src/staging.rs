@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   staging/
-//!   ├── 000000000000002a.new/     a set that is being filled, or was left by a crash
+//!   ├── 000000000000002a.new/     a set that is being filled, links for an ingestion, or the remains of a crash
 //!   └── 0000000000000007/         a complete one: synced, and renamed after that
 //!       ├── base-000000.sst       rows and, over all of the file's keys, a range tombstone
 //!       └── base-000001.sst       the next keys; files do not overlap
@@ -13,10 +13,10 @@
 //! All files of one ingestion appear in one version, and in no snapshot taken before the manifest with them
 //! was written (`CommitFileIngestionHandle` in db_impl.cc).
 //!
-//! Files are copied into the database, not moved, so that an ingestion can be repeated.
+//! An ingestion moves hard links into the database, so the set stays complete and the ingestion can be repeated.
+//! RocksDB changes no ingested file, and reuses no link's name after a crash (`ReserveFileNumbersBeforeIngestion`).
 //!
-//! Each set has a thread for the work that blocks on the disk: a staged file is synced when it is closed, and
-//! an ingestion copies it.
+//! Each set has a thread for the work that blocks on the disk: a staged file is synced when it is closed.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
@@ -107,11 +107,11 @@ impl StagingArea {
 
     /// Ingests a complete set into the database, on its own thread.
     pub(crate) fn replace(&self, set: SetName, store: Arc<Store>, done: Done) {
-        let directory = self.finished(set);
+        let (directory, links) = (self.finished(set), self.unfinished(set));
         let (sender, receiver) = mpsc::sync_channel::<Done>(1);
         let ingestion = move || {
             let Ok(done) = receiver.recv() else { return };
-            let result = ingest(&store.db, &directory);
+            let result = ingest(&store.db, &directory, &links);
             // Release the store before the callback, because the caller may then open it again.
             drop(store);
             done(result);
@@ -152,7 +152,7 @@ impl StagingArea {
     }
 }
 
-fn ingest(db: &DB, directory: &Path) -> Result<()> {
+fn ingest(db: &DB, directory: &Path, links: &Path) -> Result<()> {
     let cannot = |error| io_error(directory, "cannot be read", &error);
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -177,8 +177,24 @@ fn ingest(db: &DB, directory: &Path) -> Result<()> {
     });
     let column = column.ok_or_else(damaged)?;
     let mut options = IngestExternalFileOptions::default();
-    options.set_move_files(false);
+    // On a file system without hard links, RocksDB copies the files.
+    let linked = link(&files, links);
+    options.set_move_files(linked.is_ok());
+    let files = linked.unwrap_or(files);
     db.ingest_external_file_cf_opts(column, &options, files).map_err(|error| convert(&error))
+}
+
+/// Links the files into a new directory, and returns the links.
+fn link(files: &[PathBuf], directory: &Path) -> io::Result<Vec<PathBuf>> {
+    if directory.exists() {
+        fs::remove_dir_all(directory)?;
+    }
+    DirBuilder::new().mode(0o700).create(directory)?;
+    let link = |file: &PathBuf| {
+        let link = directory.join(file.file_name().unwrap_or_default());
+        fs::hard_link(file, &link).map(|()| link)
+    };
+    files.iter().map(link).collect()
 }
 
 enum Command {

@@ -10,6 +10,7 @@ mod mirror;
 mod packing;
 #[cfg(target_os = "linux")]
 mod power;
+mod replacement;
 mod salvage;
 mod space;
 mod suite;

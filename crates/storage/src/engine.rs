@@ -116,6 +116,10 @@ pub trait Engine: View + 'static {
     /// their disk space if they take enough of it.
     fn release(&self, _keys: Vec<Vec<u8>>) {}
 
+    /// Like [`Engine::release`], for a span of the base that has just been [replaced](Engine::replace). Waits for
+    /// the disk. The engine will read the old rows, so they must not be damaged.
+    fn release_span(&self, _span: &Span) {}
+
     /// The damage that was found when the store was opened; `None` if it was intact.
     ///
     /// The store reports the damage each time it opens, at least until the first `sync`. A node must write

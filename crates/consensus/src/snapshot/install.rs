@@ -120,8 +120,14 @@ async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Resu
     let ReplicaStore { engine, committer, range, generation, snapshots } = store;
     let before = store.read(|view, range| Header::read(range, view)).await?;
     // Nothing is applied in the meantime, so the base is either the old one or the snapshot.
-    if before.is_none_or(|before| before.last.index < header.last.index) {
+    if before.as_ref().is_none_or(|before| before.last.index < header.last.index) {
         wait_for_callback(|done| engine.replace(set, done)).await?;
+        // A rebuild has deleted the old header. Its old rows may be damaged, and their compaction would stop the node.
+        if before.is_some() {
+            let owner = Arc::clone(engine);
+            let rows = key::base::value_span(header.meta.keyspace, &header.meta.span);
+            engine.spawn(Lane::Background, Box::new(move || owner.release_span(&rows)));
+        }
     }
     store.reached(Step::Replace)?;
     let mut batch = Batch::new();

@@ -37,7 +37,7 @@ const IDLE_TIMEOUT: Duration = RESUMABLE_FOR.saturating_add(Duration::from_secs(
 /// Another transfer with the same vote may replace one that creates a replica, once no part has arrived for
 /// this long: at first, and at most. The time doubles with each replacement, because a part may need longer on a slow link.
 const REPLACEABLE_AFTER: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(48));
-/// Space that must stay free on the disk, in addition to the second copy of the snapshot during its installation.
+/// Space that must stay free on the disk, in addition to the snapshot's size, which its compaction may need again.
 const SPARE_BYTES: u64 = 64 << 20;
 
 /// The receiving end of one replica. Cheap to clone.

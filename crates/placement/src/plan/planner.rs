@@ -283,7 +283,7 @@ impl<'a> Planner<'a> {
         let size = stats.node.disk_size;
         let is_repair = || !range.record.current.iter().all(|one| self.is_healthy(range, one));
         let fits = |used: u64, bytes: u64| {
-            // A snapshot is staged and then copied, so it is stored twice while it is installed.
+            // The receiver of a snapshot demands room to compact it.
             let peak = used + 2 * bytes;
             match at_rest {
                 _ if size == 0 => true,

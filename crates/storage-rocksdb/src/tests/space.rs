@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::files;
 use crate::{RocksEngine, database, reclaim};
 
-const ROOMY: u64 = 1 << 40;
+pub(super) const ROOMY: u64 = 1 << 40;
 
 /// Writes rows that do not compress.
 pub(super) fn fill(engine: &RocksEngine, keys: Range<u32>, len: u64) {
@@ -34,7 +34,7 @@ fn delete(engine: &RocksEngine, keys: Range<u32>) {
 }
 
 /// The names of the base's files, and their total size.
-fn tables(engine: &RocksEngine) -> (Vec<String>, usize) {
+pub(super) fn tables(engine: &RocksEngine) -> (Vec<String>, usize) {
     let mut files = engine.store.db.live_files().unwrap();
     files.retain(|file| file.column_family_name == Column::Base.name());
     (files.iter().map(|file| file.name.clone()).collect(), files.iter().map(|file| file.size).sum())
@@ -73,7 +73,7 @@ fn a_file_is_rewritten_only_if_a_quarter_of_its_bytes_is_deleted() {
 }
 
 /// Writes 500 rows to a file below level 0, where RocksDB can delete it as a whole.
-fn fill_lowest_level(engine: &RocksEngine) {
+pub(super) fn fill_lowest_level(engine: &RocksEngine) {
     fill(engine, 0..500, 2_000);
     let db = &engine.store.db;
     db.compact_range_cf(database::family(db, Column::Base), None::<&[u8]>, None::<&[u8]>);
