@@ -6,6 +6,7 @@ pub(crate) mod acks;
 pub(crate) mod append_class;
 pub(crate) mod known_logs;
 pub(crate) mod network;
+mod overlap;
 pub(crate) mod pacing;
 pub(crate) mod read_index;
 pub(crate) mod stall;

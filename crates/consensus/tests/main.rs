@@ -8,5 +8,6 @@ mod heartbeats;
 mod kept_logs;
 mod leases;
 mod members;
+mod overlap;
 mod slow_links;
 mod snapshots;

@@ -39,17 +39,17 @@ impl KnownLogs {
         }
     }
 
-    /// Whether a voter's log is known to hold the request's entries. `false` for a request without entries.
-    pub(crate) fn hold(
+    /// How many of the request's entries a voter had when it voted. `None` if that is unknown, if the request begins
+    /// after the end of that log, or if it has no entries.
+    pub(crate) fn count_held(
         &self,
         voter: ReplicaId,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> bool {
-        let all = self.all();
-        let last = request.entries.last();
-        all.get(&voter).zip(last).is_some_and(|((leader, upto), last)| {
-            *leader == request.vote.leader_id && last.log_id.index <= *upto
-        })
+    ) -> Option<usize> {
+        let first = request.entries.first()?.log_id.index;
+        let (leader, upto) = *self.all().get(&voter)?;
+        (leader == request.vote.leader_id && first <= upto + 1)
+            .then(|| request.entries.partition_point(|entry| entry.log_id.index <= upto))
     }
 
     /// Drops the record of a voter whose reply has contradicted it.
@@ -100,24 +100,25 @@ mod tests {
     #[test]
     fn a_vote_proves_the_shared_log_prefix_only_for_that_leader() {
         let known = after_vote(id(2, 20), id(2, 17), true);
-        assert!(known.hold(replica(2), &append(5, 17)));
-        assert!(!known.hold(replica(2), &append(5, 18)), "above the voter's log");
+        assert_eq!(known.count_held(replica(2), &append(5, 17)), Some(1));
+        assert_eq!(known.count_held(replica(2), &append(5, 18)), Some(0));
+        assert!(known.count_held(replica(2), &append(5, 19)).is_none(), "above the voter's log");
         assert!(
-            !known.hold(replica(2), &append(6, 17)),
+            known.count_held(replica(2), &append(6, 17)).is_none(),
             "under another leadership the log may differ"
         );
-        assert!(!known.hold(replica(3), &append(5, 17)), "another voter");
+        assert!(known.count_held(replica(3), &append(5, 17)).is_none(), "another voter");
         let question = AppendEntriesRequest { entries: Vec::new(), ..append(5, 17) };
-        assert!(!known.hold(replica(2), &question), "a heartbeat is always sent");
+        assert!(known.count_held(replica(2), &question).is_none(), "a heartbeat is always sent");
         known.forget(replica(2));
-        assert!(!known.hold(replica(2), &append(5, 17)));
+        assert!(known.count_held(replica(2), &append(5, 17)).is_none());
     }
 
     #[test]
     fn a_possibly_diverged_log_or_a_rejected_vote_proves_nothing() {
         let parted = after_vote(id(3, 20), id(2, 17), true);
-        assert!(!parted.hold(replica(2), &append(5, 10)));
+        assert!(parted.count_held(replica(2), &append(5, 10)).is_none());
         let refused = after_vote(id(2, 20), id(2, 17), false);
-        assert!(!refused.hold(replica(2), &append(5, 10)));
+        assert!(refused.count_held(replica(2), &append(5, 10)).is_none());
     }
 }

@@ -29,6 +29,7 @@ use crate::quiet::{Activity, is_within};
 use crate::replication::acks::Acks;
 use crate::replication::append_class::AppendClass;
 use crate::replication::known_logs::KnownLogs;
+use crate::replication::overlap;
 use crate::replication::pacing::{Pacer, Pacing};
 use crate::replication::stall::unless_stalled;
 use crate::replication::thin::{DeltaSource, Thinning};
@@ -101,6 +102,11 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
+    /// Whether all nodes accept compressed snapshots.
+    fn compresses_snapshots(&self) -> bool {
+        false
+    }
+
     /// Whether this node promises a lease to the nodes that it connects to. Its replicas then reject early
     /// elections.
     fn promises_lease(&self) -> bool {
@@ -130,7 +136,7 @@ impl Network {
     /// Returns the connection of this class to another replica.
     pub(crate) fn peer(&self, target: ReplicaId, class: Class) -> Peer {
         let (thinning, append_class) = (Thinning::default(), AppendClass::default());
-        Peer { network: self.clone(), target, class, thinning, append_class }
+        Peer { network: self.clone(), target, class, thinning, append_class, failed_probe: None }
     }
 
     /// How long an append to a node may be unanswered before its disk is suspected to hang. There is no limit while large
@@ -195,6 +201,8 @@ pub(crate) struct Peer {
     class: Class,
     thinning: Thinning,
     append_class: AppendClass,
+    /// The probe that ended the last stream. Boxed, because it is rare and each follower has several peers.
+    failed_probe: Option<Box<AppendEntriesRequest<TypeConfig>>>,
 }
 
 /// The lowest connection throughput that timeouts allow for, in bytes per second: 8 Mbit/s.
@@ -216,6 +224,12 @@ impl Peer {
         timeout: Duration,
     ) -> impl Future<Output = Result<Response, RPCError<TypeConfig>>> + Send + use<> {
         self.call_encoded(kind, class, request.leadership(), wire::encode(request).into(), timeout)
+    }
+
+    /// A restarted node is reached within one heartbeat interval. A node that stays down costs only one message per range
+    /// and interval.
+    fn retry_pause(&self) -> Duration {
+        self.network.settings.heartbeat_interval.min(Duration::from_millis(500))
     }
 
     /// Like [`Self::call`]. The reply may acknowledge `leadership`.
@@ -266,7 +280,7 @@ pub(crate) fn unexpected(response: &Response) -> RPCError<TypeConfig> {
     unreachable(&TransportError(format!("unexpected reply from the peer: {response:?}")))
 }
 
-fn into_append(
+pub(super) fn into_append(
     response: Response,
 ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
     match response {
@@ -299,7 +313,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     /// Sends requests as openraft provides them, without waiting for earlier replies, and yields the replies
     /// in the order of the requests.
     ///
-    /// The returned stream is always `Ok`, and takes its first request before it can fail. openraft applies
+    /// The returned stream is always `Ok`, and pauses or takes a request before it can fail. openraft applies
     /// its backoff when the next request is polled. A stream that failed without polling would be recreated
     /// in a busy loop, and use a whole core.
     fn stream_append<'s, S>(
@@ -312,6 +326,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     {
         let pipeline = Pipeline {
             pacer: Pacer::new(&self.network.pacing, self.target),
+            may_overlap: self.class == Class::Raft,
             peer: self,
             input,
             in_flight: VecDeque::new(),
@@ -382,10 +397,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // Reach a restarted node within one heartbeat interval. A node that stays down costs only one message
-        // per range and interval.
-        let wait = self.network.settings.heartbeat_interval.min(Duration::from_millis(500));
-        Some(Backoff::new(std::iter::repeat(wait)))
+        Some(Backoff::new(std::iter::repeat(self.retry_pause())))
     }
 }
 
@@ -416,6 +428,8 @@ struct Pipeline<'s, S> {
     /// Later requests. The first needs the other connection, so they wait until none is in flight.
     held: VecDeque<AppendEntriesRequest<TypeConfig>>,
     pacer: Pacer,
+    /// The follower had all entries of the requests so far.
+    may_overlap: bool,
     ended: bool,
 }
 
@@ -426,6 +440,12 @@ where
     /// Waits for the reply to the oldest request, and sends further requests meanwhile. `None`: the input has
     /// ended, and no request is in flight.
     async fn next_reply(&mut self) -> Option<Reply> {
+        // Boxed, so that the start of a stream does not enlarge the future of every reply.
+        if self.may_overlap
+            && let Some(reply) = Box::pin(self.skip_overlap()).await
+        {
+            return Some(reply);
+        }
         loop {
             if self.in_flight.is_empty() {
                 std::mem::take(&mut self.held).into_iter().for_each(|request| self.send(request));
@@ -454,6 +474,42 @@ where
                 }
                 Some(gathered) = self.pacer.due(), if self.pacer.is_gathering() => self.send(gathered),
                 else => return None,
+            }
+        }
+    }
+
+    /// Takes the next request, and offers the part that the follower lacks. Returns the reply if nothing is left to send.
+    async fn skip_overlap(&mut self) -> Option<Reply> {
+        // Taking a request reads up to 1 MiB of the log. That must not happen in each retry while a node is down.
+        if let Some(probe) = self.peer.failed_probe.take() {
+            tokio::time::sleep(self.peer.retry_pause()).await;
+            if let Err(error) = overlap::send(self.peer, &probe).await {
+                self.peer.failed_probe = Some(probe);
+                return Some(Err(error));
+            }
+        }
+        let Some(mut request) = self.input.next().await else {
+            (self.may_overlap, self.ended) = (false, true);
+            return None;
+        };
+        let response = match is_of_one_leadership(&request) {
+            true => overlap::trim(self.peer, &mut request).await,
+            false => Ok(None),
+        };
+        match response {
+            Ok(Some(response)) => {
+                let last = request.entries.last().map(|entry| entry.log_id);
+                let completeness = completeness(&response, last.as_ref());
+                Some(Ok((response.into_stream_result(request.prev_log_id, last), completeness)))
+            }
+            Ok(None) => {
+                self.may_overlap = false;
+                self.offer(request);
+                None
+            }
+            Err(error) => {
+                self.peer.failed_probe = Some(Box::new(overlap::probe(&request, 0)));
+                Some(Err(error))
             }
         }
     }
@@ -515,7 +571,7 @@ where
         // this local reply.
         let is_replaced = self.peer.class == Class::Heartbeat
             && self.peer.network.shares_heartbeats(LeaderToken::of(request.vote.leader_id), target);
-        if is_replaced || known_logs.hold(target, request) {
+        if is_replaced {
             return Some(async move { Some(Ok((Ok(last), Completeness::Whole))) }.boxed());
         }
         let timeout = self.peer.network.settings.append_timeout();

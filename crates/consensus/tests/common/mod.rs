@@ -79,6 +79,8 @@ struct NetState {
     kinds: BTreeMap<Kind, usize>,
     /// The number of calls from one node to another.
     calls: BTreeMap<(u32, u32), usize>,
+    /// The bytes of the calls to each node, without heartbeats.
+    log_bytes: BTreeMap<u32, usize>,
     connections: BTreeMap<LinkKey, mpsc::UnboundedSender<Message>>,
 }
 
@@ -144,6 +146,11 @@ impl Net {
     /// The number of calls from `from` to `to` so far.
     pub(crate) fn calls(&self, from: u32, to: u32) -> usize {
         self.lock().calls.get(&(from, to)).copied().unwrap_or(0)
+    }
+
+    /// The bytes of the calls to a node so far, without heartbeats. Failed calls count.
+    pub(crate) fn log_bytes(&self, to: u32) -> usize {
+        self.lock().log_bytes.get(&to).copied().unwrap_or(0)
     }
 
     fn passes(&self, from: NodeId, to: NodeId) -> Result<(), TransportError> {
@@ -214,6 +221,9 @@ impl Transport for End {
         let calls = {
             let mut state = self.net.lock();
             *state.kinds.entry(kind).or_default() += 1;
+            if kind == Kind::Log {
+                *state.log_bytes.entry(to.node.0).or_default() += body.len();
+            }
             let calls = state.calls.entry((self.from.0, to.node.0)).or_default();
             *calls += 1;
             *calls

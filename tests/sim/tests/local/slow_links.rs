@@ -103,3 +103,18 @@ fn medium_forwarded_replies_block_no_small_put() {
     run_near(&mut cluster, 1, |host| async move { burst(&host, 1, medium_put).await });
     assert_small_puts_pass(&mut cluster, 2, |key| Operation::Get(wire::Get { key: key.into() }));
 }
+
+/// The entries of the two bursts would take 11 s to cross again.
+#[test]
+fn a_failover_does_not_wait_for_entries_that_the_follower_has() {
+    let mut cluster = cluster(574);
+    for _ in 0..2 {
+        run_near(&mut cluster, 1, |host| async move { burst(&host, 1, medium_put).await });
+    }
+    cluster.run_for(SECOND).unwrap();
+    throttle(&mut cluster);
+    cluster.pause(1);
+    let took =
+        run_near(&mut cluster, 2, |host| async move { burst(&host, 2, |key| put(key, "v")).await });
+    assert!(took < 4 * SECOND, "{took:?}");
+}
