@@ -77,5 +77,6 @@ pub use replication::thin::{DeltaSource, Evidence};
 pub use runtime::seed_thread_rng;
 pub use settings::Settings;
 pub use snapshot::creation::Creation;
+pub use snapshot::progress::{SnapshotProgress, SnapshotState};
 pub use snapshot::{Failpoints, NoFailpoints, SnapshotSettings, SnapshotStats, Snapshots, Step};
 pub use types::LeaderToken;

@@ -20,10 +20,12 @@
 //! another leader. A failed transfer leaves no data behind. [`install`] explains how an installation survives a
 //! crash.
 
+mod compression;
 mod header;
 pub(crate) mod install;
 mod pace;
 mod parts;
+pub(crate) mod progress;
 pub(crate) mod receive;
 mod recipients;
 pub(crate) mod send;
@@ -124,7 +126,7 @@ impl SnapshotStats {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Bytes of rows sent, including those of failed transfers.
+    /// Bytes of rows sent, after compression and including those of failed transfers.
     pub fn bytes_sent(&self) -> u64 {
         self.bytes_sent.load(Ordering::Relaxed)
     }
@@ -134,7 +136,7 @@ impl SnapshotStats {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Bytes of rows received, including those of failed transfers.
+    /// Bytes of rows received, before decompression and including those of failed transfers.
     pub fn bytes_received(&self) -> u64 {
         self.bytes_received.load(Ordering::Relaxed)
     }
@@ -182,6 +184,7 @@ pub struct Snapshots {
     pub(crate) log_budget: Arc<LogBudget>,
     log_room: Arc<LogRoom>,
     pub(crate) recipients: recipients::Recipients,
+    attempts: progress::Attempts,
     /// The next number for a staged set or a transfer.
     next: Arc<AtomicU64>,
 }
@@ -214,6 +217,7 @@ impl Snapshots {
             background: Arc::default(),
             bases: Bases::default(),
             recipients: Default::default(),
+            attempts: Default::default(),
             failpoints,
             outgoing: Arc::new(Semaphore::new(1)),
             interrupted: Arc::new(Semaphore::new(INTERRUPTED_MAX)),
@@ -264,6 +268,11 @@ impl Snapshots {
     /// The room for logs that are kept for absent members.
     pub fn log_room(&self) -> &LogRoom {
         &self.log_room
+    }
+
+    /// The snapshots that this node is sending or trying to send.
+    pub fn progress(&self) -> Vec<progress::SnapshotProgress> {
+        self.attempts.report()
     }
 
     /// The counters.

@@ -106,6 +106,8 @@ pub(crate) enum Part {
     /// The beginning of the encoded rows of a chunk that is too long for a message, and its CRC-32C. More
     /// pieces may follow, and then the chunk with the rest.
     Piece { seq: u32, crc: u32, bytes: Bytes },
+    /// An encoded chunk or piece as one zstd frame. Older versions cannot decode it.
+    Compressed(Bytes),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -113,6 +115,18 @@ pub(crate) struct VoteBody {
     vote: Vote,
     last: Option<LogId>,
     leadership_transfer: bool,
+}
+
+impl Part {
+    /// The bytes of rows that it carries.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Chunk { rows: bytes, .. }
+            | Self::Piece { bytes, .. }
+            | Self::Compressed(bytes) => bytes.len(),
+            Self::Begin(_) | Self::End { .. } => 0,
+        }
+    }
 }
 
 impl VoteBody {
@@ -537,6 +551,7 @@ mod tests {
             (Request::Vote(body.clone()), "0101030201010000"),
             (Request::PreVote(body), "0102030201010000"),
             (transfer, "010303020101010100"),
+            (part(Part::Compressed(rows.clone())), "010403020101090404726f7773"),
             (part(Part::Begin(rows.clone())), "010403020101090004726f7773"),
             (
                 part(Part::Chunk { seq: 1, crc: 2, rows: rows.clone() }),

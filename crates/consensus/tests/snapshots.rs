@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::common::{Cluster, RANGE, replica, written};
 use bytes::Bytes;
 use latitude_consensus::{
-    Birth, Group, LeaderToken, SnapshotSettings, SnapshotStats, Step, TransferError,
+    Birth, Group, LeaderToken, SnapshotSettings, SnapshotState, SnapshotStats, Step, TransferError,
 };
 use latitude_range::{Entry, RangeMeta, Reader};
 use latitude_storage::{Batch, Column, Engine, Scan, View, key};
@@ -378,6 +378,30 @@ async fn a_new_replica_that_has_opened_repeats_the_lost_reply_to_its_snapshot() 
     created.expect("the replica exists");
     assert_eq!((stats(&cluster, 1).sent(), stats(&cluster, 4).installed()), (1, 1));
     assert_eq!(rows(&cluster, 4), rows(&cluster, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_shows_a_snapshot_that_is_queued_interrupted_or_failing() {
+    let (cluster, token) = half_sent().await;
+    let progress = || cluster.node(1).context.snapshots.progress();
+    let states = || progress().iter().map(|snapshot| snapshot.state).collect::<Vec<_>>();
+    assert!(matches!(progress()[0].percent, Some(30..=60)), "{:?}", progress());
+    tokio::select! {
+        _ = Box::pin(cluster.group(1).create_replica(token, NEW)) => panic!("it waits for its turn"),
+        () = async {
+            sleep(Duration::from_millis(10)).await;
+            assert_eq!(states(), [SnapshotState::Sending, SnapshotState::Queued]);
+        } => {}
+    }
+    cluster.net.isolate(3);
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(states(), [SnapshotState::Interrupted]);
+    sleep(Duration::from_secs(340)).await;
+    let stuck = progress().remove(0);
+    assert!(stuck.error.is_some() && stuck.progressed.elapsed().as_secs() > 390, "{stuck:?}");
+    cluster.net.heal();
+    caught_up(&cluster).await;
+    assert_eq!(states(), []);
 }
 
 /// Creates 24 more ranges whose only replica is on node 1, one after another. Each log stays below its own limit,

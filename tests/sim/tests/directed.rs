@@ -23,6 +23,7 @@ mod restarts;
 mod script;
 mod sequential;
 mod several_keys;
+mod snapshots;
 mod splits;
 mod sweeps;
 mod watches;

@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_probe::InjectedBug;
 use latitude_range::{ImageChecksum, image_spans};
+use latitude_storage::key::Span;
 use latitude_storage::{Column, Engine, Lane, Tier, key, offload};
 
 use super::Header;
@@ -21,14 +22,16 @@ pub(super) struct Parts {
     /// A scan borrows its snapshot, and the snapshot its engine. This future owns all three, so they can move
     /// between threads together. Each poll produces one part.
     reader: Option<BoxFuture<'static, io::Result<()>>>,
-    produced: mpsc::Receiver<Part>,
+    produced: mpsc::Receiver<(Part, Option<u32>)>,
+    /// The estimated share of the rows that has been read. `None`: the engine has no estimate.
+    pub(super) percent: Option<u32>,
 }
 
 impl Parts {
     pub(super) fn new(store: &ReplicaStore) -> Self {
         let (sender, produced) = mpsc::channel();
         let reader = Some(read(store.clone(), sender).boxed());
-        Self { engine: Arc::clone(&store.engine), reader, produced }
+        Self { engine: Arc::clone(&store.engine), reader, produced, percent: None }
     }
 
     /// Reads the next part.
@@ -40,13 +43,16 @@ impl Parts {
             None => Ok(Some(reader)),
         };
         self.reader = offload(&*self.engine, Lane::Background, step).await?;
-        self.produced.try_recv().map_err(|_| ended())
+        let (part, percent) = self.produced.try_recv().map_err(|_| ended())?;
+        // Writes and compactions change the estimate.
+        self.percent = self.percent.max(percent);
+        Ok(part)
     }
 }
 
-async fn read(store: ReplicaStore, parts: mpsc::Sender<Part>) -> io::Result<()> {
+async fn read(store: ReplicaStore, parts: mpsc::Sender<(Part, Option<u32>)>) -> io::Result<()> {
     // The receiver is gone if the transfer was dropped during this poll.
-    let produce = |part| drop(parts.send(part));
+    let produce = |part, percent| drop(parts.send((part, percent)));
     let view = store.engine.snapshot_in(Tier::Bulk);
     let header = Header::read(store.range, &*view)?;
     let header =
@@ -57,9 +63,10 @@ async fn read(store: ReplicaStore, parts: mpsc::Sender<Part>) -> io::Result<()> 
     let encoded = header.encode();
     let mut checksum = ImageChecksum::default();
     checksum.add(&encoded, b"");
-    produce(Part::Begin(encoded));
+    produce(Part::Begin(encoded), None);
     futures::pending!();
     let chunk_bytes = store.snapshots.settings.chunk_bytes();
+    let values = key::base::value_span(header.meta.keyspace, &header.meta.span);
     let (mut seq, mut count) = (0, 0);
     loop {
         let mut chunk: Vec<(Bytes, Bytes)> = Vec::new();
@@ -76,22 +83,34 @@ async fn read(store: ReplicaStore, parts: mpsc::Sender<Part>) -> io::Result<()> 
             bytes += key.len() + value.len();
             chunk.push((key, value));
         }
-        if chunk.is_empty() {
-            produce(Part::End { rows: count, checksum: checksum.value() });
+        let Some((last, _)) = chunk.last() else {
+            produce(Part::End { rows: count, checksum: checksum.value() }, Some(100));
             return Ok(());
-        }
+        };
+        let percent = percent_before(&*store.engine, &values, last);
         count += chunk.len() as u64;
         let mut rest = Bytes::from(wire::encode(&chunk));
         drop(chunk);
         // One row may exceed the message size, so a chunk of more than twice the usual size is sent in pieces.
         while rest.len() > 2 * chunk_bytes {
             let bytes = rest.split_to(chunk_bytes);
-            produce(Part::Piece { seq, crc: crc32c::crc32c(&bytes), bytes });
+            produce(Part::Piece { seq, crc: crc32c::crc32c(&bytes), bytes }, None);
             seq += 1;
             futures::pending!();
         }
-        produce(Part::Chunk { seq, crc: crc32c::crc32c(&rest), rows: rest });
+        produce(Part::Chunk { seq, crc: crc32c::crc32c(&rest), rows: rest }, percent);
         seq += 1;
         futures::pending!();
     }
+}
+
+/// The share of a span's disk space that lies before `key`. It stays below 100, because more rows may follow.
+fn percent_before(engine: &dyn Engine, span: &Span, key: &[u8]) -> Option<u32> {
+    if !span.contains(key) {
+        return None;
+    }
+    let before =
+        engine.size_of(Column::Base, &Span { start: span.start.clone(), end: key.to_vec() });
+    let percent = (100 * before).checked_div(engine.size_of(Column::Base, span))?;
+    Some(percent.min(99) as u32)
 }

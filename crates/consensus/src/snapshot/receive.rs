@@ -21,9 +21,10 @@ use latitude_types::{Generation, RangeId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Raft, Snapshot};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use super::compression::decompress;
 use super::install::ReplicaStore;
 use super::{Header, RESUMABLE_FOR, SnapshotData, SnapshotStats, StagedSet, Step};
 use crate::apply::state_machine::StateMachine;
@@ -46,6 +47,8 @@ pub(crate) struct Receiver {
     store: ReplicaStore,
     incoming: Arc<Mutex<Option<Incoming>>>,
     begun: Arc<Notify>,
+    /// Resolves when the latest compressed part has been handled.
+    last_compressed: Arc<Mutex<Option<oneshot::Receiver<()>>>>,
 }
 
 /// The replica that a snapshot is for.
@@ -92,7 +95,12 @@ struct Incoming {
 
 impl Receiver {
     pub(crate) fn new(store: ReplicaStore) -> Self {
-        Self { store, incoming: Arc::default(), begun: Arc::default() }
+        Self {
+            store,
+            incoming: Arc::default(),
+            begun: Arc::default(),
+            last_compressed: Arc::default(),
+        }
     }
 
     /// Aborts a transfer that has timed out. Its sender has probably abandoned it.
@@ -150,17 +158,10 @@ impl Receiver {
         }
         let taken = match part {
             Part::Begin(header) => self.begin(target, own, vote, transfer, header).await,
-            Part::Chunk { seq, crc, rows } => {
-                let decode = |incoming: &mut Incoming| incoming.decode_rows(&rows);
-                self.stage((vote, transfer), seq, crc, &rows, decode).await
+            Part::Chunk { .. } | Part::Piece { .. } => {
+                self.stage((vote, transfer), part.size(), Ok(part)).await
             }
-            Part::Piece { seq, crc, bytes } => {
-                let keep = |incoming: &mut Incoming| {
-                    incoming.pieces.extend_from_slice(&bytes);
-                    Ok(Vec::new())
-                };
-                self.stage((vote, transfer), seq, crc, &bytes, keep).await
-            }
+            Part::Compressed(frame) => self.stage_compressed((vote, transfer), frame).await,
             Part::End { rows, checksum } => {
                 let of = (self.store.generation, vote, transfer, checksum);
                 match self.end(vote, transfer, rows, checksum) {
@@ -270,14 +271,29 @@ impl Receiver {
         StagedSet::begin(engine, SetName(snapshots.next()), header).map(Some)
     }
 
-    /// Handles a chunk or a piece. `take` adds it to the transfer, and returns the rows that it completes.
+    /// Handles a compressed part. Parts are decompressed in parallel, and staged in the order of their arrival.
+    async fn stage_compressed(
+        &self,
+        transfer: (Vote, u64),
+        frame: Bytes,
+    ) -> io::Result<SnapshotReply> {
+        let (_until_handled, handled) = oneshot::channel();
+        let previous = self.last_compressed.lock().replace(handled);
+        let size = frame.len();
+        let part = offload(&*self.store.engine, Lane::Background, move || decompress(&frame)).await;
+        if let Some(previous) = previous {
+            // The channel only closes.
+            let _ = previous.await;
+        }
+        self.stage(transfer, size, part).await
+    }
+
+    /// Handles a chunk or a piece that had `size` bytes in transit. Anything else aborts the transfer.
     async fn stage(
         &self,
         (vote, transfer): (Vote, u64),
-        seq: u32,
-        crc: u32,
-        bytes: &[u8],
-        take: impl FnOnce(&mut Incoming) -> io::Result<Vec<(Bytes, Bytes)>>,
+        size: usize,
+        part: io::Result<Part>,
     ) -> io::Result<SnapshotReply> {
         let ReplicaStore { engine, range, snapshots, .. } = &self.store;
         let staged = {
@@ -285,11 +301,21 @@ impl Receiver {
             let mut slot = self.lock();
             let mut incoming = current(&mut slot, vote, transfer)?;
             incoming.last_part = Instant::now();
+            let (seq, crc, bytes, ends_chunk) = match part? {
+                Part::Chunk { seq, crc, rows } => (seq, crc, rows, true),
+                Part::Piece { seq, crc, bytes } => (seq, crc, bytes, false),
+                _ => return Err(refused("a compressed part holds no rows")),
+            };
             let rows = match seq.cmp(&incoming.seq) {
                 Ordering::Equal => {
-                    incoming.check(crc, bytes, free)?;
-                    SnapshotStats::count(&snapshots.stats.bytes_received, bytes.len() as u64);
-                    take(&mut incoming)?
+                    incoming.check(crc, &bytes, free)?;
+                    SnapshotStats::count(&snapshots.stats.bytes_received, size as u64);
+                    if ends_chunk {
+                        incoming.decode_rows(&bytes)?
+                    } else {
+                        incoming.pieces.extend_from_slice(&bytes);
+                        Vec::new()
+                    }
                 }
                 // The reply still waits for the earlier rows, so that a slow disk slows down the sender.
                 Ordering::Less => Vec::new(),

@@ -10,17 +10,20 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use latitude_storage::{Column, key};
+use latitude_storage::{Column, Lane, key, offload};
 use openraft::RPCTypes;
 use openraft::errors::{RPCError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use super::compression::compress;
 use super::install::ReplicaStore;
 use super::parts::Parts;
+use super::progress::{Attempt, SnapshotState};
 use super::{Header, RESUMABLE_FOR, SnapshotStats, Step};
 use crate::apply::state_machine::read_applied;
+use crate::background::Work;
 use crate::replication::network::{Class, Peer, unexpected};
 use crate::types::{TypeConfig, Vote};
 use crate::wire::{self, Part, Request, Response, SnapshotPart, SnapshotReply};
@@ -43,10 +46,13 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
     let ReplicaStore { range, snapshots, .. } = &peer.network.store;
     let applied = peer.network.store.read(read_applied);
     let requested_at = applied.await.map_err(failed)?.0.map_or(0, |id| id.index);
+    let attempt = snapshots.attempts.begin(*range, peer.target);
     // One at a time, so that a snapshot competes only with the log.
     let turn = Arc::clone(&snapshots.outgoing).acquire_owned().await;
     let turn = turn.map_err(|_| transfer_error("the node has stopped sending snapshots"))?;
+    attempt.enter(SnapshotState::Starting);
     let mut transfer = Transfer {
+        attempt,
         peer,
         vote,
         number: snapshots.next(),
@@ -64,10 +70,14 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
     // Do not count attempts that never began: an unreachable peer is retried indefinitely.
     SnapshotStats::count(&snapshots.stats.sent, u64::from(sent.is_ok()));
     SnapshotStats::count(&snapshots.stats.failed, u64::from(sent.is_err() && transfer.begun));
+    if let Err(error) = &sent {
+        transfer.attempt.fail(cause(error));
+    }
     sent
 }
 
 struct Transfer<'p> {
+    attempt: Attempt,
     peer: &'p Peer,
     vote: Vote,
     number: u64,
@@ -77,8 +87,8 @@ struct Transfer<'p> {
     permit: Permit,
     /// Whether the receiver has accepted the header.
     begun: bool,
-    /// The parts without a reply, oldest first.
-    in_flight: VecDeque<(Part, Reply)>,
+    /// The parts without a reply, oldest first, each with the percentage that it completes.
+    in_flight: VecDeque<(Part, Option<u32>, Reply)>,
 }
 
 /// The right of a transfer to hold an engine snapshot.
@@ -99,6 +109,8 @@ impl Transfer<'_> {
         let to = (range, self.peer.target);
         self.check_log().await?;
         let mut parts = Parts::new(store);
+        // Decided once: at the receiver, a plain part would overtake a compressed one.
+        let compresses = self.peer.network.transport.compresses_snapshots();
         loop {
             let part = parts.next().await.map_err(failed)?;
             match &part {
@@ -111,7 +123,7 @@ impl Transfer<'_> {
                     }
                     tracing::debug!(%range, to = %to.1, upto = last.index, "sending a snapshot");
                     snapshots.reached(range, Step::Build).map_err(failed)?;
-                    self.push(part);
+                    self.push(part, None);
                     // The receiver checks the header before rows are read.
                     if let Some(reply) = self.wait_for_window(0).await? {
                         return Ok(reply);
@@ -119,14 +131,25 @@ impl Transfer<'_> {
                     self.begun = true;
                     snapshots.recipients.begin(to, self.requested_at);
                 }
-                Part::Chunk { rows: bytes, .. } | Part::Piece { bytes, .. } => {
-                    let bytes = bytes.len();
-                    snapshots.recipients.progress(to, bytes as u64);
+                Part::Compressed(_) => unreachable!("parts are read uncompressed"),
+                Part::Chunk { .. } | Part::Piece { .. } => {
+                    let bytes_read = part.size();
+                    snapshots.recipients.progress(to, bytes_read as u64);
+                    let part = if compresses {
+                        let compressed =
+                            offload(&*store.engine, Lane::Background, move || compress(&part));
+                        compressed.await.map_err(failed)?
+                    } else {
+                        part
+                    };
+                    // The rate limit protects the network, and the budget protects the disk and the CPU.
+                    let bytes = part.size();
                     snapshots.pace.pass(bytes).await;
+                    snapshots.background().spend(Work::Snapshot, bytes_read).await;
                     if let Some(reply) = self.wait_for_window(WINDOW - 1).await? {
                         return Ok(reply);
                     }
-                    self.push(part);
+                    self.push(part, parts.percent);
                     SnapshotStats::count(&snapshots.stats.bytes_sent, bytes as u64);
                     snapshots.reached(range, Step::Send).map_err(failed)?;
                 }
@@ -134,7 +157,8 @@ impl Transfer<'_> {
                     if let Some(reply) = self.wait_for_window(0).await? {
                         return Ok(reply);
                     }
-                    self.push(part);
+                    self.push(part, parts.percent);
+                    self.attempt.installing();
                     // Only the receiver has work left, so the next transfer can start.
                     self.permit = Permit::Released;
                     return self.oldest_reply().await;
@@ -160,9 +184,9 @@ impl Transfer<'_> {
         }
     }
 
-    fn push(&mut self, part: Part) {
+    fn push(&mut self, part: Part, percent: Option<u32>) {
         let reply = self.call(part.clone());
-        self.in_flight.push_back((part, reply));
+        self.in_flight.push_back((part, percent, reply));
     }
 
     fn call(&self, part: Part) -> Reply {
@@ -187,11 +211,16 @@ impl Transfer<'_> {
     /// Waits for the reply to the oldest part.
     async fn oldest_reply(&mut self) -> Result<SnapshotReply, Failure> {
         let oldest = self.in_flight.pop_front();
-        let (part, reply) = oldest.ok_or_else(|| transfer_error("no part is in flight"))?;
+        let (part, percent, reply) =
+            oldest.ok_or_else(|| transfer_error("no part is in flight"))?;
+        let bytes = part.size();
         let response = match reply.await {
             Err(error) if self.begun => self.resume(part, error).await?,
             response => response?,
         };
+        if response == Response::Snapshot(SnapshotReply::Taken) {
+            self.attempt.acknowledged(bytes, percent);
+        }
         match response {
             Response::Snapshot(reply) => Ok(reply),
             other => Err(unexpected(&other).into()),
@@ -214,8 +243,10 @@ impl Transfer<'_> {
             self.permit = Permit::Interrupted { _held: permit };
         }
         tracing::info!(%range, %to, %error, "a snapshot transfer was interrupted: retrying");
+        self.attempt.interrupted(cause(&error));
         // Ignore their replies: the receiver rejects a part that arrives after a lost one.
-        let later: Vec<_> = self.in_flight.drain(..).map(|(part, _)| part).collect();
+        let later: Vec<_> =
+            self.in_flight.drain(..).map(|(part, percent, _)| (part, percent)).collect();
         let deadline = Instant::now() + RESUMABLE_FOR;
         let response = loop {
             tokio::time::sleep(RESEND_INTERVAL).await;
@@ -228,7 +259,7 @@ impl Transfer<'_> {
         };
         snapshots.recipients.progress((*range, to), 0);
         if response == Response::Snapshot(SnapshotReply::Taken) {
-            later.into_iter().for_each(|part| self.push(part));
+            later.into_iter().for_each(|(part, percent)| self.push(part, percent));
         }
         Ok(response)
     }
@@ -246,6 +277,13 @@ impl SnapshotReply {
             )),
         }
     }
+}
+
+/// The text of an error without openraft's prefixes, which call every failed receiver unreachable.
+fn cause(error: &impl std::error::Error) -> String {
+    let text = error.to_string();
+    let is_prefix = |phrase: &&str| phrase.starts_with("Unreachable") || phrase.contains("::");
+    text.split(": ").skip_while(is_prefix).collect::<Vec<_>>().join(": ")
 }
 
 /// The error of a failed transfer. openraft retries after a backoff.

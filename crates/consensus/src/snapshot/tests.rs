@@ -1,6 +1,7 @@
 //! Tests of the receiver. It must reject a stream that was altered in transit, and leave the replica
 //! unchanged.
 
+mod compressed;
 mod threads;
 
 use std::sync::Arc;

@@ -9,6 +9,7 @@
 mod advice;
 mod report;
 mod rule;
+mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

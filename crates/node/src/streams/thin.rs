@@ -90,6 +90,10 @@ impl Transport for WithStreams {
         Some(self)
     }
 
+    fn compresses_snapshots(&self) -> bool {
+        self.peers.compresses_snapshots()
+    }
+
     fn promises_lease(&self) -> bool {
         self.promises_lease
     }

@@ -15,9 +15,9 @@ use tokio::time::sleep;
 use crate::common::{WITHIN, run_near};
 
 /// The range of the keyspace `default`.
-const DEFAULT: RangeId = RangeId(2);
+pub(super) const DEFAULT: RangeId = RangeId(2);
 
-fn started(layout: Layout) -> Cluster {
+pub(super) fn started(layout: Layout) -> Cluster {
     let mut cluster = Cluster::new(Layout { rebalance: true, ..layout });
     cluster.init().unwrap();
     cluster.run_for(Duration::from_secs(4)).unwrap();
@@ -25,7 +25,7 @@ fn started(layout: Layout) -> Cluster {
 }
 
 /// Repeats a check near a node until it holds.
-fn eventually<F: Future<Output = Result<()>> + 'static>(
+pub(super) fn eventually<F: Future<Output = Result<()>> + 'static>(
     cluster: &mut Cluster,
     node: u32,
     check: impl Fn(ClientHost) -> F,
@@ -52,7 +52,7 @@ async fn is_repaired(host: ClientHost, node: u32) -> Result<()> {
 }
 
 /// Cuts a node off and writes a key there. Returns the session.
-fn put_unseen(cluster: &mut Cluster, node: u32, key: &'static str) -> Session {
+pub(super) fn put_unseen(cluster: &mut Cluster, node: u32, key: &'static str) -> Session {
     cluster.isolate(node);
     run_near(cluster, node, move |host| async move {
         let session = Session::new();
@@ -62,7 +62,7 @@ fn put_unseen(cluster: &mut Cluster, node: u32, key: &'static str) -> Session {
     })
 }
 
-fn assert_readable(cluster: &mut Cluster, node: u32, key: &'static str) {
+pub(super) fn assert_readable(cluster: &mut Cluster, node: u32, key: &'static str) {
     eventually(cluster, node, move |host| async move {
         for level in Level::ALL {
             let read = host.client.keyspace("default").with_level(level).get(key).await?;

@@ -138,7 +138,7 @@ fn a_watch_leaves_a_follower_that_waits_for_a_snapshot() {
     play(layout, split_at(&[]), async |script| {
         let [_, _, late] = script.nodes_of("k").await?;
         for key in ["a", "b", "c", "d"] {
-            script.strict().put(key, vec![0; 256 << 10]).await?;
+            script.strict().put(key, super::snapshots::random_bytes(256 << 10, u8::MAX)).await?;
         }
         script.until("the replicas are equal", |c| c.replicas_differ().is_none()).await?;
         let position = Watcher::open(script, late, Level::Sequential).await?.close();

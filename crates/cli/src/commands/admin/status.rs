@@ -1,5 +1,7 @@
 //! `latitude admin status`: the health of the cluster, then the details of one node.
 
+mod snapshots;
+
 use std::time::Duration;
 
 use clap::Args;
@@ -221,6 +223,7 @@ fn status_text(status: &StatusReply) -> String {
     ];
     let mut text = health(status) + "\n";
     text.extend(status.health.iter().flat_map(|health| &health.shedding).map(shedding_line));
+    text.extend(status.health.iter().map(|health| snapshots::text(&health.snapshots)));
     text += "\n";
     for warning in &status.warnings {
         text += &format!("warning: {warning}\n\n");
@@ -273,6 +276,7 @@ pub fn status_json(status: &StatusReply) -> Json {
             "unstable": health.unstable,
             "problems": health.problems,
             "advice": health.advice,
+            "snapshots": health.snapshots.iter().map(snapshots::to_json).collect::<Vec<_>>(),
             "shedding": health.shedding.iter().map(shedding_json).collect::<Vec<_>>(),
         })),
         "warnings": status.warnings,

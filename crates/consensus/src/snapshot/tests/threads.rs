@@ -13,12 +13,25 @@ use crate::snapshot::parts::Parts;
 
 /// An engine in memory that records its long calls, and whether a job made them.
 struct Observed {
+    /// While this is set, jobs are collected here instead of being run.
+    held: Mutex<Option<Vec<Job>>>,
     engine: MemoryEngine,
     is_in_job: AtomicBool,
     calls: Mutex<Vec<(&'static str, bool)>>,
 }
 
 impl Observed {
+    fn open() -> Arc<Self> {
+        let engine =
+            MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open");
+        Arc::new(Self {
+            held: Mutex::default(),
+            engine,
+            is_in_job: false.into(),
+            calls: Mutex::default(),
+        })
+    }
+
     fn record(&self, call: &'static str) -> &MemoryEngine {
         self.calls.lock().push((call, self.is_in_job.load(Ordering::Relaxed)));
         &self.engine
@@ -44,6 +57,10 @@ impl View for Observed {
 
 impl Engine for Observed {
     fn spawn(&self, _: Lane, job: Job) {
+        if let Some(held) = &mut *self.held.lock() {
+            held.push(job);
+            return;
+        }
         let was_in_job = self.is_in_job.swap(true, Ordering::Relaxed);
         job();
         self.is_in_job.store(was_in_job, Ordering::Relaxed);
@@ -56,6 +73,9 @@ impl Engine for Observed {
     }
     fn discard(&self, set: SetName) -> Result<()> {
         self.record("discard").discard(set)
+    }
+    fn release_span(&self, span: &Span) {
+        self.record("release").release_span(span);
     }
     fn write(&self, batch: Batch) -> Result<()> {
         self.engine.write(batch)
@@ -97,16 +117,21 @@ impl Engine for Observed {
 
 #[tokio::test(start_paused = true)]
 async fn snapshots_and_uncached_entries_wait_for_the_disk_only_in_jobs() {
-    let engine = MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open");
-    let engine = Arc::new(Observed { engine, is_in_job: false.into(), calls: Mutex::default() });
+    let engine = Observed::open();
     let (group, _) = follower_on(engine.clone()).await;
     let store = &group.network.store;
     engine.calls.lock().clear();
 
-    // The second transfer aborts the first.
+    // Only a base that has applied an entry has rows to release.
     let (header, rows, parts) = stream();
+    let older = Header { last: LogId { index: 1, ..header.last }, ..header.clone() };
+    let mut batch = Batch::new();
+    batch.put(Column::Base, key::local::applied(RANGE), wire::encode(&older.applied_row()));
+    engine.write(batch).expect("the disk has space");
+
+    // The second transfer aborts the first.
     deliver(&group, &[&parts[..2], &parts].concat()).await;
-    engine.assert_in_jobs(&["stage", "discard"]);
+    engine.assert_in_jobs(&["stage", "release", "discard"]);
 
     let mut parts = Parts::new(store);
     assert_eq!(parts.next().await.unwrap(), Part::Begin(header.encode()));
@@ -127,4 +152,26 @@ async fn snapshots_and_uncached_entries_wait_for_the_disk_only_in_jobs() {
     engine.calls.lock().clear();
     assert_eq!(log.unwrap().try_get_log_entries(..).await.unwrap().len(), 2);
     engine.assert_in_jobs(&["scan"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn parts_that_are_decompressed_in_reverse_are_staged_in_order() {
+    let engine = Observed::open();
+    let (group, _) = follower_on(engine.clone()).await;
+    let parts = compressed::compress_rows(stream().2);
+    deliver(&group, &parts[..1]).await;
+    *engine.held.lock() = Some(Vec::new());
+    let run_in_reverse = async {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        let jobs = engine.held.lock().take().unwrap();
+        assert!(jobs.len() >= 4, "each part is decompressed in a job");
+        for job in jobs.into_iter().rev() {
+            job();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let replies =
+        futures::future::join_all(parts[1..5].chunks(1).map(|part| deliver(&group, part)));
+    let (replies, ()) = tokio::join!(replies, run_in_reverse);
+    assert_eq!(replies.concat(), vec![SnapshotReply::Taken; 4]);
 }

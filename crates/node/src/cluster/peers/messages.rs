@@ -174,6 +174,10 @@ impl Peers {
 }
 
 impl Transport for Peers {
+    fn compresses_snapshots(&self) -> bool {
+        self.inner.catalog.current().enabled_level() >= latitude_directory::REGIONS_LEVEL
+    }
+
     fn call(
         &self,
         to: ReplicaId,

@@ -33,6 +33,7 @@ pub(super) fn explain(findings: Findings) -> ClusterHealth {
         healthy: Some(problems.is_empty()),
         advice: advice(&findings),
         problems,
+        snapshots: findings.snapshots,
     }
 }
 

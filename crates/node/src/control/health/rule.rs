@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use latitude_directory::{Directory, KeyspaceRecord, RangeRecord, RegionReplicas};
 use latitude_placement::{REPLICAS_DEFAULT, meta_replicas};
 use latitude_rpc::pb::peer::{HealthReport, LeaderView, RunningReplica, ShedRequests};
+use latitude_rpc::pb::v1::SnapshotStatus;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 /// A range is unstable if its leaders were deposed this often in the last minute.
@@ -51,6 +52,7 @@ pub(super) struct Findings {
     pub(super) needed: BTreeMap<NodeId, Vec<RangeId>>,
     /// It does not affect the verdict: a probe that fails under load would take capacity away.
     pub(super) shedding: Vec<(NodeId, ShedRequests)>,
+    pub(super) snapshots: Vec<SnapshotStatus>,
 }
 
 impl Survey {
@@ -114,6 +116,8 @@ impl Survey {
         };
         for (node, report) in &self.nodes {
             findings.shedding.extend(report.shedding.iter().map(|shed| (*node, shed.clone())));
+            let status = |snapshot| super::snapshots::status(*node, snapshot);
+            findings.snapshots.extend(report.snapshots.iter().map(status));
         }
         let keyspaces: BTreeMap<_, _> = directory.keyspaces().map(|of| (of.id, &**of)).collect();
         for range in directory.ranges() {
