@@ -232,6 +232,28 @@ impl RangeRecord {
         Ok(record.normalized())
     }
 
+    /// Reverts a finished change whose old replica is still leaving. `old` becomes a learner, and a change begins
+    /// in which it takes the role of `new`.
+    ///
+    /// It consumes no generation, so the history shows the first change as cancelled. The record still never
+    /// repeats a value: only a later `begin` can make `old` leave again, and `new` is no longer a replacement.
+    pub fn revert(&self, old: ReplicaId, new: ReplicaId) -> Result<Self, ChangeError> {
+        if self.next().is_some() {
+            return Err(ChangeError::InProgress);
+        }
+        let at = self.leaving().iter().position(|leaving| *leaving == old);
+        let at = at.filter(|_| self.replica_on(old.node) == Some(old));
+        let mut record = self.clone();
+        record.change.leaving.remove(at.ok_or(ChangeError::NoReplica(old.node))?);
+        record.learners.push(old);
+        let mut next = self.at_rest();
+        let role =
+            next.voters.iter_mut().chain(&mut next.learners).find(|replica| **replica == new);
+        *role.ok_or(ChangeError::NoReplica(new.node))? = old;
+        record.change.next = Some(next);
+        Ok(record)
+    }
+
     /// Makes the voter on `node` the preferred leader. See [`begin`](Self::begin) for `level`.
     pub fn prefer(&self, node: NodeId, level: u32) -> Result<Self, ChangeError> {
         if self.id == RangeId::META {

@@ -125,6 +125,24 @@ mod tests {
     }
 
     #[test]
+    fn a_reverted_move_keeps_the_old_replica_and_counts_as_cancelled() {
+        let finish = |record: &RangeRecord| {
+            let voters = [record.target().voters.into_iter().collect()];
+            record.finish(Members { voters: &voters, learners: &BTreeSet::new() }).unwrap()
+        };
+        let before = record(&[(1, 1), (2, 1), (3, 1)]);
+        let next = Placement { voters: replicas(&[(1, 1), (2, 1), (4, 2)]), learners: vec![] };
+        let (old, new) = (before.voters[2], next.voters[2]);
+        let moved = finish(&before.begin(next, &nodes(&[1, 2, 3, 4]), CHANGES_LEVEL).unwrap());
+        assert!(moved.revert(new, old).is_err());
+        let reverting = moved.revert(old, new).unwrap();
+        assert_eq!((reverting.joining(), reverting.replica_on(old.node)), (None, Some(old)));
+        let reverted = finish(&reverting);
+        assert_eq!((&reverted.voters, reverted.leaving()), (&before.voters, &[new][..]));
+        assert_eq!(of(&before).stage(Some(&reverted)), Stage::Ended(Ending::Cancelled));
+    }
+
+    #[test]
     fn how_far_a_move_is_follows_from_the_record() {
         let before = record(&[(1, 1), (2, 1), (3, 1)]);
         let moving = of(&before);

@@ -28,6 +28,7 @@ mod place;
 pub mod plan;
 mod policy;
 mod split;
+mod spread;
 
 pub use controller::{Actual, Desired, OriginState, Peer, Replicas, Step, next_steps};
 pub use leaders::{RangeInfo, ReplicaInfo, Transfer, rebalance_leaders};
@@ -35,6 +36,7 @@ pub use place::{ReplicaSet, founders, meta_replicas, place};
 pub use plan::plan;
 pub use policy::{ParsePolicyError, PerRegion, Policy, REPLICAS_DEFAULT, Unsatisfiable};
 pub use split::{SPLIT_RANGES_MAX, split_points};
+pub use spread::{is_placed_as_well, majority_region};
 
 use latitude_types::NodeId;
 

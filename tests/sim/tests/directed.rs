@@ -20,6 +20,7 @@ mod overload;
 mod quiet;
 mod repair;
 mod restarts;
+mod returns;
 mod script;
 mod sequential;
 mod several_keys;

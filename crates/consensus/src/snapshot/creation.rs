@@ -136,6 +136,19 @@ impl Creation {
         })
     }
 
+    /// Rejects a snapshot that would rebuild a voter under its old id, because it would forget its promises. The
+    /// node expects that only with a stale directory.
+    pub(crate) fn check_role(&self, header: &Header) -> io::Result<()> {
+        let replica = self.replica();
+        let votes = header.membership.voter_ids().any(|voter| voter == replica);
+        if votes && self.replaces == Some(replica.generation) {
+            return Err(io::Error::other(format!(
+                "{replica} votes, so its rebuild needs a new id"
+            )));
+        }
+        Ok(())
+    }
+
     /// Rejects a snapshot whose keys another base in the store still holds (INV-10). The sender retries.
     pub(crate) fn check_keys(&self, header: &Header) -> io::Result<()> {
         match spans::holder(&*self.inner.store.engine.snapshot(), &header.meta)? {

@@ -245,6 +245,7 @@ impl Receiver {
         let before = before?;
         let meta = match (&before, target) {
             (None, Target::New(creation)) => {
+                creation.check_role(header)?;
                 creation.check_keys(header)?;
                 creation.meta().clone()
             }

@@ -351,3 +351,22 @@ fn startup_removes_staged_sets_unless_they_are_being_installed() {
     assert_eq!(engine.staged(), Ok(vec![SetName(3)]));
     assert_eq!(snapshots.expect("the store reads").next(), 9);
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_learner_is_rebuilt_under_its_old_id() {
+    for (voter, is_taken) in [(1, false), (2, true)] {
+        let context = context_on(Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap()));
+        let creation = crate::Creation::new(&context, replica(1), meta(), |_| {}, || {});
+        let members = crate::types::Membership::new_with_defaults(
+            vec![[replica(voter)].into()],
+            [replica(1)],
+        );
+        let membership = crate::types::StoredMembership::new(None, members);
+        let part = Part::Begin(Header { membership, ..stream().0 }.encode());
+        let request = Request::Snapshot(SnapshotPart { vote: (&vote()).into(), transfer: 1, part });
+        let reply =
+            creation.replacing(Generation(1)).handle(&wire::encode(&request)).unwrap().await;
+        let response = wire::decode::<Response>(&reply.unwrap()).unwrap();
+        assert_eq!(response == Response::Snapshot(SnapshotReply::Taken), is_taken, "{response:?}");
+    }
+}

@@ -10,6 +10,7 @@
 //! is compared again when the directory changes, or its leader, members or origins do.
 
 mod progress;
+mod returns;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +85,7 @@ struct ChangeState {
     admitted: (CommitTimestamp, Instant),
     /// For each sealed origin, by admission: a log index at or after its seal.
     sealed: BTreeMap<CommitTimestamp, u64>,
+    absences: returns::Absences,
 }
 
 /// Drives membership changes until the node stops.
@@ -168,6 +170,7 @@ impl ChangeState {
             last_index: u64::MAX,
             admitted: (CommitTimestamp::ZERO, Instant::now()),
             sealed: BTreeMap::new(),
+            absences: returns::Absences::default(),
         }
     }
 
@@ -243,6 +246,24 @@ impl ChangeState {
         let (desired, actual) =
             self.compare(&control.cluster, handle, directory, record, &configuration, &origins);
         let mut steps = next_steps(&desired, &actual);
+        for (old, new) in self.absences.worth_keeping(&control.cluster, directory, record, &actual)
+        {
+            steps.retain(|step| *step != Step::Seal(old.node));
+            if !control.cluster.is_live(old.node) {
+                // Only a status from after its return shows that it still has its data.
+                self.answers.remove(&old);
+            }
+            let exists = self.answers.get(&old).map(|answer| answer.exists);
+            // An entry in flight may be its seal.
+            if exists.is_some_and(|exists| self.absences.is_back(old, exists))
+                && !self.in_flight.contains(&Work::Log)
+                && let Ok(reverted) = record.revert(old, new)
+            {
+                let write =
+                    steps::replace_record(Arc::clone(&control.kv), Arc::clone(record), reverted);
+                begun.extend(self.begin(range, Work::Record, write));
+            }
+        }
         if let Some(waits_for) = progress::describe(&desired, &actual) {
             control.progress.lock().insert(range, waits_for);
         }

@@ -1,7 +1,7 @@
 //! Records the history of replica moves for operators.
 //!
 //! The node that starts a move writes its row. The leader of the meta range records its end, and deletes old
-//! rows. Nothing else depends on them: see [`Move`].
+//! rows. The planner and the controller use them only to avoid needless copies.
 
 use latitude_directory::{Directory, Ending, Move, RangeRecord, Stage};
 use latitude_types::{Error, Generation, NodeId};

@@ -182,7 +182,10 @@ async fn cancel_expected(replicas: &Replicas, node: NodeId, directory: &Director
         let (range, replica) = (expected.range(), expected.replica());
         let is_wanted =
             directory.replicas_on(node).any(|(held, of)| (held, of.id) == (replica, range));
-        if !is_wanted || expected.is_created() {
+        // Only a leaving replica may be rebuilt under its old id, and a reverted repair ends that.
+        let stays = expected.replaces() == Some(replica.generation)
+            && directory.range(range).is_some_and(|record| !record.leaving().contains(&replica));
+        if !is_wanted || stays || expected.is_created() {
             replicas.registry.stop_expecting(range).await;
         }
     }

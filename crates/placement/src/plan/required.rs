@@ -124,7 +124,11 @@ impl Requirements<'_> {
             // The node may already have deleted the old replica, so there is nothing to revert to.
             return !self.exists(rebuilt);
         }
-        joining.is_some_and(|new| !self.planner.answers(new) || !self.exists(new))
+        // A lost learner would never catch up.
+        let promotes_lost =
+            new.voters.iter().any(|voter| old.learners.contains(voter) && !self.exists(*voter));
+        promotes_lost
+            || joining.is_some_and(|new| !self.planner.answers(new) || !self.exists(new))
             || old.iter().any(|replaced| !is_in(new, replaced) && has_returned(replaced))
             || self.is_stuck(&set(&old.voters), &set(&new.voters))
     }

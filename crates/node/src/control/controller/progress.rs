@@ -27,7 +27,9 @@ fn arrival(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Str
     let node = replica.node;
     let peer = actual.peers.get(&replica);
     let serves = desired.log_only || actual.origins.contains_key(&node);
-    if replica == actual.leader || is_member(actual, replica) && serves {
+    let awaits_vote = actual.learners.contains(&replica)
+        && desired.next.as_ref().is_some_and(|next| next.voters.contains(&replica));
+    if replica == actual.leader || is_member(actual, replica) && serves && !awaits_vote {
         return None;
     }
     let Some(peer) = peer.filter(|peer| peer.is_reachable) else {

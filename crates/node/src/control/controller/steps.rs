@@ -117,10 +117,19 @@ impl Context<'_> {
                 Ok(changed) => changed,
                 Err(error) => return Outcome::Failed(error.to_string()),
             };
-            outcome(meta::replace_range(&kv, &record, &changed).await)
+            replace_record(kv, record, changed).await
         }
         .boxed()
     }
+}
+
+/// Writes a range's record, unless it has changed since `old`.
+pub(super) async fn replace_record(
+    kv: Arc<Kv>,
+    old: Arc<RangeRecord>,
+    new: RangeRecord,
+) -> Outcome {
+    outcome(meta::replace_range(&kv, &old, &new).await)
 }
 
 fn outcome<T, E: std::fmt::Display>(result: Result<T, E>) -> Outcome {

@@ -95,6 +95,18 @@ fn nothing_is_planned_while_the_meta_range_has_no_quorum() {
     assert!(why.contains("no range can be repaired or moved. Restart n2 or n3 with"), "{why}");
 }
 
+#[test]
+fn the_promotion_of_a_returned_replica_is_cancelled_if_its_node_dies_again() {
+    let mut cluster = in_one_region(4).with_ranges(1, &[1, 2, 4]);
+    let record = &mut cluster.range(1).record;
+    record.current.learners.push(replica(3));
+    record.next = Some(Replicas { voters: [1, 2, 3].map(replica).into(), learners: vec![] });
+    cluster.node(3).health = Health::Returned;
+    assert_eq!(cluster.plan(), [""; 0]);
+    cluster.node(3).health = Health::Dead;
+    assert_eq!(cluster.plan(), ["r1 repair cancel"]);
+}
+
 fn has_quorum(cluster: &Cluster, range: &Range) -> bool {
     quorum::explain_lost_quorum(cluster, range).is_none()
 }
