@@ -75,7 +75,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B to compact"
-          description: "The disk does not keep up, and RocksDB slows writes from 64 GiB on. Reduce the load, or add a node."
+          description: "The disk does not keep up, so the node limits writes. Reduce the load, or add a node."
+      - alert: LatitudeWritesSlowed
+        expr: rate(latitude_write_delay_seconds_total[5m]) > 0.5
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Writes at {{ $labels.instance }} wait for compactions"
+          description: "`latitude admin status` names the node that is behind. Check its disk and CPU, write less, or add a node."
+      - alert: LatitudeWritesStall
+        expr: increase(latitude_write_stalls_total[2m]) > 0 or latitude_write_stalled == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The store of {{ $labels.instance }} keeps stalling all writes"
+          description: "Raft and locks wait too. Check the disk: slowing the clients has not helped."
       - alert: LatitudeMemoryHigh
         expr: process_resident_memory_bytes > 0.9 * latitude_memory_budget_bytes
         for: 10m

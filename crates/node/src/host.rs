@@ -1,7 +1,7 @@
 //! The bottom layer: the process and the machine that a node runs on.
 //!
 //! [`Host`] holds the configuration, the store, the network port, the clock, the counters and the task spawner. Every
-//! other layer holds it. Its own tasks stop the node when the store fails, and watch the free disk space and the CPU.
+//! other layer holds it. Its own tasks stop the node when the store fails, and watch the disk, compactions and the CPU.
 //!
 //! This layer knows nothing about other nodes, ranges or requests.
 
@@ -16,6 +16,7 @@ pub(crate) mod log_throttle;
 pub(crate) mod metrics;
 pub(crate) mod ports;
 pub(crate) mod tasks;
+pub(crate) mod throttle;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,6 +36,7 @@ use self::config::NodeConfig;
 use self::metrics::Metrics;
 use self::ports::CpuMeter;
 use self::tasks::Tasks;
+use self::throttle::Throttle;
 
 /// The resources and the life cycle of one node.
 pub(crate) struct Host {
@@ -58,6 +60,7 @@ pub(crate) struct Host {
     pub(crate) draining: AtomicBool,
     /// Set while the free space is below the floor.
     pub(crate) disk_full: AtomicBool,
+    pub(crate) throttle: Throttle,
     pub(crate) cpu: Mutex<CpuWindow>,
 }
 
@@ -72,6 +75,7 @@ impl Host {
         });
         disk::watch(self);
         cpu::watch(self, cpu);
+        self.tasks.spawn("write throttle", throttle::run(Arc::clone(self)));
     }
 
     pub(crate) fn is_draining(&self) -> bool {

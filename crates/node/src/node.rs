@@ -42,6 +42,7 @@ use crate::host::config::NodeConfig;
 use crate::host::metrics::Metrics;
 use crate::host::ports::Ports;
 use crate::host::tasks::{Tasks, spawn_detached};
+use crate::host::throttle::Throttle;
 use crate::kv::Kv;
 use crate::replica::Replicas;
 use crate::streams::{LocalWatermarks, Streams};
@@ -150,6 +151,7 @@ impl Node {
             stopping: CancellationToken::new(),
             draining: AtomicBool::new(false),
             disk_full: AtomicBool::new(false),
+            throttle: Throttle::default(),
             cpu: Mutex::default(),
         });
         let cluster = Arc::new(Cluster::new(&host, identity, incarnations, leases));

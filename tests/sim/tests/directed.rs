@@ -27,4 +27,5 @@ mod several_keys;
 mod snapshots;
 mod splits;
 mod sweeps;
+mod throttle;
 mod watches;

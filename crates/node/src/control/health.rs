@@ -122,7 +122,7 @@ async fn collect(
     join_all(requested).await.into_iter().flatten().collect()
 }
 
-/// Polls the other nodes for damage and disk space until the node stops.
+/// Polls the other nodes for damage, disk space and write limits until the node stops.
 pub(crate) async fn run(control: Arc<Control>) {
     loop {
         sleep(POLL_INTERVAL).await;
@@ -134,6 +134,7 @@ pub(crate) async fn run(control: Arc<Control>) {
         for (node, report) in &reports {
             control.cluster.peers.on_disk_report(*node, report.disk_full);
         }
+        control.host.throttle.on_reports(&reports);
         *control.health_cache.polled.lock() = reports;
     }
 }

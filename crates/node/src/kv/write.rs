@@ -4,6 +4,7 @@
 mod acks;
 mod local;
 mod log;
+mod throttle;
 
 use std::time::Duration;
 
@@ -46,6 +47,11 @@ impl<'a> Serving<'a> {
         };
         may_write(&kv.cluster, handle.id(), op)?;
         self.check_ack_replicas()?;
+        if kv.host.throttle.is_active() {
+            // Boxed, so that this rare path does not enlarge the future of every command.
+            Box::pin(self.throttle(kind, key, op)).await?;
+            may_write(&kv.cluster, handle.id(), op)?;
+        }
         let (id, own_id) = match request.id {
             Some(id) => (id, None),
             None => {

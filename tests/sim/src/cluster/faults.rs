@@ -7,7 +7,7 @@ use latitude_clock::PhysicalClock;
 use latitude_consensus::Step;
 use latitude_node::ReadMode;
 use latitude_range::ValueRow;
-use latitude_storage::{Column, View, key};
+use latitude_storage::{Backlog, Column, View, key};
 use latitude_types::{Generation, Key, KeyspaceId, RangeId};
 use rand::RngExt;
 use serde_json::json;
@@ -307,6 +307,12 @@ impl Cluster {
     pub fn set_free_space(&mut self, node: u32, bytes: u64) {
         self.fault("leave_free", json!({ "node": node, "bytes": bytes }));
         self.sim_node(node).disk.set_free_space(bytes);
+    }
+
+    /// Sets the number of files in level 0 that a node's store reports.
+    pub fn set_level0_files(&mut self, node: u32, level0_files: u64) {
+        self.fault("level0_files", json!({ "node": node, "files": level0_files }));
+        self.sim_node(node).disk.set_backlog(Backlog { level0_files, ..Backlog::default() });
     }
 
     /// Flips a bit of a log entry on a node's disk; `false`: there is no such entry.

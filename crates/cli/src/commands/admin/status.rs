@@ -169,13 +169,19 @@ fn health(status: &StatusReply) -> String {
     format!("NOT HEALTHY: {}{advice}", health.problems.join("; "))
 }
 
-fn shedding_line(Shedding { node, cause, description, requests }: &Shedding) -> String {
+fn shedding_line(Shedding { node, cause, description, requests, delayed }: &Shedding) -> String {
     let (node, requests) = (NodeId(*node), count(*requests, "request"));
+    if *delayed > 0 {
+        let writes = count(*delayed, "write");
+        return format!(
+            "{node} slows writes, because {description} ({cause}: {writes} delayed, {requests} shed)\n"
+        );
+    }
     format!("{node} sheds load, because {description} ({cause}: {requests} shed)\n")
 }
 
-fn shedding_json(Shedding { node, cause, description, requests }: &Shedding) -> Json {
-    json!({ "node": node, "cause": cause, "description": description, "requests": requests })
+fn shedding_json(Shedding { node, cause, description, requests, delayed }: &Shedding) -> Json {
+    json!({ "node": node, "cause": cause, "description": description, "requests": requests, "delayed": delayed })
 }
 
 /// The status as text: the health of the cluster, the details of the node, and a table of all nodes.
@@ -312,7 +318,7 @@ mod tests {
     #[test]
     fn status_shows_which_node_sheds_load_and_why() {
         let (cause, description) = ("in_flight".into(), "it is full".into());
-        let shedding = vec![Shedding { node: 2, cause, description, requests: 7 }];
+        let shedding = vec![Shedding { node: 2, cause, description, requests: 7, delayed: 0 }];
         let health = ClusterHealth { nodes: 3, ranges: 2, shedding, ..Default::default() };
         let status = StatusReply { health: Some(health), ..Default::default() };
         let line = "2 ranges\nn2 sheds load, because it is full (in_flight: 7 requests shed)\n\n";

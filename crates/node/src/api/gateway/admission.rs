@@ -1,12 +1,14 @@
 //! Admits or sheds each command before it is parsed. [`rule`] decides, and this module supplies its inputs.
 //!
 //! Raft, the meta range and the admin API do not pass through here, so they are never shed.
+//! An admitted write may still wait for compactions, in the [throttle](crate::host::throttle).
 
 mod rule;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use latitude_rpc::OperationClass;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_types::{Error, RangeId, Reason};
@@ -125,9 +127,14 @@ impl Admission {
 impl Permit<'_> {
     /// Records the result of the command.
     pub(super) fn on_result(&mut self, command: &v1::Command, error: Option<&Error>) {
+        let is_write = |operation: &Operation| operation.traits().class == OperationClass::Write;
+        let is_throttled = self.admission.cluster.host.are_writes_throttled()
+            && command.operation.as_ref().is_some_and(is_write);
         self.end = match error.map(|error| error.reason) {
             // It may have waited for a replica that is down.
             _ if command.ack_replicas > 1 => End::Other,
+            // The throttle delays writes on purpose, and bounds its own queue.
+            _ if is_throttled => End::Other,
             None => End::Served,
             Some(Reason::DeadlineExceeded) => End::TimedOut,
             Some(_) => End::Other,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use latitude_directory::Directory;
 use latitude_rpc::pb::v1::ClusterHealth;
-use latitude_storage::Usage;
+use latitude_storage::{Backlog, Usage};
 use latitude_types::{Level, NodeId};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -28,6 +28,7 @@ struct NodeView<'a> {
     ranges: Vec<Replica>,
     unfolded: Unfolded,
     usage: Usage,
+    backlog: Backlog,
     health: Option<&'a ClusterHealth>,
 }
 
@@ -80,6 +81,11 @@ const GAUGES: &[Reading] = &[
     ("compaction_pending_bytes", "Bytes that the store has yet to compact", |at| {
         at.usage.compaction_pending_bytes
     }),
+    ("level0_files", "Files in level 0 of the store", |at| at.backlog.level0_files),
+    ("write_stalled", "1 if the store stalls all writes", |at| u64::from(at.backlog.is_stalled)),
+    ("write_limit_bytes_per_second", "The write rate that compactions allow; 0: any", |at| {
+        at.services.host.throttle.own_limit().unwrap_or(0)
+    }),
     ("memory_budget_bytes", "The node's memory budget (--memory)", |at| {
         at.services.host.config.limits.memory_bytes
     }),
@@ -124,6 +130,7 @@ const COUNTERS: &[Reading] = &[
     ("synced_writes", "Writes that syncs of the store made durable", |at| {
         at.services.host.committer.stats().completions()
     }),
+    ("write_stalls", "Times that the store has stalled all writes", |at| at.backlog.stalls),
     ("shortened_logs", "Raft log truncations", |at| {
         at.services.replicas.snapshots.stats().purges()
     }),
@@ -236,6 +243,7 @@ impl Readings {
             ranges: services.replicas.all(),
             unfolded: kv.map(|kv| kv.streams.unfolded_total()).unwrap_or_default(),
             usage: services.host.engine.usage(),
+            backlog: services.host.engine.backlog(),
             health,
         };
         for (gauge, (_, _, read)) in self.gauges.iter().zip(GAUGES) {

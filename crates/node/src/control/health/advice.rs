@@ -19,6 +19,7 @@ pub(super) fn explain(findings: Findings) -> ClusterHealth {
         cause: shed.cause.clone(),
         description: shed.description.clone(),
         requests: shed.requests,
+        delayed: shed.delayed,
     });
     ClusterHealth {
         nodes: findings.nodes as u32,
