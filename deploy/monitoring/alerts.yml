@@ -50,6 +50,19 @@ groups:
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} neither vote nor serve"
           description: "Their store is damaged, or lost what it had acknowledged. `latitude admin status` says what was found."
+      - alert: LatitudeTablesDamaged
+        expr: max_over_time(latitude_damaged_tables[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The scrub has found {{ $value }} damaged tables on {{ $labels.instance }}"
+          description: "Their replicas are rebuilt, but a compaction of such a table stops the node. Check the disk, and replace the store."
+      - alert: LatitudeScrubIsLate
+        expr: latitude_scrub_delay_seconds > 86400
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: "The scrub of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          description: "Look for its errors in the log, or raise --background-bytes-per-second."
       - alert: LatitudeWritesRefused
         expr: latitude_writes_refused == 1
         labels: { severity: critical }

@@ -83,7 +83,7 @@ async fn a_node_closes_the_connections_of_clients_that_vanished() -> Result<()> 
 }
 
 /// The value of a node's metric, from `/metrics`.
-async fn metric(node: SocketAddr, name: &str) -> Result<usize> {
+pub(crate) async fn metric(node: SocketAddr, name: &str) -> Result<usize> {
     let mut stream = TcpStream::connect(node).await?;
     let request = format!("GET /metrics HTTP/1.1\r\nhost: {node}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;

@@ -28,6 +28,7 @@ mod progress;
 mod ranges;
 mod released;
 mod rolling;
+mod scrub;
 mod sdks;
 mod serving;
 mod settings;

@@ -125,8 +125,8 @@ pub fn duration(text: &str) -> Result<Duration, ParseDurationError> {
 }
 
 /// A TTL or another long duration, from 1 ms to 3650 days. Written with ms, s, m, h or d.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Lifetime(pub Duration);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Lifetime(pub Duration);
 
 impl Lifetime {
     const DAY_MS: u64 = 86_400_000;
@@ -206,6 +206,7 @@ macro_rules! deserialize_from_text_or_number {
 }
 
 deserialize_from_text_or_number!(ByteCount, "a size such as \"256MiB\" or a number of bytes");
+deserialize_from_text_or_number!(Lifetime, "a duration like \"7d\"");
 deserialize_from_text_or_number!(
     Millis,
     "a duration such as \"500ms\" or a number of milliseconds"

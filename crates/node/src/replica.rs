@@ -16,6 +16,7 @@ pub(crate) mod log_room;
 pub(crate) mod proposer;
 pub(crate) mod quarantine;
 pub(crate) mod quiescence;
+mod scrub;
 pub(crate) mod single_flight;
 pub(crate) mod stored;
 mod tasks;
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use latitude_consensus::{Registry, Snapshots};
+use latitude_storage::scrub::Report;
 use latitude_types::RangeId;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -44,6 +46,8 @@ pub(crate) struct Replicas {
     pub(crate) snapshots: Snapshots,
     /// Damaged replicas, with the reason. They wait for a rebuild.
     pub(crate) quarantined: Mutex<BTreeMap<RangeId, String>>,
+    /// The last report of the store's scrub.
+    pub(crate) scrub: Mutex<Report>,
     /// Notified when a replica may have to be opened, replaced or deleted although the directory is the same.
     pub(crate) reconcile: Notify,
     /// The replicas whose leader, members or origins have changed.
@@ -62,6 +66,7 @@ impl Replicas {
             registry: Registry::default(),
             snapshots,
             quarantined: Mutex::default(),
+            scrub: Mutex::default(),
             reconcile: Notify::new(),
             changes: Changes::default(),
             newly_closed: Mutex::default(),
@@ -84,6 +89,7 @@ impl Replicas {
         );
         tasks.spawn("store closed timestamps", closed_timestamps::stored::run(Arc::clone(self)));
         tasks.every("floors", floors::CLOSE_EVERY, floors::closer(Arc::clone(self)));
+        tasks.spawn("scrub", scrub::run(Arc::clone(self)));
     }
 
     /// The open replica of a range.

@@ -209,6 +209,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
             node_unfolded_bytes_max: shares.unfolded.max(settings.unfolded_bytes).0 as usize,
             laggards_bytes_max: shares.laggards.0 as usize,
             unsent_bytes_max: shares.unsent.0 as usize,
+            scrub_interval: settings.scrub_interval.0,
             ..Limits::default()
         },
         snapshots: SnapshotSettings {

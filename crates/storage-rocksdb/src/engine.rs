@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use latitude_storage::key::Span;
+use latitude_storage::scrub::{Report, Step};
 use latitude_storage::{
     Backlog, Batch, Column, Damage, Done, Engine, Error, Job, Kind, Lane, OnFailure, Result, Rows,
     Scan, SetName, Staging, Tier, Usage, View,
@@ -20,6 +21,7 @@ use crate::directory::Directory;
 use crate::marker::{Marker, Trail};
 use crate::options::is_transient;
 use crate::pool::Pool;
+use crate::scrub::Scrub;
 use crate::staging::StagingArea;
 use crate::store::Store;
 use crate::ticker::Ticker;
@@ -39,6 +41,7 @@ pub struct RocksEngine {
     foreground: Pool,
     background: Pool,
     staging: StagingArea,
+    scrub: Mutex<Scrub>,
     options: Options,
     /// Locked during a sync, so that the recorded sequence numbers ascend.
     trail: Mutex<Trail>,
@@ -125,6 +128,7 @@ impl RocksEngine {
             foreground: Pool::new("storage-read", options.read_threads),
             background: Pool::new("storage-work", BACKGROUND_THREADS),
             staging: StagingArea::new(directory.path()),
+            scrub: Mutex::default(),
             options: options.clone(),
             trail: Mutex::new(marker.trail()),
             _marker_thread: status::start_marker_thread(marker, Arc::clone(&store.status))?,
@@ -298,6 +302,10 @@ impl Engine for RocksEngine {
             stalls: self.store.stalls.load(Ordering::Relaxed),
             is_stalled: self.store.is_stalled.load(Ordering::Relaxed),
         }
+    }
+
+    fn scrub(&self, step: &Step<'_>) -> Report {
+        self.scrub.lock().step(&self.store, step)
     }
 
     fn on_failure(&self, report: OnFailure) {

@@ -6,6 +6,7 @@
 //!   ├── LATITUDE     the identity of the store: format and id
 //!   ├── SYNCED       the marker: the last synced sequence number, recorded outside the journal
 //!   ├── FREED        an estimate of the space that deleted rows still take; optional
+//!   ├── SCRUB        the position of the scrub, and the damaged tables that it has found; optional
 //!   ├── staging/     rows that will replace others: table files, outside the database until then
 //!   ├── journal/     every batch, in the order of writing
 //!   └── db/          RocksDB without a write-ahead log: a family for each column, and one for the checkpoint
@@ -46,6 +47,7 @@ mod priority;
 mod reclaim;
 mod recovery;
 mod salvage;
+mod scrub;
 mod staging;
 mod status;
 mod store;

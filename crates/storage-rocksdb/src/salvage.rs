@@ -3,7 +3,7 @@
 //! RocksDB is opened read-only, and the journal is replayed into memory. Scans skip unreadable rows and record them,
 //! so they never fail.
 
-mod skip;
+pub(crate) mod skip;
 
 use std::fs::File;
 use std::os::unix::fs::symlink;

@@ -12,6 +12,7 @@ mod packing;
 mod power;
 mod replacement;
 mod salvage;
+mod scrub;
 mod space;
 mod suite;
 mod tables;

@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::key::Span;
+use crate::scrub::{Report, Step};
 use crate::{Backlog, Batch, Column, Error, Result};
 
 /// The keys and values of a scan, in the requested order. The iterator ends after an error.
@@ -156,6 +157,11 @@ pub trait Engine: View + 'static {
     /// instead of calling it for each request.
     fn backlog(&self) -> Backlog {
         Backlog::default()
+    }
+
+    /// Verifies the next few MiB of the store's tables, if they are due. The position survives restarts.
+    fn scrub(&self, _step: &Step<'_>) -> Report {
+        Report::default()
     }
 
     /// Registers a callback for the store's first fatal failure, in a write, a sync or background work. It

@@ -34,6 +34,7 @@ mod layered;
 pub mod memory;
 mod midpoint;
 mod offload;
+pub mod scrub;
 
 pub use backlog::Backlog;
 pub use batch::{Batch, Write};

@@ -100,6 +100,8 @@ pub struct Limits {
     /// This many of the most recently used ranges that the node leads never become quiet. They cost
     /// heartbeats, but their next write takes one round trip instead of two.
     pub leaders_kept_awake: usize,
+    /// The time in which the scrub verifies all tables once.
+    pub scrub_interval: Duration,
 }
 
 impl Default for Limits {
@@ -117,6 +119,7 @@ impl Default for Limits {
             unsent_bytes_max: 256 << 20,
             permissions_age_max: Duration::from_secs(86_400),
             leaders_kept_awake: 16,
+            scrub_interval: Duration::from_secs(7 * 86_400),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use latitude_cli::address::{Address, PlaceName, by_region};
-use latitude_cli::units::{ByteCount, Millis};
+use latitude_cli::units::{ByteCount, Lifetime, Millis};
 
 use super::schema::Row;
 use super::storage::TableCompression;
@@ -118,7 +118,7 @@ macro_rules! single_values {
     )+};
 }
 
-single_values!(u32, String, PathBuf, Address, PlaceName, ByteCount, Millis);
+single_values!(u32, String, PathBuf, Address, PlaceName, ByteCount, Lifetime, Millis);
 single_values!(ReadMode, TableCompression, LogFormat, LogFilter);
 
 /// The flag alone means `true`.

@@ -27,6 +27,7 @@ This page lists every setting of `latitude start` with its flag, its environment
 | --- | --- |
 | `BYTES` | a whole number of bytes, or one with `KiB`, `MiB`, `GiB` or `TiB` |
 | `DURATION`, `MS` | a whole number with `ms`, `s`, `m` or `h`, at most `24h`; without a unit, milliseconds |
+| `PERIOD` | a whole number with `s`, `m`, `h` or `d` |
 | `BOOL` | `true` or `false`; the flag alone means `true` |
 | `ADDR` | `HOST:PORT`, like `10.0.0.1:7400` or `[::1]:7400` |
 | `REGION`, `ZONE` | 1 to 64 letters, digits, `-`, `_` and `.` |

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use latitude_cli::address::{Address, PlaceName};
-use latitude_cli::units::{ByteCount, Millis};
+use latitude_cli::units::{ByteCount, Lifetime, Millis};
 
 use super::memory::{self, Shares};
 use super::schema::{self, settings};
@@ -146,6 +146,9 @@ settings! {
 
         /// The rate limit for the snapshots that this node sends and the audits that it runs, for all ranges together
         snapshot_bytes_per_second: ByteCount { value: "BYTES", default: "32MiB", bounds: "64KiB"..="1TiB" }
+
+        /// Verify the checksums of all tables once in this time
+        scrub_interval: Lifetime { value: "PERIOD", default: "7d", bounds: "1s"..="3650d" }
 
         /// The maximum clock offset between nodes. A node rejects writes if its clock differs from the majority by more than half of it
         max_clock_offset: Millis { value: "MS", default: "500ms", bounds: "1ms"..="1m" }

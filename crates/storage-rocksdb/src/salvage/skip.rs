@@ -4,7 +4,7 @@
 const KEY_LEN_MAX: usize = 9_000;
 
 /// The lowest key after `damaged` from which a scan can be read. `None` if the damage reaches the end.
-pub(super) fn first_readable(
+pub(crate) fn first_readable(
     damaged: &[u8],
     is_readable: impl Fn(&[u8]) -> bool,
 ) -> Option<Vec<u8>> {

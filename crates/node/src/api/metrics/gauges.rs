@@ -86,6 +86,12 @@ const GAUGES: &[Reading] = &[
     ("write_limit_bytes_per_second", "The write rate that compactions allow; 0: any", |at| {
         at.services.host.throttle.own_limit().unwrap_or(0)
     }),
+    ("damaged_tables", "Tables of the store in which the scrub has found damage", |at| {
+        at.services.replicas.scrub.lock().damaged.len() as u64
+    }),
+    ("scrub_delay_seconds", "How far the scrub is behind its schedule", |at| {
+        at.services.replicas.scrub.lock().delay.as_secs()
+    }),
     ("memory_budget_bytes", "The node's memory budget (--memory)", |at| {
         at.services.host.config.limits.memory_bytes
     }),
