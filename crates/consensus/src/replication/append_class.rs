@@ -30,11 +30,6 @@ pub(crate) struct AppendClass {
 }
 
 impl AppendClass {
-    /// Whether the stream uses the connection for large appends.
-    pub(crate) fn is_large(&self) -> bool {
-        self.last_large.is_some()
-    }
-
     /// Returns the class for an append of this size. `None`: the append must wait until none is in flight.
     pub(crate) fn choose(
         &mut self,
@@ -43,12 +38,12 @@ impl AppendClass {
         backlog: impl FnOnce() -> usize,
     ) -> Option<Class> {
         // A busy range would fill the other connection again, and pay for two changes.
-        let stays = self.is_large() && has_in_flight && bytes > SMALL_BYTES_MAX;
+        let stays = self.last_large.is_some() && has_in_flight && bytes > SMALL_BYTES_MAX;
         let last_large = match stays || is_large(bytes, backlog) {
             true => Some(Instant::now()),
             false => self.last_large.filter(|sent| is_within(Some(*sent), LARGE_FOR)),
         };
-        let changes = last_large.is_some() != self.is_large();
+        let changes = last_large.is_some() != self.last_large.is_some();
         if changes && has_in_flight {
             return None;
         }

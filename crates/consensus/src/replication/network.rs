@@ -41,9 +41,6 @@ use crate::wire::{self, Request, Response};
 
 /// The maximum number of requests in flight on one replication stream.
 const PIPELINE_MAX: usize = 32;
-/// While a node has this many bytes of large appends unanswered, each range sends them one at a time. That bounds the
-/// leader's memory when many ranges catch up.
-const LARGE_BACKLOG_BYTES_MAX: usize = 32 << 20;
 
 /// Selects the connection for a message. Each class has its own, so that it does not queue behind another
 /// class.
@@ -514,15 +511,6 @@ where
         }
     }
 
-    /// Whether another request may be in flight.
-    fn has_room(&self) -> bool {
-        let Peer { network, target, append_class, .. } = &*self.peer;
-        let is_congested = append_class.is_large()
-            && network.transport.backlog(target.node, Class::LargeAppends)
-                >= LARGE_BACKLOG_BYTES_MAX;
-        self.in_flight.len() < if is_congested { 1 } else { PIPELINE_MAX }
-    }
-
     /// Sends a request, unless the pacer holds it back.
     fn offer(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         let Peer { network, target, class, .. } = &*self.peer;
@@ -763,11 +751,6 @@ mod tests {
     struct Manual(Mutex<Vec<oneshot::Sender<Bytes>>>);
 
     impl Transport for Manual {
-        /// As if seven other ranges had sent as many appends of 1 MiB.
-        fn backlog(&self, _: NodeId, _: Class) -> usize {
-            self.0.lock().len() * (8 << 20)
-        }
-
         fn call(
             &self,
             _: ReplicaId,
@@ -804,20 +787,6 @@ mod tests {
         let matched: Vec<_> =
             replies.map(|reply| reply.unwrap().unwrap().unwrap().index).collect().await;
         assert_eq!(matched, [1, 2]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_backlog_of_large_appends_leaves_each_range_one_request_in_flight() {
-        let transport = Arc::new(Manual::default());
-        for total in [4, 5] {
-            let mut peer = peer(transport.clone());
-            assert_eq!(peer.append_class.choose(1 << 20, false, || 0), Some(Class::LargeAppends));
-            let input = futures::stream::iter((1..=20).map(request));
-            let mut replies =
-                peer.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();
-            assert!(futures::poll!(replies.next()).is_pending());
-            assert_eq!(transport.0.lock().len(), total);
-        }
     }
 
     #[tokio::test]
