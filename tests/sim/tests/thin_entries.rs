@@ -63,7 +63,12 @@ fn count_folds() {
     write(&mut cluster, origin, "b", 1);
     cluster.run_for(Duration::from_millis(300)).unwrap();
     let refused = Mark::FoldRefused.count();
-    assert!((1..=5).contains(&refused), "{refused}: only the folds that were in flight");
+    assert!((1..=4).contains(&refused), "{refused}: only the folds that were in flight");
+
+    // The origin's reports now leave out the follower, so they prove nothing about it.
+    write(&mut cluster, origin, "c", 1);
+    cluster.run_for(Duration::from_millis(300)).unwrap();
+    assert_eq!(Mark::FoldRefused.count(), refused);
 
     // The follower is now needed for a quorum, and it received the deltas only through the log.
     cluster.crash(origin, Crash::Killed);

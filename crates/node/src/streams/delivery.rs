@@ -25,6 +25,8 @@ pub(super) struct Delivery {
     pub(super) live: BTreeSet<NodeId>,
     /// The value in the last stretch from each origin. Zero: the origin reported none.
     pub(super) reported: BTreeMap<NodeId, Timestamp>,
+    /// The subscribers for which that value does not hold.
+    pub(super) left_out: BTreeMap<NodeId, Vec<NodeId>>,
 }
 
 impl Streams {
@@ -36,13 +38,23 @@ impl Streams {
     pub(super) fn delivered_in(&self, state: &State, origin: NodeId) -> Option<Timestamp> {
         let oldest_ms = self.inner.clock.hybrid().peek().ms().saturating_sub(LAG_MS_MAX);
         let is_recent = |held: &Timestamp| held.ms() > oldest_ms;
-        let Delivery { live, reported } = &state.delivery;
+        let Delivery { live, reported, .. } = &state.delivery;
         if origin != self.inner.node {
             let held = reported.get(&origin).filter(|_| live.contains(&origin));
             return held.copied().filter(is_recent);
         }
         let subscribers = state.checkpoint.counted()?.filter(|node| live.contains(node));
         subscribers.map(|node| state.followers.held_by_all([node])).filter(is_recent).min()
+    }
+
+    /// The subscribers of `origin` that may lack its stream up to the timestamp that [`Self::delivered`] returned.
+    pub(super) fn left_out(&self, origin: NodeId, delivered: Timestamp) -> Vec<NodeId> {
+        let state = self.state();
+        if origin != self.inner.node {
+            return state.delivery.left_out.get(&origin).cloned().unwrap_or_default();
+        }
+        let subscribers = state.checkpoint.counted().into_iter().flatten();
+        subscribers.filter(|node| state.followers.held_by_all([*node]) < delivered).collect()
     }
 
     /// Whether the folds of a range should wait until their deltas are [delivered](Self::delivered).
@@ -86,7 +98,8 @@ mod tests {
         {
             let held = Timestamp::from_ms(now_ms - lag_ms);
             let live = is_live.then_some(origin).into_iter().collect();
-            streams.state().delivery = Delivery { live, reported: [(origin, held)].into() };
+            streams.state().delivery =
+                Delivery { live, reported: [(origin, held)].into(), ..Delivery::default() };
             assert_eq!(streams.delivered(origin), counts.then_some(held));
         }
     }

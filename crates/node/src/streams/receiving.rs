@@ -243,7 +243,11 @@ async fn subscribe(
         streams.on_stopped_report(origin, &stretch.stopped);
         if is_contiguous && via == origin {
             streams.on_nudge_reply(origin, stretch.nudge, Timestamp(stretch.to));
-            streams.state().delivery.reported.insert(origin, Timestamp(stretch.delivered));
+            let delivery = &mut streams.state().delivery;
+            delivery.reported.insert(origin, Timestamp(stretch.delivered));
+            delivery
+                .left_out
+                .insert(origin, stretch.left_out.iter().copied().map(NodeId).collect());
         }
         is_wanted = is_wanted && stream.is_wanted(streams, &replicas.cluster, began, progressed);
         // More of a backlog is in flight behind a full stretch. A new subscription would wait for it, and request it again.

@@ -119,8 +119,15 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
             let batched = if is_full(&stretch) { 0 } else { stretch.deltas.len() };
             subscriber.batched.store(batched, Ordering::Relaxed);
             let stable = streams.stable(origin).0;
-            let delivered = streams.delivered(origin).unwrap_or_default().0;
-            pb::Stretch { stable, delivered, stopped: streams.stopped_reports(origin), ..stretch }
+            let delivered = streams.delivered(origin).unwrap_or_default();
+            let left_out = streams.left_out(origin, delivered).iter().map(|node| node.0).collect();
+            pb::Stretch {
+                stable,
+                delivered: delivered.0,
+                left_out,
+                stopped: streams.stopped_reports(origin),
+                ..stretch
+            }
         }
         Err(error) => {
             tracing::error!(%origin, %error, "cannot read stored deltas for a subscriber");

@@ -101,7 +101,11 @@ impl Transport for WithStreams {
 
 impl latitude_consensus::DeltaSource for WithStreams {
     fn thin_out(&self, to: NodeId, entry: &Bytes, evidence: Evidence) -> Option<ThinEntry> {
-        let reported = |origin| self.streams.delivered(origin).unwrap_or_default();
+        let reported = |origin| {
+            let covers =
+                |delivered: &Timestamp| !self.streams.left_out(origin, *delivered).contains(&to);
+            self.streams.delivered(origin).filter(covers).unwrap_or_default()
+        };
         let held = |origin| match evidence {
             _ if origin == to => Timestamp(u64::MAX),
             Evidence::Age => {
