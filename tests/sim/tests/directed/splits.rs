@@ -406,8 +406,7 @@ fn a_split_delays_a_write_by_at_most_three_round_trips() {
     });
     let (usual, longest) = took;
     println!("usually {usual:?}, at most {longest:?}");
-    // The margin is for random syncs and backoffs. A fourth round trip would add 150 ms.
-    assert!(longest - usual <= 3 * usual + 20 * tick, "{took:?}");
+    assert!(longest - usual <= 3 * usual, "{took:?}");
 }
 
 /// In simulated time. Followers of a busy range apply in steps, and the child needs one of them for its election.
