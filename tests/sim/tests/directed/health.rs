@@ -109,3 +109,21 @@ fn a_round_trip_above_the_setting_is_a_warning() {
     cluster.run_for(30 * SECOND).unwrap();
     assert!(warns(&mut cluster));
 }
+
+#[test]
+fn status_names_a_broken_link_between_two_other_nodes() {
+    let mut cluster = started(306);
+    run_near(&mut cluster, 1, |host| async move {
+        let request = CreateKeyspaceRequest { name: "t".into(), ranges: 3, ..Default::default() };
+        Ok(host.client.admin().create_keyspace(request).await?)
+    });
+    cluster.run_for(SECOND).unwrap();
+    cluster.partition(2, 3);
+    cluster.run_for(4 * SECOND).unwrap();
+    let found = health(&mut cluster);
+    assert_eq!(found.problems[0], "the link n2-n3 is broken");
+    assert!(!found.problems.concat().contains("behind"), "{found:?}");
+    cluster.heal();
+    cluster.run_for(5 * SECOND).unwrap();
+    assert_eq!(health(&mut cluster).problems, [""; 0]);
+}

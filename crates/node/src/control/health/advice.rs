@@ -44,6 +44,7 @@ fn problems(found: &Findings) -> Vec<String> {
     let lacking = found.under_replicated.len();
     let problems = [
         phrase(&found.unreachable, "is unreachable", "are unreachable"),
+        phrase(&broken_links(found), "is broken", "are broken"),
         phrase(&quarantined, "is quarantined", "are quarantined"),
         phrase(&found.damaged, "has quarantined replicas", "have quarantined replicas"),
         phrase(&found.disk_full, "is short of disk space", "are short of disk space"),
@@ -79,6 +80,12 @@ fn advice(found: &Findings) -> Vec<String> {
              requests and cannot be repaired."
         )),
         None => {}
+    }
+    if !found.broken_links.is_empty() {
+        advice.push(format!(
+            "Check the routes, firewalls and advertised addresses of {}.",
+            names(&broken_links(found))
+        ));
     }
     if !has_quorums {
         advice.push(
@@ -116,6 +123,10 @@ fn advice(found: &Findings) -> Vec<String> {
         });
     }
     advice
+}
+
+fn broken_links(found: &Findings) -> Vec<String> {
+    found.broken_links.iter().map(|(low, high)| format!("the link {low}-{high}")).collect()
 }
 
 /// Subjects and their predicate; `None` if there is no subject.

@@ -18,7 +18,13 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
         generation: replica.generation.0,
     });
     let store_damaged = replicas.cluster.identity.lock().quarantine.is_some();
+    let cluster = &replicas.cluster;
+    let unreachable = cluster
+        .other_nodes()
+        .into_iter()
+        .filter(|node| cluster.time_since_reply(*node) > cluster.liveness_timeout());
     HealthReport {
+        unreachable: unreachable.map(|node| node.0).collect(),
         store_damaged,
         quarantine: replicas.cluster.quarantine().unwrap_or_default(),
         damaged: damaged.collect(),

@@ -35,6 +35,8 @@ pub(super) struct Findings {
     /// Other nodes have a newer directory, so some ranges and nodes may not have been evaluated.
     pub(super) is_stale: bool,
     pub(super) unreachable: Vec<NodeId>,
+    /// Pairs of nodes that both replied, but of which one does not reach the other. The lower id is first.
+    pub(super) broken_links: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose whole store is quarantined, with the reason.
     pub(super) quarantined: Vec<(NodeId, String)>,
     /// Other nodes with quarantined replicas.
@@ -42,7 +44,7 @@ pub(super) struct Findings {
     pub(super) disk_full: Vec<NodeId>,
     pub(super) stopping: Vec<NodeId>,
     pub(super) clock_unsynced: Vec<NodeId>,
-    /// Nodes with running replicas that are behind, or that their leader does not reach.
+    /// Nodes with running replicas that are behind, or do not acknowledge their leader, although its link works.
     pub(super) lagging: BTreeSet<NodeId>,
     pub(super) under_replicated: Vec<RangeId>,
     pub(super) without_quorum: Vec<RangeId>,
@@ -109,6 +111,7 @@ impl Survey {
                 .collect(),
             quarantined: quarantined.map(|id| (id, self.nodes[&id].quarantine.clone())).collect(),
             damaged: reporting(|report| report.quarantine.is_empty() && !report.damaged.is_empty()),
+            broken_links: self.broken_links(),
             disk_full: reporting(|report| report.disk_full),
             stopping: reporting(|report| report.stopping),
             clock_unsynced: reporting(|report| report.clock_unsynced),
@@ -129,8 +132,11 @@ impl Survey {
 
     fn evaluate_range(&self, range: &RangeRecord, wanted: Wanted, findings: &mut Findings) {
         let running = self.running(range);
-        let leaders = running.values().filter_map(|replica| replica.leader.as_ref());
-        let leader = leaders.max_by_key(|leader| leader.term);
+        let leaders =
+            running.iter().filter_map(|(node, replica)| Some((*node, replica.leader.as_ref()?)));
+        let (leader_node, leader) = leaders.max_by_key(|(_, leader)| leader.term).unzip();
+        let broken_links = &findings.broken_links;
+        let are_linked = |from: NodeId, to: NodeId| !broken_links.contains(&link(from, to));
         let voters = voters(range, leader);
         let is_majority = |count: usize| count * 2 > voters.len();
         let acknowledges = |node: &NodeId| leader.is_none_or(|of| !of.silent.contains(&node.0));
@@ -160,17 +166,37 @@ impl Survey {
         {
             findings.under_replicated.push(range.id);
             let members = voters.iter().chain(&learners).filter(|node| running.contains_key(node));
-            findings.lagging.extend(members.filter(|node| !is_current(node)));
+            let linked =
+                members.filter(|node| leader_node.is_none_or(|leader| are_linked(leader, **node)));
+            findings.lagging.extend(linked.filter(|node| !is_current(node)));
         }
         for node in configurations.iter().flatten().collect::<BTreeSet<_>>() {
             let keeps_majority = |set: &BTreeSet<_>| {
-                set.iter().filter(is_good).filter(|other| *other != node).count() * 2 > set.len()
+                let others: Vec<NodeId> =
+                    set.iter().filter(is_good).filter(|other| *other != node).copied().collect();
+                others.iter().any(|candidate| {
+                    others.iter().filter(|voter| are_linked(*candidate, **voter)).count() * 2
+                        > set.len()
+                })
             };
             let is_safe = configurations.iter().all(keeps_majority) && has_leader && is_steady;
             if !is_safe || findings.is_stale {
                 findings.needed.entry(*node).or_default().push(range.id);
             }
         }
+    }
+
+    fn broken_links(&self) -> BTreeSet<(NodeId, NodeId)> {
+        // These faults also end a node's connections, and have their own findings.
+        let should_connect = |node: &NodeId| {
+            self.nodes.get(node).is_some_and(|report| {
+                report.quarantine.is_empty() && !report.stopping && !report.clock_unsynced
+            })
+        };
+        let reported = self.nodes.iter().flat_map(|(node, report)| {
+            report.unreachable.iter().map(move |peer| link(*node, NodeId(*peer)))
+        });
+        reported.filter(|(low, high)| should_connect(low) && should_connect(high)).collect()
     }
 
     /// The running replicas that the record names, by node. A replica that is being rebuilt is missing until that is
@@ -197,6 +223,10 @@ impl Survey {
                 && !(report.disk_full || report.stopping || report.clock_unsynced)
         })
     }
+}
+
+fn link(from: NodeId, to: NodeId) -> (NodeId, NodeId) {
+    (from.min(to), from.max(to))
 }
 
 /// The nodes that vote. During a move the leader knows them before the record does.

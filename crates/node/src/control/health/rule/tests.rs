@@ -174,3 +174,23 @@ fn forgetting_a_node_is_advised_only_while_it_can_work() {
     let advice = two_lost.advice.concat();
     assert!(advice.contains("Start n2, n3") && !advice.contains("latitude admin"), "{advice}");
 }
+
+#[test]
+fn a_broken_link_between_followers_makes_their_leader_needed() {
+    let found = health(3, &[1, 2, 3], |all| node(all, 3).unreachable.push(2));
+    assert_eq!(found.problems, ["the link n2-n3 is broken"]);
+    assert_eq!(needed(&found), [1]);
+}
+
+#[test]
+fn a_fault_of_a_node_is_not_a_broken_link() {
+    let faults: [fn(&mut Reports); 2] =
+        [|all| drop(all.remove(&NodeId(3))), |all| node(all, 3).clock_unsynced = true];
+    for fault in faults {
+        let found = health(3, &[1, 2, 3], |all| {
+            node(all, 1).unreachable.push(3);
+            fault(all);
+        });
+        assert!(!found.problems.concat().contains("link"), "{found:?}");
+    }
+}
