@@ -119,6 +119,11 @@ impl BackgroundBudget {
         accounts.spent[work as usize] += bytes as u64;
     }
 
+    /// Counts bytes of work that is too urgent for the budget. Nothing waits for them.
+    pub fn record(&self, work: Work, bytes: usize) {
+        self.accounts.lock().spent[work as usize] += bytes as u64;
+    }
+
     /// The bytes that this kind has used since the node started.
     pub fn spent(&self, work: Work) -> u64 {
         self.accounts.lock().spent[work as usize]

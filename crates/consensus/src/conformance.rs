@@ -299,7 +299,7 @@ impl StoreBuilder<Numbered, Log, Machine, ()> for Empty {
         };
         let log = RangeLog::open(engine, committer, range, Generation(1), u64::MAX);
         let log = log.expect("an empty log is intact");
-        let audits = Audits::new(Arc::clone(&store.snapshots.pace));
+        let audits = Audits::new(Arc::clone(&store.snapshots.pace), Arc::default());
         let (machine, _) =
             StateMachine::open(store, ReplicaId::default(), log.clone(), Arc::default(), audits)
                 .expect("the base was just written");

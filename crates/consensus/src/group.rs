@@ -149,7 +149,7 @@ impl Group {
         )
         .map_err(fail)?;
         let closed_used = Arc::new(ClosedUsed::default());
-        let audits = Audits::new(Arc::clone(&snapshots.pace));
+        let audits = Audits::new(Arc::clone(&snapshots.pace), Arc::clone(snapshots.background()));
         let (machine, Watched { progress, origins, configuration, published, feed }) =
             StateMachine::open(
                 store.clone(),

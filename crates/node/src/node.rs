@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use latitude_clock::HybridClock;
-use latitude_consensus::{Committer, Failpoints, Snapshots};
+use latitude_consensus::{BackgroundBudget, Committer, Failpoints, Snapshots};
 use latitude_directory::Address;
 use latitude_storage::{Batch, Engine};
 use latitude_types::StoreId;
@@ -112,7 +112,8 @@ impl Node {
             false => failpoints,
         };
         let snapshots = Snapshots::open(&*engine, config.snapshots, failpoints)
-            .map_err(|error| StartError::Snapshots(error.to_string()))?;
+            .map_err(|error| StartError::Snapshots(error.to_string()))?
+            .with_background(BackgroundBudget::new(config.limits.background_bytes_per_second));
         let (committer, run_committer) = Committer::new(FlushBox(flush));
         committer.watch(&*engine);
         spawn_detached("committer", run_committer);

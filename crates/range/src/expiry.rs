@@ -124,6 +124,7 @@ impl MergeContext {
         previous: Option<Timestamp>,
         staged: &mut Staged<'_>,
     ) {
+        staged.ttl_writes += 1;
         if previous.is_none_or(|previous| expires < previous) {
             staged.hint(key::node::expiry(expires, self.keyspace, key), true);
             staged.first_hint = Some(staged.first_hint.map_or(expires, |first| first.min(expires)));

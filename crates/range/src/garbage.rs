@@ -27,13 +27,15 @@ pub struct Garbage {
     pub span: Option<KeySpan>,
     /// No entry after this time has written garbage.
     pub written: Timestamp,
+    /// The rows written with garbage since the base was loaded. Sweeps do not lower it, and it is not stored.
+    pub count: u64,
 }
 
 impl Garbage {
     /// The garbage of a base whose history is unknown.
     pub fn unknown(last_commit_ts: CommitTimestamp) -> Self {
         let span = (last_commit_ts > CommitTimestamp::ZERO).then(KeySpan::all);
-        Self { span, written: last_commit_ts.time }
+        Self { span, written: last_commit_ts.time, count: 0 }
     }
 
     /// Records an applied entry, and the keys at which it [wrote garbage](crate::Staged::take_littered).
@@ -107,7 +109,7 @@ impl GarbageRow {
     pub fn restore(row: Option<&[u8]>, generation: Generation, last: CommitTimestamp) -> Garbage {
         match row.and_then(|row| codec::decode::<Self>("garbage row", VERSION, row).ok()) {
             Some(row) if row.generation == generation && last.time <= row.covers_to => {
-                Garbage { span: row.span, written: last.time }
+                Garbage { span: row.span, written: last.time, count: 0 }
             }
             _ => Garbage::unknown(last),
         }

@@ -24,6 +24,8 @@ pub struct Staged<'a> {
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
     pub(crate) cache: Option<&'a FoldCache>,
     littered: Option<(Key, Key)>,
+    garbage_rows: u64,
+    pub(crate) ttl_writes: u64,
     released: Vec<Vec<u8>>,
     /// The expiry hints to write (`true`) and to delete, in order. They are not part of the base.
     hints: Vec<(Vec<u8>, bool)>,
@@ -42,6 +44,8 @@ impl<'a> Staged<'a> {
             writes: BTreeMap::new(),
             cache: None,
             littered: None,
+            garbage_rows: 0,
+            ttl_writes: 0,
             released: Vec::new(),
             hints: Vec::new(),
             first_hint: None,
@@ -83,6 +87,11 @@ impl<'a> Staged<'a> {
     /// Writes an expiry hint, or deletes it.
     pub(crate) fn hint(&mut self, row: Vec<u8>, exists: bool) {
         self.hints.push((row, exists));
+    }
+
+    /// The number of rows written with an expiry.
+    pub fn ttl_writes(&self) -> u64 {
+        self.ttl_writes
     }
 
     /// The earliest expiry among the hints written.
@@ -159,12 +168,18 @@ impl<'a> Staged<'a> {
 
     /// Records that a row of the key has garbage, which a sweep can drop later.
     pub(crate) fn litter(&mut self, key: &Key) {
+        self.garbage_rows += 1;
         match &mut self.littered {
             None => self.littered = Some((key.clone(), key.clone())),
             Some((first, _)) if key < first => *first = key.clone(),
             Some((_, last)) if key > last => *last = key.clone(),
             Some(_) => {}
         }
+    }
+
+    /// The number of rows written with garbage.
+    pub fn garbage_rows(&self) -> u64 {
+        self.garbage_rows
     }
 
     /// The lowest and the highest key that received garbage since the last call.

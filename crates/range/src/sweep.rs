@@ -35,6 +35,8 @@ use crate::staged::Staged;
 /// A row counts as one unit of work, plus one for each of this many bytes. The rows that an entry drops
 /// depend on this value, so it is part of the format.
 const BYTES_OF_WORK: usize = 1024;
+/// The cost of scanning a row in addition to its bytes.
+const ROW_BYTES: usize = 128;
 
 /// The changes that a sweep makes, and the garbage that it must leave.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -42,6 +44,11 @@ pub struct SweepPlan {
     changes: Vec<Change>,
     remaining: Remaining,
     next: Option<(Key, Option<Timestamp>)>,
+    bytes: usize,
+    /// The units of work that the scan took.
+    pub(crate) work: usize,
+    /// The scanned rows with garbage that must stay for now, except tombstones that the keyspace keeps for long.
+    pub(crate) rows_left: u64,
 }
 
 /// A summary of the garbage that a sweep could not drop yet.
@@ -72,6 +79,11 @@ impl SweepPlan {
         self.changes.len()
     }
 
+    /// The cost of the scan in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// The garbage that cannot be dropped yet.
     pub fn remaining(&self) -> &Remaining {
         &self.remaining
@@ -84,7 +96,7 @@ impl SweepPlan {
 
     #[cfg(test)]
     pub(crate) fn for_tests(remaining: Remaining, next: Option<(Key, Option<Timestamp>)>) -> Self {
-        Self { changes: Vec::new(), remaining, next }
+        Self { remaining, next, ..Self::default() }
     }
 
     #[cfg(test)]
@@ -137,7 +149,6 @@ pub(crate) fn plan(
     if let (Some(birth), Some(first)) = (sweep.ids_from, first) {
         rest.start = base::id_span_from(meta.keyspace, &first, birth).start;
     }
-    let mut work = 0;
     'rows: loop {
         let mut beyond = None;
         for found in base.scan(rest.clone()) {
@@ -151,11 +162,12 @@ pub(crate) fn plan(
                 RowKind::Value => None,
                 RowKind::Id(id) => Some(id.birth),
             };
-            if work >= sweep.work_max.max(1) as usize {
+            if plan.work >= sweep.work_max.max(1) as usize {
                 plan.next = Some((key, birth));
                 break 'rows;
             }
-            work += 1 + row.len() / BYTES_OF_WORK;
+            plan.work += 1 + row.len() / BYTES_OF_WORK;
+            plan.bytes += ROW_BYTES + row_key.len() + row.len();
             match birth {
                 None => plan.sweep_value(&horizon, now, sweep, &row_key, &row)?,
                 Some(birth) if horizon.can_drop_id(birth) => {
@@ -164,6 +176,7 @@ pub(crate) fn plan(
                 Some(birth) => {
                     // The other ids of the key are younger.
                     plan.remaining.add_due(droppable_at(birth));
+                    plan.rows_left += 1;
                     beyond = Some(base::id_span(meta.keyspace, &key).end);
                     break;
                 }
@@ -204,12 +217,14 @@ impl SweepPlan {
                 return Ok(());
             }
             self.remaining.add_due(droppable_at(value.commit_ts.time).max(kept_until));
+            self.rows_left += u64::from(kept_until <= droppable_at(now));
         }
         if value.deps.seen.drop_up_to(&sweep.stable) {
             let row = row_key.to_vec();
             self.changes.push(Change::Trimmed { row, value: value.encode() });
         }
         let left = &value.deps.seen.by_node;
+        self.rows_left += u64::from(!left.is_empty());
         left.iter().for_each(|(node, origin_ts)| self.remaining.add_seen(*node, *origin_ts));
         Ok(())
     }

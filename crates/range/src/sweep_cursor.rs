@@ -10,6 +10,9 @@
 //!
 //! A pass covers only the span of the range's [`Garbage`]. After a pass that finds none, a closing entry
 //! empties that span on every replica, and the range is not read again until an entry writes garbage.
+//!
+//! A few scattered deletes can stretch the span over a large range. So the more a pass has read for each row of
+//! garbage, the longer the next one waits.
 
 use latitude_types::{
     CommitTimestamp, KeySpan, NodeId, OPERATION_ID_LIFETIME, OriginTimestamps, Timestamp,
@@ -24,6 +27,14 @@ use crate::sweep::{Remaining, SweepPlan};
 const EVERY_MS: u64 = 120_000;
 /// The number of rows in one step of a pass.
 const WORK_MAX: u32 = 2048;
+/// A pass with at most this much wasted work does not postpone the next one.
+const CHEAP_WORK: u64 = 8 * WORK_MAX as u64;
+/// The time between two larger passes, for each unit of wasted work per row of garbage: ten minutes for 16.
+const WAIT_PER_WORK_MS: u64 = 600_000 / 16;
+/// The longest such time, so that all garbage goes in the end.
+const WAIT_MAX_MS: u64 = 24 * 3_600_000;
+/// The pause after a failed step.
+const RETRY_MS: u64 = 30_000;
 
 /// The next step.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,6 +56,8 @@ pub struct SweepCursor {
     /// The start time of the last pass, or of the leadership.
     began: Option<Timestamp>,
     last_forced_fold: Timestamp,
+    /// When a failed step is repeated.
+    retry_at: Option<Timestamp>,
     in_progress: Option<Pass>,
     /// The last pass that was completed.
     completed: Option<CompletedPass>,
@@ -56,6 +69,7 @@ struct Pass {
     start_ts: CommitTimestamp,
     remaining: Remaining,
     has_changes: bool,
+    tally: Tally,
     rest: KeySpan,
     ids_from: Option<Timestamp>,
 }
@@ -67,12 +81,34 @@ struct CompletedPass {
     /// An entry may drop less than its plan, because newer rows use up its work. So only a pass without
     /// changes proves that the garbage is gone.
     has_changes: bool,
+    tally: Tally,
+}
+
+/// The counts of a pass, which predict the cost and the gain of the next one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Tally {
+    /// [`Garbage::count`] when the pass began.
+    count_at_start: u64,
+    /// The units of work that changed no row.
+    wasted_work: u64,
+    rows_left: u64,
+}
+
+impl Tally {
+    /// The time from the start of this pass until the garbage is worth another one.
+    fn wait_ms(&self, garbage: &Garbage) -> u64 {
+        if self.wasted_work <= CHEAP_WORK {
+            return 0;
+        }
+        let rows = self.rows_left + garbage.count.saturating_sub(self.count_at_start);
+        (self.wasted_work.saturating_mul(WAIT_PER_WORK_MS) / rows.max(1)).min(WAIT_MAX_MS)
+    }
 }
 
 impl SweepCursor {
     /// Whether a pass is in progress, so that the next step should follow soon.
     pub fn is_in_pass(&self) -> bool {
-        self.in_progress.is_some()
+        self.in_progress.is_some() && self.retry_at.is_none()
     }
 
     /// Returns the next step.
@@ -93,15 +129,21 @@ impl SweepCursor {
             *self = Self::default();
             return SweepStep::Idle;
         };
+        self.retry_at = self.retry_at.filter(|retry_at| now < *retry_at);
+        if self.retry_at.is_some() {
+            return SweepStep::Idle;
+        }
         if self.in_progress.is_none() {
-            if let Some(CompletedPass { start_ts, remaining, has_changes: false }) = &self.completed
+            if let Some(CompletedPass { start_ts, remaining, has_changes: false, .. }) =
+                &self.completed
                 && *remaining == Remaining::default()
                 && garbage.written <= start_ts.time
             {
                 return SweepStep::Close(Sweep::closing(start_ts.time, stable));
             }
             let began = *self.began.get_or_insert(now);
-            if now < began.plus_ms(EVERY_MS) {
+            let wait_ms = self.completed.as_ref().map_or(0, |pass| pass.tally.wait_ms(garbage));
+            if now < began.plus_ms(wait_ms.max(EVERY_MS)) {
                 return SweepStep::Idle;
             }
             if !self.is_worth_a_pass(now, garbage, origins, stable) {
@@ -112,6 +154,7 @@ impl SweepCursor {
                 start_ts: last_commit_ts,
                 remaining: Remaining::default(),
                 has_changes: false,
+                tally: Tally { count_at_start: garbage.count, ..Tally::default() },
                 rest: span.clone(),
                 ids_from: None,
             });
@@ -133,20 +176,22 @@ impl SweepCursor {
         let Some(pass) = &mut self.in_progress else { return };
         pass.remaining.join(plan.remaining());
         pass.has_changes |= plan.changes() > 0;
+        pass.tally.wasted_work += plan.work.saturating_sub(plan.changes()) as u64;
+        pass.tally.rows_left += plan.rows_left;
         let end = pass.rest.end();
         let rest = plan.next().map(|(key, birth)| (KeySpan::new(key.as_bytes(), end), *birth));
         if let Some((Some(rest), birth)) = rest {
             (pass.rest, pass.ids_from) = (rest, birth);
-        } else if let Some(Pass { start_ts, remaining, has_changes, .. }) = self.in_progress.take()
+        } else if let Some(Pass { start_ts, remaining, has_changes, tally, .. }) =
+            self.in_progress.take()
         {
-            self.completed = Some(CompletedPass { start_ts, remaining, has_changes });
+            self.completed = Some(CompletedPass { start_ts, remaining, has_changes, tally });
         }
     }
 
-    /// Abandons the pass after a failed proposal. A new pass follows.
-    pub fn failed(&mut self) {
-        self.in_progress = None;
-        self.completed = None;
+    /// Reports that the last step has failed. It is repeated after a pause, which is safe even if its entry was applied.
+    pub fn failed(&mut self, now: Timestamp) {
+        self.retry_at = Some(now.plus_ms(RETRY_MS));
     }
 
     /// Whether a pass may find something to drop.
@@ -273,7 +318,7 @@ mod tests {
     fn passes_stay_in_the_span_of_the_garbage_and_close_after_one_without_changes() {
         let (mut cursor, stable) = (SweepCursor::default(), OriginTimestamps::default());
         let span = |start: &[u8]| KeySpan::new(start, Some(b"m")).unwrap();
-        let garbage = Garbage { span: Some(span(b"c")), written: at(1) };
+        let garbage = Garbage { span: Some(span(b"c")), written: at(1), count: 0 };
         let next = |cursor: &mut SweepCursor, now| {
             cursor.next(at(now), commit_ts(5), &garbage, &[], &stable)
         };
@@ -363,12 +408,37 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_pass_starts_over() {
+    fn a_failed_step_is_repeated_after_a_pause() {
         let mut cursor = after_a_pass(remaining(Some(3)));
-        assert!(matches!(next(&mut cursor, 5, 1, &[]), SweepStep::Scan(_)));
-        cursor.failed();
-        assert_eq!(next(&mut cursor, 6, 1, &[]), SweepStep::Idle);
-        let SweepStep::Scan(sweep) = next(&mut cursor, 7, 1, &[]) else { panic!("a pass is due") };
-        assert_eq!(sweep.span, KeySpan::all());
+        let first = next(&mut cursor, 5, 1, &[]);
+        let rest = Some((Key::new(b"k").unwrap(), None));
+        cursor.complete_step(&SweepPlan::for_tests(remaining(None), rest));
+        let second = next(&mut cursor, 5, 1, &[]);
+        assert!(matches!(second, SweepStep::Scan(_)) && second != first);
+        cursor.failed(at(5));
+        assert_eq!(next(&mut cursor, 5, 1, &[]), SweepStep::Idle);
+        assert_eq!(next(&mut cursor, 6, 1, &[]), second);
+    }
+
+    #[test]
+    fn a_large_pass_waits_for_enough_garbage_but_at_most_a_day() {
+        let minutes_between_passes = |work, rows_left, written: u64| {
+            let mut cursor = after_a_pass(remaining(Some(3)));
+            let scans = |cursor: &mut SweepCursor, now, count| {
+                let (garbage, stable) =
+                    (Garbage { count, ..garbage(1) }, OriginTimestamps::default());
+                let step = cursor.next(at(now), commit_ts(1), &garbage, &[], &stable);
+                matches!(step, SweepStep::Scan(_))
+            };
+            assert!(scans(&mut cursor, 5, 70_000));
+            let mut plan = SweepPlan::for_tests(remaining(Some(6)), None);
+            (plan.work, plan.rows_left) = (work, rows_left);
+            cursor.complete_step(&plan);
+            (0..2_000).find(|minutes| scans(&mut cursor, 5 + minutes, 70_000 + written))
+        };
+        assert_eq!(minutes_between_passes(16_384, 1, 0), Some(2));
+        assert_eq!(minutes_between_passes(16_385, 1, 0), Some(24 * 60));
+        assert_eq!(minutes_between_passes(160_000, 400, 600), Some(100));
+        assert_eq!(minutes_between_passes(160_000, 0, 160_000), Some(2));
     }
 }

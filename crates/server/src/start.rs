@@ -210,6 +210,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
             laggards_bytes_max: shares.laggards.0 as usize,
             unsent_bytes_max: shares.unsent.0 as usize,
             scrub_interval: settings.scrub_interval.0,
+            background_bytes_per_second: settings.background_bytes_per_second.0,
             ..Limits::default()
         },
         snapshots: SnapshotSettings {

@@ -3,6 +3,7 @@
 mod admin;
 mod adversary;
 mod audits;
+mod background;
 mod catalog;
 mod cluster;
 mod detours;

@@ -26,6 +26,7 @@ use latitude_types::RangeId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use crate::background::{BackgroundBudget, Work};
 use crate::snapshot::Pace;
 
 /// The rows and the bytes that an audit reads in one job of the engine.
@@ -52,6 +53,7 @@ pub(crate) struct Audits(Arc<Inner>);
 
 struct Inner {
     pace: Arc<Pace>,
+    budget: Arc<BackgroundBudget>,
     state: Mutex<State>,
     waiting: Notify,
 }
@@ -65,9 +67,9 @@ struct State {
 }
 
 impl Audits {
-    /// `pace` limits the rate at which audits read rows.
-    pub(crate) fn new(pace: Arc<Pace>) -> Self {
-        Self(Arc::new(Inner { pace, state: Mutex::default(), waiting: Notify::new() }))
+    /// `pace` and `budget` limit the rate at which audits read rows.
+    pub(crate) fn new(pace: Arc<Pace>, budget: Arc<BackgroundBudget>) -> Self {
+        Self(Arc::new(Inner { pace, budget, state: Mutex::default(), waiting: Notify::new() }))
     }
 
     /// Starts an audit of the current base in `engine`. Call it right after the entry at `index` is applied.
@@ -81,8 +83,8 @@ impl Audits {
             state.record(index, AuditOutcome::Skipped(why));
             return;
         }
-        let mut checksum =
-            checksum_base(Arc::clone(engine), range, Arc::clone(&self.0.pace)).boxed();
+        let (pace, budget) = (Arc::clone(&self.0.pace), Arc::clone(&self.0.budget));
+        let mut checksum = checksum_base(Arc::clone(engine), range, pace, budget).boxed();
         // The first poll only takes the snapshot.
         if let Some(outcome) = (&mut checksum).now_or_never() {
             state.record(index, outcome);
@@ -131,7 +133,12 @@ impl State {
 }
 
 /// Computes the checksum of a range's base, from a snapshot that the first poll takes.
-async fn checksum_base(engine: Arc<dyn Engine>, range: RangeId, pace: Arc<Pace>) -> AuditOutcome {
+async fn checksum_base(
+    engine: Arc<dyn Engine>,
+    range: RangeId,
+    pace: Arc<Pace>,
+    budget: Arc<BackgroundBudget>,
+) -> AuditOutcome {
     let bytes = Arc::new(AtomicUsize::new(0));
     let mut slices = read_slices(Arc::clone(&engine), range, Arc::clone(&bytes)).boxed();
     let mut outcome = (&mut slices).now_or_never();
@@ -143,7 +150,9 @@ async fn checksum_base(engine: Arc<dyn Engine>, range: RangeId, pace: Arc<Pace>)
         let slice = move || ((&mut slices).now_or_never(), slices);
         (outcome, slices) = offload(&*engine, Lane::Background, slice).await;
         if outcome.is_none() {
-            pace.pass(bytes.load(Ordering::Relaxed)).await;
+            let bytes = bytes.load(Ordering::Relaxed);
+            pace.pass(bytes).await;
+            budget.spend(Work::Audit, bytes).await;
             tokio::task::yield_now().await;
         }
     }
@@ -230,7 +239,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_audit_reads_the_base_as_of_its_entry() {
-        let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
+        let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20)), Arc::default()));
         audits.begin(&engine, RANGE, 7, AUDIT);
         put(&engine, id_window_key(1), b"later");
         assert_eq!(audits.outcome(7), Some(AuditOutcome::InProgress));
@@ -245,7 +254,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_audit_yields_to_other_tasks() {
-        let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
+        let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20)), Arc::default()));
         let rows = 5 * SLICE.0 as u16;
         (0..rows).for_each(|client| put(&engine, id_window_key(client), &[1; 64]));
         audits.begin(&engine, RANGE, 7, AUDIT);
@@ -257,11 +266,12 @@ mod tests {
         }
         drop(tokio::time::timeout(std::time::Duration::from_secs(60), run).await);
         assert_eq!(done(&audits, 7).rows, u64::from(rows) + 1);
+        assert!(audits.0.budget.spent(Work::Audit) > u64::from(rows) * 64);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_newer_audit_replaces_the_queued_one_and_old_outcomes_are_dropped() {
-        let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
+        let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20)), Arc::default()));
         (1..=3).for_each(|index| audits.begin(&engine, RANGE, index, AUDIT));
         run_queued(&audits).await;
         let replaced = AuditOutcome::Skipped("replaced by the audit at index 2".into());
@@ -278,7 +288,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unknown_format_and_an_unreadable_base_are_reported() {
-        let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
+        let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20)), Arc::default()));
         audits.begin(&engine, RANGE, 1, Audit { format: AUDIT_FORMAT + 1 });
         assert!(matches!(audits.outcome(1), Some(AuditOutcome::Skipped(_))));
         put(&engine, key::local::meta(RANGE), b"garbage");

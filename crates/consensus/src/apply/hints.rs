@@ -17,6 +17,7 @@ use crate::wire;
 pub struct Hints {
     /// The earliest expiry among the hints written since it was last taken.
     first: AtomicU64,
+    ttl_writes: AtomicU64,
     /// The number of installed snapshots. Locked while a record of unhinted keys is written or deleted.
     installed: Mutex<u64>,
 }
@@ -35,7 +36,7 @@ pub struct Unhinted {
 impl Default for Hints {
     /// A store that has just been opened may have hints at any time.
     fn default() -> Self {
-        Self { first: AtomicU64::new(0), installed: Mutex::new(0) }
+        Self { first: AtomicU64::new(0), ttl_writes: AtomicU64::new(0), installed: Mutex::new(0) }
     }
 }
 
@@ -50,6 +51,19 @@ impl Hints {
     /// Reports that a hint for this time was written.
     pub fn written(&self, expires: Timestamp) {
         self.first.fetch_min(expires.0, Ordering::SeqCst);
+    }
+
+    /// Counts applied writes of rows with an expiry.
+    pub fn count_ttl_writes(&self, writes: u64) {
+        // Ranges without TTLs must not contend for the counter.
+        if writes > 0 {
+            self.ttl_writes.fetch_add(writes, Ordering::Relaxed);
+        }
+    }
+
+    /// The number of such writes since the node started. Each makes at most one more hint due.
+    pub fn ttl_writes(&self) -> u64 {
+        self.ttl_writes.load(Ordering::Relaxed)
     }
 
     /// The earliest hint written since the last call, or [`Timestamp::MAX`].

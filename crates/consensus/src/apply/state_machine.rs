@@ -319,6 +319,8 @@ impl StateMachine {
         }
         let (released, changes) = (staged.take_released(), staged.take_changes());
         self.store.snapshots.floors_in_use().add(staged.floors());
+        self.store.snapshots.hints().count_ttl_writes(staged.ttl_writes());
+        self.garbage.count += staged.garbage_rows();
         let first_hint = staged.first_hint();
         let mut batch: Batch = staged.into_batch();
         self.stage_garbage(&mut batch);

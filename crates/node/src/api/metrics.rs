@@ -1,5 +1,6 @@
 //! Renders `/metrics`: the counters of the host layer, and gauges that are read from all layers for each scrape.
 
+mod background;
 mod certificates;
 pub(crate) mod format;
 mod gauges;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use latitude_consensus::{Settings, SnapshotSettings};
+use latitude_consensus::{BackgroundBudget, Settings, SnapshotSettings};
 use latitude_directory::Address;
 use latitude_placement::load::Thresholds;
 use latitude_types::StoreId;
@@ -100,6 +100,8 @@ pub struct Limits {
     /// This many of the most recently used ranges that the node leads never become quiet. They cost
     /// heartbeats, but their next write takes one round trip instead of two.
     pub leaders_kept_awake: usize,
+    /// The rate that snapshots, expiry, sweeps, audits and the scrub share.
+    pub background_bytes_per_second: u64,
     /// The time in which the scrub verifies all tables once.
     pub scrub_interval: Duration,
 }
@@ -119,6 +121,7 @@ impl Default for Limits {
             unsent_bytes_max: 256 << 20,
             permissions_age_max: Duration::from_secs(86_400),
             leaders_kept_awake: 16,
+            background_bytes_per_second: BackgroundBudget::DEFAULT_BYTES_PER_SECOND,
             scrub_interval: Duration::from_secs(7 * 86_400),
         }
     }

@@ -11,19 +11,21 @@
 //! that are still there a second later.
 
 mod hints;
+mod pace;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_range::{Body, EXPIRE_KEYS_MAX, Expire, OriginState, ValueType};
+use latitude_range::{Body, Expire, OriginState, ValueType};
 use latitude_storage::{Lane, key, offload};
 use latitude_types::{Error, Key, OriginTimestamps, RangeId, Reason, Timestamp};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::hints::{Budget, Due};
+use self::pace::{Pace, Settled};
 use super::{Kv, quorum};
 use crate::replica::handle::Replica;
 
@@ -31,8 +33,6 @@ use crate::replica::handle::Replica;
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
 /// The pause after a chunk that has only due keys of other leaders.
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(50);
-/// The rows in a chunk that is on time. Applying its entry takes about a millisecond.
-const CHUNK_ROWS_MIN: usize = 64;
 /// A retry reads this many due rows of ranges that this node follows, to learn how late their expiry is.
 const FOLLOWED_ROWS_MAX: usize = 64;
 /// Hints of keys that were still there are examined again after this time.
@@ -138,13 +138,6 @@ enum Hints {
     Kept,
 }
 
-/// The rows in a chunk whose first hint is this late. A burst of expiries is spread out, so that it does not delay
-/// requests. Chunks grow with the delay, and are largest after two minutes, so a steady high rate is served too.
-fn chunk_rows(late_ms: u64) -> usize {
-    let seconds = (late_ms / 1000).min(1000) as usize;
-    (CHUNK_ROWS_MIN + seconds * seconds / 16).min(EXPIRE_KEYS_MAX)
-}
-
 /// The result of a pass over hints.
 struct Pass {
     /// The first hint after it, or [`Timestamp::MAX`].
@@ -157,8 +150,10 @@ struct Pass {
 async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass {
     let (mut rest, mut oldest, mut position) = (key::node::expiries_from(first), None, first);
     let mut followed = if hints == Hints::Kept { FOLLOWED_ROWS_MAX } else { 0 };
+    let mut pace = Pace::new(kv.replicas.snapshots.background(), kv.replicas.snapshots.hints());
     loop {
-        let rows = chunk_rows(kv.host.clock.estimate().ms().saturating_sub(position.ms()));
+        let late_ms = kv.host.clock.estimate().ms().saturating_sub(position.ms());
+        let rows = pace.begin_chunk(late_ms).await;
         let (of_thread, from) = (kv.clone(), rest.clone());
         let examine = move || {
             let (kv, directory) = (&of_thread, of_thread.cluster.catalog.current());
@@ -178,6 +173,7 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
             }
         };
         kv.replicas.snapshots.hints().written(chunk.first_written);
+        pace.end_chunk(chunk.rows, chunk.bytes);
         followed = chunk.followed;
         let only_waits = hints == Hints::Kept && !chunk.due.is_empty();
         let mut pause = if only_waits { FOLLOWER_PAUSE } else { PAUSE.0 };
@@ -191,7 +187,9 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
             oldest = oldest.into_iter().chain(first).min();
             if handle.leads() {
                 pause = PAUSE.0;
-                propose(kv, handle, due).await;
+                if let Some(settled) = propose(kv, handle, due).await {
+                    pace.proposed(settled);
+                }
             }
         }
         match chunk.next {
@@ -201,7 +199,7 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
         if hints == Hints::New {
             kv.expirer.state.lock().backlog = Some(position);
         }
-        sleep(pause).await;
+        pace.rest(pause, kv.cluster.peers.round_trip_max()).await;
     }
 }
 
@@ -235,10 +233,10 @@ fn may_expire(kv: &Kv, handle: &Replica) -> bool {
 }
 
 /// Proposes to expire keys, and returns before the entry is applied. Waits while too many are in flight.
-async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) {
+async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
     let permits = Arc::clone(&kv.expirer.in_flight).acquire_many_owned(due.len() as u32).await;
     if !may_expire(kv, &handle) {
-        return;
+        return None;
     }
     // A value of another type expires only after all writes from before its expiry are folded.
     let mut must_fold = OriginTimestamps::default();
@@ -247,14 +245,14 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) {
         let origins = Arc::clone(&handle.group.origins().borrow());
         for origin in origins.iter().filter(|origin| origin.state != OriginState::Sealed) {
             if origin.folded < last && !kv.cluster.is_live(origin.node) {
-                return;
+                return None;
             }
             must_fold.advance(origin.node, last);
         }
     }
-    let of_task = kv.clone();
+    let (of_task, (settle, settled)) = (kv.clone(), oneshot::channel());
     kv.host.tasks.spawn("expire", async move {
-        let (kv, _permits) = (of_task, permits);
+        let (kv, _permits, _settle) = (of_task, permits, settle);
         let expired = async {
             if must_fold != OriginTimestamps::default() {
                 kv.streams.propose_fold(handle.id(), must_fold).await?;
@@ -269,6 +267,7 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) {
             kv.expirer.state.lock().outages.insert(handle.id(), Instant::now());
         }
     });
+    Some(settled)
 }
 
 /// On the leader: removes those of the keys that are due.
@@ -277,15 +276,4 @@ pub(super) async fn expire(kv: &Kv, handle: &Replica, keys: Vec<Key>) -> Result<
     handle.proposer.propose_entry(Body::Expire(Expire { keys })).await?;
     kv.host.metrics.observe_expired(count);
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn chunks_grow_with_the_delay_up_to_the_largest_entry() {
-        let rows = [0, 3_999, 20_000, 60_000, 123_000, u64::MAX].map(chunk_rows);
-        assert_eq!(rows, [64, 64, 89, 289, EXPIRE_KEYS_MAX, EXPIRE_KEYS_MAX]);
-    }
 }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! One task serves all ranges that this node leads. It reads no rows of a range without garbage, and
-//! scans the others on the engine's threads.
+//! scans the others on the engine's threads, within the node's budget for background work.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use latitude_consensus::{LeaderToken, Summary};
+use latitude_consensus::{BackgroundBudget, LeaderToken, Summary, Work};
 use latitude_range::{Body, Reader, Sweep, SweepCursor, SweepPlan, SweepStep};
 use latitude_storage::{Engine, Lane, Tier, offload};
 use latitude_types::{OriginTimestamps, RangeId, Timestamp};
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::Streams;
@@ -41,6 +42,14 @@ struct SweepState {
     waiting: bool,
 }
 
+/// Runs the scans of all ranges.
+struct Scanner {
+    engine: Arc<dyn Engine>,
+    budget: Arc<BackgroundBudget>,
+    /// One scan runs at a time, because its cost is known only afterwards.
+    turn: Mutex<()>,
+}
+
 /// The result of a step that was in flight.
 enum Outcome {
     Swept(Box<SweepPlan>),
@@ -52,6 +61,11 @@ enum Outcome {
 /// Sweeps the ranges that this node leads, until the node stops.
 pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
     let mut ranges: BTreeMap<RangeId, SweepState> = BTreeMap::new();
+    let scanner = Arc::new(Scanner {
+        engine: Arc::clone(&replicas.host.engine),
+        budget: Arc::clone(replicas.snapshots.background()),
+        turn: Mutex::new(()),
+    });
     let mut visits = Visits::default();
     let mut pending = FuturesUnordered::new();
     loop {
@@ -60,7 +74,7 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
         tokio::select! {
             biased;
             Some((range, token, outcome)) = pending.next(), if !pending.is_empty() => {
-                settle(&mut ranges, range, token, outcome);
+                settle(&mut ranges, range, token, outcome, replicas.host.clock.estimate());
                 continue;
             }
             () = sleep(pause) => {}
@@ -86,7 +100,7 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
             if sweeps.waiting {
                 continue;
             }
-            if let Some(step) = sweeps.step(&streams, &replicas, &handle, &stable) {
+            if let Some(step) = sweeps.step(&streams, &replicas, &scanner, &handle, &stable) {
                 sweeps.waiting = true;
                 pending.push(async move { (range, token, step.await) });
             }
@@ -100,6 +114,7 @@ fn settle(
     range: RangeId,
     token: Option<LeaderToken>,
     outcome: Outcome,
+    now: Timestamp,
 ) {
     let Some(sweeps) = ranges.get_mut(&range).filter(|sweeps| sweeps.token == token) else {
         return;
@@ -107,7 +122,7 @@ fn settle(
     sweeps.waiting = false;
     match outcome {
         Outcome::Swept(looked) => sweeps.cursor.complete_step(&looked),
-        Outcome::Failed => sweeps.cursor.failed(),
+        Outcome::Failed => sweeps.cursor.failed(now),
         Outcome::Done => {}
     }
 }
@@ -118,10 +133,11 @@ impl SweepState {
         &mut self,
         streams: &Streams,
         replicas: &Replicas,
+        scanner: &Arc<Scanner>,
         handle: &Replica,
         stable: &OriginTimestamps,
     ) -> Option<BoxFuture<'static, Outcome>> {
-        let (host, now) = (&replicas.host, replicas.host.clock.estimate());
+        let now = replicas.host.clock.estimate();
         let Summary { meta, garbage, .. } = handle.group.summary()?;
         let handle = handle.clone();
         let keeping = |sweep| {
@@ -141,7 +157,7 @@ impl SweepState {
                 }))
             }
             SweepStep::Scan(sweep) => {
-                Some(Box::pin(scan(Arc::clone(&host.engine), handle, now, keeping(sweep))))
+                Some(Box::pin(scan(Arc::clone(scanner), handle, now, keeping(sweep))))
             }
             SweepStep::Close(sweep) => {
                 let sweep = keeping(sweep);
@@ -154,11 +170,21 @@ impl SweepState {
 }
 
 /// Scans the base for the rows that a sweep would remove, and proposes the sweep if there are any.
-async fn scan(engine: Arc<dyn Engine>, handle: Replica, now: Timestamp, sweep: Sweep) -> Outcome {
-    let (range, store, planned) = (handle.id(), Arc::clone(&engine), sweep.clone());
+async fn scan(scanner: Arc<Scanner>, handle: Replica, now: Timestamp, sweep: Sweep) -> Outcome {
+    let Scanner { engine, budget, turn } = &*scanner;
+    let (range, store, planned) = (handle.id(), Arc::clone(engine), sweep.clone());
     let plan =
         move || Reader::new(range, &*store.snapshot_in(Tier::Bulk))?.plan_sweep(now, &planned);
-    match offload(&*engine, Lane::Background, plan).await {
+    let turn = turn.lock().await;
+    budget.spend(Work::Sweep, 0).await;
+    let scanned = offload(&**engine, Lane::Background, plan).await;
+    if let Ok(plan) = &scanned {
+        // Applying an entry scans the rows again.
+        let scans = if plan.changes() == 0 { 1 } else { 2 };
+        budget.charge(Work::Sweep, scans * plan.bytes());
+    }
+    drop(turn);
+    match scanned {
         Ok(plan) if plan.changes() == 0 => Outcome::Swept(Box::new(plan)),
         Ok(plan) => match propose(&handle, sweep).await {
             true => Outcome::Swept(Box::new(plan)),

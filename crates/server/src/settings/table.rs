@@ -150,6 +150,14 @@ settings! {
         /// Verify the checksums of all tables once in this time
         scrub_interval: Lifetime { value: "PERIOD", default: "7d", bounds: "1s"..="3650d" }
 
+        /// The rate limit that this node's snapshots, expiry, sweeps, audits and scrub share
+        background_bytes_per_second: ByteCount {
+            value: "BYTES",
+            default: "twice --snapshot-bytes-per-second, at least 64MiB" =>
+                ByteCount(snapshot_bytes_per_second.0.saturating_mul(2)).max(ByteCount::mib(64)),
+            bounds: "1MiB"..="2TiB",
+        }
+
         /// The maximum clock offset between nodes. A node rejects writes if its clock differs from the majority by more than half of it
         max_clock_offset: Millis { value: "MS", default: "500ms", bounds: "1ms"..="1m" }
     }

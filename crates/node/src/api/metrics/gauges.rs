@@ -13,6 +13,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use super::background::Background;
 use crate::api::readiness;
 use crate::api::service::Services;
 use crate::kv::Kv;
@@ -185,6 +186,7 @@ pub(crate) struct Readings {
     aliases: Vec<Gauge>,
     unfolded_age: Seconds,
     expiry_delay: Seconds,
+    background: Background,
     clock_offset: Family<PeerLabels, Seconds>,
     round_trip: Family<PeerLabels, Seconds>,
 }
@@ -233,7 +235,16 @@ impl Readings {
             "How long the oldest due key of this node's replicas has waited for its removal",
             expiry_delay.clone(),
         );
-        Self { gauges, counters, aliases, unfolded_age, expiry_delay, clock_offset, round_trip }
+        Self {
+            gauges,
+            counters,
+            aliases,
+            unfolded_age,
+            expiry_delay,
+            background: Background::register(registry),
+            clock_offset,
+            round_trip,
+        }
     }
 
     /// Reads all values again.
@@ -264,6 +275,7 @@ impl Readings {
         }
         self.unfolded_age.set(at.unfolded.oldest_ms as f64 / 1e3);
         self.expiry_delay.set(kv.map_or(0.0, |kv| kv.expiry_delay().as_secs_f64()));
+        self.background.refresh(services.replicas.snapshots.background());
         self.clock_offset.clear();
         self.round_trip.clear();
         let Ok(own) = services.cluster.node() else { return };

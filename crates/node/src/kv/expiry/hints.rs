@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_consensus::Hints;
+use latitude_consensus::{Hints, Work};
 use latitude_range::{EXPIRE_KEYS_MAX, ValueRow};
 use latitude_storage::key::{self, Span};
 use latitude_storage::{Batch, Column, Engine, Lane, Tier, offload};
@@ -51,6 +51,9 @@ pub(super) struct Chunk {
     pub(super) next: Option<(Timestamp, Vec<u8>)>,
     /// The unused part of [`Budget::followed`].
     pub(super) followed: usize,
+    /// The rows that were read, and their cost in bytes.
+    pub(super) rows: usize,
+    pub(super) bytes: usize,
 }
 
 /// Examines the first hints of a span, up to the time `last`. Replaces the hint of a key that has another expiry
@@ -59,16 +62,24 @@ pub(super) fn examine(
     engine: &dyn Engine,
     hints: Span,
     last: Timestamp,
-    Budget { mut rows, followed }: Budget,
+    Budget { rows, followed }: Budget,
     leads: impl Fn(KeyspaceId, &Key) -> bool,
 ) -> Result<Chunk> {
-    let mut chunk = Chunk { due: Vec::new(), first_written: Timestamp::MAX, next: None, followed };
-    let (mut batch, mut bytes) = (Batch::new(), 0);
+    let mut chunk = Chunk {
+        due: Vec::new(),
+        first_written: Timestamp::MAX,
+        next: None,
+        followed,
+        rows: 0,
+        bytes: 0,
+    };
+    let mut batch = Batch::new();
     for (count, found) in engine.scan(Column::Node, hints.scan()).enumerate() {
         let (hint, _) = found?;
         let (expires, keyspace, key) =
             key::node::decode_expiry(&hint).ok_or("a hint has an unknown format")?;
-        if expires > last || count == EXPIRE_KEYS_MAX || rows == 0 || bytes >= CHUNK_BYTES_MAX {
+        let is_full = chunk.rows == rows || chunk.bytes >= CHUNK_BYTES_MAX;
+        if expires > last || count == EXPIRE_KEYS_MAX || is_full {
             chunk.next = Some((expires, hint.to_vec()));
             break;
         }
@@ -77,9 +88,9 @@ pub(super) fn examine(
             chunk.due.push(Due { expires, keyspace, key });
             continue;
         }
-        rows -= 1;
+        chunk.rows += 1;
         let row = engine.get(Column::Base, &key::base::value_key(keyspace, &key));
-        bytes += row.iter().flatten().map(Bytes::len).sum::<usize>();
+        chunk.bytes += ROW_LEN + row.iter().flatten().map(Bytes::len).sum::<usize>();
         let expires_now = match row.map(|row| row.map(|row| ValueRow::decode(&row))) {
             Ok(None) => None,
             Ok(Some(Ok(row))) => row.expires(),
@@ -131,9 +142,11 @@ async fn hint_all(kv: &Kv) -> Result<()> {
             while let Some(rows) = rest {
                 let store = Arc::clone(engine);
                 let hint = move || hint_rows(&*store, rows);
-                let first;
-                (first, rest) = offload(&**engine, Lane::Background, hint).await?;
+                let (first, bytes);
+                (first, bytes, rest) = offload(&**engine, Lane::Background, hint).await?;
                 snapshots.hints().written(first);
+                // As expiry, these large chunks would delay the keys that are due.
+                snapshots.background().spend(Work::Snapshot, bytes).await;
                 sleep(PACE).await;
             }
             let (store, snapshots) = (Arc::clone(engine), snapshots.clone());
@@ -145,8 +158,8 @@ async fn hint_all(kv: &Kv) -> Result<()> {
     result
 }
 
-/// Writes the hints for the first rows of a span. Returns the earliest expiry, and the remaining rows.
-fn hint_rows(engine: &dyn Engine, rows: Span) -> Result<(Timestamp, Option<Span>)> {
+/// Writes the hints for the first rows of a span. Returns the earliest expiry, the bytes read, and the remaining rows.
+fn hint_rows(engine: &dyn Engine, rows: Span) -> Result<(Timestamp, usize, Option<Span>)> {
     let (mut batch, mut bytes, mut first, mut rest) = (Batch::new(), 0, Timestamp::MAX, None);
     let view = engine.snapshot_in(Tier::Bulk);
     for found in view.scan(Column::Base, rows.clone().scan()) {
@@ -167,7 +180,7 @@ fn hint_rows(engine: &dyn Engine, rows: Span) -> Result<(Timestamp, Option<Span>
     if !batch.is_empty() {
         engine.write(batch)?;
     }
-    Ok((first, rest))
+    Ok((first, bytes, rest))
 }
 
 #[cfg(test)]
