@@ -25,7 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
 use latitude_probe::Mark;
-use latitude_storage::{Batch, Column, Engine, Lane, key, offload};
+use latitude_storage::{Batch, Column, Engine, Error, Kind, Lane, key, offload};
 use latitude_types::{CommitTimestamp, Generation, RangeId};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -354,6 +354,10 @@ impl RangeLog {
                 // Entries that were truncated or purged during the read are not a hole.
                 Err(_) if self.state().truncations != truncations => break,
                 Err(_) if self.first_index() > next => break,
+                // This kind quarantines the replica. A restart would not help, because it skips applied entries.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    return Err(io::Error::other(Error::new(Kind::Corrupt, error.to_string())));
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -154,3 +154,21 @@ fn no_log_is_kept_for_a_replica_that_was_replaced() {
         script.until_purged([leader, follower]).await
     });
 }
+
+#[test]
+fn damage_in_a_kept_log_rebuilds_the_replica_that_sends_it() {
+    play(Layout { rebalance: true, ..keeping(6, 3) }, split_at(&[]), async |script| {
+        let [.., absent] = script.begin_absence().await?;
+        // The first entries leave the cache.
+        script.write_keys("b", MANY).await?;
+        let status = script.range_of("a").await?;
+        let (range, leader) = (RangeId(status.range_id), status.leader);
+        assert!(script.on(move |cluster| cluster.damage_log(leader, range, 25)).await);
+        script.on(move |cluster| cluster.restart(absent)).await;
+        script.until("it is rebuilt", |cluster| cluster.snapshots_installed() > 0).await?;
+        assert_eq!(script.end_absence(absent).await?, 1);
+        let status = script.host.client.status_of(&format!("node-{leader}:7400")).await?;
+        ensure!(status.quarantine.is_empty(), "{}", status.quarantine);
+        script.check_keys("a", MANY).await
+    });
+}
