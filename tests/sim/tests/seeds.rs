@@ -71,6 +71,13 @@ fn the_applications_and_a_wide_workload_pass_their_checks() {
 }
 
 #[test]
+fn a_seed_with_kept_logs_passes_its_checks() {
+    let seed = scenario::FIRST_WITH_KEPT_LOGS;
+    let report = run(seed).unwrap();
+    assert!(!report["run"].is_null(), "seed {seed} WRONG: {}", report["wrong"]);
+}
+
+#[test]
 fn every_seed_passes_all_checks_and_recovers() {
     let seeds = seeds();
     let (mut failed, mut hit, mut snapshots) = (0, BTreeSet::new(), 0);

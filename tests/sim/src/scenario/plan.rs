@@ -235,6 +235,9 @@ fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Lay
     // The log limit is often so small that a node needs snapshots after a short outage.
     layout.snapshots.log_bytes_max =
         *[1 << 10, 2 << 10, 4 << 10, 64 << 10].choose(random).unwrap_or(&4096);
+    if seed >= super::FIRST_WITH_KEPT_LOGS && seed % 4 < 2 {
+        layout.limits.kept_log_percent = 25;
+    }
     // In half of the runs with spare nodes, replicas move, both automatically and by command.
     let moves = has_applications(seed, length) || random_of(seed, "moves").random();
     layout.rebalance = layout.nodes > 3 && moves;
