@@ -5,7 +5,7 @@ use std::time::Duration;
 use latitude_consensus::LeaderToken;
 use tokio::time::sleep;
 
-use crate::common::{Cluster, written};
+use crate::common::{Cluster, replica, written};
 
 const VALUE_LEN: usize = 50_000;
 const SETTLE: Duration = Duration::from_secs(3);
@@ -60,4 +60,26 @@ async fn retries_carry_no_entries_until_the_follower_replies_and_then_only_new_o
     cluster.net.heal();
     cluster.wait("n3 catches up", || cluster.value(3, "missed5")).await;
     assert_eq!((cluster.net.log_bytes(3) - before) / VALUE_LEN, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_acknowledges_an_entry_only_after_the_follower_has_synced_it() {
+    let (cluster, token) = Cluster::led().await;
+    sleep(SETTLE).await;
+    let matched = |node| cluster.group(1).matched(replica(node));
+    let (synced, before) = (matched(3), cluster.net.log_bytes(3));
+    cluster.hold_syncs(Some(3));
+    write(&cluster, token, "unsynced", 1).await;
+    assert!(cluster.group(3).log_bytes() > VALUE_LEN as u64, "n3 has appended the entry");
+
+    // The append has timed out. Probes and heartbeats continue.
+    let sent = cluster.net.log_bytes(3);
+    sleep(3 * SETTLE).await;
+    assert!(cluster.net.log_bytes(3) > sent, "the leader sends probes");
+    assert!(matched(2) > synced);
+    assert_eq!(matched(3), synced);
+
+    cluster.hold_syncs(None);
+    cluster.wait("n3 acknowledges", || (matched(3) == matched(2)).then_some(())).await;
+    assert_eq!((cluster.net.log_bytes(3) - before) / VALUE_LEN, 1, "the entry is not sent again");
 }

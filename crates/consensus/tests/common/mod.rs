@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::{
-    Appended, Birth, Class, Committer, Creation, Failpoints, FlushInline, Group, GroupContext,
+    Appended, Birth, Class, Committer, Creation, Failpoints, Flush, Group, GroupContext,
     LeaderToken, OpenError, ProposeError, Registry, Settings, SnapshotSettings, Snapshots, Step,
     Transport, TransportError, seed_thread_rng,
 };
@@ -261,7 +261,7 @@ impl Transport for End {
     }
 }
 
-/// The planned crashes of nodes.
+/// The planned faults of nodes.
 #[derive(Default)]
 pub(crate) struct Plan {
     /// The step, and how many more times a node that reaches it crashes.
@@ -269,6 +269,26 @@ pub(crate) struct Plan {
     /// One in this many unsynced batches survives; 0: none.
     spares: usize,
     crashed: Vec<u32>,
+    /// The node whose syncs wait.
+    held: Option<u32>,
+}
+
+/// The syncs of one node, which follow the plan.
+struct Syncs {
+    node: u32,
+    engine: Arc<MemoryEngine>,
+    plan: Arc<Mutex<Plan>>,
+}
+
+impl Flush for Syncs {
+    fn flush(&mut self) -> BoxFuture<'_, latitude_storage::Result<()>> {
+        Box::pin(async move {
+            while self.plan.lock().held == Some(self.node) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            self.engine.sync()
+        })
+    }
 }
 
 /// The failpoints of one node, which follow the plan.
@@ -435,7 +455,11 @@ impl Cluster {
         let engine = Arc::new(
             MemoryEngine::open(self.disk(node)).expect("no other engine has the disk open"),
         );
-        let (committer, run) = Committer::new(FlushInline(Arc::clone(&engine) as Arc<dyn Engine>));
+        let (committer, run) = Committer::new(Syncs {
+            node,
+            engine: Arc::clone(&engine),
+            plan: Arc::clone(&self.plan),
+        });
         let run = tokio::spawn(run);
         let crashes = Crashes { node, disk: self.disk(node).clone(), plan: Arc::clone(&self.plan) };
         let snapshots = Snapshots::open(&*engine, self.snapshots, Arc::new(crashes));
@@ -527,6 +551,11 @@ impl Cluster {
     /// Makes nodes lose power when they reach this snapshot step, `times` times in total.
     pub(crate) fn crash_at(&self, step: Step, times: u32) {
         self.plan.lock().crash_at = Some((step, times));
+    }
+
+    /// Makes the syncs of a node wait until the next call.
+    pub(crate) fn hold_syncs(&self, node: Option<u32>) {
+        self.plan.lock().held = node;
     }
 
     /// The number of crashes that are left of those planned by [`Cluster::crash_at`].
