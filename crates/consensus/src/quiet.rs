@@ -302,7 +302,7 @@ impl Group {
         async move { matches!(reply.await, Ok(Response::Agreed(true))) }
     }
 
-    pub(crate) fn other_members(&self) -> BTreeSet<ReplicaId> {
+    fn other_members(&self) -> BTreeSet<ReplicaId> {
         let mut members = self.configuration.borrow().members();
         members.remove(&self.replica());
         members

@@ -59,6 +59,22 @@ async fn make(cluster: &mut Cluster, token: LeaderToken, expecting: Expecting) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_purge_of_a_kept_log_leaves_the_entries_that_a_new_replica_needs() {
+    let (mut cluster, token) = cluster().await;
+    cluster.node(1).context.snapshots.log_room().set(1 << 30);
+    cluster.net.isolate(3);
+    for _ in 0..20 {
+        fill(&cluster, 1, token, "overwritten", 10).await;
+    }
+    let (expecting, sent) = (cluster.expect(NEW), cluster.group(1).status().applied_index);
+    make(&mut cluster, token, expecting).await;
+    fill(&cluster, 1, token, "between", 60).await;
+    cluster.net.heal();
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(cluster.group(1).status().first_index, sent + 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replica_created_from_a_snapshot_replaces_a_voter_and_can_lead() {
     let (mut cluster, token) = cluster().await;
     fill(&cluster, 1, token, "before", 150).await;

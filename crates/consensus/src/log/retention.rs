@@ -19,6 +19,7 @@ use futures::future::join_all;
 use latitude_storage::{Column, key};
 use latitude_types::ReplicaId;
 use openraft::RPCTypes;
+use openraft::async_runtime::WatchReceiver;
 
 use crate::group::Group;
 use crate::replication::network::Class;
@@ -45,10 +46,14 @@ impl<'a> Retention<'a> {
 
     /// Lowers `cut`, the last entry to purge, so that the members keep their entries. `None`: all entries stay.
     pub(super) async fn limit(&mut self, cut: u64) -> Option<u64> {
+        // A kept log is beyond the size up to which the trimming waits for the recipient of a snapshot.
+        let has_room = !self.group.snapshots.log_room().is_zero();
+        let after_snapshot = has_room.then(|| self.group.needs_of_recipients().0.saturating_add(1));
         self.request_positions(cut).await;
         let first = self.group.log.first_index();
         let is_at_risk = |position: &u64| (first..=cut).contains(position);
-        let mut needed: BTreeSet<_> = self.positions.values().copied().filter(is_at_risk).collect();
+        let mut needed: BTreeSet<_> =
+            self.positions.values().copied().chain(after_snapshot).filter(is_at_risk).collect();
         if !needed.is_empty() && !self.may_keep() {
             let (range, bytes) = (self.group.range(), self.group.log.bytes());
             tracing::info!(%range, bytes, "the log is too large to keep: a lagging replica will need a snapshot");
@@ -83,8 +88,10 @@ impl<'a> Retention<'a> {
         if room.is_zero() {
             return self.positions.clear();
         }
-        let (mut members, first) = (group.other_members(), group.log.first_index());
-        members.retain(|member| !room.is_replaced(group.range(), *member));
+        let (mut members, first) = (group.latest_members(), group.log.first_index());
+        members.retain(|member| {
+            *member != group.replica() && !room.is_replaced(group.range(), *member)
+        });
         self.positions.retain(|member, _| members.contains(member));
         let mut requests = Vec::new();
         for member in members {
@@ -143,6 +150,13 @@ impl Group {
             Ok(Response::Position(position)) => Some((member, position)),
             _ => None,
         }
+    }
+
+    /// The members of the last configuration in the log, which may not be applied yet.
+    fn latest_members(&self) -> BTreeSet<ReplicaId> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.nodes().map(|(member, _)| *member).collect()
     }
 
     fn base_bytes(&self) -> u64 {

@@ -113,19 +113,7 @@ impl Group {
                 read_by_all = read_by_all.min(matched.as_ref().map_or(0, |id| id.index));
             }
         }
-        let is_member = |replica: &ReplicaId| {
-            metrics
-                .borrow_watched()
-                .replication
-                .as_ref()
-                .is_some_and(|all| all.contains_key(replica))
-        };
-        read_by_all = self
-            .new_replicas
-            .last_unneeded(is_member)
-            .map_or(read_by_all, |index| index.min(read_by_all));
-        let (unneeded, more) =
-            self.snapshots.recipients.needs(self.range(), |replica| self.matched(replica));
+        let (unneeded, more) = self.needs_of_recipients();
         read_by_all = read_by_all.min(unneeded);
         let hard_max = settings.log_bytes_hard_max().min(self.snapshots.log_budget.hard_level());
         let waits_for_followers = self.log.bytes() <= hard_max.saturating_add(more);
@@ -134,6 +122,22 @@ impl Group {
             Mark::LogCutWaits.hit();
         }
         upto
+    }
+
+    /// The last entry that no recipient of a snapshot needs, and the size of the largest such snapshot.
+    pub(super) fn needs_of_recipients(&self) -> (u64, u64) {
+        let metrics = self.raft.metrics();
+        let is_member = |replica: &ReplicaId| {
+            metrics
+                .borrow_watched()
+                .replication
+                .as_ref()
+                .is_some_and(|all| all.contains_key(replica))
+        };
+        let by_new_replicas = self.new_replicas.last_unneeded(is_member).unwrap_or(u64::MAX);
+        let (unneeded, bytes) =
+            self.snapshots.recipients.needs(self.range(), |replica| self.matched(replica));
+        (unneeded.min(by_new_replicas), bytes)
     }
 
     /// The last entry to purge, at most `upto`.
