@@ -55,7 +55,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The scrub has found {{ $value }} damaged tables on {{ $labels.instance }}"
-          description: "Their replicas are rebuilt, but a compaction of such a table stops the node. Check the disk, and replace the store."
+          description: "Check the disk. If a table outlasts the rebuild of its replicas, replace the store: its compaction stops the node."
       - alert: LatitudeScrubIsLate
         expr: latitude_scrub_delay_seconds > 86400
         for: 6h

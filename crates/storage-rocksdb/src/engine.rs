@@ -245,6 +245,10 @@ impl Engine for RocksEngine {
         self.compactor.release_span(span);
     }
 
+    fn delete_tables(&self, span: &Span) {
+        reclaim::delete_tables(&self.store, span);
+    }
+
     fn damage(&self) -> Option<&Damage> {
         self.damage.as_ref()
     }

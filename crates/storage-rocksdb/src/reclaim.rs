@@ -43,6 +43,13 @@ pub(crate) fn start(store: Arc<Store>, column: Column, span: Span) -> Option<Joi
     Builder::new().name("storage-reclaim".into()).spawn(compact).ok()
 }
 
+/// See [`Engine::delete_tables`](latitude_storage::Engine::delete_tables).
+pub(crate) fn delete_tables(store: &Store, span: &Span) {
+    if wait_for_snapshots(store, store.db.latest_sequence_number(), CALLER_PAUSES) {
+        delete_files(&store.db, Column::Base, span);
+    }
+}
+
 /// Returns whether all snapshots before a sequence number have ended. New snapshots are never before it.
 #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
 fn wait_for_snapshots(store: &Store, sequence: u64, mut pauses: u64) -> bool {

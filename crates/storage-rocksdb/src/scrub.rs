@@ -74,7 +74,7 @@ impl Scrub {
                     let next = reader.key_after_damage(column, &slice.next, &table.name);
                     let span = damaged_span(&table, slice.next, next.as_deref());
                     let replicas = progress.damaged.entry(table.name).or_default();
-                    // The table outlives a rebuild. The next pass must not blame the new replica.
+                    // The table may outlive a rebuild. The next pass must not blame the new replica.
                     for (range, generation) in (step.replicas_in)(column, &span) {
                         replicas.entry(range).or_insert(generation);
                     }

@@ -121,6 +121,10 @@ pub trait Engine: View + 'static {
     /// the disk. The engine will read the old rows, so they must not be damaged.
     fn release_span(&self, _span: &Span) {}
 
+    /// Tries to delete the tables inside a span of the base without reading them, so that their damage cannot fail a
+    /// compaction. Waits for the disk. The span's content is undefined until it is [replaced](Engine::replace).
+    fn delete_tables(&self, _span: &Span) {}
+
     /// The damage that was found when the store was opened; `None` if it was intact.
     ///
     /// The store reports the damage each time it opens, at least until the first `sync`. A node must write

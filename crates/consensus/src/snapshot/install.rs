@@ -121,6 +121,12 @@ async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Resu
     let before = store.read(|view, range| Header::read(range, view)).await?;
     // Nothing is applied in the meantime, so the base is either the old one or the snapshot.
     if before.as_ref().is_none_or(|before| before.last.index < header.last.index) {
+        if before.is_none() {
+            // No replica reads these keys, and the marker repeats the replacement after a crash.
+            let owner = Arc::clone(engine);
+            let rows = key::base::value_span(header.meta.keyspace, &header.meta.span);
+            offload(&**engine, Lane::Background, move || owner.delete_tables(&rows)).await;
+        }
         wait_for_callback(|done| engine.replace(set, done)).await?;
         // A rebuild has deleted the old header. Its old rows may be damaged, and their compaction would stop the node.
         if before.is_some() {

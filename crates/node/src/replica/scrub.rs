@@ -78,7 +78,7 @@ fn publish(replicas: &Replicas, report: Report) {
     for (table, damaged) in &report.damaged {
         let cause = format!("the scrub found damage in the table db{table}");
         if !replicas.scrub.lock().damaged.contains_key(table) {
-            tracing::error!(%cause, "the store is damaged: check the disk, and replace the store");
+            tracing::error!(%cause, "the store is damaged: check the disk");
         }
         for (range, generation) in damaged {
             if let Some(handle) = replicas.get(*range)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use latitude_storage::key::Span;
 use latitude_storage::scrub::{Replicas, Report, Step};
-use latitude_storage::{Column, Engine, Scan, View};
+use latitude_storage::{Column, Engine, Scan, SetName, View, conformance};
 use latitude_types::{Generation, RangeId};
 use rocksdb::properties;
 
@@ -39,9 +39,14 @@ fn filled(path: &Path) -> (RocksEngine, PathBuf) {
     let engine = files::open(path);
     fill(&engine, 0..500, 1_000);
     assert_eq!(step(&engine, 0, 1).bytes, None);
+    let table = largest_table(&engine);
+    (engine, table)
+}
+
+fn largest_table(engine: &RocksEngine) -> PathBuf {
     let tables = engine.store.db.live_files().unwrap();
     let table = tables.iter().max_by_key(|table| table.size).unwrap();
-    (engine, path.join("db").join(&table.name[1..]))
+    engine.store.directory.database().join(&table.name[1..])
 }
 
 fn damage(table: &Path, percent: u64) {
@@ -70,6 +75,25 @@ fn damage_behind_cached_blocks_is_found_and_blamed_on_its_replicas_once() {
     let (bytes, damaged) = catch_up(&engine, 202, 2);
     assert!(bytes > 400_000);
     assert_eq!(damaged, [(1, 1), (3, 1)]);
+}
+
+#[test]
+fn a_rebuild_removes_a_damaged_table_inside_its_range() {
+    let directory = tempfile::tempdir().unwrap();
+    let (engine, _) = filled(directory.path());
+    let rows: Vec<_> = engine.scan(Column::Base, Scan::all()).flatten().collect();
+    // RocksDB does not delete tables of level 0.
+    compact(&engine);
+    damage(&largest_table(&engine), 50);
+    assert_eq!(catch_up(&engine, 101, 1).1, [(2, 1)]);
+
+    let span = Span { start: vec![0], end: vec![9] };
+    conformance::stage_rows(&engine, SetName(1), vec![span.clone()], rows.iter().cloned()).unwrap();
+    engine.delete_tables(&span);
+    conformance::replace(&engine, SetName(1)).unwrap();
+    compact(&engine);
+    assert!(catch_up(&engine, 202, 2).1.is_empty());
+    assert!(engine.scan(Column::Base, Scan::all()).flatten().eq(rows));
 }
 
 #[test]
