@@ -41,7 +41,7 @@ pub struct Options {
     pub compression: Compression,
     /// The maximum number of reads that wait for the disk at the same time.
     pub read_threads: usize,
-    /// The approximate size of files with staged rows; bytes.
+    /// The approximate size of the first files of a staged set; bytes.
     pub staged_file_bytes: u64,
     /// The maximum number of files that RocksDB keeps open; `None`: no limit.
     pub open_files_max: Option<u32>,

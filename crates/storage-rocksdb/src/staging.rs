@@ -38,6 +38,9 @@ use crate::store::Store;
 
 const UNFINISHED: &str = "new";
 const TABLE: &str = "sst";
+/// The file size doubles after this many files. All files of a set may enter level 0, where too many stop all
+/// writes. A range of 16 GiB has 25 files instead of 256.
+const FILES_PER_DOUBLING: u32 = 4;
 
 /// The directory with the sets of a store.
 pub(crate) struct StagingArea {
@@ -52,7 +55,7 @@ impl StagingArea {
         Self { path: store.join(Self::NAME) }
     }
 
-    /// Begins a set, written with `options` in files of about `file_bytes`.
+    /// Begins a set, written with `options` in files that have about `file_bytes` at first.
     pub(crate) fn stage(
         &self,
         set: SetName,
@@ -300,6 +303,9 @@ impl StagingWriter {
             && let Some(full) = writer.take()
         {
             self.close(full, Some(key))?;
+            if self.files.is_multiple_of(FILES_PER_DOUBLING) {
+                self.file_bytes *= 2;
+            }
         }
         let current = match writer {
             Some(current) => current,

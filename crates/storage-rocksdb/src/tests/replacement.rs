@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use latitude_storage::key::Span;
-use latitude_storage::{Column, Engine, Scan, SetName, View, conformance};
+use latitude_storage::{Backlog, Column, Engine, Scan, SetName, View, conformance};
 
 use super::files;
 use super::space::{ROOMY, fill, fill_lowest_level, tables};
-use crate::RocksEngine;
+use crate::{Options, RocksEngine};
 
 const SET: SetName = SetName(1);
 
@@ -75,4 +75,17 @@ fn a_staged_file_is_linked_even_after_an_interrupted_attempt() {
     drop(engine);
     let engine = files::open(directory.path());
     assert_eq!((count(&engine), engine.staged()), (2, Ok(vec![])));
+}
+
+/// The set has 256 times the first file's size, like a full range.
+#[test]
+fn a_large_set_has_too_few_files_to_stop_writes() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = Options { staged_file_bytes: 32 << 10, ..Options::default() };
+    let engine = RocksEngine::open_or_create(directory.path(), files::STORE, &options).unwrap();
+    fill(&engine, 0..256, 32 << 10);
+    replace_all(&engine);
+    let staged = fs::read_dir(directory.path().join("staging/0000000000000001")).unwrap().count();
+    assert!((16..Backlog::LEVEL0_FILES_STOP / 2).contains(&(staged as u64)), "{staged}");
+    assert_eq!(count(&engine), 256);
 }
