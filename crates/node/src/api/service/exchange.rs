@@ -37,6 +37,9 @@ use crate::kv::watch::poll;
 use crate::replica::closed_timestamps;
 use crate::streams;
 
+/// The keepalives for a bulk frame that waits for the disk. After them, the disk counts as hung.
+const BULK_KEEPALIVES_MAX: u32 = 10;
+
 /// The number of a frame's forwarded commands that one task runs. The stream's own task runs the first ones, which
 /// costs least. Further tasks let one connection use every core.
 const TASK_COMMANDS: usize = 32;
@@ -120,7 +123,20 @@ impl Peer {
                             return;
                         }
                         frame.messages.iter().for_each(|request| sharing.on_request(RangeId(request.range_id)));
-                        self.on_frame(frame, &mut in_flight, &mut ready).await;
+                        let mut dispatched = pin!(self.on_frame(frame, &mut in_flight, &mut ready));
+                        // On a slow disk the frame waits for the clock bound. Silence would end the connection, and
+                        // the repeated part of a snapshot would wait again.
+                        let mut keepalives = if class == pb::Class::Bulk { BULK_KEEPALIVES_MAX } else { 0 };
+                        loop {
+                            if keepalives == 0 {
+                                break dispatched.await;
+                            }
+                            if tokio::time::timeout(keepalive_interval, &mut dispatched).await.is_ok() {
+                                break;
+                            }
+                            drop(frames.try_send(Ok(cluster.peers.frame(Vec::new()))));
+                            keepalives -= 1;
+                        }
                     }
                     Some(Err(_)) | None => open = false,
                 },
