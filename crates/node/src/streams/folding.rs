@@ -9,6 +9,7 @@
 //! leader change, the new leader finds the origin in the state `Sealing` and continues.
 
 mod pace;
+mod size;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::pace::{Backlog, Pace, SPACING_MAX};
+use self::size::SizeLimit;
 use super::batching::FOLDS;
 use super::thin::STREAMED_WITHIN;
 use super::{State, Streams};
@@ -44,7 +46,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// For this long after a large fold, deltas are folded only once their streams have reached the followers, so
 /// that the leader can send thin entries. The period covers that wait plus one batching delay.
 const BUSY_FOR: Duration = STREAMED_WITHIN.saturating_add(FOLDS.most());
-/// The approximate size limit of one proposal. Two proposals fit into an entry.
+/// The highest [`SizeLimit`] of one proposal. Two proposals fit into an entry.
 const BYTES_MAX: usize = 500 << 10;
 /// The maximum number of proposals in flight per range.
 const IN_FLIGHT_MAX: usize = 4;
@@ -62,6 +64,7 @@ struct FoldState {
     token: Option<LeaderToken>,
     cursor: FoldCursor,
     in_flight: usize,
+    size_limit: SizeLimit,
     /// Set when a proposal fails. Proposals resume once none is in flight and this instant has passed.
     failed: Option<Instant>,
     /// A change of the range's origins or feature level is in flight.
@@ -86,7 +89,7 @@ struct FoldState {
 }
 
 enum Outcome {
-    Fold(RangeId, Result<LogPosition, Error>),
+    Fold { range: RangeId, bytes: usize, took: Duration, result: Result<LogPosition, Error> },
     Origins(RangeId, Result<LogPosition, Error>),
 }
 
@@ -127,10 +130,11 @@ impl Folder {
         let mut changed = replicas.changes.subscribe();
         let mut next_poll = Instant::now() + POLL_INTERVAL;
         let mut wake_at = next_poll;
+        let mut round_trip = Duration::ZERO;
         loop {
             tokio::select! {
                 biased;
-                Some(outcome) = pending.next(), if !pending.is_empty() => settle(&mut ranges, outcome),
+                Some(outcome) = pending.next(), if !pending.is_empty() => settle(&mut ranges, outcome, round_trip),
                 Some(need) = self.requests.recv() => ranges.entry(need.range).or_default().requests.push(need),
                 _ = changes.changed() => sleep(GATHER).await,
                 () = sleep_until(wake_at) => {}
@@ -139,7 +143,7 @@ impl Folder {
                 ranges.entry(need.range).or_default().requests.push(need);
             }
             while let Some(Some(outcome)) = pending.next().now_or_never() {
-                settle(&mut ranges, outcome);
+                settle(&mut ranges, outcome, round_trip);
             }
             changes.mark_unchanged();
             let now = Instant::now();
@@ -148,7 +152,7 @@ impl Folder {
                 next_poll = now + POLL_INTERVAL;
                 let nodes = replicas.cluster.other_nodes().into_iter();
                 let live = nodes.filter(|node| replicas.cluster.is_live(*node)).collect();
-                let round_trip = replicas.cluster.peers.round_trip_max();
+                round_trip = replicas.cluster.peers.round_trip_max();
                 let mut state = streams.state();
                 state.delivery.live = live;
                 state.flow_control.round_trip = round_trip;
@@ -182,14 +186,16 @@ impl Folder {
     }
 }
 
-fn settle(ranges: &mut BTreeMap<RangeId, FoldState>, outcome: Outcome) {
+fn settle(ranges: &mut BTreeMap<RangeId, FoldState>, outcome: Outcome, round_trip: Duration) {
     match outcome {
-        Outcome::Fold(range, result) => {
+        Outcome::Fold { range, bytes, took, result } => {
             let folds = ranges.entry(range).or_default();
             folds.in_flight = folds.in_flight.saturating_sub(1);
             if let Err(error) = result {
                 tracing::debug!(%range, %error, "a fold was not applied");
                 folds.failed = Some(Instant::now() + PAUSE);
+            } else {
+                folds.size_limit.observe(bytes, took, round_trip);
             }
         }
         Outcome::Origins(range, result) => {
@@ -303,9 +309,9 @@ impl FoldState {
                 Some((origin, by_age.into_iter().chain(by_report).min()?))
             };
             let limits = origins.iter().filter_map(|origin| limit(origin.node)).collect();
-            let segments =
-                streams.next_segments(&mut self.cursor, handle, &origins, &need, &limits);
-            self.is_behind = segments.iter().map(Segment::size).sum::<usize>() >= BYTES_MAX;
+            let segments = streams.next_segments(self, handle, &origins, &need, &limits);
+            let bytes: usize = segments.iter().map(Segment::size).sum();
+            self.is_behind = bytes >= self.size_limit.bytes();
             self.batched += segments.iter().map(|segment| segment.deltas.len()).sum::<usize>();
             let batch = FOLDS.after(self.batched);
             if !self.is_behind {
@@ -319,9 +325,11 @@ impl FoldState {
             }
             if !segments.is_empty() {
                 self.in_flight += 1;
-                self.proposed = Some(Instant::now());
+                let proposed = *self.proposed.insert(Instant::now());
                 let folded = handle.proposer.fold(segments);
-                pending.push(async move { Outcome::Fold(range, folded.await) }.boxed());
+                let outcome =
+                    move |result| Outcome::Fold { range, bytes, took: proposed.elapsed(), result };
+                pending.push(folded.map(outcome).boxed());
             }
         }
         let cursor = &self.cursor;
@@ -365,7 +373,7 @@ fn missing_origin(handle: &Replica, origins: &[Origin]) -> Option<NodeId> {
 impl Streams {
     fn next_segments(
         &self,
-        cursor: &mut FoldCursor,
+        FoldState { cursor, size_limit, .. }: &mut FoldState,
         handle: &Replica,
         origins: &[Origin],
         need: &OriginTimestamps,
@@ -387,7 +395,7 @@ impl Streams {
         };
         let up_to = |origin| limits.get(&origin).copied().unwrap_or(Timestamp(u64::MAX));
         let watermarks = |origin| Some(up_to(origin).min(watermarks(origin)?));
-        let segments = cursor.next(origins, span, overlay, watermarks, need, BYTES_MAX);
+        let segments = cursor.next(origins, span, overlay, watermarks, need, size_limit.bytes());
         if InjectedBug::OverlayDropped.is_on() {
             for segment in &segments {
                 let dropped = origins.iter().find(|origin| origin.node == segment.origin);
