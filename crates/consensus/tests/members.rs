@@ -63,8 +63,8 @@ async fn the_purge_of_a_kept_log_leaves_the_entries_that_a_new_replica_needs() {
     let (mut cluster, token) = cluster().await;
     cluster.node(1).context.snapshots.log_room().set(1 << 30);
     cluster.net.isolate(3);
-    for _ in 0..20 {
-        fill(&cluster, 1, token, "overwritten", 10).await;
+    for keys in [300, 200] {
+        fill(&cluster, 1, token, "overwritten", keys).await;
     }
     let (expecting, sent) = (cluster.expect(NEW), cluster.group(1).status().applied_index);
     make(&mut cluster, token, expecting).await;

@@ -27,8 +27,8 @@ use crate::wire::{Request, Response};
 
 /// Beyond this many times the range's size on disk, a snapshot is cheaper than the log ...
 const RANGE_SIZES_MAX: u64 = 2;
-/// ... but every range may keep this many times the usual size limit of a log.
-const LOG_LIMITS_MIN: u64 = 16;
+/// ... but every range may keep this many times the usual size limit of a log, because that size omits recent writes.
+const LOG_LIMITS_MIN: u64 = 4;
 
 /// The other members' needs for the log of one replica.
 pub(super) struct Retention<'a> {

@@ -134,7 +134,7 @@ fn a_log_that_is_much_larger_than_its_range_is_not_kept() {
     play(keeping(4, 3), split_at(&[]), async |script| {
         let [leader, follower, absent] = script.nodes_of("a").await?;
         script.on(move |cluster| cluster.crash(absent, Crash::PowerLost)).await;
-        for _ in 0..40 {
+        for _ in 0..24 {
             script.write_keys("a", 1).await?;
         }
         script.until_purged([leader, follower]).await?;
