@@ -24,6 +24,9 @@ use crate::snapshot::{Header, StagedSet};
 use crate::types::Vote;
 use crate::wire::{self, Request, Response};
 
+/// The end of the refusal by a node that has not applied a split yet. Senders recognize it.
+pub(super) const HOLDS_KEYS: &str = "still holds keys of the snapshot";
+
 /// A replica that this node expects a snapshot to create. Cheap to clone; clones share the state.
 #[derive(Clone)]
 pub struct Creation {
@@ -153,9 +156,9 @@ impl Creation {
     pub(crate) fn check_keys(&self, header: &Header) -> io::Result<()> {
         match spans::holder(&*self.inner.store.engine.snapshot(), &header.meta)? {
             Some(other) if other == self.range() && self.replaces.is_some() => Ok(()),
-            Some(other) => Err(io::Error::other(format!(
-                "the replica of {other} on this node still holds keys of the snapshot"
-            ))),
+            Some(other) => {
+                Err(io::Error::other(format!("the replica of {other} on this node {HOLDS_KEYS}")))
+            }
             None => Ok(()),
         }
     }

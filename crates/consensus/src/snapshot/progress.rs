@@ -11,6 +11,8 @@ use latitude_types::{RangeId, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::creation::HOLDS_KEYS;
+
 /// A failed snapshot that is not retried within this time is no longer needed.
 const RETRIED_WITHIN: Duration = Duration::from_secs(5);
 
@@ -42,6 +44,8 @@ pub enum SnapshotState {
     Queued,
     /// The receiver has not accepted the header yet.
     Starting,
+    /// The receiver must first catch up with a split, which may make the snapshot unnecessary.
+    Deferred,
     /// Rows are being sent.
     Sending,
     /// The receiver does not reply. The transfer resumes when it does.
@@ -58,6 +62,7 @@ impl SnapshotState {
         match self {
             Self::Queued => "queued",
             Self::Starting => "starting",
+            Self::Deferred => "deferred",
             Self::Sending => "sending",
             Self::Interrupted => "interrupted",
             Self::Installing => "installing",
@@ -151,7 +156,10 @@ impl Attempt {
     pub(super) fn fail(self, error: String) {
         let mut table = self.attempts.0.lock();
         let Some(mut progress) = table.running.remove(&self.id) else { return };
-        (progress.state, progress.error) = (SnapshotState::Failed, Some(error));
+        (progress.state, progress.error) = match error.ends_with(HOLDS_KEYS) {
+            true => (SnapshotState::Deferred, None),
+            false => (SnapshotState::Failed, Some(error)),
+        };
         table.failed.insert((progress.range, progress.to), (Instant::now(), progress));
     }
 
@@ -163,5 +171,23 @@ impl Attempt {
 impl Drop for Attempt {
     fn drop(&mut self) {
         self.attempts.0.lock().running.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_types::{Generation, NodeId};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_that_waits_for_a_split_is_deferred_and_then_forgotten() {
+        let (attempts, to) =
+            (Attempts::default(), ReplicaId { node: NodeId(3), generation: Generation(1) });
+        attempts.begin(RangeId(5), to).fail(format!("the replica of r3 on this node {HOLDS_KEYS}"));
+        let listed = attempts.report().remove(0);
+        assert_eq!((listed.state, listed.error), (SnapshotState::Deferred, None));
+        tokio::time::sleep(RETRIED_WITHIN).await;
+        assert!(attempts.report().is_empty());
     }
 }

@@ -120,7 +120,9 @@ impl Survey {
         for (node, report) in &self.nodes {
             findings.shedding.extend(report.shedding.iter().map(|shed| (*node, shed.clone())));
             let status = |snapshot| super::snapshots::status(*node, snapshot);
-            findings.snapshots.extend(report.snapshots.iter().map(status));
+            findings.snapshots.extend(
+                report.snapshots.iter().map(status).filter(|snapshot| !self.is_obsolete(snapshot)),
+            );
         }
         let keyspaces: BTreeMap<_, _> = directory.keyspaces().map(|of| (of.id, &**of)).collect();
         for range in directory.ranges() {
@@ -209,6 +211,13 @@ impl Survey {
             [0, held.generation.0].contains(&replica.generation).then_some((held.node, replica))
         });
         named.collect()
+    }
+
+    /// Whether a snapshot has sent nothing, and its receiver has caught up without it.
+    fn is_obsolete(&self, snapshot: &SnapshotStatus) -> bool {
+        let replicas = self.replicas.get(&RangeId(snapshot.range_id));
+        let receiver = replicas.and_then(|replicas| replicas.get(&NodeId(snapshot.to_node)));
+        snapshot.bytes == 0 && receiver.is_some_and(|replica| self.is_caught_up(replica))
     }
 
     fn is_caught_up(&self, replica: &RunningReplica) -> bool {
