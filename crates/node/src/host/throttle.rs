@@ -8,6 +8,7 @@
 //! A write waits in the queue of its range's slowest voter. Each node that accepts writes applies the whole limit:
 //! if their sum is too high, the backlog grows and lowers the limit. So the nodes need not agree on shares.
 
+mod flush;
 mod pressure;
 mod queue;
 
@@ -53,6 +54,7 @@ struct State {
     /// Dropping a sender admits its write.
     queues: BTreeMap<Debtor, Queue<oneshot::Sender<()>>>,
     arrivals: u64,
+    average_limit: Option<u64>,
 }
 
 /// Takes a write out of its queue when it times out or is cancelled.
@@ -70,6 +72,11 @@ impl Throttle {
     /// The limit that this node's store needs, in bytes per second.
     pub(crate) fn own_limit(&self) -> Option<u64> {
         self.state.lock().queues.get(&Debtor::Own).map(|queue| queue.limit)
+    }
+
+    /// The limit for peers. It omits the limit for flushes, which changes faster than they poll.
+    pub(crate) fn reported_limit(&self) -> Option<u64> {
+        self.state.lock().average_limit
     }
 
     /// The store with the lowest limit, among this node's and those of some peers.
@@ -157,14 +164,19 @@ pub(super) async fn run(host: Arc<Host>) {
     let Host { throttle, engine, .. } = &*host;
     let mut pressure = Pressure::default();
     let (mut sampled, mut released) = (Instant::now(), Instant::now());
+    let (mut flush_limit, mut is_flushing) = (None, false);
     loop {
-        sleep(if throttle.is_active() { RELEASE_INTERVAL } else { SAMPLE_INTERVAL }).await;
-        let now = Instant::now();
+        sleep(if throttle.is_active() || is_flushing { RELEASE_INTERVAL } else { SAMPLE_INTERVAL })
+            .await;
+        let (now, backlog) = (Instant::now(), engine.backlog());
+        is_flushing = backlog.full_memtables > 0;
+        flush_limit = flush::next_limit(flush_limit, &backlog, now - released);
         if now >= sampled + SAMPLE_INTERVAL {
             sampled = now;
-            pressure.observe(&engine.backlog(), || engine.usage().data_bytes);
-            throttle.set_limit(Debtor::Own, pressure.limit());
+            pressure.observe(&backlog, || engine.usage().data_bytes);
+            throttle.state.lock().average_limit = pressure.limit();
         }
+        throttle.set_limit(Debtor::Own, pressure.limit().into_iter().chain(flush_limit).min());
         for queue in throttle.state.lock().queues.values_mut() {
             queue.release(now - released);
         }

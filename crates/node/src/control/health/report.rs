@@ -30,7 +30,7 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
         damaged: damaged.collect(),
         disk_full: replicas.host.is_disk_full(),
         shedding: replicas.host.metrics.shedding.report(),
-        write_limit: replicas.host.throttle.own_limit().unwrap_or(0),
+        write_limit: replicas.host.throttle.reported_limit().unwrap_or(0),
         snapshots: super::snapshots::outgoing(replicas, request),
         stopping: replicas.host.stopping.is_cancelled(),
         clock_unsynced: replicas.cluster.peers.is_unsynced(),

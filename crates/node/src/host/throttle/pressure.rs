@@ -11,7 +11,7 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The weight of a sample. The backlog jumps with each flush and compaction, and the limit follows within seconds.
 const SAMPLE_WEIGHT: f64 = 1.0 / 16.0;
 /// The first limit, in bytes per second.
-const LIMIT_MAX: u64 = 256 << 20;
+pub(super) const LIMIT_MAX: u64 = 256 << 20;
 const HALVINGS_MAX: u32 = 10;
 /// The lowest limit, in bytes per second.
 pub(super) const LIMIT_MIN: u64 = LIMIT_MAX >> HALVINGS_MAX;
