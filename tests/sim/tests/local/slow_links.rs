@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use futures::future::{try_join, try_join_all};
 use latitude_client::wire::command::Operation;
 use latitude_client::{Level, wire};
+use latitude_sim::cluster::Crash;
 use latitude_sim::{ClientHost, Cluster, Layout};
 use tokio::time::sleep;
 
@@ -29,6 +30,7 @@ fn cluster(seed: u64) -> Cluster {
         let request = wire::CreateKeyspaceRequest {
             name: KEYSPACE.into(),
             split_at: KEYS.into_iter().map(Into::into).collect(),
+            prefer: "ap".into(),
             place: ["ap", "eu", "us"].map(one_replica).into(),
             ..Default::default()
         };
@@ -117,4 +119,27 @@ fn a_failover_does_not_wait_for_entries_that_the_follower_has() {
     let took =
         run_near(&mut cluster, 2, |host| async move { burst(&host, 2, |key| put(key, "v")).await });
     assert!(took < 4 * SECOND, "{took:?}");
+}
+
+/// n1 lacks few entries, but they take 36 s to arrive. A transfer to it would leave the range without a leader.
+#[test]
+fn a_preferred_node_leads_again_only_after_it_has_caught_up() {
+    let mut cluster = cluster(575);
+    cluster.crash(1, Crash::Killed);
+    cluster.run_for(3 * SECOND).unwrap();
+    run_near(&mut cluster, 2, |host| async move { burst(&host, 2, |_| medium_put("a")).await });
+    [2, 3].into_iter().for_each(|from| cluster.throttle(from, 1, 20_000));
+    cluster.restart(1);
+    run_near(&mut cluster, 2, |host| async move {
+        for _ in 0..100 {
+            send(&host, 2, put("a", "v"), 800).await?;
+            sleep(SECOND / 5).await;
+        }
+        Ok(())
+    });
+    let deadline = cluster.now() + 90 * SECOND;
+    while leader_of(&mut cluster, KEYSPACE, "a") != 1 {
+        assert!(cluster.now() < deadline, "n1 does not lead again");
+        cluster.run_for(10 * SECOND).unwrap();
+    }
 }

@@ -71,7 +71,7 @@ async fn relieve(kv: &Kv, handle: &Replica, candidates: &mut Candidates) {
         }
         candidates.hot.extend(load_key(kv, handle).map(|at| (range, at)));
     }
-    hand_over(kv, &directory, record, handle).await;
+    hand_over(kv, &directory, record, handle);
 }
 
 /// Splits at most one candidate, because a split outdates the reports.
@@ -144,7 +144,7 @@ async fn split_at(kv: &Kv, range: RangeId, at: Key, cause: Cause) {
 }
 
 /// Transfers a range to its preferred leader, if it is busy or its keyspace has a leader preference.
-async fn hand_over(kv: &Kv, directory: &Directory, record: &RangeRecord, handle: &Replica) {
+fn hand_over(kv: &Kv, directory: &Directory, record: &RangeRecord, handle: &Replica) {
     let Some(&to) = record.voters.first().filter(|to| **to != handle.group.replica()) else {
         return;
     };
@@ -159,8 +159,13 @@ async fn hand_over(kv: &Kv, directory: &Directory, record: &RangeRecord, handle:
         && offset <= kv.host.config.max_clock_offset
         && !kv.cluster.leases.may_be_silent(to.node)
         && !handle.group.status().joint
-        && let Err(error) = handle.group.start_transfer(to).await
     {
-        tracing::debug!(range = %record.id, %error, "leadership transfer failed");
+        // The target must first confirm that it has the log. Other ranges do not wait for that.
+        let handle = handle.clone();
+        kv.host.tasks.spawn("leader transfer", async move {
+            if let Err(error) = handle.group.transfer_leader(to.node).await {
+                tracing::debug!(range = %handle.id(), %error, "leadership transfer failed");
+            }
+        });
     }
 }
