@@ -70,6 +70,10 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
     // Do not count attempts that never began: an unreachable peer is retried indefinitely.
     SnapshotStats::count(&snapshots.stats.sent, u64::from(sent.is_ok()));
     SnapshotStats::count(&snapshots.stats.failed, u64::from(sent.is_err() && transfer.begun));
+    if transfer.begun {
+        let error = sent.as_ref().err().map(cause);
+        tracing::info!(%range, to = %to.1, error = error.as_deref(), "a snapshot transfer has ended");
+    }
     if let Err(error) = &sent {
         transfer.attempt.fail(cause(error));
     }
@@ -121,7 +125,6 @@ impl Transfer<'_> {
                         let why = "the base already holds entries from a later leader";
                         return Err(transfer_error(why));
                     }
-                    tracing::debug!(%range, to = %to.1, upto = last.index, "sending a snapshot");
                     snapshots.reached(range, Step::Build).map_err(failed)?;
                     self.push(part, None);
                     // The receiver checks the header before rows are read.
@@ -129,6 +132,7 @@ impl Transfer<'_> {
                         return Ok(reply);
                     }
                     self.begun = true;
+                    tracing::info!(%range, to = %to.1, upto = last.index, "sending a snapshot");
                     snapshots.recipients.begin(to, self.requested_at);
                 }
                 Part::Compressed(_) => unreachable!("parts are read uncompressed"),

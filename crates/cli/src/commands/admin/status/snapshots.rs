@@ -41,6 +41,8 @@ pub(super) fn to_json(snapshot: &SnapshotStatus) -> Json {
 fn line(snapshot: &SnapshotStatus) -> String {
     let (range, from, to) =
         (RangeId(snapshot.range_id), node(snapshot.from_node), node(snapshot.to_node));
+    let has_recovered = matches!(snapshot.state.as_str(), "sending" | "installing");
+    let error_label = if has_recovered { "earlier error" } else { "last error" };
     let facts = [
         Some(snapshot.state.clone()),
         snapshot.percent.map(|percent| format!("{percent} %")),
@@ -48,7 +50,7 @@ fn line(snapshot: &SnapshotStatus) -> String {
         Some(format!("requested {} ago", span(snapshot.elapsed_ms))),
         (snapshot.idle_ms >= IDLE_MS_MIN)
             .then(|| format!("no rows sent for {}", span(snapshot.idle_ms))),
-        snapshot.last_error.as_ref().map(|error| format!("last error: {error}")),
+        snapshot.last_error.as_ref().map(|error| format!("{error_label}: {error}")),
     ];
     let facts: Vec<_> = facts.into_iter().flatten().collect();
     format!("snapshot of {range} from {from} to {to}: {}\n", facts.join(", "))
@@ -72,6 +74,8 @@ mod tests {
             last_error: Some("no connection".into()),
         };
         assert_eq!(to_json(&stuck)["percent"], 40);
+        let resumed = SnapshotStatus { state: "sending".into(), ..stuck.clone() };
+        assert!(line(&resumed).ends_with("earlier error: no connection\n"));
         let mut all =
             vec![SnapshotStatus { state: "queued".into(), ..Default::default() }; LINES_MAX];
         all.push(stuck);
