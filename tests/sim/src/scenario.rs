@@ -40,7 +40,7 @@ pub const QUICK_APPLICATIONS: [u64; 3] = [64, 67, 70];
 pub const QUICK_WIDE: u64 = 71;
 /// The first seed whose nodes keep logs for absent members, which runs before every commit. Half of the later seeds do
 /// so too. The others send more snapshots.
-pub const FIRST_WITH_KEPT_LOGS: u64 = 1_000;
+pub const FIRST_WITH_KEPT_LOGS: u64 = 1_001;
 /// The time limit for serving every range, first with a healthy quorum and then with all nodes.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// A clock that was 10 s ahead is slewed back over 10 s, and its node is fenced until then.
