@@ -183,6 +183,8 @@ impl ChangeState {
             (Work::Refresh, Outcome::Done) => self.is_current = true,
             // A successful transfer ends this leadership. If it continues, the transfer has failed.
             (Work::Transfer, Outcome::Done) => self.back_off(work, 10 * RETRY_INTERVAL),
+            // Until a newer status arrives, the replica seems to be missing, and would get a second snapshot.
+            (Work::Create(_), Outcome::Done) => self.back_off(work, 2 * STATUS_TIMEOUT),
             (_, Outcome::Done | Outcome::Status(_)) => {}
             (work, Outcome::Failed(why)) => {
                 if !matches!(work, Work::Poll(_)) {

@@ -166,7 +166,7 @@ fn damage_in_a_kept_log_rebuilds_the_replica_that_sends_it() {
         assert!(script.on(move |cluster| cluster.damage_log(leader, range, 25)).await);
         script.on(move |cluster| cluster.restart(absent)).await;
         script.until("it is rebuilt", |cluster| cluster.snapshots_installed() > 0).await?;
-        script.end_absence(absent).await?;
+        assert_eq!(script.end_absence(absent).await?, 1);
         let status = script.host.client.status_of(&format!("node-{leader}:7400")).await?;
         ensure!(status.quarantine.is_empty(), "{}", status.quarantine);
         script.check_keys("a", MANY).await
