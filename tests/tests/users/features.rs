@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::Reason::{PermissionDenied, RateLimited, Unauthenticated};
-use latitude_client::{Level, wire as v1};
+use latitude_client::{Level, Scan, wire as v1};
 use latitude_rpc::net;
 use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::{eventually, raw};
@@ -29,6 +29,7 @@ async fn locks_watches_and_several_keys_obey_rights_and_limits() -> Result<()> {
     ensure_refused("a watch without a login", anonymous, Unauthenticated)?;
     each_key_needs_its_right(&it, &ada).await?;
     a_report_needs_the_right_to_read(&it, &ada).await?;
+    a_scan_needs_rights_only_in_the_ranges_that_it_reaches(&it).await?;
     let fence = only_an_allowed_lock_creates_the_keyspace(&it, &ada).await?;
     a_cache_ends_with_its_right(&it, &root).await?;
     a_watch_ends_with_its_right(&it, &ada, &root).await?;
@@ -89,6 +90,23 @@ async fn a_report_needs_the_right_to_read(cluster: &Secured, ada: &Node) -> Resu
         )?;
     }
     Ok(())
+}
+
+async fn a_scan_needs_rights_only_in_the_ranges_that_it_reaches(cluster: &Secured) -> Result<()> {
+    cluster.root("admin keyspace create halves", "")?;
+    cluster.root("admin range split l --keyspace halves", "")?;
+    cluster.root("put k1 v --keyspace halves", "")?;
+    eventually("the first page is served", async || {
+        let keys = cluster.at(0, Some("ada"))?.build().keyspace("halves");
+        ensure!(keys.scan(Scan::span("k", "z").limit(1)).await?.value.rows.len() == 1);
+        let all = keys.scan(Scan::span("k", "z")).await;
+        ensure!(
+            all.is_err_and(|error| error.reason == PermissionDenied),
+            "the second range was read"
+        );
+        Ok(())
+    })
+    .await
 }
 
 /// Returns the fence of the lock `k`.

@@ -170,7 +170,7 @@ impl Keyspace {
             own.iter().try_for_each(|own| session.join(own))?;
             let (keyspace, started) = (self.clone().with_session(session.clone()), Instant::now());
             let page = rest.read_part(&keyspace, usize::MAX, Some(&reduce.0), started).await;
-            let (served, page) = match page {
+            let (served, page, following) = match page {
                 Ok(page) => page,
                 Err(error) if error.is_retryable() || error.reason == Reason::DeadlineExceeded => {
                     gathered.missing.push(missing(&rest, error));
@@ -185,7 +185,7 @@ impl Keyspace {
             };
             seen.join(&session)?;
             let report = filter_report(&page);
-            next = rest.after(&rest.part(self, &served.route, 0), page.resume)?;
+            next = following;
             let aggregate = page.aggregate.filter(|_| next.as_ref() != Some(&rest));
             let mut aggregate = Aggregate::from_wire(
                 aggregate.ok_or_else(|| unexpected_reply("aggregate", false))?,

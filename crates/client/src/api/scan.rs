@@ -1,6 +1,7 @@
 //! Scans, which read rows in key order across ranges.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use latitude_rpc::FromWire;
@@ -179,16 +180,45 @@ impl Scan {
         }))
     }
 
-    /// Requests up to `rows` rows, or their aggregate, from the range that holds the next ones.
+    /// Requests up to `rows` rows, or their aggregate, from the range that holds the next ones. Also returns the rest of
+    /// the scan.
     pub(crate) async fn read_part(
         &self,
         keyspace: &Keyspace,
         rows: usize,
         reduce: Option<&v1::Reduction>,
         started: Instant,
-    ) -> Result<(Served, v1::ScanResult)> {
+    ) -> Result<(Served, v1::ScanResult, Option<Self>)> {
+        // A strict or sequential scan requests all its keys, so that the node can read ahead.
+        let was_widened = AtomicBool::new(false);
+        let widened = |route: &Route| {
+            let level = keyspace.options().level.or(route.default_level);
+            let part = self.part(route, rows);
+            if !level.is_some_and(Level::writes_through_log) {
+                return part;
+            }
+            was_widened.store(part.start != self.start || part.end != self.end, Ordering::Relaxed);
+            v1::Scan { start: self.start.clone(), end: self.end.clone(), ..part }
+        };
+        match self.request(keyspace, &widened, reduce, started).await {
+            Err(error)
+                if error.reason == Reason::PermissionDenied
+                    && was_widened.load(Ordering::Relaxed) => {}
+            result => return result,
+        }
+        // A scan needs rights only in the ranges that it reaches.
+        self.request(keyspace, &|route| self.part(route, rows), reduce, started).await
+    }
+
+    async fn request(
+        &self,
+        keyspace: &Keyspace,
+        part: &(dyn Fn(&Route) -> v1::Scan + Sync),
+        reduce: Option<&v1::Reduction>,
+        started: Instant,
+    ) -> Result<(Served, v1::ScanResult, Option<Self>)> {
         let is_query = reduce.is_some() || !self.filter.is_empty();
-        let operation = |route: &Route| match self.part(keyspace, route, rows) {
+        let operation = |route: &Route| match part(route) {
             scan if is_query => Wire::Query(v1::Query {
                 scan: Some(scan),
                 filter: self.filter.clone(),
@@ -207,8 +237,12 @@ impl Scan {
             ),
             _ => error,
         })?;
+        let part = part(&served.route);
         match served.reply.result.take() {
-            Some(v1::reply::Result::Scan(page)) if page.rows.len() <= rows => Ok((served, page)),
+            Some(v1::reply::Result::Scan(page)) if page.rows.len() <= part.limit as usize => {
+                let rest = self.after(&part, page.resume.clone())?;
+                Ok((served, page, rest))
+            }
             _ => Err(unexpected_reply("scan", false)),
         }
     }
@@ -222,20 +256,14 @@ impl Scan {
         }
     }
 
-    /// The part of the scan to request from a range. A strict or sequential scan requests all its keys, so that the node
-    /// can read ahead.
-    pub(crate) fn part(&self, keyspace: &Keyspace, route: &Route, rows: usize) -> v1::Scan {
-        let level = keyspace.options().level.or(route.default_level);
-        let (lower, upper) = match level.is_some_and(Level::writes_through_log) {
-            true => (&self.start, &self.end),
-            false => (&route.start, &route.end),
-        };
-        let end = match (&self.end, upper) {
+    /// The part of the scan that lies in a range.
+    fn part(&self, route: &Route, rows: usize) -> v1::Scan {
+        let end = match (&self.end, &route.end) {
             (Some(a), Some(b)) => Some(a.min(b).clone()),
             (a, b) => a.clone().or_else(|| b.clone()),
         };
         v1::Scan {
-            start: self.start.clone().max(lower.clone()),
+            start: self.start.clone().max(route.start.clone()),
             end,
             limit: rows.min(PART_ROWS_MAX) as u32,
             reverse: self.reverse,
@@ -322,7 +350,7 @@ pub(crate) async fn run<T>(
     loop {
         let wanted = limit - rows.len();
         let began = if rest.timeout_per_request { Instant::now() } else { started };
-        let (served, result) = rest.read_part(&of_parts, wanted, None, began).await?;
+        let (served, result, next) = rest.read_part(&of_parts, wanted, None, began).await?;
         report.merge(filter_report(&result));
         attempts += served.attempts;
         let level = keyspace.options().level.or(served.route.default_level);
@@ -340,7 +368,6 @@ pub(crate) async fn run<T>(
             bytes = bytes.saturating_add(row.key.len() + row.size());
             rows.push(convert(row, expiry)?);
         }
-        let next = rest.after(&rest.part(keyspace, &served.route, wanted), result.resume)?;
         let page_ends = rows.len() == limit || bytes >= page_bytes || next.is_none();
         if page_ends {
             let origin = Origin(Some((keyspace.name().to_owned(), served.route.keyspace)));
