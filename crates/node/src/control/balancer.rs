@@ -139,7 +139,7 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
             Mark::TransferUnderLease.hit();
         }
         transfers.push(async move {
-            if !keeps_running(&control.cluster, transfer.to).await {
+            if !is_fit_to_lead(&control.cluster, transfer.to).await {
                 return;
             }
             match handle.group.transfer_leader(transfer.to).await {
@@ -159,15 +159,15 @@ fn can_take_over(cluster: &Cluster, node: NodeId) -> bool {
     cluster.is_live(node) && !cluster.leases.may_be_silent(node)
 }
 
-/// Checks with a node that it is not stopping. A stopping node hands over its ranges, and a leadership that
-/// returned to it would end with its process.
-async fn keeps_running(cluster: &Cluster, node: NodeId) -> bool {
+/// Checks with a node that it is neither stopping nor short of disk, since its last report may be older. A leadership
+/// would end with the process of a stopping node, and a full one would refuse the range's writes.
+async fn is_fit_to_lead(cluster: &Cluster, node: NodeId) -> bool {
     if !cluster.peers.state(node).reports_health {
         return true;
     }
     let report =
         timeout(cluster.liveness_timeout(), cluster.peers.health(node, HealthRequest::default()));
-    matches!(report.await, Ok(Ok(report)) if !report.stopping)
+    matches!(report.await, Ok(Ok(report)) if !report.stopping && !report.disk_full)
 }
 
 fn has_space(control: &Control, node: NodeId) -> bool {

@@ -258,6 +258,26 @@ fn a_node_that_is_short_of_disk_leads_nothing_until_it_has_space() {
 }
 
 #[test]
+fn no_leader_returns_to_a_node_that_restarts_short_of_disk() {
+    let mut cluster = started(Layout::three_regions(107));
+    Workload::default().prepare(&mut cluster).unwrap();
+    // The restarts fall at different times between two health polls.
+    for down_ms in [8_000, 8_700, 9_400] {
+        cluster.crash(2, Crash::Killed);
+        cluster.run_for(Duration::from_millis(down_ms)).unwrap();
+        cluster.set_free_space(2, 1 << 20);
+        cluster.restart(2);
+        run_near(&mut cluster, 2, |host| async move {
+            for _ in 0..40 {
+                sleep(Duration::from_millis(200)).await;
+                ensure!(leaders_at(&host, 2).await? == 0, "n2 leads");
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_node_can_be_forgotten_right_after_it_stops_and_not_before() {
     let mut cluster = started(Layout::small(108));
     let forget = |cluster: &mut Cluster| {
