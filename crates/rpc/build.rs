@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .extern_path(".latitude.v1.CommandFrame", "crate::Commands")
         .extern_path(".latitude.v1.BatchRequest", "crate::Commands")
+        .extern_path(".latitude.v1.Commit", "crate::commit::Commit")
         .extern_path(".latitude.v1.Edit", "crate::names::Edit")
         .extern_path(".latitude.v1.GetPart", "crate::names::GetPart")
         .extern_path(".latitude.v1.GetMany", "crate::keys::GetMany")

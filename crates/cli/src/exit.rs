@@ -141,6 +141,7 @@ mod tests {
                 | Reason::TokenFromFuture
                 | Reason::NotEnabled
                 | Reason::NotOneGroup
+                | Reason::OutOfBounds
                 | Reason::PositionInvalid
                 | Reason::PositionForeign => 2,
                 Reason::LockLost => 125,
@@ -154,6 +155,7 @@ mod tests {
                 | Reason::StalenessUnproved
                 | Reason::RangeFrozen
                 | Reason::NotFolded
+                | Reason::Conflict
                 | Reason::NotOrigin
                 | Reason::SealPending
                 | Reason::NoLeader

@@ -11,6 +11,7 @@
 
 mod aggregate;
 mod commands;
+mod commit;
 mod convert;
 mod credentials;
 #[cfg(test)]
@@ -45,6 +46,7 @@ pub mod pb {
         tonic::include_proto!("latitude.v1");
 
         pub use crate::commands::{Commands as BatchRequest, Commands as CommandFrame};
+        pub use crate::commit::Commit;
         pub use crate::keys::{GetMany, Join, Query, Transact};
         pub use crate::names::{Edit, GetPart};
     }

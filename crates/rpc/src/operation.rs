@@ -62,6 +62,7 @@ impl Operation {
             Self::FlagDisable(op) => ("flag_disable", Write, op.key.len()),
             Self::GetMany(op) => ("get_many", Scan, op.keys.iter().map(Bytes::len).sum()),
             Self::Transact(op) => ("transact", Write, op.encoded_len()),
+            Self::Commit(op) => ("commit", Write, op.encoded_len()),
             Self::Lock(op) => ("lock", Write, op.key.len() + op.value.len()),
             Self::RenewLock(op) => ("renew_lock", Write, op.key.len()),
             Self::Unlock(op) => ("unlock", Write, op.key.len()),
@@ -82,6 +83,7 @@ impl Operation {
             Self::Touch(_) | Self::Persist(_) => Some("touch and persist"),
             Self::GetPart(_) => Some("partial reads of sets and maps"),
             Self::Edit(_) => Some(EDITS),
+            Self::Commit(_) => Some("transactions on any keys"),
             Self::Transact(op) => op.edits().next().map(|_| EDITS),
             _ => None,
         }
@@ -116,6 +118,7 @@ impl Operation {
                 Some(condition) => &condition.key,
                 None => written_key(op.writes.first()?.operation.as_ref()?),
             },
+            Self::Commit(op) => op.keys().next()?.1,
             Self::Join(_) => return None,
         })
     }
@@ -129,13 +132,14 @@ impl Operation {
                 let checked = op.conditions.iter().map(|condition| &condition.key);
                 written.map(written_key).chain(checked).collect::<BTreeSet<_>>().len()
             }
+            Self::Commit(op) => op.keys().collect::<BTreeSet<_>>().len(),
             _ => 1,
         };
         count.clamp(1, KEYS_MAX)
     }
 }
 
-fn written_key(write: &transact_write::Operation) -> &Bytes {
+pub(crate) fn written_key(write: &transact_write::Operation) -> &Bytes {
     use transact_write::Operation as Write;
     match write {
         Write::Put(op) => &op.key,

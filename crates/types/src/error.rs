@@ -198,6 +198,11 @@ reasons! {
     LockLost = "LOCK_LOST", Precondition;
     /// Another write has used the operation id, as when forked processes share a client id.
     IdReused = "ID_REUSED", Precondition;
+    /// The transaction was aborted, for example in favor of an older one. No attempt with its id takes effect, so send
+    /// it again with a new id.
+    Conflict = "CONFLICT", Unavailable;
+    /// An add in a transaction's function would take its counter out of bounds.
+    OutOfBounds = "OUT_OF_BOUNDS", Precondition;
 }
 
 impl fmt::Display for Reason {

@@ -1,0 +1,104 @@
+//! The message of a transaction on any keys. Like a [`Transact`](crate::pb::v1::Transact), it is counted while it is
+//! decoded.
+
+use prost::DecodeError;
+use prost::bytes::{Buf, BufMut, Bytes};
+use prost::encoding::{DecodeContext, WireType, message, skip_field};
+
+use crate::keys::KEYS_MAX;
+use crate::names::{Edit, NAMES_MAX};
+use crate::operation::written_key;
+use crate::pb::v1::{CommitCondition, CommitWrite, transact_write};
+
+/// The message `Commit`. Decoding stops after [`KEYS_MAX`] + 1 conditions and writes, and the receiver then rejects
+/// the command.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Commit {
+    /// The conditions, which must all hold.
+    pub conditions: Vec<CommitCondition>,
+    /// The writes, at most one for each key of a keyspace.
+    pub writes: Vec<CommitWrite>,
+}
+
+impl Commit {
+    const CONDITIONS: u32 = 1;
+    const WRITES: u32 = 2;
+
+    /// The keyspace and the key of each condition, and then of each write. An empty name stands for the keyspace of
+    /// the command.
+    pub fn keys(&self) -> impl Iterator<Item = (&str, &Bytes)> {
+        let checked = self
+            .conditions
+            .iter()
+            .filter_map(|item| Some((item.keyspace.as_str(), &item.condition.as_ref()?.key)));
+        let written = self.writes.iter().filter_map(|item| {
+            Some((item.keyspace.as_str(), written_key(item.write.as_ref()?.operation.as_ref()?)))
+        });
+        checked.chain(written)
+    }
+
+    /// The edits among its writes.
+    pub fn edits(&self) -> impl Iterator<Item = &Edit> {
+        self.writes.iter().filter_map(|item| match &item.write.as_ref()?.operation {
+            Some(transact_write::Operation::Edit(edit)) => Some(edit),
+            _ => None,
+        })
+    }
+
+    /// The number of changes in all its edits. Decoding stops after the write that exceeds [`NAMES_MAX`].
+    pub fn edit_changes(&self) -> usize {
+        self.edits().map(Edit::changes).sum()
+    }
+}
+
+impl prost::Message for Commit {
+    fn encode_raw(&self, buf: &mut impl BufMut) {
+        message::encode_repeated(Self::CONDITIONS, &self.conditions, buf);
+        message::encode_repeated(Self::WRITES, &self.writes, buf);
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire_type: WireType,
+        buf: &mut impl Buf,
+        ctx: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        let has_room = self.conditions.len() + self.writes.len() <= KEYS_MAX;
+        match tag {
+            Self::CONDITIONS if has_room => {
+                message::merge_repeated(wire_type, &mut self.conditions, buf, ctx)
+            }
+            Self::WRITES if has_room && self.edit_changes() <= NAMES_MAX => {
+                message::merge_repeated(wire_type, &mut self.writes, buf, ctx)
+            }
+            _ => skip_field(wire_type, tag, buf, ctx),
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        message::encoded_len_repeated(Self::CONDITIONS, &self.conditions)
+            + message::encoded_len_repeated(Self::WRITES, &self.writes)
+    }
+
+    fn clear(&mut self) {
+        self.conditions.clear();
+        self.writes.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn decoding_stops_one_key_above_the_limit() {
+        // Empty values of the fields 1 and 2, in turn.
+        let bytes = [0x0a, 0x00, 0x12, 0x00].repeat(1 << 16);
+        let commit = Commit::decode(&bytes[..]).unwrap();
+        assert_eq!(commit.conditions.len() + commit.writes.len(), KEYS_MAX + 1);
+        assert_eq!(Commit::decode(&commit.encode_to_vec()[..]), Ok(commit));
+    }
+}
