@@ -159,7 +159,7 @@ mod tests {
             oldest_ms,
             ..Default::default()
         };
-        let at = |node, deltas| v1::ListDeltasReply { node, deltas, others: Vec::new() };
+        let at = |node, deltas| v1::ListDeltasReply { node, deltas, ..Default::default() };
         // n3 did not respond.
         let all = summarize(vec![
             at(2, vec![of(7, 1, 9, 90), of(7, 3, 2, 10)]),

@@ -28,6 +28,10 @@ pub struct Edit {
     pub set_only: bool,
     /// Whether a set rejects it.
     pub map_only: bool,
+    /// The length-delimited [`Field`]s of a restored value.
+    pub load: Bytes,
+    /// Whether `load` adds to the value instead of replacing it.
+    pub load_appends: bool,
 }
 
 impl Edit {
@@ -37,6 +41,13 @@ impl Edit {
     const REPORT: u32 = 5;
     const SET_ONLY: u32 = 6;
     const MAP_ONLY: u32 = 7;
+    const LOAD: u32 = 8;
+    const LOAD_APPENDS: u32 = 9;
+
+    /// The most parts in `load`.
+    pub const LOAD_PARTS_MAX: usize = 1 << 16;
+    /// The most bytes of names and values in a `load` with several parts.
+    pub const LOAD_BYTES_MAX: usize = 4 << 20;
 
     /// The number of its changes.
     pub fn changes(&self) -> usize {
@@ -49,6 +60,7 @@ impl Edit {
             (Self::REPORT, self.report),
             (Self::SET_ONLY, self.set_only),
             (Self::MAP_ONLY, self.map_only),
+            (Self::LOAD_APPENDS, self.load_appends),
         ];
         flags.into_iter().filter_map(|(tag, is_set)| is_set.then_some(tag))
     }
@@ -60,6 +72,9 @@ impl prost::Message for Edit {
         bytes::encode_repeated(Self::ADD, &self.add, buf);
         message::encode_repeated(Self::PUT, &self.put, buf);
         bytes::encode_repeated(Self::REMOVE, &self.remove, buf);
+        if !self.load.is_empty() {
+            bytes::encode(Self::LOAD, &self.load, buf);
+        }
         for tag in self.flags() {
             encoding::bool::encode(tag, &true, buf);
         }
@@ -82,6 +97,10 @@ impl prost::Message for Edit {
             }
             Self::REPORT => encoding::bool::merge(wire_type, &mut self.report, buf, ctx),
             Self::SET_ONLY => encoding::bool::merge(wire_type, &mut self.set_only, buf, ctx),
+            Self::LOAD => bytes::merge(wire_type, &mut self.load, buf, ctx),
+            Self::LOAD_APPENDS => {
+                encoding::bool::merge(wire_type, &mut self.load_appends, buf, ctx)
+            }
             Self::MAP_ONLY => encoding::bool::merge(wire_type, &mut self.map_only, buf, ctx),
             _ => skip_field(wire_type, tag, buf, ctx),
         }
@@ -92,6 +111,7 @@ impl prost::Message for Edit {
             + bytes::encoded_len_repeated(Self::ADD, &self.add)
             + message::encoded_len_repeated(Self::PUT, &self.put)
             + bytes::encoded_len_repeated(Self::REMOVE, &self.remove)
+            + if self.load.is_empty() { 0 } else { bytes::encoded_len(Self::LOAD, &self.load) }
             + self.flags().map(|tag| encoding::bool::encoded_len(tag, &true)).sum::<usize>()
     }
 

@@ -308,10 +308,33 @@ impl Admin {
 
     /// Returns the current settings and range bounds of all keyspaces. It needs a quorum of the meta range.
     pub async fn export_keyspaces(&self) -> Result<Vec<v1::ExportedKeyspace>> {
-        let reply = self.read(v1::ExportKeyspacesRequest {}, |mut admin, request| {
+        let reply = self.read(v1::ExportKeyspacesRequest::default(), |mut admin, request| {
             Box::pin(async move { admin.export_keyspaces(request).await })
         });
         Ok(reply.await?.keyspaces)
+    }
+
+    /// Fails if a keyspace with these settings could not be created, unless the only reason is that it exists.
+    #[doc(hidden)]
+    pub async fn check_keyspace(&self, settings: v1::CreateKeyspaceRequest) -> Result<()> {
+        let request = v1::ExportKeyspacesRequest { check: Some(settings) };
+        let reply = self.read(request, |mut admin, request| {
+            Box::pin(async move { admin.export_keyspaces(request).await })
+        });
+        reply.await.map(drop)
+    }
+
+    /// Lists the unfolded local writes at each node that the serving node can reach.
+    #[doc(hidden)]
+    pub async fn deltas(&self) -> Result<Vec<v1::ListDeltasReply>> {
+        let request = v1::ListDeltasRequest { keyspace: String::new(), all_nodes: true };
+        let reply = self.read(request, |mut admin, request| {
+            Box::pin(async move { admin.list_deltas(request).await })
+        });
+        let mut own = reply.await?;
+        let mut replies = std::mem::take(&mut own.others);
+        replies.push(own);
+        Ok(replies)
     }
 
     /// Returns all roles and users, with the hashes of their passwords and tokens.

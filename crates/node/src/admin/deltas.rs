@@ -26,6 +26,7 @@ pub(crate) async fn list(
         return Err(Error::new(Reason::ReplicaBehind, message));
     }
     let now_ms = kv.streams.now_ms();
+    let clock = kv.host.clock.hybrid().reading().clock.0;
     let row = |record: &RangeRecord, total: &OfOrigin, held_back: HeldBack| {
         let keyspace = directory.keyspaces().find(|keyspace| keyspace.id == record.keyspace);
         v1::UnfoldedDeltas {
@@ -67,7 +68,7 @@ pub(crate) async fn list(
         others =
             broadcast(&kv.cluster, |mut admin| async move { admin.list_deltas(own()).await }).await;
     }
-    Ok(v1::ListDeltasReply { node: node.0, deltas, others })
+    Ok(v1::ListDeltasReply { node: node.0, deltas, others, clock })
 }
 
 /// Why an origin's writes are not folded yet, and the nodes involved.

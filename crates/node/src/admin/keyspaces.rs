@@ -12,10 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use latitude_directory::{
-    Change, Counter, Directory, KeyspaceOptions, KeyspaceRecord, KeyspaceState, RangeRecord,
+    Change, Counter, Directory, Home, KeyspaceOptions, KeyspaceRecord, KeyspaceState, RangeRecord,
     RegionReplicas, key as directory_key,
 };
-use latitude_placement::{PerRegion, Policy, SPLIT_RANGES_MAX, place, split_points};
+use latitude_placement::{PerRegion, Policy, ReplicaSet, SPLIT_RANGES_MAX, place, split_points};
+use latitude_range::ValueType;
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{
@@ -38,32 +39,53 @@ const NAME_LEN_MAX: usize = 64;
 /// The default and the maximum of a keyspace's value size limit.
 const VALUE_LEN: (u32, u32) = (1 << 20, 8 << 20);
 
-pub(crate) async fn create_keyspace(
-    kv: &Kv,
-    request: v1::CreateKeyspaceRequest,
-) -> Result<v1::CreateKeyspaceReply, Error> {
-    let deadline = Instant::now() + COMMAND_TIMEOUT;
+/// The validated settings of a new keyspace, and the nodes of its ranges.
+pub(crate) struct Planned {
+    value_type: ValueType,
+    default_level: Level,
+    value_len_max: u32,
+    options: KeyspaceOptions,
+    homes: Vec<Home>,
+    points: Vec<Vec<u8>>,
+    placed: Vec<ReplicaSet>,
+}
+
+/// Validates and places a new keyspace. It changes nothing, and accepts a name that is in use.
+pub(crate) async fn plan_keyspace(
+    cluster: &Cluster,
+    request: &v1::CreateKeyspaceRequest,
+) -> Result<Planned, Error> {
     check_name(&request.name)?;
-    let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
     let value_type = values::value_type_from_wire(request.r#type)?;
     let default_level =
         Option::<Level>::from_wire(request.default_level)?.unwrap_or(Level::DEFAULT);
     let value_len_max = value_len_max(request.value_len_max)?;
-    let options = options::of_new(&request)?;
-    let homes = homes::of_new(&kv.cluster, &request.homes, &options)?;
-    let points = homes::with_bounds(between_groups(&split_at(&request)?, &options), &homes);
+    let options = options::of_new(request)?;
+    let homes = homes::of_new(cluster, &request.homes, &options)?;
+    let points = homes::with_bounds(between_groups(&split_at(request)?, &options), &homes);
     let policy = match request.place.as_slice() {
         [] => Policy::Spread,
         place => Policy::PerRegion(per_region_of_wire(place)?),
     };
     let learners = per_region_of_wire(&request.learners)?;
-    prefer::check(&request.prefer, &policy, &kv.cluster.catalog.current())?;
+    prefer::check(&request.prefer, &policy, &cluster.catalog.current())?;
+    let mut placed = place_on_live(cluster, &policy, &learners, points.len() + 1).await?;
+    homes::place(cluster, &homes, &points, &mut placed).await?;
+    Ok(Planned { value_type, default_level, value_len_max, options, homes, points, placed })
+}
+
+pub(crate) async fn create_keyspace(
+    kv: &Kv,
+    request: v1::CreateKeyspaceRequest,
+) -> Result<v1::CreateKeyspaceReply, Error> {
+    let deadline = Instant::now() + COMMAND_TIMEOUT;
+    let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
     // Fail early if the name is taken. `publish` detects a concurrent creation.
     if kv.cluster.catalog.current().keyspace(&request.name, None).is_ok() {
         return Err(exists(&request.name));
     }
-    let mut placed = place_on_live(&kv.cluster, &policy, &learners, points.len() + 1).await?;
-    homes::place(&kv.cluster, &homes, &points, &mut placed).await?;
+    let Planned { value_type, default_level, value_len_max, options, homes, points, placed } =
+        plan_keyspace(&kv.cluster, &request).await?;
     options::enable(kv, &options, deadline).await?;
     // Ids and ranges are unused until the keyspace is published, so an earlier failure has no effect.
     let not_applied = |error: Error| Error { outcome: Outcome::NotApplied, ..error };

@@ -301,9 +301,12 @@ impl Admin for Services {
 
     async fn export_keyspaces(
         &self,
-        _request: Request<v1::ExportKeyspacesRequest>,
+        request: Request<v1::ExportKeyspacesRequest>,
     ) -> Result<Response<v1::ExportKeyspacesReply>, Status> {
         let control = self.joined().await?;
+        if let Some(settings) = &request.get_ref().check {
+            keyspaces::plan_keyspace(&control.cluster, settings).await.map_err(status)?;
+        }
         admin::backup::export_keyspaces(&control.replicas).await.map(Response::new).map_err(status)
     }
 
