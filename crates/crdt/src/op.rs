@@ -7,7 +7,7 @@ use latitude_types::{Error, OperationKind, Reason, Timestamp, WriteTime};
 use serde::{Deserialize, Serialize};
 
 pub use self::traits::{Returns, Traits};
-use crate::{Edit, ValueType};
+use crate::{Edit, Load, ValueType};
 
 pub(crate) static EMPTY: Bytes = Bytes::new();
 
@@ -91,6 +91,8 @@ pub enum Op {
     Touch(Option<Box<Touched>>),
     /// Set, map: adds and removes several elements or fields.
     Edit(Box<Edit>),
+    /// Siblings, set, map, as a log write: restores a value.
+    Load(Box<Load>),
 }
 
 /// The register that a local touch has read. The order of its fields is part of the stored format.
@@ -205,6 +207,7 @@ impl Op {
             | Self::Lock(_)
             | Self::Transact
             | Self::Touch(_)
+            | Self::Load(_)
             | Self::Edit(_) => &EMPTY,
         }
     }
@@ -227,6 +230,7 @@ impl Op {
             | Self::Lock(_)
             | Self::Transact
             | Self::Touch(_)
+            | Self::Load(_)
             | Self::Edit(_) => None,
         }
     }

@@ -25,7 +25,7 @@ impl State {
     /// Whether the key has room for a write. The write replaces the siblings that it lists, or the element or
     /// field that it changes.
     ///
-    /// Always true for a write that adds nothing, and for one that does not make the key larger.
+    /// Always true for a load, for a write that adds nothing, and for one that does not make the key larger.
     pub fn has_room_for(
         &self,
         value_type: ValueType,
@@ -49,7 +49,7 @@ impl State {
         left <= CONTENT_LEN_MAX || left + ELEMENT_LEN + added <= visible
     }
 
-    /// An edit may fill a key only as far as single writes could. A restore can then write every key again.
+    /// An edit may fill a key only as far as single writes could.
     fn has_room_for_edit(&self, value_type: ValueType, edit: &Edit) -> bool {
         let lens = || edit.added().map(|(name, value)| ELEMENT_LEN + name.len() + value.len());
         let Some(largest) = lens().max() else { return true };

@@ -169,6 +169,7 @@ impl State {
             | Op::Reset
             | Op::Lock(_)
             | Op::Transact
+            | Op::Load(_)
             | Op::Touch(_) => Vec::new(),
         }
     }

@@ -69,6 +69,13 @@ fn the_layout_of_operations_never_changes() {
         (Op::Lock(LockOp::Renew { fence: commit_ts.time }), "0c0180808012"),
         (Op::Lock(LockOp::Release { fence: commit_ts.time }), "0c0280808012"),
         (Op::Transact, "0d"),
+        (
+            Op::Load(Box::new(latitude_crdt::Load {
+                parts: vec![(bytes(), bytes())],
+                appends: true,
+            })),
+            "10010162016201",
+        ),
     ] {
         assert_eq!(hex(&op), layout, "{op:?}");
     }

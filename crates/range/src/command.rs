@@ -108,7 +108,11 @@ pub struct TransactionWrite {
 impl TransactionWrite {
     /// Whether a transaction can contain the operation. It must not fail after other writes were applied.
     pub fn allows(op: &Op) -> bool {
-        matches!(op, Op::Add { .. } | Op::Edit(_)) || op.traits().returns == Returns::Version
+        match op {
+            Op::Add { .. } | Op::Edit(_) => true,
+            Op::Load(_) => false,
+            _ => op.traits().returns == Returns::Version,
+        }
     }
 }
 

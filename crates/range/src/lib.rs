@@ -71,7 +71,7 @@ pub use garbage::{Garbage, GarbageRow};
 pub use ids::{IdTable, Lookup, StoredResult};
 pub use image::{ImageChecksum, image_spans};
 pub use latitude_crdt::{
-    Content, Edit, Element, Expected, LockOp, Op, OpError, Returns, Sibling, Touched, Traits,
+    Content, Edit, Element, Expected, Load, LockOp, Op, OpError, Returns, Sibling, Touched, Traits,
     Value, ValueType,
 };
 pub use meta::{FEATURE_LEVEL, LOSING_FOLDS_LEVEL, Origin, OriginState, RangeMeta};

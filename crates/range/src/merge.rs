@@ -382,6 +382,7 @@ pub(crate) fn replaces_value(op: &Op) -> bool {
         | Op::Lock(_)
         | Op::Transact
         | Op::Touch(_)
+        | Op::Load(_)
         | Op::Edit(_) => false,
     }
 }

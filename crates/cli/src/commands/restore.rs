@@ -6,6 +6,7 @@
 
 mod job;
 mod keyspace;
+mod load;
 mod plan;
 mod replay;
 
@@ -243,7 +244,7 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
     }
     for key in &restored.incomplete {
         output.note(&format!(
-            "error: the key {key} was restored only in part: concurrent writes had made it larger than the limit of 4 MiB"
+            "error: the key {key} was restored only in part, because it has more than 4 MiB: run `latitude admin upgrade finish`, and restore its keyspace again"
         ))?;
     }
     if restored.expired > 0 {

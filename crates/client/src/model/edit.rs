@@ -4,6 +4,7 @@ use bytes::Bytes;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Result, WriteTime};
+use prost::Message;
 
 use crate::model::entry::Expiry;
 use crate::model::typed::TypedValue;
@@ -83,6 +84,16 @@ impl Edit {
     pub fn report(mut self) -> Self {
         self.0.report = true;
         self
+    }
+
+    /// For restores: replaces a whole value with these names and values, or appends them. It needs the right `admin`.
+    #[doc(hidden)]
+    pub fn load(parts: &[(Bytes, Bytes)], appends: bool) -> Self {
+        let mut load = Vec::new();
+        for (field, value) in parts.iter().cloned() {
+            v1::Field { field, value }.encode_length_delimited(&mut load).expect("a vector grows");
+        }
+        Self(v1::Edit { load: load.into(), load_appends: appends, ..v1::Edit::default() })
     }
 
     pub(crate) fn into_wire(self, key: Bytes) -> v1::Edit {

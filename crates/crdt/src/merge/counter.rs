@@ -52,6 +52,7 @@ pub(super) fn merge<I: Ids>(
         | Op::Lock(_)
         | Op::Transact
         | Op::Touch(_)
+        | Op::Load(_)
         | Op::Edit(_) => return Err(write.unsupported_by(ValueType::Counter)),
     };
     Ok(Outcome::Applied { superseded: false })

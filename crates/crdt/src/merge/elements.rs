@@ -35,6 +35,10 @@ pub(super) fn merge<I: Ids>(
     if is_new && let Op::Edit(edit) = write.op {
         add_parts(&mut live, edit, write, ids)?;
     }
+    if is_new && let Op::Load(load) = write.op {
+        live.extend(load.elements(write));
+        live.sort_by(|left, right| order(left).cmp(&order(right)));
+    }
     state.content = if live.is_empty() { Content::Deleted } else { Content::Live(live) };
     Ok(if is_new { Outcome::Applied { superseded: false } } else { Outcome::Duplicate })
 }
@@ -97,6 +101,7 @@ fn remove_replaced(live: &mut Vec<Element>, value_type: ValueType, write: &Write
             let names = edit.name_set();
             live.retain(|element| !names.contains(&element.name[..]));
         }
+        Op::Load(load) => load.remove_replaced(live, value_type),
         // Registers and counters have no elements.
         Op::CompareAndSet { .. } | Op::Add { .. } | Op::AddWithin { .. } | Op::Reset => {}
         // The range applies these as other operations.

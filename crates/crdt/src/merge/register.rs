@@ -31,6 +31,7 @@ pub(super) fn merge<E>(state: &mut State, write: &Write<'_>) -> Result<Outcome, 
         | Op::Lock(_)
         | Op::Transact
         | Op::Touch(_)
+        | Op::Load(_)
         | Op::Edit(_) => return Err(write.unsupported_by(ValueType::Register)),
     };
     let time = Some(write.time());

@@ -217,6 +217,15 @@ impl Op {
                 frees_space: edit.added().next().is_none(),
                 data_len: edit.data_len(),
             },
+            Self::Load(load) => Traits {
+                name: "load",
+                value_types: &[Siblings, Set, Map],
+                log_only: &[Siblings, Set, Map],
+                removes_observed: &[],
+                returns: Returns::Version,
+                frees_space: false,
+                data_len: load.data_len(),
+            },
             Self::Transact => Traits {
                 name: "transaction",
                 value_types: &[Register, Siblings, Counter, Set, Map, Flag],
@@ -249,7 +258,7 @@ mod tests {
     }
 
     /// One operation of each variant, in the order of the variants.
-    fn all() -> [Op; 16] {
+    fn all() -> [Op; 17] {
         [
             Op::Put { value: bytes(1) },
             Op::Delete,
@@ -272,6 +281,7 @@ mod tests {
                 remove: vec![bytes(4)],
                 report: true,
             })),
+            Op::Load(Box::new(crate::Load { parts: vec![(bytes(3), bytes(5))], appends: false })),
         ]
     }
 
@@ -341,7 +351,7 @@ mod tests {
     fn the_data_length_counts_values_elements_and_fields() {
         assert_eq!(
             all().map(|op| op.traits().data_len),
-            [1, 0, 5, 0, 0, 0, 4, 6, 15, 9, 0, 0, 10, 0, 0, 7]
+            [1, 0, 5, 0, 0, 0, 4, 6, 15, 9, 0, 0, 10, 0, 0, 7, 8]
         );
     }
 }

@@ -159,6 +159,11 @@ pub(crate) fn is_administration(path: &str) -> bool {
     Access::of(path) == Access::Admin
 }
 
+/// Checks that the principal has the right `admin`.
+pub(crate) fn check_admin(principal: &Principal, directory: &Directory) -> Result<(), Error> {
+    check_access(principal, Access::Admin, directory)
+}
+
 fn check_access(principal: &Principal, access: Access, directory: &Directory) -> Result<(), Error> {
     let Some(name) = principal.user() else { return Ok(()) };
     let (intent, right) = match access {

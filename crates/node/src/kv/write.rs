@@ -144,7 +144,9 @@ fn result_of(op: &Op, done: &WriteResult, lock_time: Duration) -> v1::reply::Res
         }
         Returns::Existence => Result::Touch(v1::TouchResult { exists: version.is_some() }),
         Returns::Version | Returns::Membership => match op {
-            Op::Edit(_) => Result::Edit(v1::EditResult { version, existed: existed() }),
+            Op::Edit(_) | Op::Load(_) => {
+                Result::Edit(v1::EditResult { version, existed: existed() })
+            }
             _ => Result::Write(v1::WriteResult { version }),
         },
     }

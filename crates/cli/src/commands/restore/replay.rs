@@ -1,7 +1,7 @@
 //! Applies one data file to a keyspace. Applying it again gives the same result, so a restore continues at the start of
 //! the file in which it was killed.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use latitude_client::{
 };
 use tokio::time::{Instant, sleep};
 
+use super::load;
 use crate::commands::import::window::Window;
 use crate::commands::import::write::{Writer, time_until};
 use crate::failure::Failure;
@@ -27,6 +28,8 @@ const SETTINGS_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Replay {
     keyspace: Keyspace,
     writer: Writer,
+    /// Whether the cluster has rejected a load because its upgrade is not finished.
+    lacks_loads: Cell<bool>,
     /// It outlives a file, so that the next one starts at full speed.
     window: RefCell<Window>,
     value_type: ValueType,
@@ -83,7 +86,16 @@ impl Replay {
         };
         let writer = Writer::new(keyspace.clone());
         let window = RefCell::new(Window::new(None, value_type));
-        Self { keyspace, writer, window, value_type, moment, no_expiry, may_have_expiry: false }
+        Self {
+            keyspace,
+            writer,
+            lacks_loads: Cell::new(false),
+            window,
+            value_type,
+            moment,
+            no_expiry,
+            may_have_expiry: false,
+        }
     }
 
     /// Returns the number of rows that have expired. `on_row` gets the number of finished rows. `incomplete` has the
@@ -174,19 +186,30 @@ impl Replay {
         }
         let started = Instant::now();
         loop {
-            match self.writer.write(row.clone()).await {
+            match self.write(&row).await {
                 Err(error)
                     if error.reason == Reason::ValueTooLarge
                         && started.elapsed() < SETTINGS_DELAY =>
                 {
                     sleep(SETTINGS_DELAY / 20).await;
                 }
-                Err(error) if error.reason == Reason::ValueTooLarge => {
+                Err(error) if error.reason == Reason::ValueTooLarge && self.lacks_loads.get() => {
                     return self.put_largest_last(row).await.unwrap_or(Err(error));
                 }
                 result => return result,
             }
         }
+    }
+
+    async fn write(&self, row: &Row) -> Result<(), Error> {
+        let parts = load::parts(&row.value);
+        if !parts.is_empty() && !self.lacks_loads.get() {
+            match Box::pin(load::write(&self.keyspace, row, &parts)).await {
+                Err(error) if error.reason == Reason::NotEnabled => self.lacks_loads.set(true),
+                result => return result,
+            }
+        }
+        self.writer.write(row.clone()).await
     }
 
     /// A collection accepts a part of any size until it has exceeded its limit. Returns `None` for other types.

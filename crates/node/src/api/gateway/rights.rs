@@ -35,6 +35,11 @@ pub(super) fn authorize(
                 _ => check_key(&write.key, &[Write]),
             })
         }
+        // It can take a key above the size limit.
+        Operation::Write { key, op: Op::Load(_), .. } => {
+            access::check_admin(principal, &directory)?;
+            check_key(key, &[Write])
+        }
         // The reply reveals the key's value.
         Operation::Write { key, op, .. } if op.traits().reads_value() => {
             check_key(key, &[Write, Read])

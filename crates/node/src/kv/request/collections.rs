@@ -4,15 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use latitude_range::{Edit, Op, OpError, ValueType};
+use latitude_range::{Edit, Load, Op, OpError, ValueType};
 use latitude_rpc::NAMES_MAX;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason};
+use prost::Message;
 
 /// The most bytes of names and values in an edit with several changes.
 const EDIT_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn parse_edit(wire: &v1::Edit, value_type: ValueType) -> Result<Op, Error> {
+    if !wire.load.is_empty() {
+        return parse_load(wire, value_type);
+    }
     if wire.set_only && value_type != ValueType::Set {
         return Err(OpError::Type { op: "edit elements", value_type }.into());
     }
@@ -38,6 +42,31 @@ pub(super) fn parse_edit(wire: &v1::Edit, value_type: ValueType) -> Result<Op, E
         return Err(Error::new(Reason::BatchTooLarge, message));
     }
     Ok(op)
+}
+
+fn parse_load(wire: &v1::Edit, value_type: ValueType) -> Result<Op, Error> {
+    let invalid = |why: &str| Error::new(Reason::ArgumentInvalid, format!("the load {why}"));
+    if wire.changes() > 0 || wire.report {
+        return Err(invalid("cannot be combined with other changes or a report"));
+    }
+    let (mut rest, mut parts, mut bytes) = (wire.load.clone(), Vec::new(), 0);
+    while !rest.is_empty() {
+        let v1::Field { field, value } =
+            v1::Field::decode_length_delimited(&mut rest).map_err(|_| invalid("is malformed"))?;
+        if field.is_empty() != (value_type == ValueType::Siblings)
+            || (value_type == ValueType::Set && !value.is_empty())
+        {
+            return Err(invalid("has a part that does not fit the keyspace's type"));
+        }
+        bytes += field.len() + value.len();
+        parts.push((field, value));
+        if parts.len() > v1::Edit::LOAD_PARTS_MAX
+            || (parts.len() > 1 && bytes > v1::Edit::LOAD_BYTES_MAX)
+        {
+            return Err(Error::new(Reason::BatchTooLarge, "the load is too large: split it"));
+        }
+    }
+    Ok(Op::Load(Box::new(Load { parts, appends: wire.load_appends })))
 }
 
 /// The sorted and distinct names that a command reads, if it is a partial read.

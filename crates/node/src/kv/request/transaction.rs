@@ -131,6 +131,9 @@ fn write(
         }
     };
     let (key, op, removed_ids) = parse_op(&command, keyspace)?;
+    if matches!(op, Op::Load(_)) {
+        return Err(Error::new(Reason::ArgumentInvalid, "a transaction cannot contain a load"));
+    }
     if !TransactionWrite::allows(&op) {
         let message = "an add in a transaction cannot have bounds: use a condition on the counter's last change";
         return Err(Error::new(Reason::ArgumentInvalid, message));

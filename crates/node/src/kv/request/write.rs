@@ -186,6 +186,12 @@ fn check_sizes(op: &Op, keyspace: &KeyspaceRecord) -> Result<(), Error> {
             fits("value", value)
         }
         Op::MapRemove { field } => is_name("field", field),
+        Op::Load(load) => load.parts.iter().try_for_each(|(name, value)| {
+            if keyspace.value_type != ValueType::Siblings {
+                is_name("name", name)?;
+            }
+            fits("value", value)
+        }),
         Op::Edit(edit) => {
             let what = if keyspace.value_type == ValueType::Set { "element" } else { "field" };
             edit.names().try_for_each(|name| is_name(what, name))?;
