@@ -5,9 +5,11 @@
 use bytes::Bytes;
 use latitude_crdt::{Op, Returns};
 use latitude_types::{
-    Epoch, Key, KeySpan, OperationId, OriginTimestamps, RangeId, Timestamp, WriteTime,
+    Epoch, Key, KeySpan, NodeId, OperationId, OriginTimestamps, RangeId, Timestamp, WriteTime,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::codec::{self, DecodeError};
 
 /// Makes every replica compute the checksum of its base at this log position. The base does not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -22,6 +24,22 @@ pub struct Audit {
 pub struct Expire {
     /// The keys.
     pub keys: Vec<Key>,
+    /// The origins that need not be folded first, because their replicas were replaced. If there are any, they follow
+    /// the keys in the entry, which needs feature level 6.
+    #[serde(skip)]
+    pub replaced: Vec<NodeId>,
+}
+
+impl Expire {
+    /// Decodes the body of an entry, with or without replaced origins.
+    pub(crate) fn decode(body: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode_to_end("log entry", body).or_else(|error| {
+            match codec::decode_to_end::<(Vec<Key>, Vec<NodeId>)>("log entry", body) {
+                Ok((keys, replaced)) if !replaced.is_empty() => Ok(Self { keys, replaced }),
+                _ => Err(error),
+            }
+        })
+    }
 }
 
 /// The keys from `at` on become a new range.

@@ -227,6 +227,9 @@ impl Entry {
             Body::Sweep(sweep) if kind == EntryKind::KeepingSweep => {
                 codec::encode(VERSION, &(head, sweep, sweep.keep_deletes_ms))
             }
+            Body::Expire(expire) if !expire.replaced.is_empty() => {
+                codec::encode(VERSION, &(head, expire, &expire.replaced))
+            }
             Body::Expire(expire) => codec::encode(VERSION, &(head, expire)),
             Body::Sweep(sweep) => codec::encode(VERSION, &(head, sweep)),
             Body::Audit(audit) => codec::encode(VERSION, &(head, audit)),
@@ -272,7 +275,7 @@ impl Entry {
                         let (sweep, keep_deletes_ms) = codec::decode_to_end("log entry", rest)?;
                         Body::Sweep(Sweep { keep_deletes_ms, ..sweep })
                     }
-                    EXPIRE => Body::Expire(codec::decode_to_end("log entry", rest)?),
+                    EXPIRE => Body::Expire(Expire::decode(rest)?),
                     RAISE => Body::RaiseLevel(codec::decode_to_end("log entry", rest)?),
                     AUDIT => Body::Audit(codec::decode_to_end("log entry", rest)?),
                     SEAL => Body::Seal(codec::decode_to_end("log entry", rest)?),

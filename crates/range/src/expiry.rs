@@ -65,6 +65,7 @@ impl Expire {
         if meta.value_type != ValueType::Register {
             // A write that was accepted in time extends the whole value, so it must be folded first.
             let origins = meta.origins.iter().filter(|origin| origin.state != OriginState::Sealed);
+            let origins = origins.filter(|origin| !self.replaced.contains(&origin.node));
             due = origins.map(|origin| origin.folded).fold(due, Timestamp::min);
         }
         for key in self.keys.iter().filter(|key| meta.span.contains(key.as_bytes())) {

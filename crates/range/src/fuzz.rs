@@ -162,7 +162,7 @@ fn entries() -> Vec<Entry> {
         Body::Sealed(of, Timestamp::from_ms(9)),
         Body::Sweep(Sweep { keep_deletes_ms: 500, ..sweep.clone() }),
         Body::Sweep(sweep),
-        Body::Expire(Expire { keys: vec![Key::new(b"k").unwrap()] }),
+        Body::Expire(Expire { keys: vec![Key::new(b"k").unwrap()], replaced: Vec::new() }),
         write(extended()),
         Body::Audit(Audit { format: 1 }),
         Body::RaiseLevel(crate::LOSING_FOLDS_LEVEL),

@@ -144,7 +144,7 @@ impl Log {
 
     /// Applies an expiry of the key `k`.
     fn expire(&mut self, at: u64) {
-        self.apply(at, Body::Expire(Expire { keys: vec![key("k")] }));
+        self.apply(at, Body::Expire(Expire { keys: vec![key("k")], replaced: Vec::new() }));
     }
 
     fn row(&self, name: &str) -> Option<ValueRow> {

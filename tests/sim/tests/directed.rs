@@ -12,6 +12,7 @@ mod detours;
 mod disk;
 mod everyday;
 mod expiry;
+mod expiry_outages;
 mod health;
 mod homes;
 mod kept_logs;

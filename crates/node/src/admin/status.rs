@@ -60,6 +60,7 @@ pub(crate) fn status(
             .into_iter()
             .chain(super::survival::warnings(&replicas.cluster.catalog.current()))
             .chain(kv.and_then(late_expiry))
+            .chain(kv.and_then(blocked_expiry))
             .chain(kv.and_then(failed_causal_read))
             .collect(),
     }
@@ -109,6 +110,17 @@ fn failed_causal_read(kv: &Kv) -> Option<String> {
             "a causal read failed on this node with REPLICA_BEHIND {} s ago, because {}",
             age.as_secs(),
             error.message
+        )
+    })
+}
+
+fn blocked_expiry(kv: &Kv) -> Option<String> {
+    let nodes: Vec<_> = kv.expiry_awaits().iter().map(NodeId::to_string).collect();
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "due keys of other types than register do not expire, because they wait for the writes of {}: the wait \
+             ends when the node returns, is replaced or is forgotten",
+            nodes.join(", ")
         )
     })
 }

@@ -11,20 +11,22 @@
 //! that are still there a second later.
 
 mod hints;
+mod origins;
 mod pace;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_range::{Body, Expire, OriginState, ValueType};
+use latitude_range::{Body, Expire};
 use latitude_storage::{Lane, key, offload};
-use latitude_types::{Error, Key, OriginTimestamps, RangeId, Reason, Timestamp};
+use latitude_types::{Error, Key, NodeId, OriginTimestamps, RangeId, Reason, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::hints::{Budget, Due};
+use self::origins::Origins;
 use self::pace::{Pace, Settled};
 use super::{Kv, quorum};
 use crate::replica::handle::Replica;
@@ -57,6 +59,8 @@ struct State {
     kept: Option<(Timestamp, Timestamp)>,
     /// The earliest of them in a replica on this node, as of the last retry.
     oldest: Option<Timestamp>,
+    /// The unreachable origins that those keys wait for.
+    awaited: BTreeSet<NodeId>,
     /// The next new hint, while a pass is behind.
     backlog: Option<Timestamp>,
     /// The last outage of each range that had one recently.
@@ -73,6 +77,11 @@ impl Default for Expirer {
 }
 
 impl Kv {
+    /// The unreachable nodes that due keys of this node's replicas wait for.
+    pub(crate) fn expiry_awaits(&self) -> BTreeSet<NodeId> {
+        self.expirer.state.lock().awaited.clone()
+    }
+
     /// How long the oldest due key of this node's replicas has waited for its removal.
     pub(crate) fn expiry_delay(&self) -> Duration {
         let oldest = {
@@ -123,11 +132,12 @@ async fn retry_kept(kv: &Kv) {
     loop {
         let kept = kv.expirer.state.lock().kept.take();
         sleep(RETRY_AFTER).await;
-        let oldest = match kept {
-            Some((first, last)) => pass(kv, first, last, Hints::Kept).await.oldest,
-            None => None,
+        let Pass { oldest, awaited, .. } = match kept {
+            Some((first, last)) => pass(kv, first, last, Hints::Kept).await,
+            None => Pass::default(),
         };
-        kv.expirer.state.lock().oldest = oldest;
+        let mut state = kv.expirer.state.lock();
+        (state.oldest, state.awaited) = (oldest, awaited);
     }
 }
 
@@ -139,16 +149,20 @@ enum Hints {
 }
 
 /// The result of a pass over hints.
+#[derive(Default)]
 struct Pass {
     /// The first hint after it, or [`Timestamp::MAX`].
     next: Timestamp,
     /// The earliest due key in a replica on this node.
     oldest: Option<Timestamp>,
+    /// The unreachable origins that due keys wait for.
+    awaited: BTreeSet<NodeId>,
 }
 
 /// Examines the hints from `first` to `last`, with a pause after each chunk.
 async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass {
     let (mut rest, mut oldest, mut position) = (key::node::expiries_from(first), None, first);
+    let mut awaited = BTreeSet::new();
     let mut followed = if hints == Hints::Kept { FOLLOWED_ROWS_MAX } else { 0 };
     let mut pace = Pace::new(kv.replicas.snapshots.background(), kv.replicas.snapshots.hints());
     loop {
@@ -185,6 +199,9 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
         for (handle, due) in by_replica(kv, chunk.due) {
             let first = due.iter().map(|due| due.expires).min();
             oldest = oldest.into_iter().chain(first).min();
+            if let Some(first) = first.filter(|_| hints == Hints::Kept) {
+                awaited.extend(Origins::for_expiry(kv, &handle, first).unreachable);
+            }
             if handle.leads() {
                 pause = PAUSE.0;
                 if let Some(settled) = propose(kv, handle, due).await {
@@ -194,7 +211,9 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
         }
         match chunk.next {
             Some((expires, row)) if expires <= last => (position, rest.start) = (expires, row),
-            next => return Pass { next: next.map_or(Timestamp::MAX, |(at, _)| at), oldest },
+            next => {
+                return Pass { next: next.map_or(Timestamp::MAX, |(at, _)| at), oldest, awaited };
+            }
         }
         if hints == Hints::New {
             kv.expirer.state.lock().backlog = Some(position);
@@ -238,17 +257,10 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
     if !may_expire(kv, &handle) {
         return None;
     }
-    // A value of another type expires only after all writes from before its expiry are folded.
-    let mut must_fold = OriginTimestamps::default();
-    if handle.record.value_type != ValueType::Register {
-        let last = due.iter().map(|due| due.expires).max().unwrap_or_default();
-        let origins = Arc::clone(&handle.group.origins().borrow());
-        for origin in origins.iter().filter(|origin| origin.state != OriginState::Sealed) {
-            if origin.folded < last && !kv.cluster.is_live(origin.node) {
-                return None;
-            }
-            must_fold.advance(origin.node, last);
-        }
+    let last = due.iter().map(|due| due.expires).max().unwrap_or_default();
+    let Origins { must_fold, unreachable, replaced } = Origins::for_expiry(kv, &handle, last);
+    if !unreachable.is_empty() {
+        return None;
     }
     let (of_task, (settle, settled)) = (kv.clone(), oneshot::channel());
     kv.host.tasks.spawn("expire", async move {
@@ -257,7 +269,8 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
             if must_fold != OriginTimestamps::default() {
                 kv.streams.propose_fold(handle.id(), must_fold).await?;
             }
-            expire(&kv, &handle, due.into_iter().map(|due| due.key).collect()).await
+            let keys = due.into_iter().map(|due| due.key).collect();
+            append(&kv, &handle, Expire { keys, replaced }).await
         };
         let late =
             |_| Err(Error::new(Reason::DeadlineExceeded, "the entry was not applied in time"));
@@ -272,8 +285,12 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
 
 /// On the leader: removes those of the keys that are due.
 pub(super) async fn expire(kv: &Kv, handle: &Replica, keys: Vec<Key>) -> Result<(), Error> {
-    let count = keys.len();
-    handle.proposer.propose_entry(Body::Expire(Expire { keys })).await?;
+    append(kv, handle, Expire { keys, replaced: Vec::new() }).await
+}
+
+async fn append(kv: &Kv, handle: &Replica, expire: Expire) -> Result<(), Error> {
+    let count = expire.keys.len();
+    handle.proposer.propose_entry(Body::Expire(expire)).await?;
     kv.host.metrics.observe_expired(count);
     Ok(())
 }

@@ -16,9 +16,12 @@ fn hex_of(value: &impl serde::Serialize) -> String {
 #[test]
 fn the_layouts_of_an_expiry_and_of_a_keeping_sweep_never_change() {
     let header = "8080801201040110";
-    let expire = Body::Expire(Expire { keys: vec![key("a"), key("b")] });
-    for (body, kind, rest) in [(expire, "0f", "0201610162"), (sweep(300), "10", "000000640000ac02")]
-    {
+    let expire = |replaced| Body::Expire(Expire { keys: vec![key("a"), key("b")], replaced });
+    for (body, kind, rest) in [
+        (expire(Vec::new()), "0f", "0201610162"),
+        (expire(vec![latitude_types::NodeId(3)]), "0f", "02016101620103"),
+        (sweep(300), "10", "000000640000ac02"),
+    ] {
         assert_eq!(hex::encode(entry(9, body).encode()), format!("01{kind}{header}{rest}"));
     }
 }

@@ -346,6 +346,7 @@ impl Values {
         let waits = meta.value_type != ValueType::Register;
         let origins =
             meta.origins.iter().filter(|origin| waits && origin.state != OriginState::Sealed);
+        let origins = origins.filter(|origin| !expire.replaced.contains(&origin.node));
         let due = origins.map(|origin| origin.folded).fold(now, Timestamp::min);
         for key in expire.keys.iter().filter(|key| meta.span.contains(key.as_bytes())) {
             self.key(key, meta).expire(due, now);
