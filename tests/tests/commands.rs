@@ -11,6 +11,7 @@ mod init;
 mod keyspaces;
 mod locks;
 mod numbers;
+mod pauses;
 mod playground;
 mod recovery;
 mod watches;

@@ -12,6 +12,7 @@ pub(crate) mod identity;
 pub(crate) mod incarnations;
 pub(crate) mod leases;
 pub(crate) mod liveness;
+mod pauses;
 pub(crate) mod peers;
 pub(crate) mod startup;
 pub(crate) mod status;
@@ -28,6 +29,7 @@ use self::catalog::Catalog;
 use self::identity::{Identity, Membership};
 use self::incarnations::Incarnations;
 use self::leases::Leases;
+use self::pauses::Pauses;
 use self::peers::Peers;
 use self::startup::StartupPhase;
 use crate::host::Host;
@@ -51,6 +53,7 @@ pub(crate) struct Cluster {
     /// The step that a starting node is in. `None`: it waits for `latitude init`.
     pub(crate) phase: watch::Sender<Option<StartupPhase>>,
     membership: Arc<SetOnce<Membership>>,
+    pauses: Pauses,
 }
 
 impl Cluster {
@@ -71,6 +74,7 @@ impl Cluster {
             quarantine_changed: Notify::new(),
             phase: watch::Sender::new(Some(StartupPhase::Opening)),
             membership,
+            pauses: Pauses::default(),
         }
     }
 

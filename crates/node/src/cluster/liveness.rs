@@ -31,6 +31,16 @@ impl Cluster {
         self.peers.silences().reports(own, node)
     }
 
+    /// Whether peers may look unreachable only because this process was paused. No plan or advice may rest on that.
+    pub(crate) fn is_liveness_stale(&self) -> bool {
+        self.pauses.is_recent(self.tick_gap_max()) && !self.all_are_live()
+    }
+
+    /// After a longer gap between two rounds of pings, a healthy peer's last reply may be too old.
+    fn tick_gap_max(&self) -> Duration {
+        self.liveness_timeout() * 3 / 4
+    }
+
     /// Whether every peer is live.
     pub(crate) fn all_are_live(&self) -> bool {
         self.other_nodes().into_iter().all(|node| self.is_live(node))
@@ -110,6 +120,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let every = cluster.ping_interval();
     let mut too_far = BTreeSet::new();
     loop {
+        cluster.pauses.tick(cluster.tick_gap_max());
         warn_of_distance(&cluster, &mut too_far);
         let time_limit = cluster.liveness_timeout();
 

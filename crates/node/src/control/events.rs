@@ -26,6 +26,9 @@ pub(super) fn logger(replicas: Arc<Replicas>) -> impl FnMut() {
     let mut leaderless: BTreeMap<RangeId, Instant> = BTreeMap::new();
     let mut logged_since = None;
     move || {
+        if replicas.cluster.is_liveness_stale() {
+            return;
+        }
         log_reachability(&replicas.cluster, &mut unreachable);
         let mut elected = Vec::new();
         let mut without_leader = BTreeSet::new();

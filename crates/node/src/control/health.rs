@@ -65,6 +65,9 @@ pub(crate) async fn of_cluster(control: &Control, age_max: Duration) -> Option<v
     if let Some((_, health)) = last.as_ref().filter(|(begun, _)| *begun + age_max > requested) {
         return Some(health.clone());
     }
+    while control.cluster.is_liveness_stale() && requested.elapsed() < REPORT_TIMEOUT {
+        sleep(control.cluster.ping_interval()).await;
+    }
     let begun = Instant::now();
     let health = advice::explain(survey(&control.replicas).await);
     *last = Some((begun, health.clone()));

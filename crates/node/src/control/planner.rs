@@ -50,7 +50,7 @@ pub(crate) async fn run(control: Arc<Control>) {
         let interval = if Instant::now() < repairs_until { REPAIR_INTERVAL } else { PLAN_INTERVAL };
         sleep(interval.min(window)).await;
         let leads = control.replicas.get(RangeId::META).is_some_and(|meta| meta.leads());
-        if !leads || control.host.is_draining() {
+        if !leads || control.host.is_draining() || control.cluster.is_liveness_stale() {
             continue;
         }
         let directory = control.cluster.catalog.current();
@@ -62,6 +62,10 @@ pub(crate) async fn run(control: Arc<Control>) {
         if collected.is_none_or(|(at, then)| at.elapsed() >= window / 2 || then != ranges) {
             collected = Some((Instant::now(), ranges));
             loads.refresh(&control.kv).await;
+        }
+        // The process may also have been paused during the calls above.
+        if control.cluster.is_liveness_stale() {
+            continue;
         }
         let cluster = cluster(&control, &directory, &loads);
         let Plan { next, blocked: now, .. } = plan(&cluster, &Limits::default());
