@@ -5,6 +5,7 @@ pub(crate) mod aggregate;
 pub(crate) mod cache;
 pub(crate) mod client;
 mod collections;
+pub(crate) mod commit;
 pub(crate) mod entries;
 mod gateway;
 pub(crate) mod keyspace;

@@ -15,8 +15,8 @@
 //! ```
 //!
 //! [`Session`] orders operations across nodes and processes. [`Url`] configures a client from one string.
-//! [`Admin`] manages the cluster. A [`Guard`] holds a lock, a [`Watch`] reports changes, and a [`Transaction`]
-//! writes several keys atomically.
+//! [`Admin`] manages the cluster. A [`Guard`] holds a lock, a [`Watch`] reports changes, and [`Client::transaction`]
+//! reads and writes any keys atomically.
 //!
 //! # Guarantees
 //!
@@ -65,6 +65,7 @@ pub use api::admin::Admin;
 pub use api::aggregate::{Missing, Reduce};
 pub use api::cache::CacheStats;
 pub use api::client::{Builder, Client, Cluster};
+pub use api::commit::{Commit, CommitOutcome};
 pub use api::entries::EntryPage;
 pub use api::keyspace::Keyspace;
 pub use api::scan::{Page, Scan};
@@ -89,3 +90,4 @@ pub use model::session::Session;
 pub use model::typed::{AddOutcome, Added, Held, Sibling, Siblings, TypedValue};
 pub use recipes::consumer::{Batch, Consumer, ConsumerStatus, Consumers, DeadLetter, HandlerError};
 pub use recipes::locks::{Guard, Leader, Observer};
+pub use recipes::transaction::Tx;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use latitude_client::{
-    Batch, Client, Credentials, Error, Event, Expected, FileError, Keyspace, Level, Number,
-    Operation, Proof, Reason, ReceiptDetail, Reduce, Result, Scan, Session, Tls, Transaction,
+    Batch, Client, Commit, Credentials, Error, Event, Expected, FileError, Keyspace, Level, Number,
+    Operation, Proof, Reason, ReceiptDetail, Reduce, Result, Scan, Session, Tls, Transaction, Tx,
 };
 use latitude_tests::fixture::turn;
 
@@ -223,24 +223,21 @@ async fn expiry(client: &Client) -> Result<()> {
 }
 
 async fn transactions(client: &Client) -> Result<()> {
-    let shows = client.keyspace("shows");
+    let (shows, stock) = (&client.keyspace("shows"), &client.keyspace("stock"));
     let booking = Transaction::new().if_absent("7/seat-1").put("7/seat-1", "anna");
-    assert!(shows.transact(booking.put("7/last", "seat-1")).await?.value.is_applied());
+    let sale = Transaction::new().write(Operation::add_within("sold", 1, None, Some(100)));
+    let commit = Commit::new().on(shows, booking).on(stock, sale);
+    assert!(client.commit(commit).await?.value.is_applied());
 
-    // Move the booking. Read again if another client has changed a seat in between.
-    loop {
-        let seats = shows.get_many(["7/seat-1", "7/seat-2"]).await?.value;
-        let [Some(old), None] = &seats[..] else { break };
-        let change = Transaction::new()
-            .if_unchanged("7/seat-1", Some(old))
-            .if_absent("7/seat-2")
-            .delete("7/seat-1")
-            .put("7/seat-2", old.bytes().cloned().unwrap_or_default());
-        if shows.transact(change).await?.value.is_applied() {
-            break;
-        }
-    }
-    assert!(shows.get("7/seat-2").await?.value.is_some_and(|seat| seat.bytes == "anna"));
+    let move_booking = |tx: Tx| async move {
+        let seats = (tx.get(shows, "7/seat-1").await?, tx.get(shows, "8/seat-1").await?);
+        let (Some(guest), None) = seats else { return Ok(false) };
+        tx.delete(shows, "7/seat-1");
+        tx.put(shows, "8/seat-1", guest);
+        Ok(true)
+    };
+    assert!(client.transaction(move_booking).await?);
+    assert!(shows.get("8/seat-1").await?.value.is_some_and(|seat| seat.bytes == "anna"));
     Ok(())
 }
 

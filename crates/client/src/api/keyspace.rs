@@ -238,6 +238,18 @@ impl Keyspace {
         Self { name: name.into(), ..self }
     }
 
+    /// A handle for a transaction's requests in another keyspace. It keeps the options that belong to no keyspace.
+    pub(crate) fn strict_in(&self, name: &str) -> Self {
+        let options = Options { pin: None, ttl: None, cache: None, ..self.options.clone() };
+        let handle = Self { client: self.client.clone(), name: name.into(), options };
+        handle.with_level(Level::Strict).with_accept([]).without_max_staleness()
+    }
+
+    /// The name, with `default` in place of an empty one.
+    pub(crate) fn full_name(&self) -> &str {
+        if self.name.is_empty() { "default" } else { self.name() }
+    }
+
     /// Validates the options and the session before a request is sent.
     pub(crate) fn check(&self) -> Result<()> {
         self.options.check()?;

@@ -22,7 +22,7 @@
 //! that add to the load of a live node draw on a [`budget`].
 //!
 //! Invariant: once any attempt of a write may have taken effect, the operation's error has the outcome
-//! `Unknown`.
+//! `Unknown`. Only the abort of a transaction settles its earlier attempts.
 
 mod attempt;
 mod budget;

@@ -17,8 +17,8 @@ use crate::model::edit::Edit;
 use crate::model::entry::{Entry, KEYS_MAX, checked_key, ttl_ms};
 use crate::model::operation::Operation;
 
-/// Conditions, and writes that are applied together if all conditions hold. Run it with
-/// [`Keyspace::transact`].
+/// Conditions, and writes that are applied together if all conditions hold. Add it to a
+/// [`Commit`](crate::Commit), or run it with [`Keyspace::transact`] if its keys are in one group.
 ///
 /// A transaction has at most 128 conditions and writes together, and at most one write for each key. The
 /// conditions see the state before the writes. An invalid argument makes [`Keyspace::transact`] fail.
@@ -124,7 +124,8 @@ impl Transaction {
         self.write(Operation::delete(key))
     }
 
-    /// Adds a write of any value type. It must not have a condition or bounds of its own.
+    /// Adds a write of any value type. It must not have a condition of its own. An add may have bounds only in a
+    /// [`Commit`](crate::Commit).
     pub fn write(self, operation: Operation) -> Self {
         self.add_write(&operation, None)
     }
@@ -180,24 +181,40 @@ impl Transaction {
         self
     }
 
-    /// Returns the first key and the message.
-    fn checked(self) -> Result<(Bytes, v1::Transact)> {
-        if let Some(error) = self.invalid {
-            return Err(error);
-        }
-        let count = self.wire.conditions.len() + self.wire.writes.len();
-        if count > KEYS_MAX {
-            let message = format!(
-                "the transaction has {count} conditions and writes, and the limit is {KEYS_MAX}: split it"
-            );
-            return Err(Error::new(Reason::BatchTooLarge, message));
-        }
-        let first_key = self.first_key.ok_or_else(|| {
-            let message = "the transaction is empty: add a condition or a write";
-            Error::new(Reason::ArgumentInvalid, message)
-        })?;
-        Ok((first_key, self.wire))
+    pub(super) fn into_wire(self) -> Result<v1::Transact> {
+        self.invalid.map_or(Ok(self.wire), Err)
     }
+
+    /// Returns the first key and the message of a transaction on one group.
+    fn checked(mut self) -> Result<(Bytes, v1::Transact)> {
+        let (first_key, wire) = (self.first_key.take(), self.into_wire()?);
+        if wire.writes.iter().any(has_bounds) {
+            let message = "`transact` cannot contain the operation add_within: use `commit`";
+            return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
+        check_count(wire.conditions.len() + wire.writes.len())?;
+        Ok((first_key.expect("the transaction is not empty"), wire))
+    }
+}
+
+/// Checks the number of conditions and writes.
+pub(super) fn check_count(count: usize) -> Result<()> {
+    if count == 0 {
+        let message = "the transaction is empty: add a condition or a write";
+        return Err(Error::new(Reason::ArgumentInvalid, message));
+    }
+    if count > KEYS_MAX {
+        let message = format!(
+            "the transaction has {count} conditions and writes, and the limit is {KEYS_MAX}: split it"
+        );
+        return Err(Error::new(Reason::BatchTooLarge, message));
+    }
+    Ok(())
+}
+
+fn has_bounds(write: &v1::TransactWrite) -> bool {
+    use v1::transact_write::Operation::CounterAdd;
+    matches!(&write.operation, Some(CounterAdd(add)) if add.least.or(add.most).is_some())
 }
 
 fn to_write(operation: &Operation, ttl: Option<Duration>) -> Result<v1::TransactWrite> {
@@ -205,9 +222,7 @@ fn to_write(operation: &Operation, ttl: Option<Duration>) -> Result<v1::Transact
     let write = match operation.to_wire() {
         Wire::Put(put) => Write::Put(put),
         Wire::Delete(delete) => Write::Delete(delete),
-        Wire::CounterAdd(add) if add.least.is_none() && add.most.is_none() => {
-            Write::CounterAdd(add)
-        }
+        Wire::CounterAdd(add) => Write::CounterAdd(add),
         Wire::CounterReset(reset) => Write::CounterReset(reset),
         Wire::SetAdd(add) => Write::SetAdd(add),
         Wire::SetRemove(remove) => Write::SetRemove(remove),
@@ -231,6 +246,7 @@ impl Keyspace {
     ///
     /// All keys must be equal up to the keyspace's group separator. Otherwise the transaction fails with
     /// [`Reason::NotOneGroup`]. It goes through the Raft log, so it needs the level strict or sequential.
+    /// [`Keyspace::commit`] takes any keys.
     ///
     /// ```no_run
     /// # async fn example(flights: latitude_client::Keyspace) -> latitude_client::Result<()> {

@@ -291,9 +291,10 @@ impl State {
             Operation::Get(get) => self.range_of(&get.key),
             Operation::Put(put) => self.range_of(&put.key),
             Operation::GetMany(many) => self.range_of(&many.keys[0]),
-            Operation::Transact(_) | Operation::Join(_) | Operation::Query(_) => {
-                self.range_of(&Bytes::new())
-            }
+            Operation::Transact(_)
+            | Operation::Commit(_)
+            | Operation::Join(_)
+            | Operation::Query(_) => self.range_of(&Bytes::new()),
             Operation::Touch(touch) => self.range_of(&touch.key),
             Operation::Persist(persist) => self.range_of(&persist.key),
             Operation::Edit(edit) => self.range_of(&edit.key),

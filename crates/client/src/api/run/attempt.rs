@@ -226,7 +226,10 @@ impl Run<'_> {
         match reply.result {
             Some(v1::reply::Result::Error(wire)) => {
                 let (Ok(error) | Err(error)) = Error::from_wire(wire);
-                Err((if may_forward { error } else { narrow_outcome(error) }, place))
+                // The coordinator of a transaction always forwards.
+                let is_direct = !may_forward
+                    && !matches!((self.call.operation)(&route), v1::command::Operation::Commit(_));
+                Err((if is_direct { narrow_outcome(error) } else { error }, place))
             }
             _ => {
                 // Concurrent first requests of a pinned handle may find different keyspaces.

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::{Budget, Next, Place, Run, STARTUP_GRACE, Step};
+use crate::api::commit::is_aborted;
 use crate::net::routes::Route;
 
 /// After this many consecutive redirects, routes are probably changing, and the client backs off.
@@ -52,6 +53,10 @@ impl Run<'_> {
 
     fn decide(&mut self, error: &Error, place: &Place) -> Step {
         let keyspace = self.call.keyspace.name();
+        if is_aborted(error) {
+            self.unknown = false;
+            return Step::Fail(error.clone());
+        }
         if self.repair_id(error.reason) {
             return Step::AtOnce;
         }

@@ -1,0 +1,305 @@
+//! Transactions as functions, with optimistic concurrency control.
+//!
+//! The function takes no locks. Each key that it reads becomes a condition on that key's last change, and its writes
+//! are buffered. One [`Commit`] then sends both. The function runs again only after a failed condition, which proves
+//! that nothing was written.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_types::{Error, Outcome, Reason, Result};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::api::client::Client;
+use crate::api::commit::{Commit, CommitOutcome};
+use crate::api::keyspace::Keyspace;
+use crate::api::transaction::Transaction;
+use crate::model::edit::Edit;
+use crate::model::operation::Operation;
+use crate::model::typed::{TypedValue, wrong_type};
+
+/// The reads and writes of one run of a [transaction](Client::transaction). A write after the function has returned
+/// has no effect.
+///
+/// Writes are buffered, and get the TTL of their keyspace handle. A put or a delete replaces an earlier put or delete
+/// of its key. Any other second write to a key fails the transaction, and so does an invalid argument.
+#[derive(Debug, Clone)]
+pub struct Tx {
+    /// Has the options of all requests.
+    handle: Keyspace,
+    buffer: Arc<Mutex<Buffer>>,
+}
+
+#[derive(Debug, Default)]
+struct Buffer {
+    reads: BTreeMap<Address, TypedValue>,
+    /// One for each key that was read.
+    conditions: Commit,
+    writes: BTreeMap<Address, Write>,
+    written_twice: Option<Address>,
+}
+
+/// A key in a keyspace.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Address {
+    keyspace: String,
+    key: Bytes,
+}
+
+#[derive(Debug)]
+struct Write {
+    keyspace: Keyspace,
+    part: Transaction,
+    /// For a put or a delete: the value that a register has afterwards.
+    register: Option<TypedValue>,
+}
+
+impl Client {
+    /// Runs a function as one strictly serializable transaction, and returns its result.
+    ///
+    /// If another client changes a key that the function has read, the function runs again, until the timeout. So it
+    /// must have no other effects, and must not panic if two reads disagree. It never runs again after an unknown
+    /// outcome. If it fails, nothing is written.
+    ///
+    /// ```no_run
+    /// # async fn example(client: latitude_client::Client) -> latitude_client::Result<()> {
+    /// let (orders, stock) = (&client.keyspace("orders"), &client.keyspace("stock"));
+    /// client.transaction(|tx| async move {
+    ///     if tx.get(orders, "o-17").await?.is_none() {
+    ///         tx.put(orders, "o-17", "bike");
+    ///         tx.add_within(stock, "bike", -1, Some(0), None);
+    ///     }
+    ///     Ok(())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn transaction<T, F: Future<Output = Result<T>>>(
+        &self,
+        function: impl FnMut(Tx) -> F,
+    ) -> Result<T> {
+        self.try_transaction(function).await
+    }
+
+    /// Like [`Client::transaction`], for a function with its own error type.
+    pub async fn try_transaction<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
+        &self,
+        function: impl FnMut(Tx) -> F,
+    ) -> Result<T, E> {
+        self.keyspace("default").try_transaction(function).await
+    }
+}
+
+impl Keyspace {
+    /// Like [`Client::transaction`], with the session and the timeout of this handle.
+    pub async fn transaction<T, F: Future<Output = Result<T>>>(
+        &self,
+        function: impl FnMut(Tx) -> F,
+    ) -> Result<T> {
+        self.try_transaction(function).await
+    }
+
+    /// Like [`Keyspace::transaction`], for a function with its own error type.
+    pub async fn try_transaction<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
+        &self,
+        mut function: impl FnMut(Tx) -> F,
+    ) -> Result<T, E> {
+        // Each request has the whole timeout. A commit that is cut short would have an unknown outcome.
+        let (deadline, mut conflicts) = (self.deadline(Instant::now()), 0);
+        loop {
+            let tx = Tx { handle: self.clone(), buffer: Arc::default() };
+            let result = function(tx.clone()).await;
+            let buffer = std::mem::take(&mut *tx.buffer.lock());
+            let reads_hold = match result.is_ok() {
+                true => buffer.commit(self).await?,
+                false => buffer.validate(self).await?,
+            };
+            if reads_hold {
+                return result;
+            }
+            if !self.client().pause_after(conflicts, Duration::ZERO, deadline).await {
+                let message = "other writes changed a key during every run of the transaction: retry, or use a \
+                               bounded add, which needs no read";
+                return Err(Error::new(Reason::DeadlineExceeded, message).into());
+            }
+            conflicts += 1;
+        }
+    }
+}
+
+impl Tx {
+    /// Reads a register, or returns the value that this transaction has written to it.
+    pub async fn get(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        match self.get_many(keyspace, [key]).await?.remove(0) {
+            TypedValue::Register(value) => Ok(value),
+            other => Err(wrong_type("register", &other)),
+        }
+    }
+
+    /// Reads a counter. It fails if this transaction has written it.
+    pub async fn counter(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<i64> {
+        match self.get_many(keyspace, [key]).await?.remove(0) {
+            TypedValue::Counter(sum) => Ok(sum),
+            other => Err(wrong_type("counter", &other)),
+        }
+    }
+
+    /// Reads keys of any type in one request. Later reads of these keys need no request. Only a register can be read
+    /// after this transaction has written it.
+    pub async fn get_many(
+        &self,
+        keyspace: &Keyspace,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Vec<TypedValue>> {
+        let addresses: Vec<_> = keys.into_iter().map(|key| Address::new(keyspace, key)).collect();
+        let unread = self.buffer.lock().unread(&addresses);
+        let reader = self.handle.strict_in(keyspace.full_name());
+        let states = reader.get_states(unread.clone()).await?.value;
+        let mut buffer = self.buffer.lock();
+        for (key, state) in unread.iter().zip(states) {
+            let address = Address::new(keyspace, key);
+            // A concurrent read may have come first.
+            if buffer.reads.contains_key(&address) {
+                continue;
+            }
+            let unchanged = Transaction::new().if_changed_at(key, state.changed);
+            buffer.conditions = std::mem::take(&mut buffer.conditions).on(keyspace, unchanged);
+            buffer.reads.insert(address, state.held.value);
+        }
+        addresses.iter().map(|address| buffer.value(address)).collect()
+    }
+
+    /// Writes a key.
+    pub fn put(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>, value: impl Into<Bytes>) {
+        self.write(keyspace, Operation::put(key, value));
+    }
+
+    /// Deletes a key.
+    pub fn delete(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) {
+        self.write(keyspace, Operation::delete(key));
+    }
+
+    /// Adds to a counter.
+    pub fn add(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>, amount: i64) {
+        self.write(keyspace, Operation::add(key, amount));
+    }
+
+    /// Adds to a counter. The transaction fails with [`Reason::OutOfBounds`] unless the new sum is between `least` and
+    /// `most`, inclusive.
+    pub fn add_within(
+        &self,
+        keyspace: &Keyspace,
+        key: impl AsRef<[u8]>,
+        amount: i64,
+        least: Option<i64>,
+        most: Option<i64>,
+    ) {
+        self.write(keyspace, Operation::add_within(key, amount, least, most));
+    }
+
+    /// Adds a write of any value type.
+    pub fn write(&self, keyspace: &Keyspace, operation: Operation) {
+        let register = match &operation {
+            Operation::Put { value, .. } => Some(TypedValue::Register(Some(value.clone()))),
+            Operation::Delete { .. } => Some(TypedValue::Register(None)),
+            _ => None,
+        };
+        // The part keeps the error of an invalid key.
+        let key = operation.key().cloned().unwrap_or_default();
+        let part = Transaction::new().write(operation);
+        self.buffer.lock().insert(&key, Write { keyspace: keyspace.clone(), part, register });
+    }
+
+    /// Changes several elements or fields of a key.
+    pub fn edit(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>, edit: Edit) {
+        let (key, keyspace) = (key.as_ref(), keyspace.clone());
+        let part = Transaction::new().edit(key, edit);
+        self.buffer.lock().insert(key, Write { keyspace, part, register: None });
+    }
+}
+
+impl Buffer {
+    fn unread(&self, addresses: &[Address]) -> Vec<Bytes> {
+        let unread = addresses.iter().filter(|address| !self.reads.contains_key(address));
+        unread.map(|address| address.key.clone()).collect()
+    }
+
+    fn value(&self, address: &Address) -> Result<TypedValue> {
+        let problem = match (self.reads.get(address), self.writes.get(address)) {
+            (Some(value), None)
+            | (Some(TypedValue::Register(_)), Some(Write { register: Some(value), .. })) => {
+                return Ok(value.clone());
+            }
+            (Some(_), Some(_)) => "after writing it, which only registers allow: read it first",
+            (None, _) => "after its function has returned",
+        };
+        let message = format!("the transaction reads {address} {problem}");
+        Err(Error::new(Reason::ArgumentInvalid, message))
+    }
+
+    fn insert(&mut self, key: &[u8], write: Write) {
+        let (address, replaces) = (Address::new(&write.keyspace, key), write.register.is_some());
+        let earlier = self.writes.insert(address.clone(), write);
+        if earlier.is_some_and(|earlier| !replaces || earlier.register.is_none()) {
+            self.written_twice = Some(address);
+        }
+    }
+
+    /// Applies the writes. Returns false if a key has changed since it was read.
+    async fn commit(&self, handle: &Keyspace) -> Result<bool> {
+        if self.writes.is_empty() {
+            return self.validate(handle).await;
+        }
+        let error = match self.to_commit() {
+            Ok(commit) => match handle.commit(commit).await?.value {
+                CommitOutcome::Applied { .. } => return Ok(true),
+                CommitOutcome::Failed { .. } => return Ok(false),
+                CommitOutcome::OutOfBounds { write } => self.out_of_bounds(write),
+            },
+            Err(error) => error,
+        };
+        // With current values, the function might not have made these writes.
+        if self.validate(handle).await? { Err(error) } else { Ok(false) }
+    }
+
+    /// Returns whether all reads are still current, and so agree with each other.
+    async fn validate(&self, handle: &Keyspace) -> Result<bool> {
+        if self.reads.is_empty() {
+            return Ok(true);
+        }
+        match handle.commit(self.conditions.clone()).await {
+            Ok(answer) => Ok(answer.value.is_applied()),
+            // The request has no writes.
+            Err(error) => Err(Error { outcome: Outcome::NotApplied, ..error }),
+        }
+    }
+
+    fn to_commit(&self) -> Result<Commit> {
+        let add = |commit: Commit, write: &Write| commit.on(&write.keyspace, write.part.clone());
+        let commit = self.writes.values().fold(self.conditions.clone(), add);
+        commit.check()?;
+        let Some(address) = &self.written_twice else { return Ok(commit) };
+        let message = format!("the transaction writes {address} twice: use one add or one edit");
+        Err(Error::new(Reason::ArgumentInvalid, message))
+    }
+
+    fn out_of_bounds(&self, write: usize) -> Error {
+        let address = self.writes.keys().nth(write).expect("the outcome names a write");
+        let message = format!("the add would take {address} out of bounds: nothing was written");
+        Error::new(Reason::OutOfBounds, message)
+    }
+}
+
+impl Address {
+    fn new(keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Self {
+        Self { keyspace: keyspace.full_name().into(), key: Bytes::copy_from_slice(key.as_ref()) }
+    }
+}
+
+impl std::fmt::Display for Address {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "\"{}\" in keyspace {:?}", self.key.escape_ascii(), self.keyspace)
+    }
+}
