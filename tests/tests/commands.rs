@@ -14,6 +14,7 @@ mod numbers;
 mod pauses;
 mod playground;
 mod recovery;
+mod txn;
 mod watches;
 
 use std::net::SocketAddr;
