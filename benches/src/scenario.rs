@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   backup, expiry, idle_watch, large, overload ──▶ Latitude
-//!   watch, locks ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
+//!   watch, locks, transactions ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
 //! ```
 //!
 //! Each returns one JSON object per measurement, and names the figures that its table shows.
@@ -15,6 +15,7 @@ mod large;
 mod locks;
 mod overload;
 mod steady;
+mod transactions;
 mod turns;
 mod watch;
 
@@ -44,6 +45,9 @@ pub enum Scenario {
     /// Measure how often a contended lock passes from one client to another
     #[command(after_help = locks::HELP)]
     Locks(locks::LocksArgs),
+    /// Measure transfers without and with contention, and orders on one counter
+    #[command(after_help = transactions::HELP)]
+    Transactions(transactions::TransactionsArgs),
     /// Compare a backup with export, and a restore with import
     #[command(after_help = backup::HELP)]
     Backup(backup::BackupArgs),
@@ -76,6 +80,7 @@ impl Scenario {
             Self::Backup(args) => Box::pin(backup::measure(args, &this, progress)).await,
             Self::Overload(args) => Box::pin(overload::measure(args, &this, progress)).await,
             Self::Large(args) => Box::pin(large::measure(args, &this, progress)).await,
+            Self::Transactions(args) => Box::pin(transactions::measure(args, this, progress)).await,
             Self::Locks(args) => Box::pin(locks::measure(args, this, progress)).await,
         }
     }

@@ -2,6 +2,7 @@
 
 mod coordination;
 mod distant;
+mod transactions;
 
 use std::path::Path;
 use std::time::Duration;
@@ -59,6 +60,9 @@ struct RangeReply {
 
 #[derive(Clone, PartialEq, Message)]
 struct Row {
+    /// The revision of the last change.
+    #[prost(int64, tag = "3")]
+    revision: i64,
     #[prost(bytes = "bytes", tag = "5")]
     value: Bytes,
 }

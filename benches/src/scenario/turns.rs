@@ -44,6 +44,18 @@ impl TurnArgs {
         log_only: bool,
         progress: Progress<'_>,
     ) -> Result<Vec<Subject>> {
+        let keyspace =
+            CreateKeyspaceRequest { name: KEYSPACE.into(), log_only, ..Default::default() };
+        self.start_with(this, &[keyspace], progress).await
+    }
+
+    /// Starts a cluster of each binary. Those of Latitude get these keyspaces.
+    pub(super) async fn start_with(
+        &self,
+        this: PathBuf,
+        keyspaces: &[CreateKeyspaceRequest],
+        progress: Progress<'_>,
+    ) -> Result<Vec<Subject>> {
         ensure!(
             self.binary.iter().all(|binary| Peer::of(binary) != Some(Peer::Redis)),
             "redis does not support this measurement: pass builds of Latitude, or etcd"
@@ -54,9 +66,9 @@ impl TurnArgs {
         let subjects = Target::Temporary(clusters).subjects(&[1], Wiring::Direct, progress).await?;
         progress("waiting for stable leaders");
         let prepare = async |subject: &Subject| {
-            let request =
-                CreateKeyspaceRequest { name: KEYSPACE.into(), log_only, ..Default::default() };
-            subject.creator().admin().create_keyspace(request).await?;
+            for request in keyspaces {
+                subject.creator().admin().create_keyspace(request.clone()).await?;
+            }
             await_stable_leaders(&subject.creator()).await
         };
         try_join_all(subjects.iter().filter(|subject| subject.peer().is_none()).map(prepare))

@@ -49,6 +49,8 @@ pub(super) enum Cost {
     PlacedGet,
     QuietPut,
     NewProcess,
+    CommitWithin,
+    CommitAcross,
     StrictScan,
     IdleScan,
     StrictBytes,
@@ -64,6 +66,8 @@ impl Cost {
             Self::PlacedGet => "strict get, leaders placed in us",
             Self::QuietPut => "first strict put to a quiet range",
             Self::NewProcess => "strict put by a new process",
+            Self::CommitWithin => "commit within a range",
+            Self::CommitAcross => "commit across two ranges",
             Self::StrictScan => "strict scan of 12 ranges",
             Self::IdleScan => "sequential scan of 64 idle ranges",
             Self::StrictBytes => "strict put of 1 kB of JSON",
@@ -84,7 +88,9 @@ pub(super) fn compare(latitude: &Costs, etcd: &Costs) -> Figures {
                 ("bytes", None, 2.0 * DOCUMENT_LEN as f64, 0.0)
             }
             Cost::IdleScan => ("ms", Some(nearest), 4.0 * nearest, TOLERANCE_MS),
-            Cost::StrictScan => ("ms", Some(nearest), 2.0 * nearest, TOLERANCE_MS),
+            Cost::StrictScan | Cost::CommitAcross => {
+                ("ms", Some(nearest), 2.0 * nearest, TOLERANCE_MS)
+            }
             _ => ("ms", Some(nearest), nearest, TOLERANCE_MS),
         };
         json!({

@@ -28,6 +28,9 @@ pub(super) async fn measure(program: &Path, dir: Option<&PathBuf>) -> Result<Cos
         let put_ms = mean_ms(REPEATS, async |row| put(&client, row).await).await?;
         let get_ms =
             mean_ms(REPEATS, async |row| Ok(client.get(key(row).as_bytes(), false).await?)).await?;
+        let puts = |row: usize| [row, row + 1].map(|row| (key(row), "value".to_string())).to_vec();
+        let commit_ms =
+            mean_ms(REPEATS, async |row| Ok(client.commit(Vec::new(), puts(row)).await?)).await?;
         let strict_scan_ms = mean_ms(REPEATS, async |_| scan(&client, RANGES, false).await).await?;
         let local_scan_ms =
             mean_ms(REPEATS, async |_| scan(&client, IDLE_RANGES, true).await).await?;
@@ -40,6 +43,8 @@ pub(super) async fn measure(program: &Path, dir: Option<&PathBuf>) -> Result<Cos
             (Cost::Get, get_ms),
             (Cost::PlacedPut, put_ms),
             (Cost::PlacedGet, get_ms),
+            (Cost::CommitWithin, commit_ms),
+            (Cost::CommitAcross, commit_ms),
             (Cost::StrictScan, strict_scan_ms),
             (Cost::IdleScan, local_scan_ms),
             (Cost::StrictBytes, bytes),

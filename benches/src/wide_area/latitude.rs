@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use latitude_client::wire::{CreateKeyspaceRequest, RegionReplicas};
-use latitude_client::{Client, Keyspace, Level, Scan};
+use latitude_client::{Client, Commit, Keyspace, Level, Reason, Scan, Transaction};
 use latitude_testbed::{AP, Binary, Cluster, EU, Process, US};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -59,6 +59,7 @@ pub(super) async fn measure(
         let seeds = subject.addresses_from(region);
         let client = Client::builder().seeds(&seeds).region(region).timeout(TIMEOUT).build();
         let mut figures = busy_ranges(&client).await?;
+        figures.extend(commits(&client).await?);
         let line = format!(
             "put {} value --keyspace {SPREAD} --region {region} --to {}",
             key(0),
@@ -95,6 +96,28 @@ async fn busy_ranges(client: &Client) -> Result<Vec<(Cost, f64)>> {
     figures
         .push((Cost::StrictScan, mean_ms(REPEATS, async |_| scan(&keyspace, RANGES).await).await?));
     Ok(figures)
+}
+
+/// Returns no figures for a build without transactions on any keys.
+async fn commits(client: &Client) -> Result<Vec<(Cost, f64)>> {
+    let mut figures = Vec::new();
+    for (cost, name) in [(Cost::CommitWithin, ORDERS), (Cost::CommitAcross, SPREAD)] {
+        let keyspace = client.keyspace(name);
+        // The first one finds the leaders.
+        if let Err(error) = commit(&keyspace, 0).await {
+            ensure!(error.reason == Reason::NotEnabled, "a commit failed: {error}");
+            break;
+        }
+        let mean = mean_ms(RANGES / 2, async |pair| Ok(commit(&keyspace, pair).await?)).await?;
+        figures.push((cost, mean));
+    }
+    Ok(figures)
+}
+
+/// Writes two adjacent rows.
+async fn commit(keyspace: &Keyspace, pair: usize) -> latitude_client::Result<()> {
+    let puts = Transaction::new().put(key(2 * pair), "value").put(key(2 * pair + 1), "value");
+    Box::pin(keyspace.commit(Commit::new().on(keyspace, puts))).await.map(drop)
 }
 
 async fn traffic(client: &Client, cluster: &Cluster) -> Result<Vec<(Cost, f64)>> {

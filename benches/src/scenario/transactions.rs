@@ -1,0 +1,198 @@
+//! Measures transactions without and with contention.
+
+mod shop;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::{Args, value_parser};
+use futures::future::try_join_all;
+use latitude_client::wire::{CreateKeyspaceRequest, ValueType};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value as Json, json};
+use tokio::time::Instant;
+
+use self::shop::Shop;
+use super::connection::{KEYSPACE, Node};
+use super::turns::{Turn, TurnArgs};
+use crate::cluster::Subject;
+use crate::latency::histogram;
+use crate::report::{Column, Figures};
+use crate::run::Progress;
+
+pub(super) const HELP: &str = "\
+A transfer reads two accounts in one request, and writes both if they are unchanged. Each client has its own two \
+accounts, or all clients contend for ten. An order writes a new key and decrements one counter that all clients \
+share. Latitude uses a bounded add for that, and etcd a read and a comparison. The totals are checked after each round.
+
+  RANGES        the ranges of Latitude that each transaction writes
+  ATTEMPTS      the mean number of attempts; for a transfer, of its reads
+  MIN           the fewest transactions of one client
+  SERVER        CPU time of all nodes per transaction
+
+Examples:
+  latitude bench transactions
+  latitude bench transactions --binary latitude,/usr/bin/etcd --clients 16";
+
+const COLUMNS: &[Column] = &[
+    ("BINARY", "/binary", 0),
+    ("ROUND", "/round", 0),
+    ("WORKLOAD", "/workload", 0),
+    ("RANGES", "/ranges", 0),
+    ("COMMITS/S", "/operations_per_second", 0),
+    ("P50", "/latency_ms/p50", 2),
+    ("P99 ms", "/latency_ms/p99", 2),
+    ("ATTEMPTS", "/attempts_mean", 2),
+    ("MIN", "/by_client/min", 0),
+    ("SERVER us", "/server_cpu_us_per_operation", 0),
+];
+
+/// A keyspace with the payers in one range and the payees in another, and a keyspace of counters.
+const SPLIT: &str = "split";
+const STOCK: &str = "stock";
+/// The prefixes of the two accounts of a transfer.
+const PAYER: &str = "from";
+const PAYEE: &str = "to";
+/// The number of payers, and of payees, under contention.
+const HOT_ACCOUNTS: u32 = 5;
+
+#[derive(Args, Debug)]
+pub struct TransactionsArgs {
+    /// Number of clients, each with one transaction in flight
+    #[arg(long, value_name = "COUNT", default_value_t = 50, value_parser = value_parser!(u32).range(1..=128))]
+    clients: u32,
+    #[command(flatten)]
+    turns: TurnArgs,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Workload {
+    Transfer,
+    ContendedTransfer,
+    Order,
+}
+
+/// Each workload with its name and its keyspace.
+const WORKLOADS: [(Workload, &str, &str); 5] = [
+    (Workload::Transfer, "transfer", KEYSPACE),
+    (Workload::Transfer, "transfer", SPLIT),
+    (Workload::ContendedTransfer, "contended transfer", KEYSPACE),
+    (Workload::ContendedTransfer, "contended transfer", SPLIT),
+    (Workload::Order, "order on one counter", STOCK),
+];
+
+pub(super) async fn measure(
+    args: &TransactionsArgs,
+    this: PathBuf,
+    progress: Progress<'_>,
+) -> Result<Figures> {
+    let named = |name: &str| CreateKeyspaceRequest { name: name.into(), ..Default::default() };
+    let keyspaces = [
+        named(KEYSPACE),
+        CreateKeyspaceRequest { split_at: vec![PAYEE.into()], ..named(SPLIT) },
+        CreateKeyspaceRequest { r#type: ValueType::Counter as i32, ..named(STOCK) },
+    ];
+    let subjects = args.turns.start_with(this, &keyspaces, progress).await?;
+    let mut rows = Vec::new();
+    for round in 1..=args.turns.rounds {
+        progress(&format!("round {round} of {}", args.turns.rounds));
+        for (workload, name, keyspace) in WORKLOADS {
+            // etcd has no ranges.
+            let applies = |subject: &&Subject| subject.peer().is_none() || keyspace != SPLIT;
+            for subject in subjects.iter().filter(applies) {
+                let mut row = Box::pin(turn(subject, args, workload, keyspace, progress)).await?;
+                row["workload"] = json!(name);
+                row["round"] = json!(round);
+                if subject.peer().is_none() && keyspace != KEYSPACE {
+                    row["ranges"] = json!(2);
+                }
+                rows.push(row);
+            }
+        }
+    }
+    Ok(Figures { columns: COLUMNS, rows })
+}
+
+async fn turn(
+    subject: &Subject,
+    args: &TransactionsArgs,
+    workload: Workload,
+    keyspace: &'static str,
+    progress: Progress<'_>,
+) -> Result<Json> {
+    let connection = Node::all(subject).await?[0].connect()?;
+    let shop = |client: u32| Shop {
+        connection: connection.clone(),
+        keyspace,
+        rng: SmallRng::seed_from_u64(client.into()),
+    };
+    // One transaction opens the connections.
+    run_client(shop(0), 0, workload, Instant::now()).await?;
+    let before = totals(&shop(0), args.clients).await?;
+
+    let turn = Turn::begin(subject).await?;
+    let end = Instant::now() + Duration::from_secs(args.turns.seconds.into());
+    let clients = (0..args.clients).map(|client| run_client(shop(client), client, workload, end));
+    let by_client = try_join_all(clients).await?;
+    let (mut took, mut all_attempts) = (histogram(), 0.0_f64);
+    for (latency, attempts) in by_client.iter().flatten() {
+        took.saturating_record(latency.as_micros() as u64);
+        all_attempts += f64::from(*attempts);
+    }
+    let row = json!({
+        "kind": "transactions",
+        "clients": args.clients,
+        "attempts_mean": all_attempts / took.len() as f64,
+        "by_client": { "min": by_client.iter().map(Vec::len).min() },
+    });
+    let row = turn.end(row, &took, progress).await?;
+
+    let (after, count) = (totals(&shop(0), args.clients).await?, took.len() as i64);
+    let received = if workload == Workload::Order { 0 } else { count };
+    ensure!(
+        after == [before[0] - count, before[1] + received],
+        "{count} transactions changed the totals from {before:?} to {after:?}"
+    );
+    Ok(row)
+}
+
+/// Runs at least one transaction. Returns the latency and the attempts of each.
+async fn run_client(
+    mut shop: Shop,
+    client: u32,
+    workload: Workload,
+    end: Instant,
+) -> Result<Vec<(Duration, u32)>> {
+    let mut finished = Vec::new();
+    while finished.is_empty() || Instant::now() < end {
+        let started = Instant::now();
+        let attempts = match workload {
+            Workload::Transfer => shop.transfer(&[key(PAYER, client), key(PAYEE, client)]).await?,
+            Workload::ContendedTransfer => {
+                let accounts =
+                    [PAYER, PAYEE].map(|side| key(side, shop.rng.random_range(0..HOT_ACCOUNTS)));
+                shop.transfer(&accounts).await?
+            }
+            // The stock counts as a payer.
+            Workload::Order => {
+                shop.order(format!("order/{client}/{}", finished.len()), key(PAYER, 0)).await?
+            }
+        };
+        finished.push((started.elapsed(), attempts));
+    }
+    Ok(finished)
+}
+
+/// The sums of all payers and of all payees.
+async fn totals(shop: &Shop, clients: u32) -> Result<[i64; 2]> {
+    let keys = |side: &str| -> Vec<String> {
+        (0..clients.max(HOT_ACCOUNTS)).map(|index| key(side, index)).collect()
+    };
+    Ok([shop.total(&keys(PAYER)).await?, shop.total(&keys(PAYEE)).await?])
+}
+
+fn key(side: &str, index: u32) -> String {
+    format!("{side}/{index}")
+}
