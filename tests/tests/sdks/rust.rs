@@ -1,6 +1,7 @@
 //! The adapter of the Rust SDK. It runs as tasks of the test, because the test already links the SDK.
 
 mod everyday;
+mod transactions;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -9,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_client::{
     AddOutcome, Answer, Entry, EntryValue, Error, Event, Expected, Guard, Keyspace, Number,
-    Observer, Operation, Outcome, Rate, Reason, Reduce, Result, Scan, Session, TransactOutcome,
-    Transaction, TypedValue, Url, Watch, WriteTime,
+    Observer, Operation, Outcome, Rate, Reason, Reduce, Result, Scan, Session, TypedValue, Url,
+    Watch, WriteTime,
 };
 use latitude_types::Writer;
 use serde_json::{Value, json};
@@ -139,23 +140,11 @@ impl Rust {
                 .map(outcome)
                 .collect(),
             "transact" => {
-                let require = |all: Transaction, one: &Value| match text(&one[0]) {
-                    "exists" => all.if_exists(text(&one[1])),
-                    "absent" => all.if_absent(text(&one[1])),
-                    _ => all.if_value(text(&one[1]), bytes(&one[2])),
-                };
-                let conditions = list(&args[0]).iter().fold(Transaction::new(), require);
-                let write = |all: Transaction, one: &Value| match text(&one[0]) {
-                    "edit" => all.edit(text(&one[1]), everyday::edit(&one[2])),
-                    _ => all.write(listed(one)),
-                };
-                match keys.transact(list(&args[1]).iter().fold(conditions, write)).await?.value {
-                    TransactOutcome::Failed { condition } => {
-                        json!({"applied": false, "failed_condition": condition})
-                    }
-                    _ => json!({"applied": true}),
-                }
+                let answer = keys.transact(transactions::part(&args[0], &args[1])).await?;
+                transactions::outcome(answer.value.into())
             }
+            "commit" => transactions::commit(&keys, list(args)).await?,
+            "transaction" => Box::pin(transactions::transaction(&keys, list(args))).await,
             "take" => {
                 let (count, per) = (args[1].as_u64().unwrap_or(0), args[2].as_u64().unwrap_or(1));
                 let rate = Rate::new(count, Duration::from_secs(per), count)?;
@@ -276,7 +265,7 @@ fn operation(op: &str, args: &[Value], options: &Value) -> Operation {
 
 /// An operation of a batch or a transaction.
 fn listed(words: &Value) -> Operation {
-    operation(text(&words[0]), &list(words)[1..], &Value::Null)
+    operation(text(&words[0]), &list(words)[1..], &words[3])
 }
 
 fn scan(call: &Value) -> Scan {

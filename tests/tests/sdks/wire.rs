@@ -3,6 +3,7 @@
 mod home;
 mod load;
 mod recovery;
+mod transactions;
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -111,6 +112,7 @@ impl Latitude for Node {
             region: self.region.into(),
             clock: CLOCK,
             session_slots: 1023,
+            feature_level: 6,
             node: self.place.node,
             ..Default::default()
         }))

@@ -42,7 +42,7 @@ impl Scene {
     }
 }
 
-async fn in_every_sdk(check: impl AsyncFn(Scene) -> Result<()>) -> Result<()> {
+pub(super) async fn in_every_sdk(check: impl AsyncFn(Scene) -> Result<()>) -> Result<()> {
     for sdk in Sdk::ALL {
         check(Scene::start(sdk, None).await?).await.with_context(|| format!("{sdk:?}"))?;
     }

@@ -1,0 +1,68 @@
+//! Transactions on any keys in every SDK, on one node.
+//!
+//! Each argument of `commit` has a keyspace, conditions, writes and optionally the TTL of the keyspace's handle. Each
+//! argument of `transaction` is a step of its function, with a keyspace, a key and a value:
+//!
+//! - `get` and `counter` add a value to the function's result.
+//! - `put`, `delete` and `add` write, and the sum must not become negative. `append` reads and writes.
+//! - `interfere` writes outside the transaction, in the first run only. `throw` fails with `INTERNAL`.
+
+use anyhow::{Result, ensure};
+use futures::future::{join_all, try_join_all};
+use latitude_tests::fixture::{RunDir, turn};
+use latitude_tests::single::Single;
+use serde_json::{Value, json};
+
+use super::{Adapter, Sdk, all_passed, install_all, url};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_span_keyspaces() -> Result<()> {
+    install_all().await?;
+    let (_turn, dir) = (turn().await, RunDir::new("sdk-transactions")?);
+    let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
+    node.serves().await?;
+    let url = url(&[node.address()]);
+    all_passed(join_all(Sdk::ALL.map(|sdk| check(sdk, &url))).await)?;
+    drop(node);
+    dir.discard();
+    Ok(())
+}
+
+async fn check(sdk: Sdk, url: &str) -> Result<()> {
+    let adapter = sdk.connect(url).await?;
+    let steps = include_str!("transactions.json").replace('$', &sdk.own(""));
+    let mut failures = Vec::new();
+    for (call, expected) in serde_json::from_str::<Vec<(Value, Value)>>(&steps)? {
+        let result = adapter.expect(call, expected).await;
+        failures.extend(result.err().map(|error| format!("{error:#}")));
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    let (orders, stock) = (sdk.own("orders"), sdk.own("stock"));
+    reads_count_towards_the_limit(&adapter, &orders).await?;
+    concurrent_functions_lose_no_update(&adapter, &orders, &stock).await
+}
+
+async fn reads_count_towards_the_limit(adapter: &Adapter, orders: &str) -> Result<()> {
+    let too_large = json!({"error": "BATCH_TOO_LARGE", "unknown": false});
+    for (writes, result) in [(128, too_large), (127, json!([null]))] {
+        let mut steps = vec![json!(["get", orders, "many/0"])];
+        steps.extend((0..writes).map(|key| json!(["put", orders, format!("many/{key}"), "v"])));
+        let call = json!({"op": "transaction", "args": steps});
+        adapter.expect(call, json!({"result": result})).await?;
+    }
+    Ok(())
+}
+
+async fn concurrent_functions_lose_no_update(
+    adapter: &Adapter,
+    orders: &str,
+    stock: &str,
+) -> Result<()> {
+    let run = |steps: Value, result: Value| {
+        adapter.expect(json!({"op": "transaction", "args": steps}), json!({"result": result}))
+    };
+    let write = json!([["append", orders, "log", "x"], ["add", stock, "log", 1]]);
+    try_join_all((0..6).map(|_| run(write.clone(), json!([])))).await?;
+    let read = json!([["get", orders, "log"], ["counter", stock, "log"]]);
+    run(read, json!(["xxxxxx", 6])).await.map(drop)
+}
