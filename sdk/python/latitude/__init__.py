@@ -1,7 +1,7 @@
 """The client of the Latitude key-value database. `latitude.aio` has the same calls for asyncio."""
 
 from . import aio, ops
-from ._blocking import Client, Guard, Observer, Watch, connect
+from ._blocking import Client, Guard, Observer, Transaction, Watch, connect
 from ._keyspaces import KeyspaceInfo, KeyspaceSettings, ValueType
 from ._options import Defaults, Options
 from .errors import LatitudeError, LatitudeWarning, LockLostError, UnknownOutcomeError
@@ -29,6 +29,7 @@ __all__ = [
     "Part",
     "Receipt",
     "Taken",
+    "Transaction",
     "UnknownOutcomeError",
     "ValueType",
     "Version",

@@ -1,12 +1,15 @@
 """The blocking client: the calls of `aio`, with waiters that block their thread."""
 
 import functools
+import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from . import aio
+from ._transaction import Writes
 from ._wait import ThreadWaiter, run
 from ._window import IN_FLIGHT_MAX
+from .ops import Seconds
 from .results import Event, Leader
 
 P = ParamSpec("P")
@@ -147,6 +150,20 @@ class Guard(_Handle):
         run(self._inner.__aexit__(failure))
 
 
+class Transaction(_Handle, Writes):
+    """One run of a transaction's function. Its writes are buffered."""
+
+    _inner: aio.Transaction
+
+    def __init__(self, inner: aio.Transaction) -> None:
+        super().__init__(inner._buffer)
+        self._inner = inner
+
+    get = _blocking(aio.Transaction.get)
+    counter = _blocking(aio.Transaction.counter)
+    get_many = _blocking(aio.Transaction.get_many)
+
+
 class Client(_Handle):
     """A keyspace and a session. Any number of threads may share it. The handles that it makes share its connection."""
 
@@ -184,6 +201,7 @@ class Client(_Handle):
     enable = _blocking(aio.Client.enable)
     disable = _blocking(aio.Client.disable)
     transact = _blocking(aio.Client.transact)
+    commit = _blocking(aio.Client.commit)
     batch = _blocking(aio.Client.batch)
     take = _blocking(aio.Client.take)
     create_keyspace = _blocking(aio.Client.create_keyspace)
@@ -195,6 +213,22 @@ class Client(_Handle):
     observe = _then(aio.Client.observe, Observer)
     lock = _then(aio.Client.lock, Guard)
     try_lock = _then(aio.Client.try_lock, lambda guard: Guard(guard) if guard else None)
+
+    def transaction(self, function: Callable[[Transaction], T], *, timeout: Seconds | None = None) -> T:
+        """Runs a function as one strictly serializable transaction, and returns its result.
+
+        The function runs again if another client changes a key that it has read, so it must have no other effects. It
+        never runs again after an unknown outcome. If it raises, nothing is written.
+        """
+
+        async def call(inner: aio.Transaction) -> T:
+            result = function(Transaction(inner))
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError("an async function needs the client of `latitude.aio`")
+            return result
+
+        return run(self._inner.transaction(call, timeout=timeout))
 
     def keyspace(self, name: str, **options: Unpack[aio.Defaults]) -> "Client":
         """A handle to a keyspace in the same session. `options` become its defaults.
@@ -221,6 +255,9 @@ class Client(_Handle):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _name_and_ttl(self) -> tuple[str, Seconds | None]:
+        return self._inner._name_and_ttl()
 
 
 def connect(

@@ -32,7 +32,7 @@ OVERLOAD = ("TOO_MANY_REQUESTS", "DEADLINE_EXCEEDED")
 _NO_ROOM = ("DISK_FULL", "UNFOLDED_QUOTA")
 READS = ("get", "get_many", "get_part", "scan", "query", "join")
 # Nodes below this feature level cannot parse these operations.
-_EDITS_LEVEL, _EDITS = 6, ("touch", "persist", "edit", "get_part")
+_EDITS_LEVEL, _EDITS = 6, ("touch", "persist", "edit", "get_part", "commit")
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +188,10 @@ class Call:
                         nodes.budget.refund()
                 return outcome
             self._is_unknown |= self._is_write and outcome.outcome != types.OUTCOME_NOT_APPLIED
+            if outcome.reason == "CONFLICT" and outcome.outcome == types.OUTCOME_NOT_APPLIED:
+                # No attempt of an aborted transaction takes effect. The retry needs a new id, and no other node.
+                self.close()
+                self._is_unknown, self._began, link = False, 0, None
             if self._becomes_strict(outcome):
                 continue
             if last is None or _tells_more(outcome, last, is_short=now() >= self._deadline - 0.1):

@@ -9,9 +9,9 @@ import dataclasses
 import json
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Self, Unpack
+from typing import Any, Self, TypeVar, Unpack
 
-from . import _connection, _fork, _keyspaces, _lock, _options, _unary, _url, ops
+from . import _connection, _fork, _keyspaces, _lock, _options, _transaction, _unary, _url, ops
 from ._call import Call, Context
 from ._keyspaces import KeyspaceInfo, KeyspaceSettings, ValueType
 from ._lock import Guard
@@ -19,6 +19,7 @@ from ._nodes import Nodes
 from ._observer import Observer
 from ._options import Defaults, Options, check, check_defaults, listed
 from ._session import Session
+from ._transaction import Changes, Transaction
 from ._wait import TaskWaiter, Waiters, now
 from ._warn import warn, warn_of_filter
 from ._watch import Watch
@@ -29,7 +30,9 @@ from .results import Aggregate, Entry, Level, Part, Receipt, Taken, Version, Wri
 from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
 
-__all__ = ["Client", "Defaults", "Guard", "Observer", "Options", "Watch", "connect"]
+__all__ = ["Client", "Defaults", "Guard", "Observer", "Options", "Transaction", "Watch", "connect"]
+
+T = TypeVar("T")
 
 _TOKEN_CHARACTERS_MAX = 128 << 10
 # The commands of a batch that are in flight together.
@@ -352,17 +355,27 @@ class Client:
     async def transact(
         self, conditions: Iterable[ops.Condition], writes: Iterable[ops.Operation], **options: Unpack[Defaults]
     ) -> Written:
-        """Applies all writes atomically if all conditions hold. All keys must be in one group."""
-        transact = pb.Transact(conditions=conditions)
-        for write in writes:
-            kind = write.WhichOneof("operation") or ""
-            if kind not in pb.TransactWrite.DESCRIPTOR.fields_by_name:
-                advice = "call it separately" if kind in ("touch", "persist") else "use a condition"
-                raise invalid(f"a transaction cannot have `{kind}`: {advice}")
-            ttl_ms = write.ttl_ms if write.HasField("ttl_ms") else None
-            transact.writes.add(ttl_ms=ttl_ms, **{kind: getattr(write, kind)})
+        """Like `commit`, for the keys of one group."""
+        transact = pb.Transact(conditions=conditions, writes=[_transaction.to_write(write) for write in writes])
         given = check_defaults("transact", options, _options.CONDITIONAL)
         return written(await self._execute(pb.Command(transact=transact), given))
+
+    async def commit(self, changes: Iterable[Changes], *, timeout: Seconds | None = None) -> Written:
+        """Applies all writes atomically if all conditions and bounds hold. The keys can be in any keyspaces.
+
+        Each item of `changes` has a keyspace handle, its conditions and its writes.
+        """
+        return await self._sender(timeout).commit(_transaction.to_commit(changes))
+
+    async def transaction(
+        self, function: Callable[[Transaction], Awaitable[T]], *, timeout: Seconds | None = None
+    ) -> T:
+        """Runs a function as one strictly serializable transaction, and returns its result.
+
+        The function runs again if another client changes a key that it has read, so it must have no other effects. It
+        never runs again after an unknown outcome. If it raises, nothing is written.
+        """
+        return await _transaction.run(self._sender(timeout), function)
 
     async def batch(
         self, operations: Iterable[ops.Operation], **options: Unpack[Defaults]
@@ -461,6 +474,12 @@ class Client:
     async def drop_keyspace(self, name: str, *, timeout: Seconds | None = None) -> None:
         """Permanently deletes a keyspace and all its keys."""
         await _keyspaces.drop(self._context, name, self._admin_deadline(timeout))
+
+    def _name_and_ttl(self) -> tuple[str, Seconds | None]:
+        return self._keyspace or "default", self._options.get("ttl")
+
+    def _sender(self, timeout: Seconds | None) -> _transaction.Sender:
+        return _transaction.Sender(self._context, self._options, self._timeout(timeout))
 
     def _timeout(self, given: Seconds | None = None) -> float:
         return milliseconds(self._options["timeout"] if given is None else given, "timeout") / 1000

@@ -1,4 +1,4 @@
-"""Operations for `batch` and `transact`, and conditions for `transact`. Text is encoded as UTF-8."""
+"""Operations for batches and transactions, and conditions for `commit` and `transact`. Text is encoded as UTF-8."""
 
 import enum
 import math

@@ -201,15 +201,17 @@ class Written:
     sum: int | None = None
     """The counter after a strict or sequential `add`."""
     failed_condition: int | None = None
-    """The index of the first condition of a transaction that did not hold."""
+    """The index of a condition of a transaction that did not hold."""
     existed: list[bool] | None = None
     """After edits with `report`: whether each name existed before. None if a retry has made that unknown."""
+    failed_bound: int | None = None
+    """The index, among the writes of a `commit`, of an add that would have left its bounds."""
 
     def __bool__(self) -> bool:
         return self.applied
 
     def __repr__(self) -> str:
-        return f"Written({_shown(self, 'applied', 'sum', 'failed_condition', 'existed', 'receipt')})"
+        return f"Written({_shown(self, 'applied', 'sum', 'failed_condition', 'failed_bound', 'existed', 'receipt')})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,6 +279,8 @@ def written(reply: pb.Reply) -> Written:
         outcome.failed_condition = result.failed_condition
     if kind == "transact":
         outcome.existed = list(result.existed) or None
+    if kind == "commit" and (cause := result.WhichOneof("failed")):
+        setattr(outcome, cause, getattr(result, cause))
     return outcome
 
 

@@ -9,9 +9,10 @@ import json
 import os
 import sys
 import threading
+from typing import Any
 
 import latitude
-from latitude import _call, _fork, _ids, _session, ops
+from latitude import _call, _fork, _ids, _session, _wait, ops
 
 mode, *faults, url = sys.argv[1:]
 sessions, watches, guards = {}, {}, {}
@@ -72,7 +73,7 @@ def plain(result):
         case latitude.Event():
             return fields(*content, "kind")
         case latitude.Written():
-            return fields("applied", "version", "sum", "failed_condition", "existed", "receipt")
+            return fields("applied", "version", "sum", "failed_condition", "failed_bound", "existed", "receipt")
         case latitude.Aggregate():
             return fields("count", "skipped", "sum", "min", "max", "top", "incomparable", "warnings")
         case latitude.Taken():
@@ -85,6 +86,41 @@ def plain(result):
 def operation(kind, *args):
     *args, options = args if isinstance(args[-1], dict) else (*args, {})
     return getattr(ops, kind)(*args, **options)
+
+
+def changes(keyspace: str, conditions: list[Any], writes: list[Any], ttl: float | None = None) -> tuple[Any, ...]:
+    handle = sessions[None].keyspace(keyspace, ttl=ttl)
+    return handle, [operation(*item) for item in conditions], [operation(*item) for item in writes]
+
+
+async def transaction(db: Any, steps: list[Any]) -> dict[str, Any]:
+    runs = 0
+
+    async def function(tx: Any) -> list[Any]:
+        nonlocal runs
+        runs, found = runs + 1, []
+        for step in steps:
+            match step:
+                case ["get" | "counter" as call, name, key]:
+                    found.append(await done(getattr(tx, call)(db.keyspace(name), key)))
+                case ["put" | "delete" as call, name, *args]:
+                    getattr(tx, call)(db.keyspace(name), *args)
+                case ["add", name, key, amount]:
+                    tx.add(db.keyspace(name), key, amount, least=0)
+                case ["append", name, key, suffix]:
+                    old = await done(tx.get(db.keyspace(name), key))
+                    tx.put(db.keyspace(name), key, (old or b"") + suffix.encode())
+                case ["interfere", name, key, value] if runs == 1:
+                    await done(db.keyspace(name).put(key, value))
+                case ["throw"]:
+                    raise latitude.LatitudeError("INTERNAL", "the function fails")
+        return found
+
+    try:
+        result = await done(db.transaction(function if mode == "asyncio" else lambda tx: _wait.run(function(tx))))
+    except latitude.LatitudeError as error:
+        result = error
+    return {"runs": runs, "result": result}
 
 
 def in_child(args, options):
@@ -132,6 +168,10 @@ async def perform(op, args=(), session=None, name=None, **options):
             args = [key, lambda old: latitude.DELETE if suffix is None else (old or b"") + suffix.encode()]
         case "batch" | "transact":
             args = [[operation(*item) for item in items] for items in args]
+        case "commit":
+            args = [[changes(*item) for item in args]]
+        case "transaction":
+            return await transaction(db, args)
         case "watch" | "watch_key" | "observe":
             watches[name] = await done(getattr(db, op)(*args, **options))
             return None

@@ -1,0 +1,225 @@
+"""Transactions on any keys.
+
+A transaction's function takes no locks. Each key that it reads becomes a condition on that key's last change, and its
+writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
+"""
+
+import random
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from typing import Protocol, TypeVar
+
+from . import _options, ops
+from ._call import Call, Context
+from ._options import Defaults
+from ._wait import now
+from .errors import LatitudeError, UnknownOutcomeError, invalid
+from .ops import Data, Seconds, encode_each, milliseconds
+from .results import Entry, Receipt, Version, Written, written
+from .v1 import latitude_pb2 as pb
+
+T = TypeVar("T")
+# A keyspace and a key.
+_Address = tuple[str, bytes]
+# The first and the longest pause before a function runs again.
+_PAUSE_MIN_SECONDS, _PAUSE_MAX_SECONDS = 0.002, 0.5
+
+
+class Keyspace(Protocol):
+    """A handle from `connect` or `keyspace`."""
+
+    def _name_and_ttl(self) -> tuple[str, Seconds | None]: ...
+
+
+Changes = tuple[Keyspace, Iterable[ops.Condition], Iterable[ops.Operation]]
+
+
+def to_write(operation: ops.Operation, default_ttl: Seconds | None = None) -> pb.TransactWrite:
+    kind = operation.WhichOneof("operation") or ""
+    if kind not in pb.TransactWrite.DESCRIPTOR.fields_by_name:
+        advice = "call it separately" if kind in ("touch", "persist") else "use a condition"
+        raise invalid(f"a transaction cannot have `{kind}`: {advice}")
+    default_ms = None if default_ttl is None else milliseconds(default_ttl, "ttl")
+    ttl_ms = operation.ttl_ms if operation.HasField("ttl_ms") else default_ms
+    return pb.TransactWrite(ttl_ms=ttl_ms, **{kind: getattr(operation, kind)})
+
+
+def to_commit(changes: Iterable[Changes]) -> pb.Commit:
+    commit = pb.Commit()
+    for keyspace, conditions, writes in changes:
+        name, ttl = _name_and_ttl(keyspace)
+        commit.conditions.extend(pb.CommitCondition(keyspace=name, condition=condition) for condition in conditions)
+        commit.writes.extend(pb.CommitWrite(keyspace=name, write=to_write(write, ttl)) for write in writes)
+    return commit
+
+
+@dataclass(frozen=True, slots=True)
+class Sender:
+    """Sends the requests of a transaction. Each has the whole timeout: a commit that is cut short would be unknown."""
+
+    context: Context
+    options: Defaults
+    timeout: float
+
+    async def commit(self, commit: pb.Commit) -> Written:
+        if not (items := commit.conditions or commit.writes):
+            raise invalid("the transaction is empty: add a condition or a write")
+        return written(await self.send(pb.Command(keyspace=items[0].keyspace, commit=commit)))
+
+    async def send(self, command: pb.Command) -> pb.Reply:
+        command.region = self.context.nodes.url.region
+        _options.apply(command, self.options, Defaults(level="strict", accept=(), ttl=None))
+        return await Call(self.context, command, now() + self.timeout).result()
+
+
+class Buffer:
+    """The reads and writes of one run of a function."""
+
+    def __init__(self, sender: Sender) -> None:
+        self._is_open = True
+        self._sender = sender
+        self._reads: dict[_Address, Entry] = {}
+        self._writes: dict[_Address, pb.TransactWrite] = {}
+
+    async def read(self, name: str, keys: list[bytes]) -> list[Entry]:
+        self._check_open()
+        if unread := [key for key in keys if (name, key) not in self._reads]:
+            reply = await self._sender.send(pb.Command(keyspace=name, get_many=pb.GetMany(keys=unread)))
+            self._check_open()
+            for key, result in zip(unread, reply.get_many.results, strict=True):
+                # A concurrent read may have come first.
+                self._reads.setdefault((name, key), Entry(key, result, Receipt(reply.receipt)))
+        return [self._entry((name, key)) for key in keys]
+
+    def write(self, name: str, write: pb.TransactWrite) -> None:
+        self._check_open()
+        address = (name, getattr(write, write.WhichOneof("operation") or "").key)
+        if address in self._writes and not (_replaces(write) and _replaces(self._writes[address])):
+            raise invalid(f"the transaction writes {_shown(address)} twice: use one add or one edit")
+        self._writes[address] = write
+
+    async def commit(self) -> bool:
+        """Applies the writes. Returns False if a key has changed since it was read."""
+        self._is_open = False
+        if not self._writes:
+            return await self.validate()
+        writes = [pb.CommitWrite(keyspace=name, write=write) for (name, _), write in self._writes.items()]
+        result = await self._sender.commit(pb.Commit(conditions=self._conditions(), writes=writes))
+        # With current values, the function might not have made the add.
+        if result.failed_bound is not None and await self.validate():
+            counter = _shown(list(self._writes)[result.failed_bound])
+            raise LatitudeError("OUT_OF_BOUNDS", f"the add would take {counter} out of bounds: nothing was written")
+        return result.applied
+
+    async def validate(self) -> bool:
+        """Whether all reads are still current, and so agree with each other."""
+        self._is_open = False
+        try:
+            return not self._reads or (await self._sender.commit(pb.Commit(conditions=self._conditions()))).applied
+        except UnknownOutcomeError as error:
+            # The request has no writes.
+            raise LatitudeError(error.reason, error.message) from None
+
+    def _conditions(self) -> list[pb.CommitCondition]:
+        reads = self._reads.items()
+        return [pb.CommitCondition(keyspace=name, condition=ops.unchanged(entry)) for (name, _), entry in reads]
+
+    def _entry(self, address: _Address) -> Entry:
+        entry, write = self._reads[address], self._writes.get(address)
+        if write is None:
+            return entry
+        if entry.raw.HasField("typed") or not _replaces(write):
+            raise invalid(f"the transaction reads {_shown(address)} after writing it, which only registers allow")
+        result = pb.GetResult(value=write.put.value, version=Version()) if write.HasField("put") else pb.GetResult()
+        return Entry(entry.key, result, entry.receipt)
+
+    def _check_open(self) -> None:
+        if not self._is_open:
+            raise invalid("the transaction is used after its function has returned")
+
+
+class Writes:
+    """The calls of a transaction that do not wait."""
+
+    def __init__(self, buffer: Buffer) -> None:
+        self._buffer = buffer
+
+    def put(self, keyspace: Keyspace, key: Data, value: Data, *, ttl: Seconds | None = None) -> None:
+        """Writes a register. It replaces an earlier put or delete of the key in this transaction."""
+        self.write(keyspace, ops.put(key, value, ttl=ttl))
+
+    def delete(self, keyspace: Keyspace, key: Data) -> None:
+        """Deletes a key."""
+        self.write(keyspace, ops.delete(key))
+
+    def add(
+        self,
+        keyspace: Keyspace,
+        key: Data,
+        amount: int,
+        *,
+        least: int | None = None,
+        most: int | None = None,
+        ttl: Seconds | None = None,
+    ) -> None:
+        """Adds to a counter. The transaction raises OUT_OF_BOUNDS if the sum would leave the bounds."""
+        self.write(keyspace, ops.add(key, amount, least=least, most=most, ttl=ttl))
+
+    def write(self, keyspace: Keyspace, operation: ops.Operation) -> None:
+        """Adds a write from `ops`. Except for puts and deletes, a key can have only one."""
+        name, ttl = _name_and_ttl(keyspace)
+        self._buffer.write(name, to_write(operation, ttl))
+
+
+class Transaction(Writes):
+    """One run of a transaction's function. Its writes are buffered."""
+
+    async def get(self, keyspace: Keyspace, key: Data) -> bytes | None:
+        """Reads a register, or returns the value that this transaction has written. None: the key does not exist."""
+        return (await self._get(keyspace, key, "register")).value
+
+    async def counter(self, keyspace: Keyspace, key: Data) -> int:
+        """Reads a counter."""
+        return (await self._get(keyspace, key, "counter")).counter
+
+    async def get_many(self, keyspace: Keyspace, keys: Iterable[Data]) -> list[Entry]:
+        """Reads keys of any type in one request. Only a register can be read after this transaction has written it."""
+        return await self._buffer.read(_name_and_ttl(keyspace)[0], encode_each(keys, "get_many"))
+
+    async def _get(self, keyspace: Keyspace, key: Data, wanted: str) -> Entry:
+        [entry] = await self.get_many(keyspace, [key])
+        if (found := entry.raw.typed.WhichOneof("value") or "register") != wanted:
+            raise LatitudeError("TYPE_MISMATCH", f"the keyspace's type is {found}, not {wanted}: use `get_many`")
+        return entry
+
+
+async def run(sender: Sender, function: Callable[[Transaction], Awaitable[T]]) -> T:
+    deadline, pause = now() + sender.timeout, _PAUSE_MIN_SECONDS
+    while True:
+        buffer = Buffer(sender)
+        try:
+            result = await function(Transaction(buffer))
+        except Exception:
+            if await buffer.validate():
+                raise
+        else:
+            if await buffer.commit():
+                return result
+        if now() + pause >= deadline:
+            raise LatitudeError("DEADLINE_EXCEEDED", "other writes changed a key during every run of the transaction")
+        await sender.context.sleep(pause * random.uniform(0.5, 1))
+        pause = min(2 * pause, _PAUSE_MAX_SECONDS)
+
+
+def _name_and_ttl(keyspace: Keyspace) -> tuple[str, Seconds | None]:
+    if not hasattr(keyspace, "_name_and_ttl"):
+        raise TypeError(f"expected a handle such as `db.keyspace(name)`, not {type(keyspace).__name__}")
+    return keyspace._name_and_ttl()
+
+
+def _replaces(write: pb.TransactWrite) -> bool:
+    return write.WhichOneof("operation") in ("put", "delete") and not (write.put.context or write.delete.context)
+
+
+def _shown(address: _Address) -> str:
+    return f"{address[1]!r} in keyspace {address[0]!r}"
