@@ -107,6 +107,11 @@ func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
 			return reply, nil
 		}
 		c.isUnknown = c.isUnknown || c.isWrite && failure.Outcome != pb.Outcome_OUTCOME_NOT_APPLIED
+		if failure.Reason == "CONFLICT" && failure.Outcome == pb.Outcome_OUTCOME_NOT_APPLIED {
+			// No attempt of an aborted transaction takes effect. The retry needs a new id, and no other node.
+			c.endID()
+			c.isUnknown, c.began = false, time.Now()
+		}
 		// The last attempt is short, so an earlier one tells more.
 		if last == nil || time.Until(c.deadline) > 100*time.Millisecond && !explains(last, failure) {
 			last = failure

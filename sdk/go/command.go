@@ -6,7 +6,7 @@ import (
 	pb "latitude.invalid/sdk/latitudepb"
 )
 
-// The feature level of Touch, Persist, Edit and GetPart.
+// The feature level of Touch, Persist, Edit, GetPart and Commit.
 const editFeatureLevel = 6
 
 func isWrite(command *pb.Command) bool {
@@ -20,7 +20,7 @@ func isWrite(command *pb.Command) bool {
 // isConditional reports whether a write needs the log in a keyspace of any type.
 func isConditional(command *pb.Command) bool {
 	switch operation := command.Operation.(type) {
-	case *pb.Command_CompareAndSet, *pb.Command_Transact, *pb.Command_CounterReset:
+	case *pb.Command_CompareAndSet, *pb.Command_Transact, *pb.Command_Commit, *pb.Command_CounterReset:
 		return true
 	case *pb.Command_CounterAdd:
 		return operation.CounterAdd.Least != nil || operation.CounterAdd.Most != nil
@@ -31,7 +31,7 @@ func isConditional(command *pb.Command) bool {
 // featureLevelOf returns the feature level that a node needs for the command, or 0 for any node.
 func featureLevelOf(command *pb.Command) uint32 {
 	switch operation := command.Operation.(type) {
-	case *pb.Command_Touch, *pb.Command_Persist, *pb.Command_Edit, *pb.Command_GetPart:
+	case *pb.Command_Touch, *pb.Command_Persist, *pb.Command_Edit, *pb.Command_GetPart, *pb.Command_Commit:
 		return editFeatureLevel
 	case *pb.Command_Transact:
 		if slices.ContainsFunc(operation.Transact.Writes, func(write *pb.TransactWrite) bool { return write.GetEdit() != nil }) {

@@ -28,6 +28,8 @@ const (
 	ErrLockHeld Reason = "LOCK_HELD"
 	// ErrLockLost means that a lock has expired or was removed, so another client may hold it.
 	ErrLockLost Reason = "LOCK_LOST"
+	// ErrOutOfBounds means that an add in [Client.Transaction] would leave its bounds.
+	ErrOutOfBounds Reason = "OUT_OF_BOUNDS"
 )
 
 // An Outcome is the effect of a call that has failed.

@@ -2,7 +2,7 @@ package latitude
 
 import pb "latitude.invalid/sdk/latitudepb"
 
-// An Op is an operation for [Client.Batch] or [Client.Transact]. Each takes the options of the
+// An Op is an operation for [Client.Batch] or a transaction. Each takes the options of the
 // method with the same name.
 type Op struct {
 	// The key of a get.
@@ -72,7 +72,7 @@ func swap(expected Condition, value []byte, opts []Option, takes optionKind) Op 
 	}}
 }
 
-// OpAdd is [Client.Add] for a batch, or without bounds for a transaction.
+// OpAdd is [Client.Add] for a batch or a transaction. [Client.Transact] takes no bounds.
 func OpAdd(key string, amount int64, opts ...Option) Op {
 	return Op{opts: opts, takes: ttlOption | boundOptions, build: func(o *options) *pb.Command {
 		add := &pb.CounterAdd{Key: []byte(key), Amount: amount, Least: o.least, Most: o.most}

@@ -26,23 +26,28 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...Option) ([]
 		_, err := c.options(opts, callOptions|unusedTTL)
 		return nil, err
 	}
-	many := &pb.GetMany{Keys: toBytes(keys)}
-	reply, err := c.run(ctx, Op{opts: opts, takes: unusedTTL, build: func(*options) *pb.Command {
-		return &pb.Command{Operation: &pb.Command_GetMany{GetMany: many}}
-	}})
+	reply, err := c.getMany(ctx, keys, opts...)
 	if err != nil {
 		return nil, err
 	}
-	results := reply.GetGetMany().GetResults()
-	if len(results) != len(keys) {
-		return nil, newError("INTERNAL", "the node returned %d results for %d keys", len(results), len(keys))
-	}
 	entries := make([]Entry, len(keys))
-	for i, result := range results {
+	for i, result := range reply.GetGetMany().Results {
 		entries[i] = entryOf(keys[i], result, reply)
 		entries[i].changed = result.Changed
 	}
 	return entries, nil
+}
+
+// getMany returns a reply with one result for each key.
+func (c *Client) getMany(ctx context.Context, keys []string, opts ...Option) (*pb.Reply, error) {
+	many := &pb.GetMany{Keys: toBytes(keys)}
+	reply, err := c.run(ctx, Op{opts: opts, takes: unusedTTL, build: func(*options) *pb.Command {
+		return &pb.Command{Operation: &pb.Command_GetMany{GetMany: many}}
+	}})
+	if count := len(reply.GetGetMany().GetResults()); err == nil && count != len(keys) {
+		return nil, newError("INTERNAL", "the node returned %d results for %d keys", count, len(keys))
+	}
+	return reply, err
 }
 
 // Scan yields the keys with a prefix in order, and ends after an error. Each page is a read of its

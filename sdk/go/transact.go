@@ -13,6 +13,13 @@ type Condition struct {
 	err error
 }
 
+func (c Condition) check() error {
+	if c.raw == nil {
+		return cmp.Or[error](c.err, invalid("a condition is empty: make it with a function such as IfExists"))
+	}
+	return nil
+}
+
 // IfExists holds if the key exists.
 func IfExists(key string) Condition {
 	return Condition{raw: &pb.Condition{Key: []byte(key), Expected: &pb.Condition_Exists{Exists: true}}}
@@ -46,12 +53,12 @@ func IfUnchanged(entry Entry) Condition {
 }
 
 // Transact applies all writes atomically if all conditions hold. All keys must be in one group. It
-// takes [TTL], for the writes that have none of their own.
+// takes [TTL], for the writes that have none of their own. [Client.Commit] takes any keys.
 func (c *Client) Transact(ctx context.Context, conditions []Condition, writes []Op, opts ...Option) (Written, error) {
 	transact := &pb.Transact{}
 	for _, condition := range conditions {
-		if condition.raw == nil {
-			return Written{}, cmp.Or[error](condition.err, invalid("a condition is empty: make it with a function such as IfExists"))
+		if err := condition.check(); err != nil {
+			return Written{}, err
 		}
 		transact.Conditions = append(transact.Conditions, condition.raw)
 	}

@@ -71,6 +71,10 @@ func (a *adapter) perform(r request) (any, error) {
 		db = db.Keyspace(keyspace, request(defaults).options()...)
 	}
 	switch r["op"] {
+	case "commit":
+		return db.Commit(ctx, each([]any(r.args()), a.changes), r.options()...)
+	case "transaction":
+		return runTransaction(ctx, db, r.args()), nil
 	case "observe":
 		next, _ := iter.Pull2(db.Observe(ctx, r.args().text(0), r.options()...))
 		a.observers.set(name, &next)

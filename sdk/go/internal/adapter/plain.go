@@ -53,6 +53,8 @@ func plain(result any) any {
 		fields := plain(latitude.Written(r)).(object)
 		fields["failed_condition"] = orNull(r.FailedCondition, !r.Applied)
 		return fields
+	case latitude.Committed:
+		return object{"applied": r.Applied, "failed_condition": r.FailedCondition, "failed_bound": r.FailedBound}
 	case latitude.Version:
 		if r.Client != [16]byte{} {
 			return []uint64{r.Time, 0, binary.BigEndian.Uint64(r.Client[:8]), binary.BigEndian.Uint64(r.Client[8:]), r.Sequence}

@@ -159,7 +159,8 @@ func operation(item any) latitude.Op {
 		}
 		return latitude.OpCompareAndSet(expected(l[1:]), l.bytes(3))
 	case "add":
-		return latitude.OpAdd(key, integer(l[2]))
+		bounds, _ := l.at(3).(object)
+		return latitude.OpAdd(key, integer(l[2]), request(bounds).options()...)
 	case "reset":
 		return latitude.OpReset(key)
 	case "set_add":

@@ -1,0 +1,114 @@
+package latitude
+
+import (
+	"cmp"
+	"context"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+// The options of a transaction on any keys.
+const commitOptions = timeoutOption | ackOption | receiptOption
+
+// Changes are the conditions and writes of a [Client.Commit] in one keyspace.
+type Changes struct {
+	// Keyspace also gives the writes its default [TTL]. Its other options do not apply.
+	Keyspace   *Client
+	Conditions []Condition
+	Writes     []Op
+}
+
+// Committed is the result of [Client.Commit]. Indexes count over all its [Changes].
+type Committed struct {
+	// Applied is false if a condition or a bound did not hold.
+	Applied bool
+	// Version is that of all written keys.
+	Version Version
+	// FailedCondition is the index of a condition that did not hold, or -1.
+	FailedCondition int
+	// FailedBound is the index among the writes of an add that would have left its bounds, or -1.
+	FailedBound int
+	Receipt     Receipt
+}
+
+// Commit applies all writes atomically if all conditions and bounds hold. The keys can be in any
+// keyspaces. It takes [Timeout], [AckReplicas] and [FullReceipt].
+func (c *Client) Commit(ctx context.Context, changes []Changes, opts ...Option) (Committed, error) {
+	o, err := c.options(opts, commitOptions)
+	if err != nil {
+		return Committed{}, err
+	}
+	commit := &pb.Commit{}
+	for _, part := range changes {
+		if err := part.addTo(commit); err != nil {
+			return Committed{}, err
+		}
+	}
+	return c.commit(ctx, commit, o)
+}
+
+func (part Changes) addTo(commit *pb.Commit) error {
+	name, err := keyspaceName(part.Keyspace)
+	if err != nil {
+		return err
+	}
+	for _, condition := range part.Conditions {
+		if err := condition.check(); err != nil {
+			return err
+		}
+		commit.Conditions = append(commit.Conditions, &pb.CommitCondition{Keyspace: name, Condition: condition.raw})
+	}
+	for _, op := range part.Writes {
+		write, err := commitWrite(part.Keyspace, op)
+		if err != nil {
+			return err
+		}
+		commit.Writes = append(commit.Writes, write)
+	}
+	return nil
+}
+
+func (c *Client) commit(ctx context.Context, commit *pb.Commit, o *options) (Committed, error) {
+	var first string
+	switch {
+	case len(commit.Conditions) > 0:
+		first = commit.Conditions[0].Keyspace
+	case len(commit.Writes) > 0:
+		first = commit.Writes[0].Keyspace
+	default:
+		return Committed{}, invalid("the transaction is empty: add a condition or a write")
+	}
+	reply, err := c.Keyspace(first).runWith(ctx, &pb.Command{Operation: &pb.Command_Commit{Commit: commit}}, o)
+	if err != nil {
+		return Committed{}, err
+	}
+	raw := reply.GetCommit()
+	result := Committed{raw.GetApplied(), versionOf(raw.GetVersion()), -1, -1, receiptOf(reply.Receipt)}
+	switch cause := raw.GetFailed().(type) {
+	case *pb.CommitResult_FailedCondition:
+		result.FailedCondition = int(cause.FailedCondition)
+	case *pb.CommitResult_FailedBound:
+		result.FailedBound = int(cause.FailedBound)
+	}
+	return result, nil
+}
+
+func commitWrite(keyspace *Client, op Op) (*pb.CommitWrite, error) {
+	name, err := keyspaceName(keyspace)
+	if err != nil {
+		return nil, err
+	}
+	write, err := transactWrite(op)
+	if err != nil {
+		return nil, err
+	}
+	write.TtlMs = cmp.Or(write.TtlMs, keyspace.defaults.ttl)
+	return &pb.CommitWrite{Keyspace: name, Write: write}, nil
+}
+
+func keyspaceName(keyspace *Client) (string, error) {
+	if keyspace == nil {
+		return "", invalid("the keyspace is nil: pass a handle such as db.Keyspace(name)")
+	}
+	return cmp.Or(keyspace.keyspace, "default"), keyspace.err
+}

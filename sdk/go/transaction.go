@@ -1,0 +1,243 @@
+package latitude
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "latitude.invalid/sdk/latitudepb"
+)
+
+// The first and the longest pause before a transaction's function runs again.
+const (
+	rerunPauseFirst = 2 * time.Millisecond
+	rerunPauseMax   = 500 * time.Millisecond
+)
+
+// A Tx is one run of the function of [Client.Transaction]. It is safe for concurrent use, and
+// valid until the function returns.
+//
+// It takes no locks. Each key that it reads becomes a condition on that key's last change, and its
+// writes are buffered. An invalid write fails the transaction.
+type Tx struct {
+	client  *Client
+	options *options
+
+	mu         sync.Mutex
+	reads      map[address]*pb.GetResult
+	conditions []*pb.CommitCondition
+	writes     []*pb.CommitWrite
+	// The index of each key's write.
+	written map[address]int
+	// The error of the first invalid write.
+	err error
+}
+
+type address struct{ keyspace, key string }
+
+func (a address) String() string { return fmt.Sprintf("%q in keyspace %q", a.key, a.keyspace) }
+
+// Transaction runs a function as one strictly serializable transaction. If the function fails, it
+// writes nothing and returns that error. It takes the options of [Client.Commit].
+//
+// The function runs again if another client changes a key that it has read. So it must have no
+// other effects, and must not panic if two reads disagree. It never runs again after an unknown
+// outcome.
+func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts ...Option) error {
+	o, err := c.options(opts, commitOptions)
+	if err != nil {
+		return err
+	}
+	// Each request has the whole timeout. A commit that is cut short would have an unknown outcome.
+	deadline := deadlineOf(ctx, o.timeout)
+	for pause := rerunPauseFirst; ; pause = min(2*pause, rerunPauseMax) {
+		tx := &Tx{client: c, options: o, reads: map[address]*pb.GetResult{}, written: map[address]int{}}
+		if isStale, err := tx.finish(ctx, function(tx)); !isStale {
+			return err
+		}
+		if time.Until(deadline) <= pause || !sleep(ctx, pause/2+rand.N(pause/2)) {
+			return gaveUp(ctx, refusal("DEADLINE_EXCEEDED", "other writes changed a key during every run of the transaction"))
+		}
+	}
+}
+
+// Get reads a register, or returns the value that this transaction has written to it. The value is
+// nil if the key does not exist.
+func (tx *Tx) Get(ctx context.Context, keyspace *Client, key string) ([]byte, error) {
+	results, err := tx.read(ctx, keyspace, []string{key})
+	if err != nil {
+		return nil, err
+	}
+	if results[0].Typed != nil {
+		return nil, newError("TYPE_MISMATCH", "the keyspace has no registers: use Counter or GetMany")
+	}
+	return stateOf(results[0], results[0].Version != nil).Value, nil
+}
+
+// Counter reads a counter.
+func (tx *Tx) Counter(ctx context.Context, keyspace *Client, key string) (int64, error) {
+	results, err := tx.read(ctx, keyspace, []string{key})
+	if err != nil {
+		return 0, err
+	}
+	if value, ok := results[0].Typed.GetValue().(*pb.TypedValue_Counter); ok {
+		return value.Counter, nil
+	}
+	return 0, newError("TYPE_MISMATCH", "the keyspace has no counters: use Get or GetMany")
+}
+
+// GetMany reads keys of any type in one request. Only a register can be read after this transaction
+// has written it.
+func (tx *Tx) GetMany(ctx context.Context, keyspace *Client, keys []string) ([]State, error) {
+	results, err := tx.read(ctx, keyspace, keys)
+	var states []State
+	for _, result := range results {
+		states = append(states, stateOf(result, result.Version != nil))
+	}
+	return states, err
+}
+
+// Put writes a register. It replaces an earlier put or delete of the key, and takes [TTL].
+func (tx *Tx) Put(keyspace *Client, key string, value []byte, opts ...Option) {
+	tx.Write(keyspace, OpPut(key, value, opts...))
+}
+
+// Delete deletes a key.
+func (tx *Tx) Delete(keyspace *Client, key string) { tx.Write(keyspace, OpDelete(key)) }
+
+// Add adds to a counter. With [AtLeast] or [AtMost], the transaction can fail with [ErrOutOfBounds].
+func (tx *Tx) Add(keyspace *Client, key string, amount int64, opts ...Option) {
+	tx.Write(keyspace, OpAdd(key, amount, opts...))
+}
+
+// Write adds a write of any type. Except for puts and deletes, a key can have only one.
+func (tx *Tx) Write(keyspace *Client, op Op) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.err = cmp.Or(tx.err, tx.buffer(keyspace, op))
+}
+
+func (tx *Tx) buffer(keyspace *Client, op Op) error {
+	write, err := commitWrite(keyspace, op)
+	if err != nil {
+		return err
+	}
+	// The caller may reuse its slices.
+	write = proto.CloneOf(write)
+	target := addressOf(write)
+	switch index, isWritten := tx.written[target]; {
+	case !isWritten:
+		tx.written[target] = len(tx.writes)
+		tx.writes = append(tx.writes, write)
+	case registerAfter(write) != nil && registerAfter(tx.writes[index]) != nil:
+		tx.writes[index] = write
+	default:
+		return invalid("the transaction writes %v twice: use one add or one edit", target)
+	}
+	return nil
+}
+
+// read returns copies, which the caller may change.
+func (tx *Tx) read(ctx context.Context, keyspace *Client, keys []string) ([]*pb.GetResult, error) {
+	name, err := keyspaceName(keyspace)
+	if err != nil {
+		return nil, err
+	}
+	if err := tx.fetch(ctx, name, keys); err != nil {
+		return nil, err
+	}
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	results := make([]*pb.GetResult, len(keys))
+	for i, key := range keys {
+		target := address{name, key}
+		result := tx.reads[target]
+		if index, isWritten := tx.written[target]; isWritten {
+			if result = registerAfter(tx.writes[index]); result == nil || tx.reads[target].Typed != nil {
+				return nil, invalid("the transaction reads %v after writing it, which only registers allow", target)
+			}
+		}
+		results[i] = proto.CloneOf(result)
+	}
+	return results, nil
+}
+
+// fetch reads the keys that the transaction has not read yet.
+func (tx *Tx) fetch(ctx context.Context, name string, keys []string) error {
+	isRead := func(key string) bool { return tx.reads[address{name, key}] != nil }
+	tx.mu.Lock()
+	unread := slices.DeleteFunc(slices.Clone(keys), isRead)
+	tx.mu.Unlock()
+	if len(unread) == 0 {
+		return nil
+	}
+	reply, err := tx.client.Keyspace(name).getMany(ctx, unread, Strict, Accept(), Timeout(tx.options.timeout))
+	if err != nil {
+		return err
+	}
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	for i, result := range reply.GetGetMany().Results {
+		// A concurrent read may have come first.
+		if key := unread[i]; !isRead(key) {
+			tx.reads[address{name, key}] = result
+			unchanged := &pb.Condition{Key: []byte(key), Expected: &pb.Condition_Changed{Changed: result.Changed}}
+			tx.conditions = append(tx.conditions, &pb.CommitCondition{Keyspace: name, Condition: unchanged})
+		}
+	}
+	return nil
+}
+
+// finish applies the writes unless the function has failed. It reports whether a key has changed
+// since it was read, in which case nothing was written.
+func (tx *Tx) finish(ctx context.Context, failure error) (isStale bool, err error) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if failure == nil {
+		failure = tx.err
+	}
+	if failure == nil && len(tx.writes) > 0 {
+		result, err := tx.client.commit(ctx, &pb.Commit{Conditions: tx.conditions, Writes: tx.writes}, tx.options)
+		if err != nil || result.FailedBound < 0 {
+			return err == nil && !result.Applied, err
+		}
+		counter := addressOf(tx.writes[result.FailedBound])
+		failure = newError(ErrOutOfBounds, "the add would take %v out of bounds: nothing was written", counter)
+	}
+	if len(tx.conditions) == 0 {
+		return false, failure
+	}
+	// A result or a failure counts only if the reads that led to it agree.
+	result, err := tx.client.commit(ctx, &pb.Commit{Conditions: tx.conditions}, tx.options)
+	if err != nil {
+		if failed, ok := errors.AsType[*Error](err); ok {
+			failed.Outcome = NotApplied // The request has no writes.
+		}
+		return false, err
+	}
+	return !result.Applied, failure
+}
+
+func addressOf(write *pb.CommitWrite) address {
+	message := write.Write.ProtoReflect()
+	operation := message.Get(message.WhichOneof(message.Descriptor().Oneofs().ByName("operation"))).Message()
+	return address{write.Keyspace, string(operation.Interface().(interface{ GetKey() []byte }).GetKey())}
+}
+
+// registerAfter returns the state of a register after a put or a delete, and nil for any other write.
+func registerAfter(write *pb.CommitWrite) *pb.GetResult {
+	if put := write.Write.GetPut(); put != nil && len(put.Context) == 0 {
+		return &pb.GetResult{Value: put.Value, Version: &pb.Version{}}
+	}
+	if remove := write.Write.GetDelete(); remove != nil && len(remove.Context) == 0 {
+		return &pb.GetResult{}
+	}
+	return nil
+}
