@@ -28,7 +28,7 @@ const BLOCKED_MS_MAX = 30_000;
 // The least time for merging the token of a detour. It suffices to replace a silent node.
 const MERGE_TIMEOUT_MS = 3000;
 // These operations need nodes of this feature level.
-const [EDITS, EDIT_FEATURE_LEVEL] = [["touch", "persist", "edit", "getPart"], 6];
+const [EDITS, EDIT_FEATURE_LEVEL] = [["touch", "persist", "edit", "getPart", "commit"], 6];
 const OF_THE_SESSION = ["REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE"];
 export const OF_THE_TOKEN = ["TOKEN_FOREIGN", "TOKEN_INVALID"];
 const READS = ["get", "getMany", "getPart", "scan", "query", "join"];
@@ -165,6 +165,11 @@ class Call {
           return outcome;
         }
         this.#isUnknown ||= this.#isWrite && outcome.mayHaveApplied;
+        if (outcome.reason === "CONFLICT" && !outcome.mayHaveApplied) {
+          // No attempt of an aborted transaction takes effect. The retry needs a new id, and no other node.
+          this.#endId();
+          [this.#isUnknown, this.#began] = [false, now()];
+        }
         // The last attempt is short, so an earlier one tells more.
         if (!last || (now() < this.deadline - 100 && !last.explains(outcome))) last = outcome;
         if (this.#resetsSession(outcome)) {

@@ -41,6 +41,8 @@ const APPLIED = {
   touch: WRITE,
   persist: WRITE,
   transact: CONDITIONAL,
+  commit: LIMITS,
+  transaction: LIMITS,
   batch: [...DEFAULTS, "signal"],
   watch: [...WATCH, "start", "end"],
   watchKey: WATCH,
@@ -64,6 +66,8 @@ const HARMLESS: Partial<Record<CallName, string[]>> = {
   aggregate: [...SHARED, "reverse", "keysOnly"],
   touch: ["maxStalenessMs"],
   persist: ["maxStalenessMs"],
+  commit: ["level", "accept", "maxStalenessMs"],
+  transaction: ["level", "accept", "maxStalenessMs"],
   createKeyspace: [],
   ensureKeyspace: [],
 };

@@ -3,10 +3,10 @@
 import { addPage, type Aggregate, emptyAggregate } from "./aggregate.js";
 import { level, merge, milliseconds, natural, ttl } from "./arguments.js";
 import { type Command, Context } from "./call.js";
-import { type CallName, checkOptions, checkTransactWrite } from "./check.js";
+import { type CallName, checkOptions } from "./check.js";
 import { copy, type Data, encode, encodeAll, span } from "./data.js";
 import { invalid, LatitudeError } from "./errors.js";
-import * as pb from "./generated/latitude/v1/latitude_pb.js";
+import type * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { ReceiptDetail } from "./generated/latitude/v1/types_pb.js";
 import { encodeJson, json, serializable, type VersionJson } from "./json.js";
 import { type KeyspaceInfo, Keyspaces } from "./keyspaces.js";
@@ -37,6 +37,7 @@ import type {
 import type { Entry, Part, Taken, Version, Written } from "./results.js";
 import { entry, part, resultOf, written } from "./results.js";
 import { decodeToken, Session } from "./session.js";
+import { type Changes, checkWrite, commit, type Sender, Transaction } from "./transaction.js";
 import { parse } from "./url.js";
 import { now, sleep } from "./wait.js";
 import { warn } from "./warn.js";
@@ -50,7 +51,7 @@ const TOP_MAX = 1000;
 // The least default timeout of admin calls. The ranges of a new keyspace must elect leaders.
 const ADMIN_TIMEOUT_MS = 30_000;
 // The operations that do not get the TTL of their handle or batch.
-const WITHOUT_TTL = ["get", "getMany", "getPart", "scan", "query", "delete", "touch", "persist"];
+const WITHOUT_TTL = ["get", "getMany", "getPart", "scan", "query", "delete", "touch", "persist", "commit"];
 
 /** The URL is `latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]`. */
 export async function connect(url: string, options: ConnectOptions = {}): Promise<Client> {
@@ -329,16 +330,29 @@ export class Client {
     return written(await this.#execute(ops.disable(key, options), options));
   }
 
-  /** Applies all writes atomically if all conditions hold. All keys must be in one group. */
+  /** Applies all writes atomically if all conditions and bounds hold. The keys can be in any keyspaces. */
+  async commit(changes: readonly Changes[], options: Limits = {}): Promise<Written> {
+    return commit(this.#sender("commit", options), changes);
+  }
+
+  /**
+   * Runs `work` as one strictly serializable transaction, and returns its result. If it throws, nothing is written.
+   * It runs again if another client changes a key that it has read, so it must have no other effects. It never runs
+   * again after an unknown outcome.
+   */
+  async transaction<T>(work: (tx: Transaction) => T | Promise<T>, options: Limits = {}): Promise<T> {
+    if (typeof work !== "function") throw invalid("`transaction` needs a function: use `commit` for a list of changes");
+    return Transaction.run(this.#sender("transaction", options), work, this.#deadline(options));
+  }
+
+  /** Like `commit`, for the keys of one group. */
   async transact(
     conditions: readonly ops.Condition[],
     writes: readonly ops.Operation[],
     options: Options & Expiring = {},
   ): Promise<Written> {
     checkOptions("transact", options);
-    for (const write of writes) checkTransactWrite(write.options ?? {}, options);
-    const other = writes.find(({ operation }) => !(operation.case && operation.case in pb.TransactWriteSchema.field));
-    if (other) throw invalid(`a transaction cannot have \`${other.operation.case}\`: use a condition`);
+    for (const write of writes) checkWrite(write, options);
     const value = { conditions: [...conditions], writes: writes as pb.TransactWrite[] };
     return written(await this.#execute({ operation: { case: "transact", value } }, options));
   }
@@ -426,6 +440,19 @@ export class Client {
     checkOptions("take", options);
     const request = takeRequest(this.#keyspace, key, count, options);
     return take(this.#context.nodes, request, this.#deadline(options), options.signal);
+  }
+
+  #sender(call: CallName, limits: Limits): Sender {
+    checkOptions(call, limits);
+    const options = { ...limits, level: "strict", accept: [] } as const;
+    return {
+      limits,
+      describe(handle) {
+        if (!(handle instanceof Client)) throw invalid("a keyspace must be a handle, such as `db.keyspace(name)`");
+        return { name: handle.#keyspace || "default", ttlMs: ttl(handle.#defaults.ttlMs) };
+      },
+      send: (keyspace, operation) => this.keyspace(keyspace).#execute({ operation }, options),
+    };
   }
 
   #keyspaces(call: CallName, options: Limits): Keyspaces {

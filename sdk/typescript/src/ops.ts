@@ -1,4 +1,4 @@
-/** Operations for `batch` and `transact`, and conditions for `transact`. */
+/** Operations for batches and transactions, and conditions for `commit` and `transact`. */
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
 

@@ -126,7 +126,7 @@ export type ValueType = "register" | "siblings" | "counter" | "set" | "map" | "f
 /** Without settings, a keyspace is one range of registers at level strict. */
 export interface KeyspaceSettings {
   type?: ValueType;
-  /** A separator. Keys that are equal up to it can share a transaction. */
+  /** A separator. Keys that are equal up to it stay in one range. */
   group?: string;
   /** Allows only strict and sequential writes. */
   logOnly?: boolean;

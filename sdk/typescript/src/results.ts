@@ -73,8 +73,10 @@ export interface Written {
   receipt: Receipt;
   /** The counter after a strict or sequential `add`. */
   sum?: bigint;
-  /** The index of the first condition of a transaction that did not hold. */
+  /** The index of a condition of a transaction that did not hold. */
   failedCondition?: number;
+  /** The index, among the writes of a `commit`, of an add that would have left its bounds. */
+  failedBound?: number;
   /**
    * Whether each name of an edit with `report` existed before, in the order of `add`, `put` and `remove`. A transaction
    * joins the answers of its edits. Absent if that is unknown, as after the retry of a causal or eventual edit.
@@ -160,11 +162,12 @@ export function caughtUp(): WatchEvent {
 export function written(reply: pb.Reply): Written {
   const { case: kind, value } = reply.result;
   if (kind === "touch") return serializable({ applied: value.exists, version: undefined, receipt: receipt(reply) });
-  const isConditional = kind === "compareAndSet" || kind === "counterAdd" || kind === "transact";
+  const isConditional = kind === "compareAndSet" || kind === "counterAdd" || kind === "transact" || kind === "commit";
   const version = serializable((isConditional || kind === "edit" ? value : resultOf(reply, "write")).version);
   const result: Written = serializable({ applied: !isConditional || value.applied, version, receipt: receipt(reply) });
   if ((kind === "edit" || kind === "transact") && value.existed.length) result.existed = value.existed;
   if (kind === "counterAdd") result.sum = value.sum;
   if (kind === "transact" && !value.applied) result.failedCondition = value.failedCondition;
+  if (kind === "commit" && value.failed.case) result[value.failed.case] = value.failed.value;
   return result;
 }

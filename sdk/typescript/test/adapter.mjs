@@ -66,7 +66,38 @@ function plain(result) {
     existed: result.existed,
     log_only: result.logOnly,
     failed_condition: failedCondition,
+    failed_bound: result.failedBound,
   };
+}
+
+function toOperation([kind, ...values]) {
+  const bounds = kind === "add" && values[2] ? [{ least: BigInt(values[2].least) }] : [];
+  return ops[camelCase(kind)](...toArguments(kind, values), ...bounds);
+}
+
+function toChanges([name, conditions, writes, ttl]) {
+  const keyspace = sessions.get(null).keyspace(name, { ttlMs: ttl && ttl * 1000 });
+  return { keyspace, conditions: conditions.map(toOperation), writes: writes.map(toOperation) };
+}
+
+async function transaction(db, steps) {
+  let runs = 0;
+  const work = async (tx) => {
+    const found = [];
+    runs++;
+    for (const [step, name, key, value] of steps) {
+      if (step === "throw") throw new LatitudeError("INTERNAL", "the function fails");
+      const keys = db.keyspace(name);
+      if (step === "get" || step === "counter") found.push(await tx[step](keys, key));
+      if (step === "put" || step === "delete") tx[step](keys, key, value);
+      if (step === "add") tx.add(keys, key, BigInt(value), { least: 0n });
+      if (step === "append") tx.put(keys, key, (text(await tx.get(keys, key)) ?? "") + value);
+      if (step === "interfere" && runs === 1) await keys.put(key, value);
+    }
+    return found;
+  };
+  const result = await db.transaction(work).catch(plain);
+  return { runs, result };
 }
 
 async function perform({ op, args = [], session = null, name, keyspace, handle = {}, ...rest }) {
@@ -91,10 +122,12 @@ async function perform({ op, args = [], session = null, name, keyspace, handle =
     case "update":
       return db.update(args[0], (old) => (args[1] === null ? null : (text(old) ?? "") + args[1]), options);
     case "batch":
-    case "transact": {
-      const build = ([kind, ...values]) => ops[camelCase(kind)](...toArguments(kind, values));
-      return db[op](...args.map((items) => items.map(build)), options);
-    }
+    case "transact":
+      return db[op](...args.map((items) => items.map(toOperation)), options);
+    case "commit":
+      return db.commit(args.map(toChanges), options);
+    case "transaction":
+      return transaction(db, args);
     case "take":
       return db.take(args[0], args[1], { perMs: (args[2] ?? 1) * 1000, ...options });
     case "edit": {
@@ -128,7 +161,7 @@ async function perform({ op, args = [], session = null, name, keyspace, handle =
 for await (const line of createInterface({ input: process.stdin })) {
   const { id, ...request } = parse(line);
   perform(request)
-    .then((result) => (request.op === "get_json" ? result : plain(result)), plain)
+    .then((result) => (["get_json", "transaction"].includes(request.op) ? result : plain(result)), plain)
     .then((result) => process.stdout.write(`${stringify({ id, result })}\n`));
 }
 sessions.get(null)?.close();

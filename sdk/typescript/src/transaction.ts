@@ -1,0 +1,229 @@
+/**
+ * Transactions on any keys.
+ *
+ * A transaction's function takes no locks. Each key that it reads becomes a condition on that key's last change, and
+ * its writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
+ */
+
+import { create } from "@bufbuild/protobuf";
+
+import { checkTransactWrite } from "./check.js";
+import type { Client } from "./client.js";
+import { copy, type Data, encodeAll, text } from "./data.js";
+import { invalid, LatitudeError, UnknownOutcomeError } from "./errors.js";
+import * as pb from "./generated/latitude/v1/latitude_pb.js";
+import * as ops from "./ops.js";
+import type { Bounds, Expiring, Limits } from "./options.js";
+import { type Entry, entry, resultOf, type Written, written } from "./results.js";
+import { now, sleep } from "./wait.js";
+
+// The first and the longest pause before a function runs again.
+const [PAUSE_MS_MIN, PAUSE_MS_MAX] = [2, 500];
+
+/** The conditions and writes of a commit in one keyspace. */
+export interface Changes {
+  /** It also gives the writes its default TTL. Its other options do not apply. */
+  keyspace: Client;
+  conditions?: readonly ops.Condition[];
+  writes?: readonly ops.Operation[];
+}
+
+/** The parts of a client that a transaction needs. */
+export interface Sender {
+  limits: Limits;
+  describe(keyspace: Client): { name: string; ttlMs: bigint | undefined };
+  /** Sends a strict request with the whole timeout. A commit that is cut short would have an unknown outcome. */
+  send(keyspace: string, operation: ops.Operation["operation"]): Promise<pb.Reply>;
+}
+
+interface Read {
+  keyspace: string;
+  key: Uint8Array;
+  result: pb.GetResult;
+  reply: pb.Reply;
+}
+
+/** One run of a transaction's function. Its writes are buffered. */
+export class Transaction {
+  readonly #sender: Sender;
+  readonly #reads = new Map<string, Read>();
+  readonly #writes = new Map<string, pb.CommitWrite>();
+  #isOpen = true;
+
+  private constructor(sender: Sender) {
+    this.#sender = sender;
+  }
+
+  /** @internal */
+  static async run<T>(sender: Sender, work: (tx: Transaction) => T | Promise<T>, deadline: number): Promise<T> {
+    for (let pauseMs = PAUSE_MS_MIN; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
+      const tx = new Transaction(sender);
+      const [outcome] = await Promise.allSettled([Promise.resolve(tx).then(work)]);
+      tx.#isOpen = false;
+      if (outcome.status === "fulfilled" && (await tx.#commit())) return outcome.value;
+      if (outcome.status === "rejected" && (await tx.#validate())) throw outcome.reason;
+      if (now() + pauseMs >= deadline) {
+        throw new LatitudeError("DEADLINE_EXCEEDED", "other writes changed a key during every run of the transaction");
+      }
+      await sleep((pauseMs * (1 + Math.random())) / 2, sender.limits.signal);
+    }
+  }
+
+  /** Reads a register, or returns the value that this transaction has written. Undefined if the key does not exist. */
+  async get(keyspace: Client, key: Data): Promise<Uint8Array | undefined> {
+    return (await this.#read(keyspace, [key], "register"))[0]!.value;
+  }
+
+  async counter(keyspace: Client, key: Data): Promise<bigint> {
+    return (await this.#read(keyspace, [key], "counter"))[0]!.counter;
+  }
+
+  /** Reads keys of any type in one request. Only a register can be read after this transaction has written it. */
+  async getMany(keyspace: Client, keys: readonly Data[]): Promise<Entry[]> {
+    return this.#read(keyspace, keys);
+  }
+
+  /** Writes a register. It replaces an earlier put or delete of the key. */
+  put(keyspace: Client, key: Data, value: Data, options: Expiring = {}): void {
+    this.write(keyspace, ops.put(key, value, options));
+  }
+
+  delete(keyspace: Client, key: Data): void {
+    this.write(keyspace, ops.delete(key));
+  }
+
+  /** Adds to a counter. The transaction fails with OUT_OF_BOUNDS if the sum would leave the bounds. */
+  add(keyspace: Client, key: Data, amount: bigint, options: Bounds & Expiring = {}): void {
+    this.write(keyspace, ops.add(key, amount, options));
+  }
+
+  /** Adds a write from `ops`. Except for puts and deletes, a key can have only one. */
+  write(keyspace: Client, operation: ops.Operation): void {
+    this.#checkOpen();
+    // The caller may reuse its buffers.
+    const write = structuredClone(toWrite(this.#sender, keyspace, operation));
+    const target = address(write.keyspace, keyOf(write));
+    const earlier = this.#writes.get(target);
+    if (earlier && !(registerAfter(earlier) && registerAfter(write))) {
+      throw invalid(`the transaction writes ${shown(write)} twice: use one add or one edit`);
+    }
+    this.#writes.set(target, write);
+  }
+
+  async #read(keyspace: Client, names: readonly Data[], wanted?: "register" | "counter"): Promise<Entry[]> {
+    this.#checkOpen();
+    const [{ name }, keys] = [this.#sender.describe(keyspace), encodeAll(names, "`keys`").map(copy)];
+    const unread = keys.filter((key) => !this.#reads.has(address(name, key)));
+    if (unread.length) await this.#fetch(name, unread);
+    return keys.map((key) => {
+      const [{ result, reply }, write] = [this.#reads.get(address(name, key))!, this.#writes.get(address(name, key))];
+      const type = result.typed?.value.case ?? "register";
+      if (wanted && type !== wanted) {
+        throw new LatitudeError("TYPE_MISMATCH", `the keyspace's type is ${type}, not ${wanted}: use \`getMany\``);
+      }
+      if (!write) return entry(key, result, reply);
+      const buffered = type === "register" && registerAfter(write);
+      if (!buffered) throw invalid(`the transaction reads ${shown(write)} after writing it, which only registers allow`);
+      return entry(key, buffered, reply);
+    });
+  }
+
+  async #fetch(keyspace: string, keys: Uint8Array[]): Promise<void> {
+    const reply = await this.#sender.send(keyspace, { case: "getMany", value: { keys } });
+    this.#checkOpen();
+    resultOf(reply, "getMany").results.forEach((result, index) => {
+      const key = keys[index]!;
+      const target = address(keyspace, key);
+      // A concurrent read may have come first.
+      if (!this.#reads.has(target)) this.#reads.set(target, { keyspace, key, result, reply });
+    });
+  }
+
+  /** Applies the writes. Returns false if a key has changed since it was read. */
+  async #commit(): Promise<boolean> {
+    const writes = [...this.#writes.values()];
+    if (!writes.length) return this.#validate();
+    const { applied, failedBound } = await send(this.#sender, this.#conditions(), writes);
+    // With current values, the function might not have made the add.
+    if (failedBound === undefined || !(await this.#validate())) return applied;
+    const counter = shown(writes[failedBound]!);
+    throw new LatitudeError("OUT_OF_BOUNDS", `the add would take ${counter} out of bounds: nothing was written`);
+  }
+
+  /** Whether all reads are still current, and so agree with each other. */
+  async #validate(): Promise<boolean> {
+    try {
+      return !this.#reads.size || (await send(this.#sender, this.#conditions(), [])).applied;
+    } catch (error) {
+      if (!(error instanceof UnknownOutcomeError)) throw error;
+      // The request has no writes.
+      throw new LatitudeError(error.reason, "the reads of the transaction could not be checked", { cause: error });
+    }
+  }
+
+  #conditions(): pb.CommitCondition[] {
+    return Array.from(this.#reads.values(), ({ keyspace, key, result }) =>
+      toCondition(keyspace, { key, expected: { case: "changed", value: result.changed } }),
+    );
+  }
+
+  #checkOpen(): void {
+    if (!this.#isOpen) throw invalid("the transaction is used after its function has returned: await each read");
+  }
+}
+
+export function commit(sender: Sender, changes: readonly Changes[]): Promise<Written> {
+  const all = create(pb.CommitSchema);
+  for (const { keyspace, conditions = [], writes = [], ...others } of changes) {
+    const [unknown] = Object.keys(others);
+    if (unknown) throw invalid(`changes have \`keyspace\`, \`conditions\` and \`writes\`, but not \`${unknown}\``);
+    const { name } = sender.describe(keyspace);
+    for (const condition of conditions) all.conditions.push(toCondition(name, condition));
+    for (const write of writes) all.writes.push(toWrite(sender, keyspace, write));
+  }
+  return send(sender, all.conditions, all.writes);
+}
+
+/** Rejects an operation that a transaction with these options cannot have. */
+export function checkWrite({ operation, options = {} }: ops.Operation, shared: object): void {
+  checkTransactWrite(options, shared);
+  if (!(operation.case && operation.case in pb.TransactWriteSchema.field)) {
+    throw invalid(`a transaction cannot have \`${operation.case}\`: use a condition`);
+  }
+}
+
+async function send(sender: Sender, conditions: pb.CommitCondition[], writes: pb.CommitWrite[]): Promise<Written> {
+  const first = conditions[0] ?? writes[0];
+  if (!first) throw invalid("the transaction is empty: add a condition or a write");
+  return written(await sender.send(first.keyspace, { case: "commit", value: { conditions, writes } }));
+}
+
+function toCondition(keyspace: string, condition: ops.Condition): pb.CommitCondition {
+  return create(pb.CommitConditionSchema, { keyspace, condition });
+}
+
+function toWrite(sender: Sender, keyspace: Client, write: ops.Operation): pb.CommitWrite {
+  checkWrite(write, sender.limits);
+  const { name, ttlMs } = sender.describe(keyspace);
+  const operation = write.operation as pb.TransactWrite["operation"];
+  return create(pb.CommitWriteSchema, { keyspace: name, write: { operation, ttlMs: write.ttlMs ?? ttlMs } });
+}
+
+/** The state of a register after a put or a delete. Undefined for any other write. */
+function registerAfter({ write }: pb.CommitWrite): pb.GetResult | undefined {
+  const { case: kind, value } = write!.operation;
+  if ((kind !== "put" && kind !== "delete") || value.context.length) return undefined;
+  return create(pb.GetResultSchema, kind === "put" ? { value: value.value, version: {} } : {});
+}
+
+function keyOf({ write }: pb.CommitWrite): Uint8Array {
+  return write!.operation.value!.key;
+}
+
+function address(keyspace: string, key: Uint8Array): string {
+  return `${Buffer.from(key).toString("hex")} ${keyspace}`;
+}
+
+function shown(write: pb.CommitWrite): string {
+  return `${JSON.stringify(text(keyOf(write)))} in keyspace "${write.keyspace}"`;
+}
