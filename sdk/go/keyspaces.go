@@ -33,7 +33,7 @@ var valueTypes = []ValueType{"", TypeRegister, TypeSiblings, TypeCounter, TypeSe
 // KeyspaceSettings describe a keyspace. The zero value is one range of registers at level strict.
 type KeyspaceSettings struct {
 	Type ValueType
-	// Group is a separator. Keys that are equal up to it can share a transaction.
+	// Group is a separator. Keys that are equal up to it stay in one range.
 	Group string
 	// LogOnly allows only strict and sequential writes.
 	LogOnly      bool

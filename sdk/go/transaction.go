@@ -21,8 +21,8 @@ const (
 	rerunPauseMax   = 500 * time.Millisecond
 )
 
-// A Tx is one run of the function of [Client.Transaction]. It is safe for concurrent use, and
-// valid until the function returns.
+// A Tx is one run of the function of [Client.Transaction]. It is safe for concurrent use. A write
+// after the function has returned has no effect.
 //
 // It takes no locks. Each key that it reads becomes a condition on that key's last change, and its
 // writes are buffered. An invalid write fails the transaction.

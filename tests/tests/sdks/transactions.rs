@@ -12,8 +12,9 @@ use futures::future::{join_all, try_join_all};
 use latitude_tests::fixture::{RunDir, turn};
 use latitude_tests::single::Single;
 use serde_json::{Value, json};
+use tokio::process::Command;
 
-use super::{Adapter, Sdk, all_passed, install_all, url};
+use super::{Adapter, Sdk, all_passed, install, install_all, url};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_span_keyspaces() -> Result<()> {
@@ -23,6 +24,7 @@ async fn transactions_span_keyspaces() -> Result<()> {
     node.serves().await?;
     let url = url(&[node.address()]);
     all_passed(join_all(Sdk::ALL.map(|sdk| check(sdk, &url))).await)?;
+    the_programs_of_the_guide_pass(&url).await?;
     drop(node);
     dir.discard();
     Ok(())
@@ -65,4 +67,13 @@ async fn concurrent_functions_lose_no_update(
     try_join_all((0..6).map(|_| run(write.clone(), json!([])))).await?;
     let read = json!([["get", orders, "log"], ["counter", stock, "log"]]);
     run(read, json!(["xxxxxx", 6])).await.map(drop)
+}
+
+async fn the_programs_of_the_guide_pass(url: &str) -> Result<()> {
+    let blocks = include_str!("../../../docs/guide/transactions.md").split("```python\n").skip(1);
+    let program: String = blocks.filter_map(|rest| rest.split("```").next()).collect();
+    let program = program.replace("latitude://127.0.0.1:7400", url);
+    ensure!(program.contains(url), "the guide connects to another address");
+    let mut python = Command::new(install::python().await?.join("bin/python"));
+    install::run(python.args(["-c", &program])).await.map(drop)
 }

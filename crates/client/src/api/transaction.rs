@@ -1,4 +1,4 @@
-//! Transactions: conditions and atomic writes on the keys of one group.
+//! Conditions and writes in one keyspace, and their request for the keys of one group.
 
 use std::time::Duration;
 

@@ -108,7 +108,7 @@ pub(crate) struct CreateKeyspaceArgs {
     /// without --place]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     follow_readers: Option<bool>,
-    /// Group the keys that are equal up to this separator, so that a transaction can use them together. It
+    /// Group the keys that are equal up to this separator, so that they always stay in one range. It
     /// cannot be changed later
     #[arg(long, value_name = "SEPARATOR", value_parser = NonEmptyStringValueParser::new())]
     group: Option<String>,
