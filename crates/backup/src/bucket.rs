@@ -9,6 +9,9 @@
 //! | the server stops replying | a small request beside the upload |
 //! | the server ignores only this request | the time that the file would take at [`BYTES_PER_SECOND_MIN`] |
 
+pub(crate) mod causes;
+pub(crate) mod variables;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,13 +67,15 @@ pub(crate) fn open(
     let client = |silence: Duration| -> Result<Arc<dyn ObjectStore>> {
         let retry = RetryConfig { retry_timeout: silence * ATTEMPTS, ..RetryConfig::default() };
         let mut builder = builder.clone().with_bucket_name(bucket).with_retry(retry);
+        // Some servers cannot delete several files in one request.
+        builder = builder.with_config(AmazonS3ConfigKey::DisableBulkDelete, "true");
         for (key, time) in
             [(ClientConfigKey::Timeout, NEVER), (ClientConfigKey::ReadTimeout, silence)]
         {
             builder = builder
                 .with_config(AmazonS3ConfigKey::Client(key), format!("{}ms", time.as_millis()));
         }
-        let store = builder.build().map_err(|error| refused(&error))?;
+        let store = builder.build().map_err(|error| refused(&causes::describe(&error)))?;
         Ok(Arc::new(PrefixStore::new(store, prefix.clone())))
     };
     let timed = client(timeout.min(NEVER))?;

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `format` | manifests and data files as bytes |
 //! | `place` | a directory or a bucket, and the names of its files |
-//! | `bucket` | the clients of a bucket, and their timeouts |
+//! | `bucket`, `directory` | the settings, timeouts and writes of each kind of place |
 //! | `create`, `folds` | follow a cluster and write its changes |
 //! | `snapshot` | write the rows of a salvaged store |
 //! | `catalog` | the manifests of a place, and the files that a moment needs |
@@ -20,6 +20,7 @@
 mod bucket;
 mod catalog;
 mod create;
+mod directory;
 mod folds;
 mod format;
 #[cfg(test)]

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path as LocalPath;
+use std::io::ErrorKind;
+use std::path::{Path as LocalPath, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutResult};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 
-use crate::bucket::{self, SMALL_FILE_LEN, Uploader};
+use crate::bucket::{self, SMALL_FILE_LEN, Uploader, causes, variables};
 use crate::format::{DataFile, Digest, FILE_LEN_MAX, Record};
-use crate::{Damage, Error, Result};
+use crate::{Damage, Error, Result, directory};
 
 pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const DATA: &str = "data";
@@ -23,6 +23,8 @@ pub(crate) const DATA: &str = "data";
 pub(crate) const FIRST: &str = "manifests/first";
 /// The file that stores the number of the newest restorable manifest, so that a reader notices if that manifest is lost.
 pub(crate) const LATEST: &str = "manifests/latest";
+/// The file with which a writer tests whether a bucket honours conditional writes.
+const PROBE: &str = "probe";
 
 pub(crate) fn manifest_name(number: u64) -> String {
     format!("{MANIFESTS}/{number:010}")
@@ -45,9 +47,16 @@ pub(crate) fn number_of(name: &str) -> Option<u64> {
 #[derive(Clone, Debug)]
 pub struct Place {
     store: Arc<dyn ObjectStore>,
-    /// `None` for a directory.
-    uploader: Option<Uploader>,
+    writer: Writer,
+    /// Whether the place itself rejects a new file whose name is taken.
+    is_conditional: bool,
     name: Arc<str>,
+}
+
+#[derive(Clone, Debug)]
+enum Writer {
+    Directory(PathBuf),
+    Bucket(Uploader),
 }
 
 impl fmt::Display for Place {
@@ -70,17 +79,17 @@ impl Place {
         instance_credentials: bool,
         timeout: Duration,
     ) -> Result<Self> {
-        let (store, uploader) = match name.split_once("://") {
-            None => (directory(name, creates)?, None),
-            Some(("file", path)) => (directory(path, creates)?, None),
+        let (store, writer) = match name.split_once("://") {
+            None => open_directory(name, creates)?,
+            Some(("file", path)) => open_directory(path, creates)?,
             Some(("s3", path)) => {
                 let (store, uploader) = bucket::open(
-                    &AmazonS3Builder::from_env(),
+                    &variables::from_environment().map_err(Error::Refused)?,
                     path,
                     instance_credentials,
                     timeout,
                 )?;
-                (store, Some(uploader))
+                (store, Writer::Bucket(uploader))
             }
             Some((scheme, _)) => {
                 let message =
@@ -88,7 +97,24 @@ impl Place {
                 return Err(Error::Refused(message));
             }
         };
-        Ok(Self { store, uploader, name: name.into() })
+        Ok(Self { store, writer, is_conditional: true, name: name.into() })
+    }
+
+    /// Returns whether the place honours conditional writes. If not, later writes look for their file first.
+    pub async fn probe(&mut self) -> Result<bool> {
+        if matches!(self.writer, Writer::Directory(_)) {
+            return Ok(true);
+        }
+        for _ in 0..2 {
+            match self.put(PROBE, Bytes::from_static(b"latitude\n"), PutMode::Create).await {
+                Ok(()) => {}
+                Err(object_store::Error::AlreadyExists { .. }) => return Ok(true),
+                Err(error) if causes::is_unsupported(&error) => break,
+                Err(error) => return Err(self.failed("write", PROBE, &error)),
+            }
+        }
+        self.is_conditional = false;
+        Ok(false)
     }
 
     /// Reads a data file, and checks it against its description.
@@ -113,21 +139,27 @@ impl Place {
     /// Writes a file atomically and durably.
     pub(crate) async fn write(&self, name: &str, content: Bytes) -> Result<()> {
         let written = self.put(name, content, PutMode::Overwrite).await;
-        written.map(drop).map_err(|error| self.failed("write", name, &error))
+        written.map_err(|error| self.failed("write", name, &error))
     }
 
     /// Like [`Self::write`], but fails if the file exists with other content.
     pub(crate) async fn write_new(&self, name: &str, content: Bytes) -> Result<()> {
-        match self.put(name, content.clone(), PutMode::Create).await {
-            Ok(_) => Ok(()),
+        if self.is_conditional {
+            match self.put(name, content.clone(), PutMode::Create).await {
+                Err(object_store::Error::AlreadyExists { .. }) => {}
+                written => return written.map_err(|error| self.failed("write", name, &error)),
+            }
+        }
+        match self.read(name).await? {
             // A retry finds the file of an attempt whose reply was lost.
-            Err(object_store::Error::AlreadyExists { .. }) => match self.read(name).await? {
-                Some(stored) if stored == content => Ok(()),
-                _ => Err(Error::Refused(format!(
-                    "another backup has written {name} in {self}: run only one backup for each place"
-                ))),
-            },
-            Err(error) => Err(self.failed("write", name, &error)),
+            Some(stored) if stored == content => Ok(()),
+            Some(_) => Err(Error::Refused(format!(
+                "another backup has written {name} in {self}: run only one backup for each place"
+            ))),
+            None if self.is_conditional => Err(Error::Storage(format!(
+                "cannot write {name} in {self}: the server reports a conflict, but has no such file"
+            ))),
+            None => self.write(name, content).await,
         }
     }
 
@@ -144,25 +176,35 @@ impl Place {
         deleted.map_err(|error| self.failed("delete", "files", &error))
     }
 
-    async fn put(
-        &self,
-        name: &str,
-        content: Bytes,
-        mode: PutMode,
-    ) -> object_store::Result<PutResult> {
+    async fn put(&self, name: &str, content: Bytes, mode: PutMode) -> object_store::Result<()> {
         let path = Path::from(name);
-        match self.uploader.as_ref().filter(|_| content.len() > SMALL_FILE_LEN) {
-            Some(uploader) => uploader.put(&path, content.into(), mode, &Path::from(FIRST)).await,
-            None => self.store.put_opts(&path, content.into(), mode.into()).await,
+        match &self.writer {
+            Writer::Directory(root) => {
+                let written =
+                    directory::put(root.join(name), content, mode == PutMode::Create).await;
+                written.map_err(|error| match error.kind() {
+                    ErrorKind::AlreadyExists => object_store::Error::AlreadyExists {
+                        path: name.into(),
+                        source: error.into(),
+                    },
+                    _ => object_store::Error::Generic { store: "directory", source: error.into() },
+                })
+            }
+            Writer::Bucket(uploader) if content.len() > SMALL_FILE_LEN => {
+                uploader.put(&path, content.into(), mode, &Path::from(FIRST)).await.map(drop)
+            }
+            Writer::Bucket(_) => {
+                self.store.put_opts(&path, content.into(), mode.into()).await.map(drop)
+            }
         }
     }
 
     fn failed(&self, action: &str, name: &str, error: &object_store::Error) -> Error {
-        Error::Storage(format!("cannot {action} {name} in {self}: {error}"))
+        Error::Storage(format!("cannot {action} {name} in {self}: {}", causes::describe(error)))
     }
 }
 
-fn directory(path: &str, creates: bool) -> Result<Arc<dyn ObjectStore>> {
+fn open_directory(path: &str, creates: bool) -> Result<(Arc<dyn ObjectStore>, Writer)> {
     let refused = |why: &dyn fmt::Display| {
         Error::Refused(format!("cannot use the directory {path:?} for backups: {why}"))
     };
@@ -173,7 +215,8 @@ fn directory(path: &str, creates: bool) -> Result<Arc<dyn ObjectStore>> {
         return Err(refused(&"it is a file"));
     }
     let store = LocalFileSystem::new_with_prefix(path).map_err(|error| refused(&error))?;
-    Ok(Arc::new(store.with_fsync(true)))
+    let root = std::fs::canonicalize(path).map_err(|error| refused(&error))?;
+    Ok((Arc::new(store), Writer::Directory(root)))
 }
 
 #[cfg(test)]

@@ -58,17 +58,25 @@ struct Saver {
 }
 
 impl Saver {
-    fn new(args: &CreateArgs, format: Format) -> Result<Self, Failure> {
+    async fn new(args: &CreateArgs, output: &mut Output<'_>) -> Result<Self, Failure> {
+        let client = Context::of_command_line().client(&args.connect)?;
+        let mut place = args.place.open(true, args.connect.timeout)?;
+        if !place.probe().await? {
+            output.note(
+                "warning: the bucket does not honour conditional writes, so two backups that run at the same time can \
+                 damage this place",
+            )?;
+        }
         Ok(Self {
-            client: Context::of_command_line().client(&args.connect)?,
-            place: args.place.open(true, args.connect.timeout)?,
+            client,
+            place,
             options: Options {
                 full: args.full,
                 any_cluster: true,
                 users: args.users,
                 timeout: args.connect.timeout,
             },
-            progress: Rc::new(Progress::new(None, format)),
+            progress: Rc::new(Progress::new(None, output.format())),
         })
     }
 
@@ -84,7 +92,7 @@ impl Saver {
 }
 
 pub(super) async fn create(args: CreateArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    let saver = Saver::new(&args, output.format())?;
+    let saver = Saver::new(&args, output).await?;
     let mut backup = saver.open().await.map_err(|error| of_open(error, output))?;
     saver.report(&backup.save().await?, output)?;
     Ok(Exit::Success)
@@ -92,7 +100,7 @@ pub(super) async fn create(args: CreateArgs, output: &mut Output<'_>) -> Result<
 
 /// Runs until it is killed, or until a failure that needs the operator.
 pub(super) async fn follow(args: FollowArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    let mut saver = Saver::new(&args.create, output.format())?;
+    let mut saver = Saver::new(&args.create, output).await?;
     // A wrong address or bucket should end the command, so the first failure is not retried.
     let mut opened = Ok(saver.open().await.map_err(|error| of_open(error, output))?);
     loop {
