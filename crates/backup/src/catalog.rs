@@ -36,6 +36,7 @@ pub(crate) struct Step {
     moments: Option<Moments>,
     has_users: bool,
     keyspaces: Vec<String>,
+    omitted: Vec<String>,
     /// The data files, with the ids of their keyspaces.
     pub(crate) files: Vec<(u32, DataFile)>,
 }
@@ -73,6 +74,8 @@ pub struct SavedKeyspace {
     pub settings: wire::CreateKeyspaceRequest,
     /// Its changes, oldest first. The files may also have changes after the moment.
     pub files: Vec<DataFile>,
+    /// Whether it was dropped before the next save, so that its last changes may be missing.
+    pub dropped: bool,
 }
 
 impl Catalog {
@@ -114,7 +117,7 @@ impl Catalog {
     }
 
     fn add(&mut self, manifest: Manifest, digest: Digest) -> Result<()> {
-        let Manifest { number, chain, previous, keyspaces, moments, users, .. } = manifest;
+        let Manifest { number, chain, previous, keyspaces, moments, users, omitted, .. } = manifest;
         let before = self.steps.get(&(number - 1)).filter(|_| chain != number);
         if before.is_some_and(|before| before.chain != chain || previous != before.digest) {
             let problem =
@@ -127,8 +130,10 @@ impl Catalog {
             files.extend(keyspace.file.map(|file| (keyspace.id, file)));
         }
         let has_users = users.is_some();
-        self.steps
-            .insert(number, Step { chain, digest, moments, has_users, keyspaces: names, files });
+        self.steps.insert(
+            number,
+            Step { chain, digest, moments, has_users, keyspaces: names, omitted, files },
+        );
         Ok(())
     }
 
@@ -210,6 +215,16 @@ impl Catalog {
         self.moments().rfind(|(_, _, step)| has_it(step)).map(|(moment, ..)| moment)
     }
 
+    /// The keyspaces that the cluster had at a moment of this backup, and that were not saved.
+    pub fn omitted(&self, moment: &Moment) -> Vec<&str> {
+        let step = &self.steps[&moment.manifest];
+        step.omitted
+            .iter()
+            .filter(|name| !step.keyspaces.contains(name))
+            .map(String::as_str)
+            .collect()
+    }
+
     /// Whether the moment belongs to this backup.
     pub fn has(&self, moment: &Moment) -> bool {
         self.steps.get(&moment.manifest).is_some_and(|step| step.digest == moment.digest)
@@ -231,7 +246,11 @@ impl Catalog {
         let mut keyspaces = BTreeMap::new();
         for keyspace in read_manifest(&self.place, manifest).await?.0.keyspaces {
             if is_wanted(&keyspace.settings.name) {
-                let saved = SavedKeyspace { settings: keyspace.settings, files: Vec::new() };
+                let saved = SavedKeyspace {
+                    settings: keyspace.settings,
+                    files: Vec::new(),
+                    dropped: keyspace.dropped,
+                };
                 keyspaces.insert(keyspace.id, saved);
             }
         }

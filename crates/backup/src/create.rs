@@ -6,6 +6,7 @@
 mod followed;
 pub(crate) mod steps;
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use self::steps::Steps;
 use crate::catalog::{Catalog, read_manifest};
 use crate::format::{Change, Manifest, Moments, Record};
 use crate::place::Place;
-use crate::{Error, Result, folds};
+use crate::{Error, Result, Selection, folds};
 
 /// A step is written when its records need this much memory.
 pub(crate) const STEP_BYTES: usize = 16 << 20;
@@ -32,8 +33,10 @@ const RESTARTS_MAX: u32 = 20;
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 
 /// The settings of a backup.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Options {
+    /// The keyspaces to save.
+    pub selection: Selection,
     /// Begins a new chain, unless the last one is an unfinished full backup.
     pub full: bool,
     /// With `full`, also begins a chain if the last one is of another cluster.
@@ -63,6 +66,8 @@ pub struct Saved {
     pub recopied: Vec<String>,
     /// Whether the cluster has an unfinished restore.
     pub has_restore: bool,
+    /// The names in the selection that no keyspace has.
+    pub unknown: Vec<String>,
 }
 
 /// A running backup. After an error, open a new one.
@@ -70,6 +75,10 @@ pub struct Backup {
     client: Client,
     options: Options,
     keyspaces: Vec<Followed>,
+    /// The names of the keyspaces that are not selected.
+    omitted: Vec<String>,
+    /// The keyspaces of which earlier runs have added files to the chain.
+    with_files: BTreeSet<u32>,
     steps: Steps,
     /// The first moment of the chain.
     began: Option<Timestamp>,
@@ -125,7 +134,11 @@ impl Backup {
             };
             (before_the_chain, Vec::new())
         });
+        let steps = catalog.steps.range(last.chain..);
+        let with_files = steps.flat_map(|(_, step)| &step.files).map(|(id, _)| *id).collect();
         Ok(Self {
+            with_files,
+            omitted: Vec::new(),
             client: client.clone(),
             options,
             began,
@@ -149,10 +162,38 @@ impl Backup {
     pub async fn save(&mut self) -> Result<Saved> {
         let client = self.client.clone();
         self.refresh_keyspaces().await?;
-        self.saved.unfolded =
-            self.read_during(folds::wait(&client, self.options.timeout)).await??;
+        let folded = folds::wait(&client, self.options.selection.clone(), self.options.timeout);
+        self.saved.unfolded = self.read_during(folded).await??;
+        let mut to = self.reach_moment().await?;
+        while self.has_dropped() {
+            self.save_dropped(to).await?;
+            to = self.reach_moment().await?;
+        }
+        let users = match self.options.users {
+            true => Some(client.admin().export_users().await?),
+            false => None,
+        };
+        let from = std::mem::replace(&mut self.exact_from, to);
+        self.write_step(Some(Moments { from: from.0, to: to.0 }), users).await?;
+        let bytes = self.saved.bytes + self.steps.finish().await?;
+        self.keyspaces.iter_mut().for_each(|keyspace| keyspace.is_whole = true);
+        let (is_full, keyspaces) = (self.began.is_none(), self.keyspaces.len());
+        self.began.get_or_insert(from);
+        Ok(Saved { moment: to, is_full, keyspaces, bytes, ..std::mem::take(&mut self.saved) })
+    }
+
+    /// Collects the changes until a deadline, or until a keyspace is dropped. Without this, the next save omits the
+    /// moments in between.
+    pub async fn follow_until(&mut self, deadline: Instant) -> Result<()> {
+        let mut due = pin!(sleep_until(deadline));
+        while !self.has_dropped() && self.read_once(due.as_mut()).await?.is_none() {}
+        Ok(())
+    }
+
+    /// Repeats barriers until the records have an exact moment, and returns it.
+    async fn reach_moment(&mut self) -> Result<Timestamp> {
         let (mut wanted, mut restarts) = (None, 0);
-        let to = loop {
+        loop {
             let complete_to = self.barrier().await?;
             // A keyspace that is missing here may have changes before that time.
             if self.refresh_keyspaces().await? {
@@ -168,25 +209,24 @@ impl Backup {
             // A range whose clock is ahead has reported changes that the others have not reached yet.
             let wanted = *wanted.get_or_insert(self.newest_change);
             if complete_to >= wanted.max(self.exact_from) {
-                break complete_to;
+                return Ok(complete_to);
             }
-            self.follow_until(Instant::now() + BARRIER_PAUSE).await?;
-        };
-        let users = match self.options.users {
-            true => Some(client.admin().export_users().await?),
-            false => None,
-        };
-        let from = std::mem::replace(&mut self.exact_from, to);
-        self.write_step(Some(Moments { from: from.0, to: to.0 }), users).await?;
-        let bytes = self.steps.finish().await?;
-        let (is_full, keyspaces) = (self.began.is_none(), self.keyspaces.len());
-        self.began.get_or_insert(from);
-        Ok(Saved { moment: to, is_full, keyspaces, bytes, ..std::mem::take(&mut self.saved) })
+            self.read_during(sleep_until(Instant::now() + BARRIER_PAUSE)).await?;
+        }
     }
 
-    /// Collects the changes until a deadline. Without this, the next save omits the moments in between.
-    pub async fn follow_until(&mut self, deadline: Instant) -> Result<()> {
-        self.read_during(sleep_until(deadline)).await
+    fn has_dropped(&self) -> bool {
+        self.keyspaces.iter().any(|keyspace| keyspace.is_dropped)
+    }
+
+    /// Writes the last step that has the dropped keyspaces, with the moments up to `to`.
+    async fn save_dropped(&mut self, to: Timestamp) -> Result<()> {
+        // `--at` selects the last step that has a millisecond, so the next step must not share this one.
+        let from = std::mem::replace(&mut self.exact_from, Timestamp::from_ms(to.ms() + 1));
+        self.write_step(Some(Moments { from: from.0, to: to.0 }), None).await?;
+        self.keyspaces.retain(|keyspace| !keyspace.is_dropped);
+        self.saved.bytes += self.steps.finish().await?;
+        Ok(())
     }
 
     /// Reads the watches until every one has passed a barrier. Returns the time up to which all are complete.
@@ -196,6 +236,8 @@ impl Backup {
             let waiting =
                 self.keyspaces.iter().filter(|of| of.deadline(self.options.timeout).is_some());
             let unstarted = self.keyspaces.iter().position(|of| !of.is_started());
+            // The scan of a new keyspace would make the moments before a drop inexact.
+            let unstarted = unstarted.filter(|_| !self.has_dropped());
             if let Some(index) = unstarted.filter(|_| waiting.count() < CATCHING_UP_MAX) {
                 let began = Instant::now();
                 let started = self.keyspaces[index].start(&self.client).await;
@@ -210,7 +252,8 @@ impl Backup {
                 self.keyspaces.iter().filter_map(|of| of.deadline(self.options.timeout));
             let Some(deadline) = deadlines.min() else {
                 let complete_to = self.keyspaces.iter().filter_map(Followed::complete_to).min();
-                return Ok(complete_to.expect("the keyspace `default` cannot be dropped"));
+                // Without a watch, the last selected keyspace was dropped.
+                return Ok(complete_to.unwrap_or(self.newest_change.max(self.exact_from)));
             };
             if self.read_once(pin!(sleep_until(deadline))).await?.is_some() {
                 self.keyspaces.iter().try_for_each(|of| of.check_deadline(self.options.timeout))?;
@@ -257,6 +300,7 @@ impl Backup {
             let unknown =
                 "the cluster has a value that this program cannot save: use a newer release";
             let record = Record::of_event(event).ok_or_else(|| Error::Refused(unknown.into()))?;
+            keyspace.is_whole &= record.change() != Change::Clear;
             if record.change() == Change::Clear
                 && !self.saved.recopied.contains(&keyspace.settings.name)
             {
@@ -280,7 +324,12 @@ impl Backup {
     async fn unless_dropped(&mut self, index: usize, result: Result<()>) -> Result<()> {
         let (Err(error), id) = (result, self.keyspaces[index].id) else { return Ok(()) };
         self.refresh_keyspaces().await?;
-        if self.keyspaces.iter().any(|of| of.id == id) { Err(error) } else { Ok(()) }
+        match self.keyspaces.iter_mut().find(|keyspace| keyspace.id == id) {
+            Some(keyspace) if keyspace.is_dropped => keyspace.end(),
+            Some(_) => return Err(error),
+            None => {}
+        }
+        Ok(())
     }
 
     /// Loads the current keyspaces and their settings. Returns whether one was created or dropped.
@@ -288,10 +337,18 @@ impl Backup {
         let current = self.client.admin().export_keyspaces().await?;
         let (mut known, mut has_new) = (std::mem::take(&mut self.keyspaces), false);
         self.saved.has_restore = false;
+        self.omitted.clear();
+        let Selection { only, excluded } = &self.options.selection;
+        self.saved.unknown = only.iter().chain(excluded).cloned().collect();
         for wire::ExportedKeyspace { keyspace_id: id, settings } in current {
             let settings = settings.unwrap_or_default();
             if is_restore_keyspace(&settings.name) {
                 self.saved.has_restore = true;
+                continue;
+            }
+            self.saved.unknown.retain(|name| *name != settings.name);
+            if !self.options.selection.contains(&settings.name) {
+                self.omitted.push(settings.name);
                 continue;
             }
             let index = known.iter().position(|of| of.id == id);
@@ -299,14 +356,28 @@ impl Backup {
             let mut keyspace =
                 index.map_or_else(|| Followed::new(id), |index| known.swap_remove(index));
             keyspace.settings = settings;
+            if index.is_none() && self.with_files.contains(&id) {
+                // A run in between has omitted it, so the files have keys that may be deleted by now.
+                keyspace
+                    .records
+                    .push(&Record { change: Change::Clear as i32, ..Record::default() });
+            }
             self.keyspaces.push(keyspace);
         }
+        let has_changed = has_new || known.iter().any(|keyspace| !keyspace.is_dropped);
+        for mut keyspace in known.extract_if(.., |keyspace| keyspace.is_whole) {
+            keyspace.is_dropped = true;
+            self.keyspaces.push(keyspace);
+        }
+        if self.keyspaces.is_empty() {
+            return Err(Error::Refused("no keyspace is selected: compare --keyspace and --exclude with `latitude admin keyspace list`".into()));
+        }
         if !known.is_empty() {
-            // The last changes of a dropped keyspace are unknown, so the moments before the drop are not exact.
+            // These were not followed up to their drop, so the moments before it are not exact.
             let now = Timestamp(self.client.admin().status().await?.clock);
             self.exact_from = self.exact_from.max(now);
         }
-        Ok(has_new || !known.is_empty())
+        Ok(has_changed || !known.is_empty())
     }
 
     async fn write_step(
@@ -315,12 +386,19 @@ impl Backup {
         users: Option<wire::Accounts>,
     ) -> Result<()> {
         self.pending_bytes = 0;
-        let (keyspaces, records) = self.keyspaces.iter_mut().map(Followed::take_step).unzip();
+        let (saved, unstarted): (Vec<_>, Vec<_>) =
+            self.keyspaces.iter_mut().partition(|keyspace| {
+                moments.is_none() || keyspace.is_started() || keyspace.is_dropped
+            });
+        let (keyspaces, records) = saved.into_iter().map(Followed::take_step).unzip();
+        let unstarted = unstarted.iter().map(|keyspace| &keyspace.settings.name);
+        let omitted = self.omitted.iter().chain(unstarted).cloned().collect();
         let (exact_from, newest_change) = (self.exact_from.0, self.newest_change.0);
         let manifest = Manifest {
             keyspaces,
             moments,
             users,
+            omitted,
             exact_from,
             newest_change,
             ..Manifest::default()

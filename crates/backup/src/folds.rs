@@ -1,47 +1,91 @@
 //! Waits until causal and eventual writes are in the Raft log, because a backup reads only the log.
+//!
+//! One node queries the others, so this also works through a tunnel to that node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
 use latitude_client::{Client, NodeId, Result, wire};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a node may not reply. It may have died, or its address may be unreachable from here.
+use crate::Selection;
+
+/// How long a node may not reply. It may have died.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A node whose writes may be unfolded.
+struct Unconfirmed {
+    address: String,
+    /// Its clock at its first reply.
+    clock: Option<u64>,
+    awaited_until: Instant,
+}
+
 /// Waits up to `limit` for the local writes that each node has accepted so far. Returns the nodes that did not
 /// confirm it.
-pub(crate) async fn wait(client: &Client, limit: Duration) -> Result<Vec<NodeId>> {
-    let nodes = client.admin().nodes().await?;
-    let nodes = nodes.iter().filter(|node| node.state() != wire::NodeState::Gone);
-    let unconfirmed = join_all(nodes.map(async |node| {
-        let is_folded =
-            node.live && matches!(timeout(limit, Box::pin(folded(client, node))).await, Ok(Ok(())));
-        (!is_folded).then_some(NodeId(node.node))
-    }));
-    Ok(unconfirmed.await.into_iter().flatten().collect())
-}
-
-async fn folded(client: &Client, node: &wire::NodeStatus) -> Result<()> {
-    // The status times out until the node has noticed that a peer is frozen.
-    let now = retried(|| client.status_of(&node.address)).await?.clock;
-    let is_older =
-        |deltas: &wire::UnfoldedDeltas| deltas.origin == node.node && deltas.folded < now;
-    while retried(|| client.deltas_at(&node.address, "")).await?.deltas.iter().any(is_older) {
-        sleep(POLL_INTERVAL).await;
+pub(crate) async fn wait(
+    client: &Client,
+    selection: Selection,
+    limit: Duration,
+) -> Result<Vec<NodeId>> {
+    let (nodes, began) = (client.admin().nodes().await?, Instant::now());
+    let mut unconfirmed = BTreeMap::new();
+    for node in nodes.into_iter().filter(|node| node.state() != wire::NodeState::Gone) {
+        let awaited_until = if node.live { began + SILENCE_MAX } else { began };
+        unconfirmed
+            .insert(node.node, Unconfirmed { address: node.address, clock: None, awaited_until });
     }
-    Ok(())
+    let mut pause = Duration::ZERO;
+    while let Some(until) =
+        unconfirmed.values().map(|node| node.awaited_until.min(began + limit)).max()
+        && Instant::now() < until
+    {
+        sleep(std::mem::replace(&mut pause, POLL_INTERVAL)).await;
+        // A failed poll counts as silence.
+        drop(timeout_at(until, Box::pin(poll(client, &selection, &mut unconfirmed))).await);
+    }
+    Ok(unconfirmed.into_keys().map(NodeId).collect())
 }
 
-async fn retried<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Result<T> {
-    let began = Instant::now();
-    loop {
-        match call().await {
-            Err(error) if error.is_retryable() && began.elapsed() < SILENCE_MAX => {
-                sleep(POLL_INTERVAL + error.retry_after.unwrap_or_default()).await;
-            }
-            result => return result,
+/// Removes the nodes whose writes are folded.
+async fn poll(
+    client: &Client,
+    selection: &Selection,
+    unconfirmed: &mut BTreeMap<u32, Unconfirmed>,
+) -> Result<()> {
+    let mut replies = client.admin().deltas().await?;
+    // Some older releases do not query the other nodes.
+    if let [wire::ListDeltasReply { node: serving, clock: 0, .. }] = replies[..] {
+        let others = unconfirmed
+            .iter()
+            .filter(|(id, node)| **id != serving && Instant::now() < node.awaited_until);
+        let direct = join_all(others.map(|(_, node)| client.deltas_at(&node.address, ""))).await;
+        replies.extend(direct.into_iter().flatten());
+    }
+    for reply in replies {
+        let Some(node) = unconfirmed.get_mut(&reply.node) else { continue };
+        let own = reply
+            .deltas
+            .iter()
+            .filter(|deltas| deltas.origin == reply.node && selection.contains(&deltas.keyspace));
+        let Some(folded) = own.map(|deltas| deltas.folded).min() else {
+            unconfirmed.remove(&reply.node);
+            continue;
+        };
+        if node.clock.is_none() {
+            node.clock = match reply.clock {
+                // An older release has its clock only in its status.
+                0 => client.status_of(&node.address).await.ok().map(|status| status.clock),
+                clock => Some(clock),
+            };
+        }
+        match node.clock {
+            Some(clock) if folded >= clock => drop(unconfirmed.remove(&reply.node)),
+            Some(_) => node.awaited_until = Instant::now() + SILENCE_MAX,
+            None => {}
         }
     }
+    Ok(())
 }

@@ -48,6 +48,9 @@ pub(crate) struct Manifest {
     pub(crate) newest_change: u64,
     #[prost(message, optional, tag = "10")]
     pub(crate) users: Option<wire::Accounts>,
+    /// The names of the keyspaces that exist, and are not in `keyspaces`.
+    #[prost(string, repeated, tag = "11")]
+    pub(crate) omitted: Vec<String>,
 }
 
 /// The part of a step for one keyspace.
@@ -62,6 +65,9 @@ pub(crate) struct KeyspaceStep {
     pub(crate) position: Vec<u8>,
     #[prost(message, optional, tag = "4")]
     pub(crate) file: Option<DataFile>,
+    /// Whether it was dropped since the last save. Its watch may have missed its last changes.
+    #[prost(bool, tag = "5")]
+    pub(crate) dropped: bool,
 }
 
 /// An interval of commit timestamps, with both ends. The backup has the exact state at each of them.

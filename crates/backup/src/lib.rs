@@ -26,6 +26,7 @@ mod format;
 #[cfg(test)]
 mod fuzz;
 mod place;
+mod selection;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -35,8 +36,9 @@ pub use catalog::{Catalog, Chain, Moment, SavedKeyspace};
 pub use create::{Backup, Options, Saved};
 pub use format::{Change, DataFile, Moments, Record};
 pub use place::Place;
+pub use selection::Selection;
 pub use snapshot::Snapshot;
-pub use upkeep::{Pruned, prune, verify};
+pub use upkeep::{Pruned, preview_prune, prune, verify};
 
 /// The failure of a backup operation.
 #[derive(Debug, thiserror::Error)]

@@ -24,17 +24,33 @@ pub async fn verify(catalog: &Catalog, mut progress: impl FnMut(u64, u64)) -> Re
 }
 
 /// The result of [`prune`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pruned {
     /// The number of deleted chains.
     pub chains: usize,
     /// The size of the deleted data files.
     pub bytes: u64,
+    /// The keyspaces for which old chains were kept, because newer ones omit them.
+    pub kept_for: Vec<String>,
 }
 
 /// Deletes the chains that end more than `keep` before the newest moment. It first reads the chain of that
 /// moment, and deletes nothing if a file of it is damaged. A second run completes an interrupted one.
 pub async fn prune(catalog: &Catalog, keep: Duration) -> Result<Pruned> {
+    let (pruned, first, old) = select_old(catalog, keep).await?;
+    // The pointer hides the old chains, so it too must wait for the check.
+    catalog.place.write(FIRST, seal(&first).0).await?;
+    catalog.place.delete(old).await?;
+    Ok(pruned)
+}
+
+/// Returns the result that [`prune`] would have, and changes nothing.
+pub async fn preview_prune(catalog: &Catalog, keep: Duration) -> Result<Pruned> {
+    Ok(select_old(catalog, keep).await?.0)
+}
+
+/// Also returns the first manifest that stays, and the files to delete.
+async fn select_old(catalog: &Catalog, keep: Duration) -> Result<(Pruned, u64, Vec<String>)> {
     let newest = catalog.newest()?;
     catalog.keyspaces(newest.manifest, |_| true).await?;
     let oldest_ms =
@@ -43,7 +59,16 @@ pub async fn prune(catalog: &Catalog, keep: Duration) -> Result<Pruned> {
     let is_recent = |moments: &crate::Moments| moments.last().ms() >= oldest_ms;
     let kept = chains.iter().position(|chain| chain.moments.last().is_some_and(is_recent));
     let kept = kept.expect("the chain of the newest moment is whole");
-    let (place, first) = (&catalog.place, chains[kept].number);
+    let (place, mut first, mut kept_for) = (&catalog.place, chains[kept].number, Vec::new());
+    // A keyspace that is omitted during an outage has its only copy in an older chain.
+    for name in catalog.omitted(&newest) {
+        let chain = catalog.newest_with(name).map(|moment| catalog.steps[&moment.manifest].chain);
+        if let Some(chain) = chain.filter(|chain| *chain < chains[kept].number) {
+            first = first.min(chain);
+            kept_for.push(name.to_owned());
+        }
+    }
+    let kept = chains.partition_point(|chain| chain.number < first);
 
     let manifests = place.list(MANIFESTS).await?;
     let is_old = |name: &&String| number_of(name).is_some_and(|number| number < first);
@@ -53,10 +78,7 @@ pub async fn prune(catalog: &Catalog, keep: Duration) -> Result<Pruned> {
     if !old.is_empty() {
         read_chain(catalog, newest.manifest).await?;
     }
-    // The pointer hides the old chains, so it too must wait for the check.
-    place.write(FIRST, seal(&first).0).await?;
-    place.delete(old).await?;
-    Ok(Pruned { chains: kept, bytes })
+    Ok((Pruned { chains: kept, bytes, kept_for }, first, old))
 }
 
 /// Reads the data files of a chain up to a manifest. That includes dropped keyspaces, whose only other copy may be in

@@ -12,6 +12,10 @@ pub(super) struct Followed {
     pub(super) id: u32,
     pub(super) settings: wire::CreateKeyspaceRequest,
     pub(super) records: Records,
+    /// Whether this run has saved it, and has not begun to copy keys again since.
+    pub(super) is_whole: bool,
+    /// A dropped keyspace stays until a step with moments has its last records.
+    pub(super) is_dropped: bool,
     /// The position from an earlier run, or empty.
     position: Vec<u8>,
     watch: Option<Watch>,
@@ -32,7 +36,17 @@ enum Barrier {
 impl From<KeyspaceStep> for Followed {
     fn from(KeyspaceStep { id, settings, position, .. }: KeyspaceStep) -> Self {
         let (records, barrier) = (Records::default(), Barrier::None);
-        Self { id, settings, records, position, watch: None, barrier, has_stalled: false }
+        Self {
+            id,
+            settings,
+            records,
+            position,
+            watch: None,
+            barrier,
+            has_stalled: false,
+            is_whole: false,
+            is_dropped: false,
+        }
     }
 }
 
@@ -55,6 +69,11 @@ impl Followed {
         });
         self.barrier = Barrier::Waiting(Instant::now());
         Ok(())
+    }
+
+    /// Closes the watch of a dropped keyspace.
+    pub(super) fn end(&mut self) {
+        (self.watch, self.barrier) = (None, Barrier::None);
     }
 
     pub(super) fn start_barrier(&mut self) {
@@ -88,7 +107,7 @@ impl Followed {
         }
         let message = format!(
             "a range of the keyspace {:?} has been unavailable for {timeout:?}, and a backup needs a quorum in \
-             every range: see `latitude admin status`",
+             every range: see `latitude admin status`, or save the other keyspaces with --exclude",
             self.settings.name
         );
         Err(latitude_client::Error::new(Reason::NoQuorum, message).into())
@@ -114,8 +133,13 @@ impl Followed {
     pub(super) fn take_step(&mut self) -> (KeyspaceStep, Records) {
         let position = self.watch.as_ref().map(|watch| watch.position().as_bytes().to_vec());
         let position = position.unwrap_or_else(|| self.position.clone());
-        let step =
-            KeyspaceStep { id: self.id, settings: self.settings.clone(), position, file: None };
+        let step = KeyspaceStep {
+            id: self.id,
+            settings: self.settings.clone(),
+            position,
+            file: None,
+            dropped: self.is_dropped,
+        };
         (step, std::mem::take(&mut self.records))
     }
 }

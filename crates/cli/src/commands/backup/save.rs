@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use clap::Args;
-use latitude_backup::{Backup, Error, Options, Place, Saved};
+use latitude_backup::{Backup, Error, Options, Place, Saved, Selection};
 use latitude_client::Client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -30,6 +30,12 @@ pub(super) struct CreateArgs {
     /// Also save roles and users, with the hashes of their passwords and tokens
     #[arg(long)]
     users: bool,
+    /// Save only these keyspaces
+    #[arg(long, short, value_name = "NAME", value_delimiter = ',')]
+    keyspace: Vec<String>,
+    /// Do not save these keyspaces, such as one whose region is down
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    exclude: Vec<String>,
     /// Begin a new chain: save everything again
     #[arg(long)]
     full: bool,
@@ -71,6 +77,10 @@ impl Saver {
             client,
             place,
             options: Options {
+                selection: Selection {
+                    only: args.keyspace.clone(),
+                    excluded: args.exclude.clone(),
+                },
                 full: args.full,
                 any_cluster: true,
                 users: args.users,
@@ -83,7 +93,7 @@ impl Saver {
     async fn open(&self) -> Result<Backup, Error> {
         let progress = Rc::clone(&self.progress);
         let progress = move |rows, bytes| progress.set(rows, bytes);
-        Backup::open(&self.client, &self.place, self.options, progress).await
+        Backup::open(&self.client, &self.place, self.options.clone(), progress).await
     }
 
     fn report(&self, saved: &Saved, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -184,6 +194,9 @@ fn report(saved: &Saved, output: &mut Output<'_>) -> Result<(), Failure> {
             "unchanged keys of {name} were saved again, because the cluster was recovered or has forgotten its deletes \
              since the last run: see `latitude admin keyspace set --keep-deletes`"
         ))?;
+    }
+    for name in &saved.unknown {
+        output.note(&format!("warning: there is no keyspace {name:?}"))?;
     }
     if saved.has_restore {
         output.note(

@@ -28,6 +28,9 @@ pub(super) struct PruneArgs {
     /// Keep every chain that ends within this time before the newest moment
     #[arg(long, value_name = "DURATION")]
     keep: Lifetime,
+    /// Show what would be deleted, and change nothing
+    #[arg(long)]
+    dry_run: bool,
 }
 
 async fn catalog(place: &PlaceArgs) -> Result<Catalog, Failure> {
@@ -116,15 +119,29 @@ pub(super) async fn verify(args: ListArgs, output: &mut Output<'_>) -> Result<Ex
 
 pub(super) async fn prune(args: PruneArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let catalog = catalog(&args.place).await?;
-    let Pruned { chains, bytes } = latitude_backup::prune(&catalog, args.keep.0).await?;
+    let (Pruned { chains, bytes, kept_for }, deleted) = match args.dry_run {
+        true => (latitude_backup::preview_prune(&catalog, args.keep.0).await?, "would be deleted"),
+        false => (latitude_backup::prune(&catalog, args.keep.0).await?, "deleted"),
+    };
+    for name in kept_for {
+        output.note(&format!(
+            "warning: old chains stay, because the newer ones omit the keyspace {name:?}"
+        ))?;
+    }
     match output.format() {
         Format::Text if bytes == 0 => {
-            output.line(&format!("{} deleted", count(chains as u64, "chain")))?
+            output.line(&format!("{} {deleted}", count(chains as u64, "chain")))?
         }
         Format::Text => {
-            output.line(&format!("{} deleted, {}", count(chains as u64, "chain"), size(bytes)))?;
+            output.line(&format!(
+                "{} {deleted}, {}",
+                count(chains as u64, "chain"),
+                size(bytes)
+            ))?;
         }
-        Format::Json => output.json(&json!({ "chains": chains, "bytes": bytes }))?,
+        Format::Json => {
+            output.json(&json!({ "chains": chains, "bytes": bytes, "dry_run": args.dry_run }))?
+        }
     }
     Ok(Exit::Success)
 }
