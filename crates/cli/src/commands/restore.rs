@@ -7,11 +7,12 @@
 mod job;
 mod keyspace;
 mod load;
+mod locks;
 mod plan;
 mod replay;
 
 use clap::Args;
-use latitude_backup::{Catalog, Place};
+use latitude_backup::{Catalog, Change, Place};
 use latitude_client::wire::{Accounts, Placement};
 use latitude_client::{Admin, Client};
 use serde_json::json;
@@ -33,6 +34,7 @@ use crate::text::{date, parse_date};
 
 /// The number of users in one request.
 const USERS_PER_CALL: usize = 32;
+const NO_USERS: &str = "the backup has no users: it was made without --users";
 
 pub(super) const EXAMPLES: &str = "\
 Restores every keyspace with its settings, and then the roles and users if the backup has them. A keyspace must not \
@@ -72,6 +74,9 @@ pub struct RestoreArgs {
     /// Restore only roles and users, such as after a recovery that has lost them
     #[arg(long, conflicts_with_all = ["keyspace", "no_users", "at", "place", "no_expiry"])]
     only_users: bool,
+    /// Check the cluster and read the needed files, but change nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     pub(super) output: OutputArgs,
     #[command(flatten)]
@@ -91,6 +96,8 @@ fn voters(text: &str) -> Result<Placement, String> {
 struct Restored {
     expired: u64,
     kept_users: Vec<String>,
+    /// Their positions are those of the saved cluster.
+    consumers: Vec<String>,
     /// The keys that lack a part of their value.
     incomplete: Vec<String>,
 }
@@ -100,7 +107,7 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
     let (place, client) = (args.from.open(false, args.connect.timeout)?, connect()?);
     let catalog = Catalog::read(&place).await?;
     if args.only_users {
-        return restore_users(&catalog, &client, &args, output).await;
+        return restore_users(&catalog, &place, &client, &args, output).await;
     }
     // On the connections of the rows, a slow link would delay the renewals until the lock is lost.
     let job = Job::of(&connect()?, &args);
@@ -108,15 +115,19 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
     let begun = job.moment().await?;
     let plan = Plan::new(&catalog, &args, begun).await?;
     plan.check(&client, &job).await?;
+    if args.dry_run {
+        return dry_run(&plan, &place, output).await;
+    }
 
     let lock = job.claim(&plan).await?;
-    // All keyspaces come first, so that a bad name or placement fails before any data is written.
-    let states = match prepare(&plan, &job, &client).await {
-        Err(failure) if begun.is_none() && failure.exit() == Exit::Refused => {
+    // Older nodes check no settings in advance. If they refuse one after a change, the job stays, so that status warns.
+    let mut states = Vec::new();
+    let states = match prepare(&plan, &job, &client, &mut states).await {
+        Err(failure) if begun.is_none() && states.is_empty() && failure.exit() == Exit::Refused => {
             job.end().await?;
             return Err(failure);
         }
-        states => states,
+        prepared => prepared.map(|()| states),
     };
     let restored = async { restore(&plan, states?, &job, &place, &client, &args).await };
     let restored = tokio::select! {
@@ -139,26 +150,66 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
 
 async fn restore_users(
     catalog: &Catalog,
+    place: &Place,
     client: &Client,
     args: &RestoreArgs,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let plan = Plan::new(catalog, args, None).await?;
     let Some((_, accounts)) = &plan.users else {
-        return Err(Failure::Usage("the backup has no users: it was made without --users".into()));
+        return Err(Failure::Usage(NO_USERS.into()));
     };
     plan.check(client, &Job::of(client, args)).await?;
+    if args.dry_run {
+        return dry_run(&plan, place, output).await;
+    }
     let kept_users = import_users(&client.admin(), accounts).await?;
     report(&plan, &Restored { kept_users, ..Restored::default() }, output)?;
     Ok(Exit::Success)
 }
 
-async fn prepare(plan: &Plan, job: &Job, client: &Client) -> Result<Vec<State>, Failure> {
-    let mut states = Vec::new();
+/// Reads the files of a plan, and reports what it would restore.
+async fn dry_run(plan: &Plan, place: &Place, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    for file in plan.keyspaces.iter().flat_map(|saved| &saved.files) {
+        place.records(file).await?;
+    }
+    let moment = date(plan.moment.time.unix_ms());
+    let mut names: Vec<_> =
+        plan.keyspaces.iter().map(|saved| saved.settings.name.clone()).collect();
+    let users = plan.users.as_ref().map(|(_, accounts)| accounts.users.len() as u64);
+    if output.format() == Format::Json {
+        output.json(&json!({
+            "dry_run": true,
+            "moment": moment,
+            "keyspaces": names,
+            "users": users,
+            "warnings": plan.warnings,
+        }))?;
+    } else {
+        names.extend(users.map(|users| count(users, "user")));
+        output.line(&format!("would restore as of {moment}: {}", names.join(", ")))?;
+        if plan.lacks_users {
+            output.note(NO_USERS)?;
+        }
+        warn(plan, output)?;
+    }
+    Ok(Exit::Success)
+}
+
+fn warn(plan: &Plan, output: &mut Output<'_>) -> Result<(), Failure> {
+    Ok(plan.warnings.iter().try_for_each(|warning| output.note(&format!("warning: {warning}")))?)
+}
+
+async fn prepare(
+    plan: &Plan,
+    job: &Job,
+    client: &Client,
+    states: &mut Vec<State>,
+) -> Result<(), Failure> {
     for saved in &plan.keyspaces {
         states.push(keyspace::prepare(client, job, &saved.settings).await?);
     }
-    Ok(states)
+    Ok(())
 }
 
 async fn restore(
@@ -181,7 +232,14 @@ async fn restore(
                 let on_row = |done: u64| {
                     progress.set(records + done, bytes + file.len * done / file.records)
                 };
-                let records = place.records(file).await?;
+                let mut records = place.records(file).await?;
+                let saved_name = args.keyspace.as_ref().unwrap_or(&saved.settings.name);
+                for lock in records
+                    .iter_mut()
+                    .filter(|record| saved.settings.log_only && locks::is_lock(saved_name, record))
+                {
+                    (lock.change, lock.expires_at) = (Change::Delete as i32, None);
+                }
                 restored.expired +=
                     replay.apply(records, &file.name, &mut state.incomplete, on_row).await?;
                 state.files = index + 1;
@@ -194,6 +252,10 @@ async fn restore(
     }
     for saved in &plan.keyspaces {
         keyspace::finish(client, job, &saved.settings).await?;
+        if saved.settings.name == locks::CONSUMERS && saved.settings.log_only {
+            // An application may use this name for other data, and that must not fail the restore.
+            restored.consumers = client.consumers().names().await.unwrap_or_default();
+        }
     }
     if let Some((_, accounts)) = &plan.users {
         restored.kept_users = import_users(&client.admin(), accounts).await?;
@@ -228,6 +290,8 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
             "users": users.as_ref().map(|(_, number)| number),
             "kept_users": restored.kept_users,
             "incomplete_keys": restored.incomplete,
+            "consumers": restored.consumers,
+            "warnings": plan.warnings,
         }))?);
     }
     if !names.is_empty() {
@@ -237,10 +301,13 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
         Some((time, number)) => {
             output.line(&format!("restored {} as of {time}", count(number, "user")))?
         }
-        None if plan.lacks_users => {
-            output.note("the backup has no users: it was made without --users")?
-        }
+        None if plan.lacks_users => output.note(NO_USERS)?,
         None => {}
+    }
+    warn(plan, output)?;
+    if !restored.consumers.is_empty() {
+        output.note(&format!(
+"these consumers cannot continue from their positions, so run them with --on-reset rescan: {}", restored.consumers.join(", ")))?;
     }
     for key in &restored.incomplete {
         output.note(&format!(

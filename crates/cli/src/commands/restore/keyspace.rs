@@ -87,13 +87,7 @@ pub(super) async fn prepare(
     let admin = client.admin();
     let relaxed =
         CreateKeyspaceRequest { value_len_max: VALUE_LEN_MAX, default_ttl_ms: 0, ..wanted.clone() };
-    let refused = |error: latitude_client::Error| match error.reason {
-        Reason::PlacementUnsatisfiable => Failure::UsageWithHint {
-            message: format!("the keyspace {:?} cannot be created: {}", wanted.name, error.message),
-            hint: "if this cluster has other regions or fewer nodes, add --place spread".into(),
-        },
-        _ => error.into(),
-    };
+    let refused = |error| refusal(wanted, error);
     let keyspace_id = match check(client, job, wanted).await? {
         Found::Begun(state) => return Ok(state),
         Found::Absent => admin.create_keyspace(relaxed).await.map_err(refused)?.keyspace_id,
@@ -118,6 +112,17 @@ pub(super) async fn prepare(
     let state = State { keyspace_id, ..State::default() };
     job.set_state(&wanted.name, &state).await?;
     Ok(state)
+}
+
+/// Explains why the cluster rejects a keyspace's settings.
+pub(super) fn refusal(wanted: &CreateKeyspaceRequest, error: latitude_client::Error) -> Failure {
+    match error.reason {
+        Reason::PlacementUnsatisfiable => Failure::UsageWithHint {
+            message: format!("the keyspace {:?} cannot be created: {}", wanted.name, error.message),
+            hint: "if this cluster has other regions or fewer nodes, add --place spread".into(),
+        },
+        _ => error.into(),
+    }
 }
 
 /// Gives the keyspace its final settings.

@@ -18,6 +18,8 @@ pub(super) struct Plan {
     pub(super) users: Option<(Timestamp, Accounts)>,
     /// Whether users are wanted, and the backup has none.
     pub(super) lacks_users: bool,
+    /// Describes the data that the cluster had at the moment, and that the backup may lack.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Plan {
@@ -51,6 +53,16 @@ impl Plan {
         if let Some(name) = args.keyspace.as_ref().filter(|_| keyspaces.is_empty()) {
             return Err(no_keyspace(catalog, name, moment));
         }
+        let dropped = keyspaces.iter().filter(|saved| saved.dropped).map(|saved| format!(
+"the keyspace {:?} was dropped before the next save, so it lacks any change that had not reached the backup by then", saved.settings.name));
+        let omitted = catalog.omitted(&moment).into_iter().filter(|name| is_wanted(name));
+        let omitted = omitted.map(|name| {
+            format!(
+                "the keyspace {name:?} was not saved at this moment: {}",
+                where_to_find(catalog, name)
+            )
+        });
+        let warnings = dropped.chain(omitted).collect();
         for SavedKeyspace { settings, .. } in &mut keyspaces {
             if let Some(name) = &args.rename {
                 settings.name.clone_from(name);
@@ -63,13 +75,19 @@ impl Plan {
         }
         let wants_users = args.keyspace.is_none() && !args.no_users;
         let users = if wants_users { catalog.users(&moment).await? } else { None };
-        Ok(Self { moment, keyspaces, lacks_users: wants_users && users.is_none(), users })
+        Ok(Self { moment, keyspaces, lacks_users: wants_users && users.is_none(), users, warnings })
     }
 
-    /// Fails if a keyspace or a role is in the way. It changes nothing.
+    /// Fails if a keyspace or a role is in the way, or if the cluster rejects a setting. It changes nothing.
     pub(super) async fn check(&self, client: &Client, job: &Job) -> Result<(), Failure> {
         for saved in &self.keyspaces {
-            keyspace::check(client, job, &saved.settings).await?;
+            if !matches!(
+                keyspace::check(client, job, &saved.settings).await?,
+                keyspace::Found::Begun(_)
+            ) {
+                let checked = client.admin().check_keyspace(saved.settings.clone()).await;
+                checked.map_err(|error| keyspace::refusal(&saved.settings, error))?;
+            }
         }
         let Some((_, accounts)) = &self.users else { return Ok(()) };
         let existing = client.admin().users().await?.roles;
@@ -111,9 +129,12 @@ fn no_moment(catalog: &Catalog, unix_ms: u64) -> Failure {
 
 fn no_keyspace(catalog: &Catalog, name: &str, moment: Moment) -> Failure {
     let message = format!("the backup has no keyspace {name:?} at {}", date(moment.time.unix_ms()));
-    let hint = match catalog.newest_with(name) {
+    Failure::UsageWithHint { message, hint: where_to_find(catalog, name) }
+}
+
+fn where_to_find(catalog: &Catalog, keyspace: &str) -> String {
+    match catalog.newest_with(keyspace) {
         Some(moment) => format!("its newest moment is --at {}", date(moment.time.unix_ms())),
         None => "`latitude backup list` shows the keyspaces".into(),
-    };
-    Failure::UsageWithHint { message, hint }
+    }
 }
