@@ -26,6 +26,8 @@ pub struct Catalog {
     pub(crate) last: u64,
     /// The sizes of the data files.
     pub(crate) data: BTreeMap<String, u64>,
+    /// The public keys of each encrypted chain.
+    pub(crate) recipients: BTreeMap<u64, Vec<String>>,
 }
 
 /// The parts of a manifest that stay in memory.
@@ -95,8 +97,14 @@ impl Catalog {
         let numbers: Vec<u64> = numbers.filter(|number| *number >= first).collect();
         let last = numbers.last().copied().max(latest).unwrap_or(0).max(first - 1);
         let data = place.list(DATA).await?;
-        let mut catalog =
-            Self { place: place.clone(), steps: BTreeMap::new(), damaged, last, data };
+        let mut catalog = Self {
+            place: place.clone(),
+            steps: BTreeMap::new(),
+            damaged,
+            last,
+            data,
+            recipients: BTreeMap::new(),
+        };
 
         let mut expected = first;
         for number in numbers.iter().copied().chain([last.saturating_add(1)]) {
@@ -129,7 +137,10 @@ impl Catalog {
             names.push(keyspace.settings.name);
             files.extend(keyspace.file.map(|file| (keyspace.id, file)));
         }
-        let has_users = users.is_some();
+        let has_users = users.is_some() || manifest.encrypted_users.is_some();
+        if !manifest.recipients.is_empty() {
+            self.recipients.insert(chain, manifest.recipients);
+        }
         self.steps.insert(
             number,
             Step { chain, digest, moments, has_users, keyspaces: names, omitted, files },
@@ -225,6 +236,17 @@ impl Catalog {
             .collect()
     }
 
+    /// Whether any chain is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        !self.recipients.is_empty()
+    }
+
+    /// Fails if a moment of this backup is encrypted, and the place has no key for it.
+    pub fn check_key(&self, moment: &Moment) -> Result<()> {
+        let recipients = self.recipients.get(&self.steps[&moment.manifest].chain);
+        recipients.map_or(Ok(()), |recipients| self.place.keys.check_readable(recipients))
+    }
+
     /// Whether the moment belongs to this backup.
     pub fn has(&self, moment: &Moment) -> bool {
         self.steps.get(&moment.manifest).is_some_and(|step| step.digest == moment.digest)
@@ -292,7 +314,11 @@ impl Catalog {
         for (moment, ..) in self.moments().rev().filter(|(_, _, step)| step.has_users) {
             let (manifest, _) = read_manifest(&self.place, moment.manifest).await?;
             if manifest.cluster_id == cluster {
-                return Ok(manifest.users.map(|users| (moment.time, users)));
+                self.check_key(&moment)?;
+                let users = manifest.into_users(&self.place.keys);
+                let users = users
+                    .map_err(|problem| Damage::new(&manifest_name(moment.manifest), problem))?;
+                return Ok(users.map(|users| (moment.time, users)));
             }
         }
         Ok(None)

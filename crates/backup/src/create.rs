@@ -419,6 +419,7 @@ async fn last_step(catalog: &Catalog, status: &wire::StatusReply) -> Result<(Man
             catalog.place
         )));
     }
+    catalog.place.keys.check_same(&last.recipients)?;
     catalog.keyspaces(catalog.last, |_| true).await?;
     Ok((Manifest { cluster_incarnation: status.cluster_incarnation, ..last }, digest.into()))
 }

@@ -7,8 +7,12 @@ use latitude_client::{EntryValue, Event, Timestamp, TypedValue, wire};
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
+use crate::Keys;
+
 const MAGIC: &[u8] = b"latitude backup\n";
 const VERSION: u8 = 1;
+/// The format of an encrypted chain's manifests. A release that cannot decrypt must not continue that chain.
+const ENCRYPTED_VERSION: u8 = 2;
 
 /// The longest file, also after decompression.
 pub(crate) const FILE_LEN_MAX: usize = 64 << 20;
@@ -51,6 +55,31 @@ pub(crate) struct Manifest {
     /// The names of the keyspaces that exist, and are not in `keyspaces`.
     #[prost(string, repeated, tag = "11")]
     pub(crate) omitted: Vec<String>,
+    /// The public keys of the chain. Empty if it is not encrypted.
+    #[prost(string, repeated, tag = "12")]
+    pub(crate) recipients: Vec<String>,
+    /// Replaces `users` in an encrypted chain.
+    #[prost(bytes = "vec", optional, tag = "13")]
+    pub(crate) encrypted_users: Option<Vec<u8>>,
+}
+
+impl Manifest {
+    /// Returns the file and its checksum.
+    pub(crate) fn seal(mut self, keys: &Keys) -> crate::Result<(Bytes, Digest)> {
+        if !keys.encrypts() {
+            return Ok(seal(&self));
+        }
+        self.recipients.clone_from(&keys.recipients);
+        self.encrypted_users =
+            self.users.take().map(|users| keys.encrypt(&users.encode_to_vec())).transpose()?;
+        Ok(seal_as(ENCRYPTED_VERSION, &self))
+    }
+
+    /// An error is the rest of a sentence about the file.
+    pub(crate) fn into_users(self, keys: &Keys) -> Result<Option<wire::Accounts>, String> {
+        let Some(encrypted) = self.encrypted_users else { return Ok(self.users) };
+        wire::Accounts::decode(&keys.decrypt(&encrypted)?[..]).map(Some).map_err(malformed)
+    }
 }
 
 /// The part of a step for one keyspace.
@@ -108,6 +137,8 @@ pub struct DataFile {
     /// Whether a record has an expiry.
     #[prost(bool, tag = "5")]
     pub has_expiry: bool,
+    #[prost(bool, tag = "6")]
+    pub(crate) encrypted: bool,
 }
 
 /// A change in a data file.
@@ -202,13 +233,26 @@ impl Records {
     }
 
     /// Returns the description and the content of the file, unless it is empty. `name` gets the checksum.
-    pub(crate) fn finish(self, name: impl FnOnce(&Digest) -> String) -> Option<(DataFile, Bytes)> {
-        let Self { bytes, count: records @ 1.., has_expiry } = self else { return None };
+    pub(crate) fn finish(
+        self,
+        keys: &Keys,
+        name: impl FnOnce(&Digest) -> String,
+    ) -> crate::Result<Option<(DataFile, Bytes)>> {
+        let Self { bytes, count: records @ 1.., has_expiry } = self else { return Ok(None) };
         let content = zstd::bulk::compress(&bytes, COMPRESSION_LEVEL).expect("the level is valid");
+        let encrypted = keys.encrypts();
+        let (content, suffix) =
+            if encrypted { (keys.encrypt(&content)?, ".age") } else { (content, "") };
         let (sha256, len): (Digest, _) = (Sha256::digest(&content).into(), content.len() as u64);
-        let file =
-            DataFile { name: name(&sha256), len, sha256: sha256.into(), records, has_expiry };
-        Some((file, content.into()))
+        let file = DataFile {
+            name: name(&sha256) + suffix,
+            len,
+            sha256: sha256.into(),
+            records,
+            has_expiry,
+            encrypted,
+        };
+        Ok(Some((file, content.into())))
     }
 }
 
@@ -221,12 +265,19 @@ impl DataFile {
         }
     }
 
-    /// Checks and decodes the content of this file.
-    pub(crate) fn decode(&self, content: &[u8]) -> Result<Vec<Record>, String> {
+    /// Checks the size and the checksum of the stored file.
+    pub(crate) fn check(&self, content: &[u8]) -> Result<(), String> {
         self.check_len(content.len() as u64)?;
         if Sha256::digest(content)[..] != self.sha256 {
             return Err(ALTERED.into());
         }
+        Ok(())
+    }
+
+    /// Decodes the checked content of this file.
+    pub(crate) fn decode(&self, content: &[u8], keys: &Keys) -> Result<Vec<Record>, String> {
+        let decrypted = self.encrypted.then(|| keys.decrypt(content)).transpose()?;
+        let content = decrypted.as_deref().unwrap_or(content);
         let len = zstd::zstd_safe::get_frame_content_size(content).ok().flatten();
         let len = len.filter(|len| *len <= FILE_LEN_MAX as u64).ok_or("is too large")?;
         let bytes = zstd::bulk::decompress(content, len as usize).map_err(malformed)?;
@@ -260,7 +311,11 @@ fn malformed(error: impl std::fmt::Display) -> String {
 
 /// Encodes a message between the header and the checksum. Returns the file and the checksum.
 pub(crate) fn seal(message: &impl Message) -> (Bytes, Digest) {
-    let mut file = [MAGIC, &[VERSION], &message.encode_to_vec()].concat();
+    seal_as(VERSION, message)
+}
+
+fn seal_as(version: u8, message: &impl Message) -> (Bytes, Digest) {
+    let mut file = [MAGIC, &[version], &message.encode_to_vec()].concat();
     let digest: Digest = Sha256::digest(&file).into();
     file.extend(digest);
     (file.into(), digest)
@@ -273,9 +328,11 @@ pub(crate) fn unseal<M: Message + Default>(file: &[u8]) -> Result<(M, Digest), S
         return Err(ALTERED.into());
     }
     match sealed.strip_prefix(MAGIC) {
-        Some([VERSION, body @ ..]) => Ok((M::decode(body).map_err(malformed)?, *digest)),
+        Some([VERSION | ENCRYPTED_VERSION, body @ ..]) => {
+            Ok((M::decode(body).map_err(malformed)?, *digest))
+        }
         Some([version, ..]) => Err(format!(
-            "has format {version}, and this program reads format {VERSION}: use a newer release"
+            "has format {version}, and this program reads formats up to {ENCRYPTED_VERSION}: use a newer release"
         )),
         _ => Err("is not part of a Latitude backup".into()),
     }

@@ -7,6 +7,7 @@
 //! | module | content |
 //! | --- | --- |
 //! | `format` | manifests and data files as bytes |
+//! | `keys` | encryption |
 //! | `place` | a directory or a bucket, and the names of its files |
 //! | `bucket`, `directory` | the settings, timeouts and writes of each kind of place |
 //! | `create`, `folds` | follow a cluster and write its changes |
@@ -25,6 +26,7 @@ mod folds;
 mod format;
 #[cfg(test)]
 mod fuzz;
+mod keys;
 mod place;
 mod selection;
 mod snapshot;
@@ -35,6 +37,7 @@ mod upkeep;
 pub use catalog::{Catalog, Chain, Moment, SavedKeyspace};
 pub use create::{Backup, Options, Saved};
 pub use format::{Change, DataFile, Moments, Record};
+pub use keys::Keys;
 pub use place::Place;
 pub use selection::Selection;
 pub use snapshot::Snapshot;

@@ -15,7 +15,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 
 use crate::bucket::{self, SMALL_FILE_LEN, Uploader, causes, variables};
 use crate::format::{DataFile, Digest, FILE_LEN_MAX, Record};
-use crate::{Damage, Error, Result, directory};
+use crate::{Damage, Error, Keys, Result, directory};
 
 pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const DATA: &str = "data";
@@ -39,7 +39,8 @@ pub(crate) fn data_name(manifest: u64, keyspace: u32, digest: &Digest) -> String
 pub(crate) fn number_of(name: &str) -> Option<u64> {
     let (digits, rest) = name.split_once('/')?.1.split_at_checked(10)?;
     let number = digits.parse().ok()?;
-    let is_data = name.starts_with(&format!("{DATA}/{number:010}-")) && rest.ends_with(".zst");
+    let is_data = name.starts_with(&format!("{DATA}/{number:010}-"))
+        && (rest.ends_with(".zst") || rest.ends_with(".zst.age"));
     (is_data || name == manifest_name(number)).then_some(number)
 }
 
@@ -51,6 +52,7 @@ pub struct Place {
     /// Whether the place itself rejects a new file whose name is taken.
     is_conditional: bool,
     name: Arc<str>,
+    pub(crate) keys: Arc<Keys>,
 }
 
 #[derive(Clone, Debug)]
@@ -97,7 +99,13 @@ impl Place {
                 return Err(Error::Refused(message));
             }
         };
-        Ok(Self { store, writer, is_conditional: true, name: name.into() })
+        Ok(Self { store, writer, is_conditional: true, name: name.into(), keys: Arc::default() })
+    }
+
+    /// Sets the keys that encrypt and decrypt its files.
+    #[must_use]
+    pub fn with_keys(self, keys: Keys) -> Self {
+        Self { keys: Arc::new(keys), ..self }
     }
 
     /// Returns whether the place honours conditional writes. If not, later writes look for their file first.
@@ -119,9 +127,23 @@ impl Place {
 
     /// Reads a data file, and checks it against its description.
     pub async fn records(&self, file: &DataFile) -> Result<Vec<Record>> {
+        let records = file.decode(&self.checked(file).await?, &self.keys);
+        Ok(records.map_err(|problem| Damage::new(&file.name, problem))?)
+    }
+
+    /// Checks a data file as far as the keys allow.
+    pub(crate) async fn verify(&self, file: &DataFile) -> Result<()> {
+        match file.encrypted && !self.keys.decrypts() {
+            true => self.checked(file).await.map(drop),
+            false => self.records(file).await.map(drop),
+        }
+    }
+
+    async fn checked(&self, file: &DataFile) -> Result<Bytes> {
         let content = self.read(&file.name).await?;
         let content = content.ok_or_else(|| Damage::new(&file.name, "is missing"))?;
-        Ok(file.decode(&content).map_err(|problem| Damage::new(&file.name, problem))?)
+        file.check(&content).map_err(|problem| Damage::new(&file.name, problem))?;
+        Ok(content)
     }
 
     /// Returns `None` if the file does not exist.

@@ -10,11 +10,17 @@ use crate::{Damage, Error, Result};
 /// Reads every file, and returns the damaged ones. `progress` gets the records and the bytes that were read so far.
 pub async fn verify(catalog: &Catalog, mut progress: impl FnMut(u64, u64)) -> Result<Vec<Damage>> {
     catalog.require_backup()?;
+    if catalog.place.keys.decrypts() {
+        catalog
+            .recipients
+            .values()
+            .try_for_each(|recipients| catalog.place.keys.check_readable(recipients))?;
+    }
     let mut damaged: Vec<Damage> = catalog.damage().cloned().collect();
     let (mut records, mut bytes) = (0, 0);
     for (_, file) in catalog.steps.values().flat_map(|step| &step.files) {
-        match catalog.place.records(file).await {
-            Ok(_) => (records, bytes) = (records + file.records, bytes + file.len),
+        match catalog.place.verify(file).await {
+            Ok(()) => (records, bytes) = (records + file.records, bytes + file.len),
             Err(Error::Damaged(damage)) => damaged.push(damage),
             Err(error) => return Err(error),
         }
@@ -87,7 +93,7 @@ async fn read_chain(catalog: &Catalog, manifest: u64) -> Result<()> {
     let steps = catalog.steps.range(catalog.steps[&manifest].chain..=manifest);
     for (_, step) in steps {
         for (_, file) in &step.files {
-            catalog.place.records(file).await?;
+            catalog.place.verify(file).await?;
         }
     }
     Ok(())

@@ -90,16 +90,17 @@ async fn upload(
     }
     for (keyspace, records) in manifest.keyspaces.iter_mut().zip(records) {
         if let Some((file, content)) =
-            records.finish(|digest| data_name(number, keyspace.id, digest))
+            records.finish(&place.keys, |digest| data_name(number, keyspace.id, digest))?
         {
             place.write(&file.name, content).await?;
             bytes += file.len;
             keyspace.file = Some(file);
         }
     }
-    let (content, digest) = seal(&manifest);
+    let has_moments = manifest.moments.is_some();
+    let (content, digest) = manifest.seal(&place.keys)?;
     place.write_new(&manifest_name(number), content).await?;
-    if manifest.moments.is_some() {
+    if has_moments {
         place.write(LATEST, seal(&number).0).await?;
     }
     Ok((digest, bytes))

@@ -44,7 +44,7 @@ enum BackupCommand {
     /// List the moments that can be restored
     List(upkeep::ListArgs),
     /// Read every file, and name those that are missing, truncated or altered
-    Verify(upkeep::ListArgs),
+    Verify(upkeep::VerifyArgs),
     /// Delete old chains
     Prune(upkeep::PruneArgs),
 }

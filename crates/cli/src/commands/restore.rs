@@ -24,7 +24,7 @@ use super::admin::keyspace::placement;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::flags::place::PlaceArgs;
+use crate::flags::place::{IdentityArgs, PlaceArgs};
 use crate::flags::{ConnectArgs, OutputArgs};
 use crate::message::excerpt;
 use crate::output::human::count;
@@ -53,6 +53,8 @@ Examples:
 pub struct RestoreArgs {
     #[command(flatten)]
     from: PlaceArgs,
+    #[command(flatten)]
+    keys: IdentityArgs,
     /// Restore only this keyspace, and no users
     #[arg(long, short, value_name = "NAME")]
     keyspace: Option<String>,
@@ -105,6 +107,7 @@ struct Restored {
 pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let connect = || Context::of_command_line().client(&args.connect);
     let (place, client) = (args.from.open(false, args.connect.timeout)?, connect()?);
+    let place = place.with_keys(args.keys.keys()?);
     let catalog = Catalog::read(&place).await?;
     if args.only_users {
         return restore_users(&catalog, &place, &client, &args, output).await;

@@ -1,12 +1,14 @@
 //! The directory or bucket of a backup.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use latitude_backup::Place;
+use latitude_backup::{Keys, Place};
 use rustix::fs::Mode;
 
 use crate::failure::Failure;
+use crate::input::text_file;
 
 /// The place of a backup.
 #[derive(Args, Debug)]
@@ -25,5 +27,30 @@ impl PlaceArgs {
         // The library has no setting for permissions. A backup has all data, and perhaps password hashes.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
         Ok(Place::open(&self.name, creates, self.instance_credentials, timeout)?)
+    }
+}
+
+/// The private keys of an encrypted backup.
+#[derive(Args, Debug)]
+pub(crate) struct IdentityArgs {
+    /// Decrypt with the private keys in this file from `age-keygen`. Repeat it for several files
+    #[arg(long, value_name = "FILE")]
+    pub(crate) identity: Vec<PathBuf>,
+}
+
+impl IdentityArgs {
+    pub(crate) fn keys(&self) -> Result<Keys, Failure> {
+        let mut keys = Keys::default();
+        for path in &self.identity {
+            let name = path.to_string_lossy();
+            // The next error would print it.
+            if name.contains("AGE-SECRET-KEY-") {
+                return Err(Failure::Usage("--identity takes a file, not the key itself".into()));
+            }
+            let text = text_file(path, 1 << 20)
+                .map_err(|error| Failure::Usage(format!("cannot read {name}: {error}")))?;
+            keys.add_identities(&name, &text)?;
+        }
+        Ok(keys)
     }
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use clap::Args;
-use latitude_backup::{Backup, Error, Options, Place, Saved, Selection};
+use latitude_backup::{Backup, Error, Keys, Options, Place, Saved, Selection};
 use latitude_client::Client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -36,6 +36,9 @@ pub(super) struct CreateArgs {
     /// Do not save these keyspaces, such as one whose region is down
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     exclude: Vec<String>,
+    /// Encrypt to this public key from `age-keygen`. Repeat it for several keys
+    #[arg(long, value_name = "KEY")]
+    encrypt_to: Vec<String>,
     /// Begin a new chain: save everything again
     #[arg(long)]
     full: bool,
@@ -66,7 +69,8 @@ struct Saver {
 impl Saver {
     async fn new(args: &CreateArgs, output: &mut Output<'_>) -> Result<Self, Failure> {
         let client = Context::of_command_line().client(&args.connect)?;
-        let mut place = args.place.open(true, args.connect.timeout)?;
+        let keys = Keys::encrypting_to(&args.encrypt_to)?;
+        let mut place = args.place.open(true, args.connect.timeout)?.with_keys(keys);
         if !place.probe().await? {
             output.note(
                 "warning: the bucket does not honour conditional writes, so two backups that run at the same time can \

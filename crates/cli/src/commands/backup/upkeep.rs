@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::flags::place::PlaceArgs;
+use crate::flags::place::{IdentityArgs, PlaceArgs};
 use crate::message::printable;
 use crate::output::human::{count, size};
 use crate::output::progress::Progress;
@@ -19,6 +19,14 @@ use crate::units::Lifetime;
 pub(super) struct ListArgs {
     #[command(flatten)]
     place: PlaceArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct VerifyArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+    #[command(flatten)]
+    keys: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -82,8 +90,12 @@ fn bounds(moments: &Moments) -> [String; 2] {
     [moments.first(), moments.last()].map(|time| date(time.unix_ms()))
 }
 
-pub(super) async fn verify(args: ListArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    let catalog = catalog(&args.place).await?;
+pub(super) async fn verify(args: VerifyArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    let place = args.place.open(false, Place::TIMEOUT)?.with_keys(args.keys.keys()?);
+    let catalog = Catalog::read(&place).await?;
+    if catalog.is_encrypted() && args.keys.identity.is_empty() {
+        output.note("only the checksums of encrypted files are verified: add --identity to decrypt them too")?;
+    }
     let total = catalog.chains().iter().map(|chain| chain.bytes).fold(0, u64::saturating_add);
     let (progress, mut records) = (Progress::new(Some(total), output.format()), 0);
     let damaged = latitude_backup::verify(&catalog, |rows, bytes| {

@@ -46,6 +46,7 @@ impl Plan {
             (None, Some(at)) => catalog.at(at).ok_or_else(|| no_moment(catalog, at))?,
             (None, None) => catalog.newest()?,
         };
+        catalog.check_key(&moment)?;
         let is_wanted = |name: &str| {
             !args.only_users && args.keyspace.as_ref().is_none_or(|wanted| wanted == name)
         };
