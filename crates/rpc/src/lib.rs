@@ -12,6 +12,7 @@
 mod aggregate;
 mod commands;
 mod commit;
+pub mod consumer;
 mod convert;
 mod credentials;
 #[cfg(test)]

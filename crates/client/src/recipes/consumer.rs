@@ -4,10 +4,13 @@
 //! lock, and [`admin`] inspects and changes it.
 
 mod admin;
+mod batching;
+mod handled;
 mod runner;
 mod store;
 
 use std::pin::pin;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,10 +21,10 @@ use tracing::warn;
 pub use self::admin::{ConsumerStatus, Consumers};
 use self::runner::Runner;
 pub use self::store::DeadLetter;
-use self::store::Store;
+use self::store::{Store, check_keys};
 use crate::api::keyspace::Keyspace;
 use crate::api::watch::Event;
-use crate::recipes::locks::is_transient;
+use crate::recipes::locks::{Guard, is_transient};
 
 /// The keyspace of all consumers. The server creates it at its first lock.
 pub(crate) const CONSUMERS: &str = "consumers";
@@ -41,9 +44,11 @@ pub struct Consumer {
     from_start: bool,
     rescans: bool,
     until_idle: bool,
+    batch_size: usize,
+    handler_timeout: Duration,
 }
 
-/// Up to 100 events or 1 MiB, in order for each key.
+/// Up to [`Consumer::batch_size`] events or 1 MiB, in order for each key.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Batch {
@@ -51,6 +56,20 @@ pub struct Batch {
     pub events: Vec<Event>,
     /// The fence of the runner's lock. It is higher for each new runner.
     pub fence: u64,
+    guard: Weak<Guard>,
+    retry_after: Arc<OnceLock<Duration>>,
+}
+
+impl Batch {
+    /// Returns how long the runner holds its lock if no further renewal succeeds. Zero if the lock is lost.
+    pub fn lock_remaining(&self) -> Duration {
+        self.guard.upgrade().map_or(Duration::ZERO, |guard| guard.remaining())
+    }
+
+    /// Delays the retry by at least this time, up to an hour, if the handler fails. Only the first call counts.
+    pub fn retry_after(&self, pause: Duration) {
+        self.retry_after.get_or_init(|| pause);
+    }
 }
 
 /// The failure of a handler, with a text for operators.
@@ -74,7 +93,7 @@ impl Keyspace {
     ///
     /// The newest state of each key is delivered at least once, in order for that key. The position is stored in
     /// the cluster under `name`. Further processes with that name wait as standbys. A call of the handler is
-    /// cancelled after 30 s, and when the process loses the consumer's lock.
+    /// cancelled after [30 s](Consumer::handler_timeout), and when the process loses the consumer's lock.
     ///
     /// ```no_run
     /// # async fn send_mail(_: &[u8]) -> latitude_client::Result<()> { Ok(()) }
@@ -111,6 +130,8 @@ impl Keyspace {
             from_start: false,
             rescans: false,
             until_idle: false,
+            batch_size: 100,
+            handler_timeout: Duration::from_secs(30),
         }
     }
 }
@@ -121,8 +142,8 @@ impl Consumer {
         Self { from_start: true, ..self }
     }
 
-    /// Delivers an [`Event::Reset`] and the existing keys if the consumer was away for longer than the keyspace
-    /// keeps deletions. By default it then stops with an error.
+    /// Delivers an [`Event::Reset`] and the existing keys if the consumer was away for longer than the cluster
+    /// keeps its deletions, and after a restore or a recovery. By default it then stops with an error.
     pub fn rescan_on_reset(self) -> Self {
         Self { rescans: true, ..self }
     }
@@ -130,6 +151,17 @@ impl Consumer {
     /// Returns once all changes up to now have been handled.
     pub fn until_idle(self) -> Self {
         Self { until_idle: true, ..self }
+    }
+
+    /// Sets the most events in a batch: at least 1, and 100 by default.
+    pub fn batch_size(self, events: usize) -> Self {
+        Self { batch_size: events, ..self }
+    }
+
+    /// Sets the time after which a call of the handler is cancelled: 30 s by default. Its events then come again in
+    /// smaller batches.
+    pub fn handler_timeout(self, limit: Duration) -> Self {
+        Self { handler_timeout: limit, ..self }
     }
 
     /// Names this runner in [`ConsumerStatus::runner`].
@@ -147,10 +179,14 @@ impl Consumer {
             let message = "a consumer cannot follow its own keyspace: choose another one";
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
+        if self.batch_size == 0 || self.handler_timeout.is_zero() {
+            let message = "the batch size and the handler's timeout must be above zero";
+            return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
         let (store, mut stop) = (Store::new(self.keyspace.client(), &self.name)?, pin!(stop));
         // A standby must fail at once too, and not when it takes over.
         match store.state().await {
-            Ok(state) => state.iter().try_for_each(|state| state.check(&self))?,
+            Ok(state) => state.iter().try_for_each(|state| check_keys(state, &self))?,
             Err(error) if is_transient(&error) => {}
             Err(error) => return Err(error),
         }
@@ -158,9 +194,9 @@ impl Consumer {
             let guard = tokio::select! {
                 biased;
                 () = &mut stop => return Ok(()),
-                guard = store.keys.campaign(store.key("lock"), self.label.clone(), LOCK_TTL) => guard?,
+                guard = store.keys.campaign(store.key("lock"), self.label.clone(), LOCK_TTL) => Arc::new(guard?),
             };
-            let mut runner = Runner::new(&self, &store, guard.fence(), &mut handler);
+            let mut runner = Runner::new(&self, &store, &guard, &mut handler);
             let ended = tokio::select! {
                 biased;
                 error = guard.lost() => Err(error),
@@ -176,7 +212,9 @@ impl Consumer {
                 ended => {
                     let saved = runner.finish(ended.as_ref().err()).await;
                     // Without a release, the lock expires.
-                    drop(guard.release().await);
+                    if let Some(guard) = Arc::into_inner(guard) {
+                        drop(guard.release().await);
+                    }
                     return ended.and(saved);
                 }
             }

@@ -12,9 +12,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use bytes::Bytes;
 use latitude_consistency::Token;
 use latitude_rpc::MESSAGE_LEN_MAX;
+use latitude_rpc::consumer::{POSITION_VERSION, position_parts};
 use latitude_types::{Error, Reason, Result};
 
-const VERSION: u8 = 1;
 /// The longest position. It leaves room for the rest of a request.
 const LEN_MAX: usize = MESSAGE_LEN_MAX - (1 << 20);
 
@@ -43,20 +43,13 @@ impl Position {
             Some((body, sum))
                 if bytes.len() <= LEN_MAX
                     && crc32c::crc32c(body).to_le_bytes() == *sum
-                    && parts(bytes).is_some_and(|(token, _)| is_token(token)) =>
+                    && position_parts(bytes).is_some_and(|(token, _)| is_token(token)) =>
             {
                 Ok(Self(Bytes::copy_from_slice(bytes)))
             }
             _ => Err(invalid()),
         }
     }
-}
-
-/// Splits a position into its token and its marks.
-fn parts(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (body, _) = bytes.strip_prefix(&[VERSION])?.split_last_chunk::<4>()?;
-    let (token_len, rest) = body.split_first_chunk()?;
-    rest.split_at_checked(u32::from_le_bytes(*token_len) as usize)
 }
 
 fn invalid() -> Error {
@@ -109,7 +102,8 @@ pub(super) struct Step {
 
 impl Cursor {
     pub(crate) fn at(position: &Position) -> Self {
-        let (token, marks) = parts(&position.0).expect("a position was checked when it was made");
+        let (token, marks) =
+            position_parts(&position.0).expect("a position was checked when it was made");
         Self { marks: marks.to_vec(), token: Bytes::copy_from_slice(token) }
     }
 
@@ -132,7 +126,7 @@ impl Cursor {
 
     pub(crate) fn position(&self) -> Position {
         let token_len = (self.token.len() as u32).to_le_bytes();
-        let mut bytes = [&[VERSION][..], &token_len, &self.token, &self.marks].concat();
+        let mut bytes = [&[POSITION_VERSION][..], &token_len, &self.token, &self.marks].concat();
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         Position(bytes.into())
     }

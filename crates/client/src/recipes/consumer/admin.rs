@@ -1,12 +1,14 @@
 //! Inspects and changes consumers.
 
 use bytes::Bytes;
+use latitude_rpc::consumer::State;
 use latitude_types::{Error, Level, Reason, Result, Timestamp};
 use prost::Message;
 use tokio::time::timeout;
 
 use super::LOCK_TTL;
-use super::store::{DeadLetter, State, Store};
+use super::handled::Handled;
+use super::store::{DeadLetter, Store, stored_position};
 use crate::api::client::Client;
 use crate::api::scan::Scan;
 use crate::api::transaction::Transaction;
@@ -116,7 +118,7 @@ impl Consumers {
     /// Its runners must be stopped.
     pub async fn rewind(&self, name: &str) -> Result<()> {
         let (store, state) = self.existing(name).await?;
-        let state = State { position: Bytes::new(), error: String::new(), ..state };
+        let state = State { keyspace: state.keyspace, prefix: state.prefix, ..State::default() };
         let guard = take_over(&store).await?;
         let (lock, version) = (store.key("lock"), store.lock_version(guard.fence()).await?);
         let write = Transaction::new()
@@ -168,11 +170,13 @@ impl Consumers {
         let first = async {
             let watch = keyspace.watch(&state.prefix).initial();
             let mut watch =
-                state.position()?.into_iter().fold(watch, |watch, at| watch.from(at)).await?;
+                stored_position(state)?.into_iter().fold(watch, |watch, at| watch.from(at)).await?;
             watch.start_barrier();
+            let handled = Handled::decode(&state.handled);
             loop {
                 let changes = watch.next().await?;
-                let ids = changes.events.iter().map(|event| match event {
+                let waiting = changes.events.iter().filter(|event| !handled.contains(event));
+                let ids = waiting.map(|event| match event {
                     Event::Reset { start, .. } => (start, Timestamp::ZERO),
                     event => event.id().expect("only a reset has no id"),
                 });

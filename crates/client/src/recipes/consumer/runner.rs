@@ -3,42 +3,63 @@
 //! Invariant: each event before the stored position has been handled, or is a dead letter.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_types::{Error, Reason, Result, WriteTime};
+use latitude_rpc::consumer::State;
+use latitude_types::{Error, KeySpan, Reason, Result, Timestamp, WriteTime};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::store::{DeadLetter, State, Store};
+use super::batching::Batching;
+use super::handled::Handled;
+use super::store::{DeadLetter, Store, check_keys, stored_position};
 use super::{Batch, Consumer, HandlerError};
 use crate::api::transaction::Transaction;
 use crate::api::watch::{Changes, Event, Watch};
+use crate::recipes::locks::Guard;
 
-const BATCH_EVENTS: usize = 100;
-const BATCH_BYTES: usize = 1 << 20;
-const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The dead letters that are retried together.
+const LETTERS_PAGE: usize = 100;
+/// The longest pause that a handler can request.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// The first and the longest pause after a failure of the handler.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// The position is stored at most at this interval.
 const STORE_EVERY: Duration = Duration::from_secs(1);
-/// The interval for a position that has advanced without events.
+/// The interval without events. Nodes take the last write for the time at which a dead runner stopped.
 const STORE_IDLE_EVERY: Duration = Duration::from_secs(60);
 const DEAD_LETTERS_MAX: u64 = 10_000;
 /// The characters that are kept of a handler's error.
 const STATUS_LEN_MAX: usize = 500;
 
+/// Whether the next runner may skip events that are handled, although the position has not passed them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Recorded,
+    Unrecorded,
+}
+
 pub(super) struct Runner<'a, H> {
     consumer: &'a Consumer,
     store: &'a Store,
     fence: u64,
+    guard: Weak<Guard>,
+    /// When the lock was granted.
+    started: Instant,
+    batching: Batching,
     handler: &'a mut H,
     /// The version of the lock. `None` until `state` is loaded.
     lock: Option<WriteTime>,
     state: State,
-    /// The state in the store, and when it was written.
-    stored: (Option<State>, Instant),
-    /// Whether events were handled since then.
+    handled: Handled,
+    /// Whether the watch has caught up, and follows all its ranges.
+    is_current: bool,
+    /// When the state was last written.
+    stored_at: Instant,
+    /// Whether events have arrived, were handled or have ceased since then.
     has_progress: bool,
     /// An upper bound of the number of dead letters.
     letters: u64,
@@ -50,18 +71,22 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
     pub(super) fn new(
         consumer: &'a Consumer,
         store: &'a Store,
-        fence: u64,
+        guard: &Arc<Guard>,
         handler: &'a mut H,
     ) -> Self {
-        let (state, stored) = (State::default(), (None, Instant::now()));
         Self {
             consumer,
             store,
-            fence,
+            fence: guard.fence(),
+            guard: Arc::downgrade(guard),
+            started: Instant::now(),
+            batching: Batching::new(consumer.batch_size, consumer.handler_timeout),
             handler,
             lock: None,
-            state,
-            stored,
+            state: State::default(),
+            handled: Handled::default(),
+            is_current: false,
+            stored_at: Instant::now(),
             has_progress: false,
             letters: u64::MAX,
             letters_max: DEAD_LETTERS_MAX,
@@ -84,9 +109,10 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
                         self.retry_letters(&mut watch).await?;
                     }
                 }
-                changes = timeout(STORE_EVERY, watch.next()) => {
-                    self.advance(changes.ok().transpose()?.unwrap_or_default(), &watch).await?;
-                }
+                changes = timeout(STORE_EVERY, watch.next()) => match changes {
+                    Ok(changes) => self.advance(changes?, &watch).await?,
+                    Err(_) => self.idle(&watch).await?,
+                },
             }
         }
     }
@@ -99,20 +125,22 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
         if let Some(error) = error {
             self.state.error = error.to_string();
         }
-        self.save().await
+        let saved = self.save().await;
+        // An idle runner loses nothing if the cluster has stopped first.
+        if self.has_progress { saved } else { Ok(()) }
     }
 
     /// Starts the watch at the stored position. A new consumer stores its first one.
     async fn open(&mut self) -> Result<Watch> {
         let Consumer { keyspace, prefix, from_start, .. } = self.consumer;
         let lock = self.store.lock_version(self.fence).await?;
-        self.stored.0 = self.store.state().await?;
         let watch = keyspace.watch(prefix);
-        let watch = match &self.stored.0 {
+        let watch = match self.store.state().await? {
             Some(state) => {
-                state.check(self.consumer)?;
-                (self.state, self.lock) = (state.clone(), Some(lock));
-                match state.position()? {
+                check_keys(&state, self.consumer)?;
+                self.handled = Handled::decode(&state.handled);
+                (self.state, self.lock) = (state, Some(lock));
+                match stored_position(&self.state)? {
                     Some(position) => watch.from(position),
                     None => watch.initial(),
                 }
@@ -120,24 +148,35 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
             None if *from_start => watch.initial(),
             None => watch,
         };
-        let watch = watch.await.map_err(|error| match error.reason {
-            Reason::PositionForeign => {
-                let name = &self.store.name;
-                let message = format!("the keyspace was created again or restored: run `latitude consumer rewind {name}`");
-                Error::new(Reason::ArgumentInvalid, message)
+        if self.state.position.is_empty() {
+            self.state.began = self.fence;
+        }
+        let watch = match watch.await {
+            Err(error) if error.reason == Reason::PositionForeign => {
+                Box::pin(self.begin_again()).await?
             }
-            _ => error,
-        })?;
-        let position = Bytes::copy_from_slice(watch.position().as_bytes());
-        self.state = State {
-            keyspace: keyspace.name().into(),
-            prefix: prefix.clone(),
-            position,
-            error: String::new(),
+            watch => watch?,
         };
+        (self.state.keyspace, self.state.prefix) = (keyspace.name().into(), prefix.clone());
+        self.state.position = Bytes::copy_from_slice(watch.position().as_bytes());
+        self.state.error.clear();
         self.lock = Some(lock);
         self.save().await?;
         Ok(watch)
+    }
+
+    /// Replaces a position of another cluster or keyspace. That position stays stored until the reset is handled.
+    async fn begin_again(&mut self) -> Result<Watch> {
+        let Consumer { keyspace, prefix, rescans, .. } = self.consumer;
+        if !rescans {
+            let message = "the keyspace was created again or restored: run the consumer with --on-reset rescan to \
+                           receive all keys again";
+            return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
+        (self.handled, self.state.began) = (Handled::default(), self.now().0);
+        let end = KeySpan::prefix(prefix).end().map(Bytes::copy_from_slice);
+        self.deliver(&[Event::Reset { start: prefix.clone(), end }], Progress::Unrecorded).await?;
+        keyspace.watch(prefix).initial().await
     }
 
     /// Handles all changes that were acknowledged before this call. Returns those of `keys` that had none.
@@ -162,39 +201,72 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
 
     /// Handles the last result of the watch, and stores its position if that is due.
     async fn advance(&mut self, changes: Changes, watch: &Watch) -> Result<()> {
-        if !self.consumer.rescans && changes.events.iter().any(|event| event.id().is_none()) {
-            let message = "the consumer may have missed deletions, because its position is older than the keyspace \
-                           keeps them, or from before a recovery: run it with --on-reset rescan to receive all keys again";
-            return Err(Error::new(Reason::ArgumentInvalid, message));
-        }
-        self.has_progress |= !changes.events.is_empty();
-        self.deliver(last_of_each_entry(changes.events)).await?;
-        self.state.position = Bytes::copy_from_slice(watch.position().as_bytes());
-        if self.stored.1.elapsed() >= if self.has_progress { STORE_EVERY } else { STORE_IDLE_EVERY }
-        {
+        let mut progress = Progress::Recorded;
+        if changes.events.iter().any(|event| event.id().is_none()) {
+            if !self.consumer.rescans {
+                let message = "the consumer may have missed deletions, because its position is older than the cluster \
+                               keeps them, or from before a recovery: run it with --on-reset rescan to receive all keys again";
+                return Err(Error::new(Reason::ArgumentInvalid, message));
+            }
+            // The receiver forgets its keys at a reset, so no runner may skip them after that.
+            progress = Progress::Unrecorded;
+            (self.handled, self.state.began) = (Handled::default(), self.now().0);
             self.save().await?;
         }
-        Ok(())
+        let (skipped, events): (Vec<_>, Vec<_>) = last_of_each_entry(changes.events)
+            .into_iter()
+            .partition(|event| self.handled.contains(event));
+        if let Some(oldest) = events.iter().filter_map(Event::id).map(|(_, changed)| changed).min()
+        {
+            // An existing key has waited only since the consumer began.
+            (self.state.waiting_since, self.has_progress) = (oldest.0.max(self.state.began), true);
+        }
+        self.deliver(&events, progress).await?;
+        self.state.position = Bytes::copy_from_slice(watch.position().as_bytes());
+        self.is_current = changes.caught_up && changes.stalled.is_empty();
+        if changes.caught_up {
+            self.handled = Handled::default();
+        } else {
+            self.handled.pass(&skipped);
+            self.handled.pass(&events);
+        }
+        if changes.complete_to.is_some() {
+            self.state.waiting_since = 0;
+        }
+        self.save_if_due().await
+    }
+
+    /// Records a pause of the watch. Its position may have advanced without events.
+    async fn idle(&mut self, watch: &Watch) -> Result<()> {
+        let waiting_since = match self.state.waiting_since {
+            _ if self.is_current => 0,
+            0 => self.now().0,
+            since => since,
+        };
+        self.has_progress |= waiting_since != self.state.waiting_since;
+        self.state.waiting_since = waiting_since;
+        self.state.position = Bytes::copy_from_slice(watch.position().as_bytes());
+        self.save_if_due().await
     }
 
     /// Returns when each event has been handled or is a dead letter.
-    async fn deliver(&mut self, events: Vec<Event>) -> Result<()> {
-        // A stack, with the next batch on top.
-        let mut batches: Vec<_> = batches(&events).into_iter().rev().collect();
+    async fn deliver(&mut self, events: &[Event], progress: Progress) -> Result<()> {
+        let shorten = |text: &str| text.chars().take(STATUS_LEN_MAX).collect::<String>();
+        // A stack, with the next events on top.
+        let mut parts = vec![events];
         let mut pause = PAUSE.0;
-        while let Some(batch) = batches.pop() {
-            let handled = (self.handler)(Batch { events: batch.to_vec(), fence: self.fence });
-            let late = |_| {
-                Err(HandlerError::Failed(format!(
-                    "the handler took longer than {HANDLER_TIMEOUT:?}"
-                )))
-            };
-            let shorten = |text: &str| text.chars().take(STATUS_LEN_MAX).collect::<String>();
-            match timeout(HANDLER_TIMEOUT, handled).await.unwrap_or_else(late) {
+        while let Some(part) = parts.pop() {
+            if part.is_empty() {
+                continue;
+            }
+            let (batch, rest) = self.batching.split(part);
+            let retry_after = Arc::new(OnceLock::new());
+            match self.call(batch, Arc::clone(&retry_after)).await? {
                 Ok(()) => {}
                 Err(HandlerError::Rejected(_)) if batch.len() > 1 => {
                     let (first, second) = batch.split_at(batch.len() / 2);
-                    batches.extend([second, first]);
+                    parts.extend([rest, second, first]);
+                    continue;
                 }
                 Err(HandlerError::Rejected(status))
                     if let Some(letter) = DeadLetter::of(&batch[0], shorten(&status)) =>
@@ -204,16 +276,57 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
                 Err(HandlerError::Failed(why) | HandlerError::Rejected(why)) => {
                     self.state.error = format!("the handler fails: {}", shorten(&why));
                     self.save().await?;
-                    sleep(pause).await;
+                    let requested = retry_after.get().copied().unwrap_or_default();
+                    sleep(requested.clamp(pause, RETRY_AFTER_MAX)).await;
                     pause = PAUSE.1.min(pause * 2);
-                    batches.push(batch);
+                    parts.push(part);
                     continue;
                 }
             }
-            pause = PAUSE.0;
+            if progress == Progress::Recorded {
+                self.handled.add(batch);
+            }
+            (pause, self.has_progress) = (PAUSE.0, true);
             self.state.error.clear();
+            parts.push(rest);
+            // After the last batch, the caller stores a new position.
+            if parts.iter().any(|part| !part.is_empty()) {
+                self.save_if_due().await?;
+            }
         }
         Ok(())
+    }
+
+    /// Calls the handler once. During a long call, it stores the earlier progress and the lag.
+    async fn call(
+        &mut self,
+        events: &[Event],
+        retry_after: Arc<OnceLock<Duration>>,
+    ) -> Result<Result<(), HandlerError>> {
+        let (limit, guard) = (self.consumer.handler_timeout, Weak::clone(&self.guard));
+        let started = Instant::now();
+        let call = (self.handler)(Batch {
+            events: events.to_vec(),
+            fence: self.fence,
+            guard,
+            retry_after,
+        });
+        let mut call = pin!(async move { (timeout(limit, call).await, started.elapsed()) });
+        let (ended, elapsed) = match timeout(STORE_EVERY, call.as_mut()).await {
+            Ok(ended) => ended,
+            Err(_) => {
+                let (ended, saved) =
+                    futures::future::join(call, Box::pin(self.save_if_due())).await;
+                saved.map(|()| ended)?
+            }
+        };
+        match &ended {
+            Ok(Ok(())) => self.batching.succeeded(events.len(), elapsed),
+            Ok(Err(_)) => {}
+            Err(_) => self.batching.timed_out(events.len()),
+        }
+        let late = |_| Err(HandlerError::Failed(format!("the handler took longer than {limit:?}")));
+        Ok(ended.unwrap_or_else(late))
     }
 
     async fn bury(&mut self, letter: DeadLetter) -> Result<()> {
@@ -239,7 +352,7 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
         let Some(requested) = keys.get(&request).await?.value else { return Ok(()) };
         // A retry first catches up, so a consumer that has stopped at the limit needs room for new letters.
         self.letters_max = 2 * DEAD_LETTERS_MAX;
-        let mut next = Some(self.store.letters().limit(BATCH_EVENTS));
+        let mut next = Some(self.store.letters().limit(LETTERS_PAGE));
         while let Some(scan) = next {
             let page = keys.scan(scan).await?.value;
             let mut events = BTreeMap::new();
@@ -263,7 +376,8 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
             }
             // These reads may be ahead of the watch. A key that it still has events for gets those instead, in order.
             let unchanged = self.catch_up(watch, events.keys().cloned().collect()).await?;
-            self.deliver(unchanged.iter().filter_map(|key| events.remove(key)).collect()).await?;
+            let events: Vec<_> = unchanged.iter().filter_map(|key| events.remove(key)).collect();
+            self.deliver(&events, Progress::Unrecorded).await?;
             for row in page.rows {
                 // A letter that was rejected again has a new version, and stays.
                 keys.transact(
@@ -279,13 +393,22 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
         self.save().await
     }
 
+    async fn save_if_due(&mut self) -> Result<()> {
+        let interval = if self.has_progress { STORE_EVERY } else { STORE_IDLE_EVERY };
+        if self.stored_at.elapsed() >= interval { self.save().await } else { Ok(()) }
+    }
+
     async fn save(&mut self) -> Result<()> {
-        if self.stored.0.as_ref() != Some(&self.state) {
-            self.write(Transaction::new().put(self.store.key("state"), self.state.encode_to_vec()))
-                .await?;
-        }
-        (self.stored, self.has_progress) = ((Some(self.state.clone()), Instant::now()), false);
+        self.state.handled = self.handled.encode();
+        self.write(Transaction::new().put(self.store.key("state"), self.state.encode_to_vec()))
+            .await?;
+        (self.stored_at, self.has_progress) = (Instant::now(), false);
         Ok(())
+    }
+
+    /// The cluster's time, roughly. The fence is the timestamp of the lock.
+    fn now(&self) -> Timestamp {
+        Timestamp(self.fence).plus_ms(self.started.elapsed().as_millis() as u64)
     }
 
     /// Applies a transaction if this runner still has the lock.
@@ -306,20 +429,4 @@ fn last_of_each_entry(mut events: Vec<Event>) -> Vec<Event> {
     });
     events.reverse();
     events
-}
-
-fn batches(mut events: &[Event]) -> Vec<&[Event]> {
-    let mut batches = Vec::new();
-    while !events.is_empty() {
-        let mut bytes = 0;
-        let fits = |event: &&Event| {
-            bytes += event.size();
-            bytes <= BATCH_BYTES
-        };
-        let (batch, rest) =
-            events.split_at(events.iter().take(BATCH_EVENTS).take_while(fits).count().max(1));
-        batches.push(batch);
-        events = rest;
-    }
-    batches
 }

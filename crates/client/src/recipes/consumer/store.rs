@@ -8,6 +8,7 @@
 //! | `NAME/dead/HASH` | [`Letter`], under a hash of its key, because a key may be too long to append |
 
 use bytes::Bytes;
+use latitude_rpc::consumer::{NAME_LEN_MAX, State, is_name};
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, Level, Reason, Result, Timestamp, WriteTime};
@@ -20,23 +21,6 @@ use crate::api::keyspace::Keyspace;
 use crate::api::scan::Scan;
 use crate::api::watch::{Event, Position};
 use crate::model::entry::Row;
-
-const NAME_LEN_MAX: usize = 64;
-
-/// The stored state of a consumer, as a protobuf message.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct State {
-    #[prost(string, tag = "1")]
-    pub(super) keyspace: String,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub(super) prefix: Bytes,
-    /// Empty: before the existing keys.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub(super) position: Bytes,
-    /// Why the consumer makes no progress, or empty.
-    #[prost(string, tag = "4")]
-    pub(super) error: String,
-}
 
 /// A stored dead letter, as a protobuf message.
 #[derive(Clone, PartialEq, Message)]
@@ -69,24 +53,22 @@ pub struct DeadLetter {
     pub is_deletion: bool,
 }
 
-impl State {
-    /// Checks that a runner follows the same keys.
-    pub(super) fn check(&self, consumer: &Consumer) -> Result<()> {
-        if self.keyspace == consumer.keyspace.name() && self.prefix == consumer.prefix {
-            return Ok(());
-        }
-        let message = format!(
-            "the consumer {} follows the prefix \"{}\" in the keyspace {:?}: use another name, or drop it first",
-            consumer.name,
-            self.prefix.escape_ascii(),
-            self.keyspace
-        );
-        Err(Error::new(Reason::ArgumentInvalid, message))
+/// Checks that a runner follows the same keys as the stored consumer.
+pub(super) fn check_keys(state: &State, consumer: &Consumer) -> Result<()> {
+    if state.keyspace == consumer.keyspace.name() && state.prefix == consumer.prefix {
+        return Ok(());
     }
+    let message = format!(
+        "the consumer {} follows the prefix \"{}\" in the keyspace {:?}: use another name, or drop it first",
+        consumer.name,
+        state.prefix.escape_ascii(),
+        state.keyspace
+    );
+    Err(Error::new(Reason::ArgumentInvalid, message))
+}
 
-    pub(super) fn position(&self) -> Result<Option<Position>> {
-        (!self.position.is_empty()).then(|| Position::from_bytes(&self.position)).transpose()
-    }
+pub(super) fn stored_position(state: &State) -> Result<Option<Position>> {
+    (!state.position.is_empty()).then(|| Position::from_bytes(&state.position)).transpose()
 }
 
 impl DeadLetter {
@@ -122,8 +104,7 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn new(client: &Client, name: &str) -> Result<Self> {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-        if name.is_empty() || name.len() > NAME_LEN_MAX || !name.bytes().all(is_allowed) {
+        if !is_name(name) {
             let message = format!(
                 "\"{name:.80}\" is not the name of a consumer: use 1 to {NAME_LEN_MAX} letters, digits, '-', '_' and '.'"
             );
@@ -194,8 +175,14 @@ mod tests {
             prefix: "p".into(),
             position: "x".into(),
             error: "e".into(),
+            ..State::default()
         };
         assert_eq!(decode(b"", b"\x0a\x01k\x12\x01p\x1a\x01x\x22\x01e"), Ok(state));
+        let newer = State { began: 1, waiting_since: 2, handled: "h".into(), ..State::default() };
+        assert_eq!(
+            decode(b"", b"\x29\x01\0\0\0\0\0\0\0\x31\x02\0\0\0\0\0\0\0\x3a\x01h"),
+            Ok(newer)
+        );
         let letter = Letter {
             key: "k".into(),
             changed: 7,
