@@ -100,7 +100,7 @@ pub enum Command {
     ExitCodes,
     /// Run the command of `lock` or `elect`, which start this process themselves
     #[command(hide = true)]
-    Supervise(lock::supervisor::SuperviseArgs),
+    Supervise(crate::supervisor::SuperviseArgs),
 }
 
 impl Command {
@@ -294,7 +294,7 @@ pub fn run(
             wait_on(Builder::new_multi_thread().worker_threads(1), restore::run(*args, output))
         }
         Command::Recover(args) => wait_for(recover::run(*args, output)),
-        Command::Supervise(args) => wait_for(lock::supervisor::run(args, output)),
+        Command::Supervise(args) => wait_for(crate::supervisor::run(args, output)),
         Command::Shell(args) => shell::run(args, output),
         Command::Top(args) => wait_for(top::run(args, output)),
         Command::Bench(args) => wait_for(bench::run(*args, output)),

@@ -1,5 +1,8 @@
 //! The exit codes. Scripts rely on them, so they change only with a major version.
 
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+
 use latitude_types::{Error, Kind, Reason};
 
 /// The exit code of a command.
@@ -69,6 +72,11 @@ With --output json, the error on stderr has the same information in `reason` and
     /// Passes on the exit code of another process.
     pub(crate) fn of_command(code: i32) -> Self {
         if code == 0 { Self::Success } else { Self::Command(code as u8) }
+    }
+
+    /// Passes on the exit code of another process, or the signal that has killed it.
+    pub(crate) fn of_status(status: ExitStatus) -> Self {
+        status.code().map_or(Self::of_signal(status.signal().unwrap_or_default()), Self::of_command)
     }
 
     /// The code that a Unix shell reports for a process that this signal has killed.

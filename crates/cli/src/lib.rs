@@ -12,6 +12,7 @@
 //! | `grammar` | the top of the command line, tips for typos, environment variables |
 //! | `flags` | flags that several commands share: connection, TLS, URL, keyspace, session, receipt |
 //! | `context`, `waiting`, `signals` | clients and the session of a running command; the notice for a slow one; Ctrl-C |
+//! | `supervisor`, `program` | run a user's command, forward signals to it, and stop it in time |
 //! | `patience` | waits for a silent node that a command cannot do without |
 //! | `output`, `message` | text and JSON writers, tables, values, receipts; escaping for messages |
 //! | `shown` | the output that the web console shares |
@@ -38,6 +39,7 @@ mod rows;
 mod session_file;
 pub mod shown;
 mod signals;
+mod supervisor;
 mod text;
 pub mod units;
 mod waiting;

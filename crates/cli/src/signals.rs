@@ -1,5 +1,7 @@
-//! Receives SIGINT and SIGTERM, for commands that run until they are stopped.
+//! Receives signals, for commands that run until they are stopped.
 
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -10,32 +12,54 @@ use crate::context::{Context, Mode};
 use crate::exit::Exit;
 use crate::failure::Failure;
 
+/// The signals that the holder of a lock forwards to its command.
+pub(crate) const FORWARDED: [Signal; 6] =
+    [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
+
 /// The signals that stop a command.
-pub(crate) struct StopSignals {
-    interrupt: Option<unix::Signal>,
-    terminate: Option<unix::Signal>,
-}
+pub(crate) struct StopSignals(Vec<(Signal, unix::Signal)>);
 
 impl StopSignals {
-    /// Starts to receive the signals. A handler cannot be removed again, so in a shell the signals that should
-    /// end the shell itself get none: SIGTERM, and in a script also SIGINT.
+    /// Starts to receive SIGINT, SIGTERM and SIGHUP.
     pub(crate) fn listen(context: &Context) -> Result<Self, Failure> {
-        let mode = context.mode();
-        Ok(Self {
-            interrupt: (mode != Mode::Script).then(|| handle(Signal::INT)).transpose()?,
-            terminate: (mode == Mode::CommandLine).then(|| handle(Signal::TERM)).transpose()?,
-        })
+        Self::listen_to(&[Signal::INT, Signal::TERM, Signal::HUP], context.mode())
+    }
+
+    /// A handler cannot be removed again, so in a shell the signals that should end the shell itself get none: all but
+    /// SIGINT, and in a script that too.
+    pub(crate) fn listen_to(signals: &[Signal], mode: Mode) -> Result<Self, Failure> {
+        // Without /proc, the signals keep their inherited actions.
+        let ignored = ignored_mask().unwrap_or(u64::MAX);
+        let is_handled = |signal: &Signal| match *signal {
+            Signal::INT => mode != Mode::Script,
+            Signal::TERM => mode == Mode::CommandLine,
+            // As under `nohup`. A handler would also keep child processes from ignoring it.
+            _ => mode == Mode::CommandLine && ignored & (1 << (signal.as_raw() - 1)) == 0,
+        };
+        let handlers = signals.iter().copied().filter(is_handled);
+        let handlers = handlers.map(|signal| handle(signal).map(|handler| (signal, handler)));
+        handlers.collect::<Result<_, _>>().map(Self)
     }
 
     /// Waits for the next signal. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Signal {
-        let next = async |signal: &mut Option<unix::Signal>| signal.as_mut()?.recv().await;
-        tokio::select! {
-            Some(()) = next(&mut self.interrupt) => Signal::INT,
-            Some(()) = next(&mut self.terminate) => Signal::TERM,
-            else => std::future::pending().await,
-        }
+        poll_fn(|task| {
+            for (signal, handler) in &mut self.0 {
+                if handler.poll_recv(task) == Poll::Ready(Some(())) {
+                    return Poll::Ready(*signal);
+                }
+            }
+            Poll::Pending
+        })
+        .await
     }
+}
+
+/// One bit for each signal that this process ignores.
+fn ignored_mask() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    u64::from_str_radix(mask.trim(), 16).ok()
 }
 
 /// Replaces the default action of a signal, for the rest of the process's life.

@@ -1,6 +1,7 @@
 //! `latitude consume`: hands the changes of a prefix to a command or a webhook.
 
 mod address;
+mod headers;
 mod webhook;
 
 use std::cell::RefCell;
@@ -23,18 +24,21 @@ use crate::flags::{ConnectArgs, OutputArgs};
 use crate::output::Output;
 use crate::output::human::count;
 use crate::output::value::KeyForm;
-use crate::program::{Program, feed};
+use crate::program::Program;
 use crate::signals::StopSignals;
+use crate::supervisor::Lock;
 use crate::text;
+use crate::units::Lifetime;
 
 pub(super) const EXAMPLES: &str = "\
-Delivers the newest state of each key at least once, in order for that key. The handler gets up to 100 events as JSON \
-lines, on the stdin of a command or in the body of a POST, and has 30 s for them. The position is stored in the \
+Delivers the newest state of each key at least once, in order for that key. The handler gets batches of events as JSON \
+lines, on the stdin of a command or in the body of a POST. The position is stored in the \
 cluster under NAME. Further runners of that name wait as standbys.
 
   exit code 0, HTTP 2xx              the events are handled
   exit code 65, HTTP 400, 413, 422   the event at fault becomes a dead letter
-  anything else                      the batch is retried forever, after 1 to 60 s
+  anything else                      the batch is retried forever, after 1 to 60 s or Retry-After
+  a timeout                          the events come again in smaller batches
 
 `latitude consumer` shows progress and dead letters.
 
@@ -68,16 +72,25 @@ pub struct ConsumeArgs {
     /// Sign each request with the secret in this file (HMAC-SHA-256)
     #[arg(long, value_name = "FILE", conflicts_with = "command")]
     secret_file: Option<PathBuf>,
+    /// Add a header to each request, as 'Name: value'. @FILE reads one from each line, which keeps secrets out of `ps`
+    #[arg(long, short = 'H', value_name = "HEADER", conflicts_with = "command")]
+    header: Vec<String>,
     /// Allow http to an address that is not loopback
     #[arg(long, conflicts_with = "command")]
     allow_http: bool,
+    /// The most events in a batch, which also has at most 1 MiB
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    batch_size: u16,
+    /// The time limit of the handler for one batch
+    #[arg(long, value_name = "DURATION", default_value = "30s")]
+    handler_timeout: Lifetime,
     /// Begin a new consumer with the existing keys [default: with the next change]
     #[arg(long)]
     from_start: bool,
     /// Exit when all changes up to now are handled
     #[arg(long)]
     until_idle: bool,
-    /// The action after a pause that was longer than the keyspace keeps deletions
+    /// The action after a restore, a recovery, or a pause that was longer than the cluster keeps deletions
     #[arg(long, value_name = "ACTION", default_value = "stop")]
     on_reset: OnReset,
     /// Read and send keys as hexadecimal
@@ -102,7 +115,7 @@ enum OnReset {
 
 enum Handler {
     Program(Program),
-    Webhook(Webhook),
+    Webhook(Box<Webhook>),
 }
 
 pub(super) async fn run(
@@ -111,16 +124,20 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let handler = match &args.post {
-        Some(url) => {
-            Handler::Webhook(Webhook::new(url, args.allow_http, args.secret_file.as_deref())?)
-        }
-        None => Handler::Program(Program::find(args.command.clone())?),
+        Some(url) => Handler::Webhook(Box::new(Webhook::new(
+            url,
+            args.allow_http,
+            args.secret_file.as_deref(),
+            headers::parse(&args.header)?,
+        )?)),
+        None => Handler::Program(Program::find(args.command.clone(), output.format())?),
     };
     let keyspace = context.client(&args.connect)?.keyspace(&args.keyspace);
     describe_start(&args, keyspace.client(), output).await?;
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let mut consumer = keyspace.consumer(&args.name, text::bytes(&args.prefix, args.hex)?);
     consumer = consumer.label(format!("{}:{}", host.trim(), std::process::id()));
+    consumer = consumer.batch_size(args.batch_size.into()).handler_timeout(args.handler_timeout.0);
     if args.from_start {
         consumer = consumer.initial();
     }
@@ -200,12 +217,15 @@ impl Handler {
             object["fence"] = json!(batch.fence.to_string());
             lines += &format!("{object}\n");
         }
-        let mut command = match self {
-            Self::Webhook(webhook) => return webhook.post(name, lines).await,
-            Self::Program(program) => program.command(),
+        let program = match self {
+            Self::Webhook(webhook) => return webhook.post(name, lines, batch).await,
+            Self::Program(program) => program,
         };
-        command.env("LATITUDE_CONSUMER", name).env("LATITUDE_FENCE", batch.fence.to_string());
-        match feed(&mut command, lines.as_bytes(), 0).await {
+        let lock = Lock { name, remaining: &|| batch.lock_remaining() };
+        let fed = program.feed(lines.as_bytes(), 0, Some(lock), |command| {
+            command.env("LATITUDE_CONSUMER", name).env("LATITUDE_FENCE", batch.fence.to_string())
+        });
+        match Box::pin(fed).await {
             Ok((status, _)) if status.success() => Ok(()),
             Ok((status, _)) if status.code() == Some(REJECTED) => {
                 Err(HandlerError::Rejected(status.to_string()))

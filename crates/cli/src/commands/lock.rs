@@ -1,20 +1,10 @@
 //! `latitude lock`: holds a lock, and runs a command under it.
-//!
-//! ```text
-//!   latitude lock ── deadlines and signals, on a pipe ─▶ supervisor ─▶ command ─▶ its children
-//!   takes and renews the lock                            stops them before the last deadline
-//! ```
-//!
-//! The supervisor is a process of its own, so that the command also stops if `latitude lock` is killed or paused.
-
-mod child;
-mod message;
-mod processes;
-pub(super) mod supervisor;
 
 use std::ffi::OsString;
+use std::process::Stdio;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
 use latitude_client::{Guard, Keyspace};
@@ -22,20 +12,22 @@ use latitude_types::{Error, Reason};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::context::Context;
+use crate::context::{Context, Mode};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::{ConnectArgs, OutputArgs};
 use crate::message::excerpt;
 use crate::output::{Format, Output};
-use crate::signals::StopSignals;
+use crate::signals::{FORWARDED, StopSignals};
+use crate::supervisor::{self, Child, Lock};
 use crate::text;
 use crate::units::Lifetime;
 
 pub(super) const EXAMPLES: &str = "\
 Waits for the lock, runs the command, releases the lock, and exits with the command's exit code. The command runs \
 without a shell. It gets the lock's name in LATITUDE_LOCK, and in LATITUDE_FENCE a number that is higher for each new \
-holder. SIGINT and SIGTERM are forwarded to it. Processes that it leaves behind are stopped before the release.
+holder. SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to it. \
+Processes that it leaves behind are stopped before the release.
 
 If the lock cannot be renewed, the command and its children get SIGTERM and then SIGKILL, both before the lock \
 expires, and the exit code is 125. They are also stopped if `latitude lock` is killed. If the lock is not free within \
@@ -115,10 +107,10 @@ pub(super) async fn hold(
 ) -> Result<Exit, Failure> {
     text::key(name, false)?;
     if !args.command.is_empty() {
-        processes::adopt_orphans()?;
+        supervisor::adopt_orphans()?;
     }
     let keyspace = args.keyspace(context)?;
-    let mut signals = StopSignals::listen(context)?;
+    let mut signals = StopSignals::listen_to(&FORWARDED, context.mode())?;
     let guard = tokio::select! {
         guard = acquire(&keyspace, name, value, args, output) => guard?,
         signal = signals.next() => return Ok(Exit::of_signal(signal.as_raw())),
@@ -130,7 +122,7 @@ pub(super) async fn hold(
     let done = if args.command.is_empty() {
         hold_until_signal(name, &guard, &mut signals, output).await
     } else {
-        child::run(name, &args.command, &guard, &mut signals, context, output).await
+        run_command(name, &args.command, &guard, &mut signals, context, output).await
     };
     // After the guard's time, the lock is about to expire anyway.
     if guard.is_held()
@@ -170,6 +162,39 @@ async fn acquire(
         guard = Box::pin(keyspace.campaign(name, value, args.ttl.0)) => Ok(Some(guard?)),
         () = sleep_until(gives_up), if args.wait.is_some() => Ok(None),
     }
+}
+
+/// Returns when the command and all its children are gone.
+async fn run_command(
+    name: &str,
+    words: &[OsString],
+    guard: &Guard,
+    signals: &mut StopSignals,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    output.flush()?;
+    let lock = Lock { name, remaining: &|| guard.remaining() };
+    // The stdin of a script has its next lines.
+    let stdin = if context.mode() == Mode::Script { Stdio::null() } else { Stdio::inherit() };
+    let child = Child::spawn(words, Some(lock), output.format(), |command| {
+        command
+            .env("LATITUDE_LOCK", name)
+            .env("LATITUDE_FENCE", guard.fence().to_string())
+            .stdin(stdin)
+    });
+    let mut child = child.context("the supervisor of the command cannot be started")?;
+    let status = loop {
+        tokio::select! {
+            status = child.wait() => break status,
+            signal = signals.next() => child.forward(signal),
+        }
+    };
+    if !guard.is_held() {
+        // The exit code matters more than a closed stderr.
+        let _ = output.note(&guard.lost().await.message);
+    }
+    Ok(Exit::of_status(status.context("the supervisor of the command cannot be awaited")?))
 }
 
 async fn hold_until_signal(

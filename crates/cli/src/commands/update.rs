@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 
 use anyhow::Context as _;
@@ -20,7 +19,7 @@ use crate::flags::ttl::TtlFlag;
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::value::put_bytes;
 use crate::output::{Format, Output};
-use crate::program::{Program, feed};
+use crate::program::Program;
 use crate::rows::VALUE_LEN_MAX;
 use crate::signals::StopSignals;
 use crate::text;
@@ -75,7 +74,8 @@ pub(super) async fn run(
     context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
-    let (key, program) = (text::key(&args.key, args.data.hex)?, Program::find(args.command)?);
+    let (key, program) =
+        (text::key(&args.key, args.data.hex)?, Program::find(args.command, output.format())?);
     let default = args.default.map(|value| Bytes::from(value.into_vec()));
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = args.ttl.on(session.on(keyspace(&args.data, context)?, &args.data.session));
@@ -110,11 +110,13 @@ async fn change(
     let old = old.ok_or_else(|| {
         Stop::Exit(Exit::No, "the key does not exist, and there is no --default".into())
     })?;
-    let (mut command, mut signals) =
-        (program.command(), StopSignals::listen(context).map_err(Stop::Failure)?);
+    let mut signals = StopSignals::listen(context).map_err(Stop::Failure)?;
+    let fed = program.feed(&old, VALUE_LEN_MAX + 2, None, |command| command.stdout(Stdio::piped()));
     let ran = tokio::select! {
-        ran = feed(command.stdout(Stdio::piped()), &old, VALUE_LEN_MAX + 2) => ran,
+        // A service manager signals the command too, which may then exit with 0 and a part of its output.
+        biased;
         signal = signals.next() => return Err(Stop::Exit(Exit::of_signal(signal.as_raw()), "interrupted".into())),
+        ran = Box::pin(fed) => ran,
     };
     let (status, mut new) =
         ran.context("the command cannot be run").map_err(|error| Stop::Failure(error.into()))?;
@@ -126,10 +128,10 @@ async fn change(
         return Err(Error::new(Reason::ValueTooLarge, message).into());
     }
     if !status.success() {
-        let exit = status
-            .code()
-            .map_or(Exit::of_signal(status.signal().unwrap_or_default()), Exit::of_command);
-        return Err(Stop::Exit(exit, format!("the command ended with {status}")));
+        return Err(Stop::Exit(
+            Exit::of_status(status),
+            format!("the command ended with {status}"),
+        ));
     }
     Ok(Some(new.into()))
 }

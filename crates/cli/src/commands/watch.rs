@@ -4,10 +4,11 @@ pub(super) mod event;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use latitude_client::{Position, Watch};
+use latitude_client::{Changes, Position, Watch};
 use latitude_types::{Error, Reason};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
@@ -43,6 +44,8 @@ Examples:
 
 /// The size limit of a position file. A position grows with the number of watched ranges.
 const POSITION_LEN_MAX: usize = 16 << 20;
+/// The interval at which a position is stored that has advanced without events.
+const SAVE_EVERY: Duration = Duration::from_secs(5);
 
 /// The arguments of `latitude watch`.
 #[derive(Args, Debug)]
@@ -59,7 +62,7 @@ pub struct WatchArgs {
     /// Resume from this position of an earlier watch of the same keys
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     from: Option<String>,
-    /// Resume from the position in this file if it exists, and update the file after printing events
+    /// Resume from the position in this file if it exists, and keep the file up to date
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
     position_file: Option<PathBuf>,
     /// Exit after N events. With --position-file, the rest of the last batch is printed too
@@ -129,7 +132,8 @@ pub(super) async fn run(
         Format::Text => output.error_line(&format!("position: {position}"))?,
         Format::Json => output.error_line(&json!({ "position": position }).to_string())?,
     }
-    done
+    let saved = save(&watch, &args, output);
+    done.and_then(|exit| saved.map(|()| exit))
 }
 
 /// Prints events until `--count` or `--no-follow` ends the watch. It can be cancelled only between batches.
@@ -164,7 +168,7 @@ async fn follow(
                 }
             }
         } else {
-            watch.next().await?
+            next_saving(watch, args, output).await?
         };
         // No position lies inside a batch, so the file would skip or repeat a part of it.
         let limit = if args.position_file.is_some() { usize::MAX } else { left };
@@ -195,6 +199,25 @@ async fn follow(
         }
     }
     Ok(())
+}
+
+/// Waits for the next result. Writes to other keys advance the position meanwhile, and an old one would cause a reset.
+async fn next_saving(
+    watch: &mut Watch,
+    args: &WatchArgs,
+    output: &mut Output<'_>,
+) -> Result<Changes, Failure> {
+    if args.position_file.is_none() {
+        return Ok(watch.next().await?);
+    }
+    loop {
+        let saved = watch.position();
+        match timeout(SAVE_EVERY, watch.next()).await {
+            Ok(changes) => return Ok(changes?),
+            Err(_) if watch.position() != saved => save(watch, args, output)?,
+            Err(_) => {}
+        }
+    }
 }
 
 /// Reads a position file. Returns `None` if it does not exist yet.

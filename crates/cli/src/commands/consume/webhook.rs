@@ -4,11 +4,13 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use aws_lc_rs::hmac;
-use latitude_client::HandlerError;
+use latitude_client::{Batch, HandlerError};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::{Client, Url, redirect};
 
 use super::address::Allowed;
+use super::headers::retry_after;
 use crate::failure::Failure;
 use crate::input;
 
@@ -19,6 +21,7 @@ const REJECTED: [u16; 3] = [400, 413, 422];
 pub(super) struct Webhook {
     client: Client,
     url: Url,
+    headers: HeaderMap,
     secret: Option<hmac::Key>,
 }
 
@@ -39,6 +42,7 @@ impl Webhook {
         url: &str,
         allow_http: bool,
         secret_file: Option<&Path>,
+        headers: HeaderMap,
     ) -> Result<Self, Failure> {
         // The URL may contain a secret, so errors do not repeat it.
         let invalid = |why: String| Failure::Usage(format!("--post cannot be used: {why}"));
@@ -58,24 +62,32 @@ impl Webhook {
             client = client.tls_certs_only([]);
         }
         let client = client.build().map_err(|error| invalid(with_causes(error)))?;
-        Ok(Self { client, url, secret: secret_file.map(read_secret).transpose()? })
+        Ok(Self { client, url, headers, secret: secret_file.map(read_secret).transpose()? })
     }
 
     #[expect(
         clippy::disallowed_methods,
         reason = "the receiver compares this time with its own clock"
     )]
-    pub(super) async fn post(&self, consumer: &str, body: String) -> Result<(), HandlerError> {
+    pub(super) async fn post(
+        &self,
+        consumer: &str,
+        body: String,
+        batch: &Batch,
+    ) -> Result<(), HandlerError> {
         let mut request = self.client.post(self.url.clone());
-        request = request
-            .header("content-type", "application/x-ndjson")
-            .header("latitude-consumer", consumer);
+        request = request.headers(self.headers.clone()).header("latitude-consumer", consumer);
         if let Some(secret) = &self.secret {
             let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             request = request.header("latitude-signature", signature(secret, now.as_secs(), &body));
         }
         let response = request.body(body).send().await;
-        let status = response.map_err(|error| HandlerError::Failed(with_causes(error)))?.status();
+        let response = response.map_err(|error| HandlerError::Failed(with_causes(error)))?;
+        let requested = response.headers().get(RETRY_AFTER);
+        if let Some(pause) = requested.and_then(|value| retry_after(value, SystemTime::now())) {
+            batch.retry_after(pause);
+        }
+        let status = response.status();
         match status.as_u16() {
             200..300 => Ok(()),
             code if REJECTED.contains(&code) => {

@@ -1,11 +1,19 @@
-//! The hidden command `latitude supervise`: runs the command of `lock` or `elect`, and stops it in time.
+//! The hidden command `latitude supervise`: runs the command of `lock`, `elect`, `consume` or `update`, and stops it in time.
 //!
 //! ```text
+//!   parent ── deadlines and signals, on a pipe ─▶ supervisor ─▶ command ─▶ its children
+//!
 //!   last renewal ───────────────────────── SIGTERM ──────── SIGKILL ──── deadline
 //!   time left, of the guard's whole time:  1/4, at most 10 s   1/10, at most 1 s
 //! ```
 //!
-//! All processes stay in the process group of `latitude lock`, so terminals and pipelines work as without a lock.
+//! It is a process of its own, so that the command also stops if the parent is killed or paused. It creates no process
+//! group, so terminals and pipelines work as without it.
+
+mod child;
+mod forwarding;
+mod message;
+mod processes;
 
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -21,27 +29,35 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::time::sleep;
 
-use super::message::{Message, uptime};
-use super::processes::{self, POLL};
+pub(crate) use self::child::{Child, Lock};
+use self::forwarding::Forwarding;
+use self::message::{Message, uptime};
+use self::processes::POLL;
+pub(crate) use self::processes::adopt_orphans;
+use crate::context::Mode;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::OutputArgs;
 use crate::message::excerpt;
 use crate::output::Output;
-use crate::signals;
+use crate::program::is_executable;
+use crate::signals::{self, FORWARDED, StopSignals};
 
-/// Within this time, a forwarded SIGINT is taken for the one that this process has received itself.
-const SAME_INTERRUPT: Duration = Duration::from_secs(1);
+/// The longest time between SIGTERM and SIGKILL for a command that its parent cancels.
+const CANCEL_GRACE: Duration = Duration::from_secs(2);
 
 /// The arguments of `latitude supervise`.
 #[derive(Args, Debug)]
 pub struct SuperviseArgs {
-    /// The pipe with the messages of `latitude lock`
+    /// The pipe with the messages of the parent
     #[arg(value_name = "PIPE")]
     pipe: PathBuf,
     /// The first deadline, in milliseconds since the machine started
     #[arg(value_name = "DEADLINE")]
     deadline_ms: u64,
+    /// The name of the lock, for messages
+    #[arg(long, value_name = "NAME")]
+    lock: Option<String>,
     /// The command to run, and its arguments
     #[arg(value_name = "COMMAND", last = true, required = true)]
     command: Vec<OsString>,
@@ -78,16 +94,17 @@ impl Schedule {
 }
 
 pub(crate) async fn run(args: SuperviseArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    processes::adopt_orphans()?;
+    adopt_orphans()?;
     let pipe = pipe::OpenOptions::new().open_receiver(&args.pipe);
-    let pipe = pipe.context("the pipe from `latitude lock` cannot be opened")?;
-    let interrupts = signals::handle(Signal::INT)?;
-    // `latitude lock` forwards this signal, so this process only has to survive it.
-    drop(signals::handle(Signal::TERM)?);
+    let pipe = pipe.context("the pipe from the parent process cannot be opened")?;
+    // These may be sent to the whole group, and this process must outlast the others.
+    let received = StopSignals::listen_to(&FORWARDED, Mode::CommandLine)?;
+    drop(StopSignals::listen_to(&[Signal::TSTP, Signal::TTIN, Signal::TTOU], Mode::CommandLine)?);
+    let lock = args.lock.as_deref();
     let (mut schedule, now) = (Schedule::default(), uptime());
     schedule.set(Duration::from_millis(args.deadline_ms), now);
     if now >= schedule.terminate_at() {
-        return Err(lost("was lost before the command started"));
+        return Err(lost(lock, "was lost before the command started"));
     }
     let (program, arguments) = args.command.split_first().context("the command is missing")?;
     let command = match Command::new(program).args(arguments).spawn() {
@@ -96,11 +113,13 @@ pub(crate) async fn run(args: SuperviseArgs, output: &mut Output<'_>) -> Result<
             output.note(&format!("error: {} cannot be run: {error}", program.display()))?;
             if error.kind() == ErrorKind::NotFound && program.as_encoded_bytes().contains(&b' ') {
                 output.note("hint: the command runs without a shell: use `-- sh -c 'COMMAND'`")?;
+            } else if error.kind() == ErrorKind::NotFound && is_executable(program.as_ref()) {
+                output.note("hint: check its #! line, and that it has no CRLF line ends")?;
             }
             return Ok(Exit::Command(if error.kind() == ErrorKind::NotFound { 127 } else { 126 }));
         }
     };
-    let done = supervise(command, schedule, pipe, interrupts).await;
+    let done = supervise(command, lock, schedule, pipe, received).await;
     processes::kill_all().await;
     done
 }
@@ -108,17 +127,15 @@ pub(crate) async fn run(args: SuperviseArgs, output: &mut Output<'_>) -> Result<
 /// Returns when all processes have exited, or when it is time to kill them.
 async fn supervise(
     command: Pid,
+    lock: Option<&str>,
     mut schedule: Schedule,
     pipe: pipe::Receiver,
-    mut interrupts: tokio::signal::unix::Signal,
+    mut received: StopSignals,
 ) -> Result<Exit, Failure> {
-    // The terminal sends these to the whole group, and this process must outlast the others. They are handled
-    // only now, so that the command inherits an ignored one, as under `nohup`.
-    for signal in [Signal::HUP, Signal::QUIT, Signal::TSTP, Signal::TTIN, Signal::TTOU] {
-        drop(signals::handle(signal)?);
-    }
+    let mut exits = signals::handle(Signal::CHILD)?;
     let mut messages = BufReader::new(pipe).lines();
-    let (mut outcome, mut terminated_at, mut interrupted_at) = (None, None, None);
+    let (mut outcome, mut terminated_at) = (None, None);
+    let (mut forwarding, mut grace_max) = (Forwarding::default(), Duration::MAX);
     let mut is_open = true;
     loop {
         let now = uptime();
@@ -129,7 +146,7 @@ async fn supervise(
             } else {
                 "was not renewed in time, so the command was stopped"
             };
-            outcome.get_or_insert_with(|| Err(lost(why)));
+            outcome.get_or_insert_with(|| Err(lost(lock, why)));
         }
         let is_running = processes::reap(|pid, status| {
             if pid == command {
@@ -140,33 +157,36 @@ async fn supervise(
             processes::signal_all(Signal::TERM);
             terminated_at = Some(now);
         }
-        let is_overdue = terminated_at
-            .is_some_and(|at: Duration| now >= schedule.kill_at().min(at + schedule.grace()));
+        let is_overdue = terminated_at.is_some_and(|at: Duration| {
+            now >= schedule.kill_at().min(at + schedule.grace().min(grace_max))
+        });
         if let Some(outcome) = outcome.take_if(|_| !is_running || is_overdue) {
             return outcome;
         }
         tokio::select! {
             biased;
-            _ = interrupts.recv() => interrupted_at = Some(now),
+            signal = received.next() => forwarding.on_received(signal, uptime()),
             line = messages.next_line(), if is_open => {
                 match line.ok().flatten().as_deref().and_then(Message::parse) {
                     Some(Message::HeldUntil(deadline)) => schedule.set(deadline, uptime()),
-                    // After Ctrl-C, the command has the signal already. Many programs abort at a second one.
-                    Some(Message::Interrupt) => {
-                        if interrupted_at.take().is_none_or(|at| now > at + SAME_INTERRUPT) {
-                            processes::signal_all(Signal::INT);
-                        }
+                    Some(Message::Forward(signal)) => forwarding.on_requested(signal, uptime()),
+                    Some(Message::Cancel) => {
+                        grace_max = CANCEL_GRACE;
+                        outcome.get_or_insert(Ok(Exit::of_signal(Signal::TERM.as_raw())));
+                        // The signal that has stopped the parent has reached the command too.
+                        terminated_at = terminated_at.or(forwarding.has_received().then_some(now));
                     }
-                    Some(Message::Terminate) => processes::signal_all(Signal::TERM),
                     None => {
                         is_open = false;
                         let why = "lost its holder, which has exited, so the command was stopped";
-                        outcome.get_or_insert_with(|| Err(lost(why)));
+                        outcome.get_or_insert_with(|| Err(lost(lock, why)));
                     }
                 }
             }
+            _ = exits.recv() => {}
             () = sleep(POLL) => {}
         }
+        forwarding.send(command, uptime());
     }
 }
 
@@ -178,8 +198,10 @@ fn exit_of(status: WaitStatus) -> Exit {
 }
 
 /// `why` continues a sentence that begins with the lock's name.
-fn lost(why: &str) -> Failure {
-    let name = std::env::var("LATITUDE_LOCK").unwrap_or_default();
+fn lost(lock: Option<&str>, why: &str) -> Failure {
+    let Some(name) = lock else {
+        return anyhow::anyhow!("the parent process has exited, so the command was stopped").into();
+    };
     let message = format!("the lock \"{}\" {why}", excerpt(name.as_bytes()));
     Error::new(Reason::LockLost, message).into()
 }

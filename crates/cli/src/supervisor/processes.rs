@@ -16,19 +16,24 @@ pub(super) const POLL: Duration = Duration::from_millis(20);
 
 /// Makes this process the parent of each descendant whose own parent exits, so that none gets out of sight.
 #[cfg(target_os = "linux")]
-pub(super) fn adopt_orphans() -> Result<(), Failure> {
+pub(crate) fn adopt_orphans() -> Result<(), Failure> {
     rustix::process::set_child_subreaper(Some(getpid()))
         .map_err(|error| anyhow::anyhow!("the command cannot be supervised: {error}").into())
 }
 
 /// Only Linux can track all descendants of a process.
 #[cfg(not(target_os = "linux"))]
-pub(super) fn adopt_orphans() -> Result<(), Failure> {
-    Err(Failure::Usage("running a command under a lock needs Linux".to_string()))
+pub(crate) fn adopt_orphans() -> Result<(), Failure> {
+    Err(Failure::Usage("running a command needs Linux".to_string()))
 }
 
 /// Sends a signal to each descendant, parents first. A process that starts meanwhile may be missed.
 pub(super) fn signal_all(signal: Signal) {
+    signal_where(signal, |_| true);
+}
+
+/// Like [`signal_all`], for some of the descendants.
+pub(super) fn signal_where(signal: Signal, is_wanted: impl Fn(Pid) -> bool) {
     let mut children: BTreeMap<i32, Vec<Pid>> = BTreeMap::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let pid = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
@@ -42,8 +47,10 @@ pub(super) fn signal_all(signal: Signal) {
     let mut parents = vec![getpid()];
     while let Some(parent) = parents.pop() {
         for child in children.remove(&parent.as_raw_pid()).unwrap_or_default() {
-            // It fails if the process has exited, or belongs to another user. The caller waits for the exit.
-            let _ = kill_process(child, signal);
+            if is_wanted(child) {
+                // It fails if the process has exited, or belongs to another user. The caller waits for the exit.
+                let _ = kill_process(child, signal);
+            }
             parents.push(child);
         }
     }

@@ -1,8 +1,9 @@
-//! The lines that `latitude lock` sends to its supervisor, and the clock that both read.
+//! The lines that a parent sends to its supervisor, and the clock that both read.
 
 use std::fmt;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 
 /// A message to the supervisor.
@@ -10,17 +11,19 @@ use rustix::time::{ClockId, clock_gettime};
 pub(super) enum Message {
     /// The lock is held until this [`uptime`].
     HeldUntil(Duration),
-    /// Forward SIGINT.
-    Interrupt,
-    /// Forward SIGTERM.
-    Terminate,
+    /// Forward this signal.
+    Forward(Signal),
+    /// Stop the command, because its result is not needed any more.
+    Cancel,
 }
 
 impl Message {
     pub(super) fn parse(line: &str) -> Option<Self> {
         match line {
-            "interrupt" => Some(Self::Interrupt),
-            "terminate" => Some(Self::Terminate),
+            "cancel" => Some(Self::Cancel),
+            _ if let Some(number) = line.strip_prefix("signal ") => {
+                Signal::from_named_raw(number.parse().ok()?).map(Self::Forward)
+            }
             ms => ms.parse().ok().map(Duration::from_millis).map(Self::HeldUntil),
         }
     }
@@ -30,8 +33,8 @@ impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::HeldUntil(time) => write!(f, "{}", time.as_millis()),
-            Self::Interrupt => f.write_str("interrupt"),
-            Self::Terminate => f.write_str("terminate"),
+            Self::Forward(signal) => write!(f, "signal {}", signal.as_raw()),
+            Self::Cancel => f.write_str("cancel"),
         }
     }
 }
