@@ -12,6 +12,7 @@
 //!
 //! Work that a request waits for must not use the budget.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -64,7 +65,7 @@ impl Work {
 /// Limits the bytes per second of a node's background work.
 #[derive(Debug)]
 pub struct BackgroundBudget {
-    bytes_per_second: u64,
+    bytes_per_second: AtomicU64,
     /// Serves the callers of each kind in order.
     turns: [tokio::sync::Mutex<()>; KINDS],
     accounts: Mutex<Accounts>,
@@ -94,10 +95,20 @@ impl BackgroundBudget {
     /// A budget with this rate.
     pub fn new(bytes_per_second: u64) -> Self {
         Self {
-            bytes_per_second: bytes_per_second.max(1),
+            bytes_per_second: bytes_per_second.max(1).into(),
             turns: Default::default(),
             accounts: Mutex::default(),
         }
+    }
+
+    /// The limit in bytes per second.
+    pub fn rate(&self) -> u64 {
+        self.bytes_per_second.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit for all further bytes.
+    pub fn set_rate(&self, bytes_per_second: u64) {
+        self.bytes_per_second.store(bytes_per_second.max(1), Ordering::Relaxed);
     }
 
     /// Waits until the earlier bytes of this kind are paid, and then charges these. A cancelled call charges nothing.
@@ -112,7 +123,7 @@ impl BackgroundBudget {
 
     /// Charges bytes without waiting. The next [`Self::spend`] of this kind waits for them.
     pub fn charge(&self, work: Work, bytes: usize) {
-        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        let cost = Duration::from_secs_f64(bytes as f64 / self.rate() as f64);
         let mut accounts = self.accounts.lock();
         accounts.pay_until(Instant::now());
         accounts.debts[work as usize] += cost / work.weight();

@@ -9,6 +9,7 @@ mod status;
 use std::io;
 use std::sync::Arc;
 
+use latitude_range::Locks;
 use latitude_storage::Engine;
 use latitude_types::{Epoch, KeySpan, RangeId, ReplicaId};
 use openraft::Raft;
@@ -19,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant as TokioInstant;
 
 pub use self::birth::Birth;
-pub use self::propose::{Appended, ProposeError};
+pub use self::propose::{Appended, EntryTimes, ProposeError};
 pub use self::read::ReadError;
 pub use self::status::{GroupStatus, Leadership, Role};
 use crate::apply::audit::{AuditOutcome, Audits};
@@ -97,6 +98,7 @@ pub struct Group {
     pub(crate) log: RangeLog,
     pub(crate) progress: watch::Receiver<Progress>,
     origins: watch::Receiver<Arc<Origins>>,
+    locks: watch::Receiver<Arc<Locks>>,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
     published: Published,
     feed: Feed,
@@ -154,15 +156,17 @@ impl Group {
         .map_err(fail)?;
         let closed_used = Arc::new(ClosedUsed::default());
         let audits = Audits::new(Arc::clone(&snapshots.pace), Arc::clone(snapshots.background()));
-        let (machine, Watched { progress, origins, configuration, published, feed, awaited }) =
-            StateMachine::open(
-                store.clone(),
-                replica,
-                log.clone(),
-                Arc::clone(&closed_used),
-                audits.clone(),
-            )
-            .map_err(fail)?;
+        let (
+            machine,
+            Watched { progress, origins, locks, configuration, published, feed, awaited },
+        ) = StateMachine::open(
+            store.clone(),
+            replica,
+            log.clone(),
+            Arc::clone(&closed_used),
+            audits.clone(),
+        )
+        .map_err(fail)?;
         log.check_complete(progress.borrow().index).map_err(fail)?;
         let activity = Arc::new(Activity::new());
         let network = Network {
@@ -190,6 +194,7 @@ impl Group {
             log,
             progress,
             origins,
+            locks,
             configuration,
             published,
             feed,
@@ -223,6 +228,11 @@ impl Group {
     /// The keys of the range. The base may have applied a later split already.
     pub fn span(&self) -> KeySpan {
         self.origins.borrow().span.clone()
+    }
+
+    /// Watches the records of transactions and their locks at this replica. Updated once a change is readable.
+    pub fn locks(&self) -> watch::Receiver<Arc<Locks>> {
+        self.locks.clone()
     }
 
     /// Watches the range's origins and their fold progress at this replica. Updated once a change is

@@ -63,8 +63,8 @@ pub use apply::split::CHILD_GENERATION;
 pub use background::{BackgroundBudget, Work};
 pub use election::transfer::TransferError;
 pub use group::{
-    Appended, Birth, Group, GroupContext, GroupStatus, Leadership, LogPosition, OpenError,
-    ProposeError, ReadError, Role,
+    Appended, Birth, EntryTimes, Group, GroupContext, GroupStatus, Leadership, LogPosition,
+    OpenError, ProposeError, ReadError, Role,
 };
 pub use log::LogRoom;
 pub use log::committer::{CommitStats, Committer, Flush, FlushInline};

@@ -97,11 +97,6 @@ impl SnapshotSettings {
         self.log_bytes_max.saturating_mul(8)
     }
 
-    /// The size of a chunk. It is small at a low rate limit, so that no chunk takes long.
-    pub(crate) fn chunk_bytes(&self) -> usize {
-        (self.bytes_per_second / 8).clamp(CHUNK_BYTES.0, CHUNK_BYTES.1) as usize
-    }
-
     /// Above this size a log is purged even if a slow follower still needs its entries.
     pub(crate) fn log_bytes_hard_max(&self) -> u64 {
         self.log_bytes_max.saturating_mul(4)
@@ -238,6 +233,21 @@ impl Snapshots {
     #[must_use]
     pub fn with_background(self, budget: BackgroundBudget) -> Self {
         Self { background: Arc::new(budget), ..self }
+    }
+
+    /// The rate limit of outgoing snapshots and audits, in bytes per second.
+    pub fn rate(&self) -> u64 {
+        self.pace.rate()
+    }
+
+    /// Changes that limit, also for the transfers in progress.
+    pub fn set_rate(&self, bytes_per_second: u64) {
+        self.pace.set_rate(bytes_per_second);
+    }
+
+    /// The size of a chunk. It is small at a low rate limit, so that no chunk takes long.
+    pub(crate) fn chunk_bytes(&self) -> usize {
+        (self.rate() / 8).clamp(CHUNK_BYTES.0, CHUNK_BYTES.1) as usize
     }
 
     /// The node's budget for background work.

@@ -1,11 +1,17 @@
 //! Proposes entries to Raft.
 
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Wake, Waker};
+
 use bytes::Bytes;
+use futures::FutureExt;
 use latitude_probe::Mark;
 use latitude_range::Applied;
 use latitude_types::{CommitTimestamp, ReplicaId};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::ProgressResponder;
+use tokio::task::coop::unconstrained;
+use tokio::time::Instant;
 
 use super::{Group, LogPosition};
 use crate::types::{LeaderToken, Proposal, TypeConfig};
@@ -17,6 +23,27 @@ pub struct Appended {
     pub at: LogPosition,
     /// The result of applying it.
     pub applied: Applied,
+    /// When it was proposed and committed.
+    pub times: EntryTimes,
+}
+
+/// The progress of an entry at its leader, for the slow log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EntryTimes {
+    /// When it was handed to Raft.
+    pub proposed: Instant,
+    /// When Raft handed it to the state machine.
+    pub committed: Instant,
+}
+
+/// A waker that only records when it is woken. A task that awaited the commit would run once more for every entry.
+#[derive(Default)]
+struct WakeTime(OnceLock<Instant>);
+
+impl Wake for WakeTime {
+    fn wake(self: Arc<Self>) {
+        self.0.get_or_init(Instant::now);
+    }
 }
 
 /// Why a proposal was not applied.
@@ -52,7 +79,11 @@ impl Group {
     ) -> Result<impl Future<Output = Result<Appended, ProposeError>> + Send + use<>, ProposeError>
     {
         self.wake_to_append().await;
-        let (responder, complete) = ProgressResponder::complete_only();
+        let (responder, mut commit, complete) = ProgressResponder::<TypeConfig, _>::new();
+        let (proposed, commit_time) = (Instant::now(), Arc::new(WakeTime::default()));
+        let waker = Waker::from(Arc::clone(&commit_time));
+        // Unconstrained, because a task that has used up its budget would call the waker at once.
+        let _ = unconstrained(&mut commit).poll_unpin(&mut Context::from_waker(&waker));
         self.raft
             .write(Proposal(entry))
             .with_leader(token.leader_id())
@@ -61,9 +92,17 @@ impl Group {
             // The group stopped before it accepted the proposal.
             .map_err(|_| ProposeError::NotLeader(None))?;
         Ok(async move {
+            // The receiver holds the waker.
+            let _commit = commit;
             match complete.await {
                 Ok(Ok(written)) => {
-                    Ok(Appended { at: LogPosition::of(written.log_id), applied: written.data })
+                    let committed = commit_time.0.get().copied().unwrap_or_else(Instant::now);
+                    let times = EntryTimes { proposed, committed };
+                    Ok(Appended {
+                        at: LogPosition::of(written.log_id),
+                        applied: written.data,
+                        times,
+                    })
                 }
                 Ok(Err(error)) => Err(propose_error(error)),
                 Err(_) => Err(ProposeError::Stopped),

@@ -185,6 +185,17 @@ impl Group {
         nodes
     }
 
+    /// On the leader: the number of entries that each node has yet to persist. Omits nodes whose log is not known.
+    pub fn lags(&self) -> Vec<(NodeId, u64)> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let last_index = metrics.last_log_index.unwrap_or(0);
+        let lags = metrics.replication.iter().flatten().filter_map(|(replica, matched)| {
+            Some((replica.node, last_index.saturating_sub(matched.as_ref()?.index)))
+        });
+        lags.collect()
+    }
+
     /// This replica's role.
     pub fn role(&self) -> Role {
         if self.leadership().token.is_some() {

@@ -1,5 +1,6 @@
 //! Limits the rate at which a node sends snapshots, for all ranges together.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
@@ -8,14 +9,24 @@ use tokio::time::Instant;
 /// A rate limiter for bytes. It allows no burst after an idle period.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    bytes_per_second: u64,
+    bytes_per_second: AtomicU64,
     /// The earliest time at which the next bytes may pass. `None` before the first call.
     paid_at: Mutex<Option<Instant>>,
 }
 
 impl Pace {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), paid_at: Mutex::new(None) }
+        Self { bytes_per_second: bytes_per_second.max(1).into(), paid_at: Mutex::new(None) }
+    }
+
+    /// The limit in bytes per second.
+    pub(crate) fn rate(&self) -> u64 {
+        self.bytes_per_second.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit for all further bytes.
+    pub(crate) fn set_rate(&self, bytes_per_second: u64) {
+        self.bytes_per_second.store(bytes_per_second.max(1), Ordering::Relaxed);
     }
 
     /// Resolves when these bytes may be sent. Callers are served in order.
@@ -23,7 +34,7 @@ impl Pace {
         let mut paid_at = self.paid_at.lock().await;
         let begin = paid_at.unwrap_or_else(Instant::now).max(Instant::now());
         tokio::time::sleep_until(begin).await;
-        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        let cost = Duration::from_secs_f64(bytes as f64 / self.rate() as f64);
         *paid_at = Some(begin + cost);
     }
 }

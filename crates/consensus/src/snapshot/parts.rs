@@ -65,10 +65,10 @@ async fn read(store: ReplicaStore, parts: mpsc::Sender<(Part, Option<u32>)>) -> 
     checksum.add(&encoded, b"");
     produce(Part::Begin(encoded), None);
     futures::pending!();
-    let chunk_bytes = store.snapshots.settings.chunk_bytes();
     let values = key::base::value_span(header.meta.keyspace, &header.meta.span);
     let (mut seq, mut count) = (0, 0);
     loop {
+        let chunk_bytes = store.snapshots.chunk_bytes();
         let mut chunk: Vec<(Bytes, Bytes)> = Vec::new();
         let mut bytes = 0;
         while bytes < chunk_bytes
