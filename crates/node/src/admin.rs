@@ -1,7 +1,8 @@
 //! The calls of operators, one file for each subject.
 //!
 //! Each call is a function from a request message to a reply message. It takes the lowest layer that it needs, so it runs
-//! only on a node that has joined; [`status`] and [`salvage`] are the exceptions. A call that changes the cluster writes records of the meta
+//! only on a node that has joined; [`status`], [`incident`], [`settings`] and [`salvage`] are the exceptions.
+//! A call that changes the cluster writes records of the meta
 //! range, and the control layer acts on them. This layer has no state and no tasks.
 //!
 //! It does not serve gRPC and does not check whether a principal may make a call: the api layer does both.
@@ -12,6 +13,7 @@ pub(crate) mod deltas;
 pub(crate) mod explain;
 pub(crate) mod explain_key;
 pub(crate) mod forward;
+pub(crate) mod incident;
 pub(crate) mod keyspaces;
 pub(crate) mod load;
 pub(crate) mod locate;
@@ -21,6 +23,7 @@ pub(crate) mod origins;
 pub(crate) mod ranges;
 pub(crate) mod rebalancer;
 pub(crate) mod salvage;
+pub(crate) mod settings;
 pub(crate) mod status;
 mod survival;
 pub(crate) mod users;

@@ -11,10 +11,14 @@ pub(crate) mod clock;
 pub(crate) mod config;
 mod cpu;
 mod disk;
+pub(crate) mod events;
 pub(crate) mod frames;
 pub(crate) mod log_throttle;
 pub(crate) mod metrics;
 pub(crate) mod ports;
+pub(crate) mod settings;
+pub(crate) mod stages;
+pub(crate) mod syncs;
 pub(crate) mod tasks;
 pub(crate) mod throttle;
 
@@ -33,14 +37,17 @@ use tokio_util::sync::CancellationToken;
 
 use self::clock::Clock;
 use self::config::NodeConfig;
+use self::events::Events;
 use self::metrics::Metrics;
 use self::ports::CpuMeter;
+use self::settings::RuntimeSettings;
 use self::tasks::Tasks;
 use self::throttle::Throttle;
 
 /// The resources and the life cycle of one node.
 pub(crate) struct Host {
     pub(crate) config: NodeConfig,
+    pub(crate) settings: RuntimeSettings,
     /// The address that the node advertises to peers and clients.
     pub(crate) address: Address,
     /// The address that it is bound to.
@@ -52,6 +59,7 @@ pub(crate) struct Host {
     /// Seeded, so that a simulation can replay it.
     pub(crate) random: Mutex<SmallRng>,
     pub(crate) metrics: Metrics,
+    pub(crate) events: Events,
     pub(crate) tasks: Tasks,
     pub(crate) started: Instant,
     /// Cancelled in the first step of a shutdown: the node still serves while it transfers its leaderships.

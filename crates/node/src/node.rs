@@ -39,8 +39,11 @@ use crate::host::Host;
 use crate::host::adversary::DelayedApply;
 use crate::host::clock::{self, Clock};
 use crate::host::config::NodeConfig;
+use crate::host::events::Events;
 use crate::host::metrics::Metrics;
 use crate::host::ports::Ports;
+use crate::host::settings::RuntimeSettings;
+use crate::host::syncs::TimedFlush;
 use crate::host::tasks::{Tasks, spawn_detached};
 use crate::host::throttle::Throttle;
 use crate::kv::Kv;
@@ -94,8 +97,18 @@ impl From<IdentityError> for StartError {
 impl Node {
     /// Starts a node on its ports. It serves once it is in a cluster.
     pub async fn start(config: NodeConfig, ports: Ports) -> Result<Self, StartError> {
-        let Ports { clock: physical, net, engine, flush, failpoints, secrets, cpu, console, seed } =
-            ports;
+        let Ports {
+            clock: physical,
+            process,
+            net,
+            engine,
+            flush,
+            failpoints,
+            secrets,
+            cpu,
+            console,
+            seed,
+        } = ports;
         let mut identity = Identity::load(&*engine, config.store)?;
         let promise = Promise::load(&*engine, &config)?;
         let silent_until = promise.silent_until();
@@ -114,7 +127,9 @@ impl Node {
         let snapshots = Snapshots::open(&*engine, config.snapshots, failpoints)
             .map_err(|error| StartError::Snapshots(error.to_string()))?
             .with_background(BackgroundBudget::new(config.limits.background_bytes_per_second));
-        let (committer, run_committer) = Committer::new(FlushBox(flush));
+        let metrics = Metrics::new();
+        let (committer, run_committer) =
+            Committer::new(TimedFlush { flush, syncs: Arc::clone(&metrics.syncs) });
         committer.watch(&*engine);
         spawn_detached("committer", run_committer);
         let hybrid = HybridClock::start(
@@ -138,6 +153,7 @@ impl Node {
         let connections =
             Connections::new(config.limits.connections_max, config.limits.unsent_bytes_max);
         let host = Arc::new(Host {
+            settings: RuntimeSettings::new(&config, process),
             config,
             address,
             listens_on,
@@ -146,7 +162,8 @@ impl Node {
             net,
             clock,
             random: Mutex::new(SmallRng::seed_from_u64(seed)),
-            metrics: Metrics::new(),
+            metrics,
+            events: Events::default(),
             tasks: Tasks::default(),
             started: Instant::now(),
             stopping: CancellationToken::new(),
@@ -332,14 +349,5 @@ impl NodeConfig {
         let membership = Identity::load(engine, store).ok()?.membership?;
         let directory = stored_directory::load(engine, &membership).ok()?;
         Some(directory.node(membership.node)?.region.clone())
-    }
-}
-
-/// Adapts a boxed [`latitude_consensus::Flush`] for the committer.
-struct FlushBox(Box<dyn latitude_consensus::Flush>);
-
-impl latitude_consensus::Flush for FlushBox {
-    fn flush(&mut self) -> futures::future::BoxFuture<'_, latitude_storage::Result<()>> {
-        self.0.flush()
     }
 }

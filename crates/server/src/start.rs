@@ -3,6 +3,7 @@
 mod cpu;
 mod network;
 pub(crate) mod open_files;
+mod process;
 mod signals;
 
 use std::convert::Infallible;
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use self::cpu::SystemCpu;
+use self::process::ServerProcess;
 use self::signals::Signals;
 use crate::settings::{Shares, StartOptions, storage};
 
@@ -209,6 +211,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
             node_unfolded_bytes_max: shares.unfolded.max(settings.unfolded_bytes).0 as usize,
             laggards_bytes_max: shares.laggards.0 as usize,
             unsent_bytes_max: shares.unsent.0 as usize,
+            slow_request: settings.slow_request.0,
             scrub_interval: settings.scrub_interval.0,
             background_bytes_per_second: settings.background_bytes_per_second.0,
             ..Limits::default()
@@ -234,6 +237,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         secrets: Arc::new(SystemSecrets),
         cpu: Box::new(SystemCpu::new("/")),
         console: Some(latitude_console::routes),
+        process: Some(Arc::new(ServerProcess::new(options))),
         seed: rand::make_rng::<StdRng>().random(),
     };
     Ok((config, ports))

@@ -10,12 +10,16 @@ use std::sync::OnceLock;
 
 use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use self::log_writer::LogWriter;
 
 /// The writer for this process's log lines.
 static WRITER: OnceLock<LogWriter> = OnceLock::new();
+/// Replaces the filter of the installed logger.
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 /// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize, clap::ValueEnum)]
@@ -113,15 +117,23 @@ impl From<LogFilter> for String {
 /// Installs the global logger, which writes to stderr. Fails if one is installed already.
 pub(crate) fn init(format: LogFormat, filter: &LogFilter) -> anyhow::Result<()> {
     let writer = WRITER.get_or_init(|| LogWriter::start(io::stderr()));
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter.env_filter()?)
+    let (filter, handle) = reload::Layer::new(filter.env_filter()?);
+    FILTER.get_or_init(|| handle);
+    let filtered = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(|| writer.clone())
         .with_ansi(io::stderr().is_terminal());
     let installed = match format {
-        LogFormat::Text => builder.try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        LogFormat::Text => filtered.with(lines).try_init(),
+        LogFormat::Json => filtered.with(lines.json().flatten_event(true)).try_init(),
     };
     installed.map_err(|error| anyhow!("the log cannot be set up: {error}"))
+}
+
+/// Replaces the filter of the logger.
+pub(crate) fn set_filter(filter: &LogFilter) -> anyhow::Result<()> {
+    let handle = FILTER.get().ok_or_else(|| anyhow!("the log is not set up"))?;
+    Ok(handle.reload(filter.env_filter()?)?)
 }
 
 /// Waits until the queued lines are written, or for a short timeout.

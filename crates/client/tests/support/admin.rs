@@ -49,6 +49,34 @@ impl Admin for FakeAdmin {
         Ok(Response::new(v1::StatusReply { node: self.node, ..Default::default() }))
     }
 
+    async fn list_events(
+        &self,
+        _: Request<v1::ListEventsRequest>,
+    ) -> Result<Response<v1::ListEventsReply>, Status> {
+        Err(Status::unimplemented("list_events"))
+    }
+
+    async fn history(
+        &self,
+        _: Request<v1::HistoryRequest>,
+    ) -> Result<Response<v1::HistoryReply>, Status> {
+        Err(Status::unimplemented("history"))
+    }
+
+    async fn diagnose(
+        &self,
+        _: Request<v1::DiagnoseRequest>,
+    ) -> Result<Response<v1::DiagnoseReply>, Status> {
+        Err(Status::unimplemented("diagnose"))
+    }
+
+    async fn configure(
+        &self,
+        _: Request<v1::ConfigureRequest>,
+    ) -> Result<Response<v1::ConfigureReply>, Status> {
+        Err(Status::unimplemented("configure"))
+    }
+
     async fn list_nodes(
         &self,
         _: Request<v1::ListNodesRequest>,

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use latitude_directory::RangeRecord;
+use latitude_rpc::pb::v1::MissingNode;
 use latitude_rpc::pb::v1::admin_client::AdminClient;
+use latitude_rpc::{MESSAGE_LEN_MAX, error_from_status};
 use latitude_types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::cluster::Cluster;
 use crate::replica::Replicas;
@@ -20,6 +22,8 @@ use crate::replica::proposer::not_leader;
 const FORWARDED: &str = "latitude-passed-on";
 /// How long a broadcast waits for each node.
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long [`call_node`] waits. Operators use it on nodes that are slow.
+const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Marks a request as forwarded.
 pub(crate) fn forwarded<T>(request: T) -> Request<T> {
@@ -78,6 +82,62 @@ where
         }
     }
     Err(refusal)
+}
+
+/// Calls another node. The error is a phrase that says why there is no reply.
+pub(crate) async fn call_node<R, F>(
+    cluster: &Cluster,
+    node: NodeId,
+    call: &impl Fn(AdminClient<Channel>) -> F,
+) -> Result<R, String>
+where
+    F: Future<Output = Result<Response<R>, Status>>,
+{
+    if !cluster.is_live(node) {
+        return Err("it is unreachable".into());
+    }
+    let admin = admin_client(cluster, node).map_err(|error| error.message)?;
+    match timeout(NODE_TIMEOUT, call(admin.max_decoding_message_size(MESSAGE_LEN_MAX))).await {
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => {
+            Err("it runs an earlier release".into())
+        }
+        Ok(Err(status)) => Err(error_from_status(&status).message),
+        Err(_) => Err("the call timed out".into()),
+    }
+}
+
+/// Calls several other nodes at once. Returns their replies, and the nodes that gave none.
+pub(crate) async fn call_nodes<R, F>(
+    cluster: &Cluster,
+    nodes: &[NodeId],
+    call: impl Fn(AdminClient<Channel>) -> F,
+) -> (Vec<R>, Vec<MissingNode>)
+where
+    F: Future<Output = Result<Response<R>, Status>>,
+{
+    let calls: Vec<_> = nodes.iter().map(|node| call_node(cluster, *node, &call)).collect();
+    let (mut replies, mut missing) = (Vec::new(), Vec::new());
+    for (result, node) in join_all(calls).await.into_iter().zip(nodes) {
+        match result {
+            Ok(reply) => replies.push(reply),
+            Err(why) => missing.push(MissingNode { node: node.0, why }),
+        }
+    }
+    (replies, missing)
+}
+
+/// The node that a request names, or `None` for this node and for 0.
+pub(crate) fn other_node(cluster: &Cluster, node: NodeId) -> Result<Option<NodeId>, Error> {
+    if node.0 == 0 || cluster.node() == Ok(node) {
+        Ok(None)
+    } else if cluster.other_nodes().contains(&node) {
+        Ok(Some(node))
+    } else {
+        Err(super::invalid(format!(
+            "{node} is not a node of this cluster: see `latitude admin nodes`"
+        )))
+    }
 }
 
 /// Calls all other live nodes. Omits those that fail or time out.

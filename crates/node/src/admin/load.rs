@@ -1,14 +1,14 @@
 //! The load of the cluster, for operators.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use latitude_directory::{Directory, NodeRecord, RangeRecord};
 use latitude_placement::geography::RoundTrips;
 use latitude_placement::load::{Kind, Rate, Traffic};
 use latitude_rpc::pb::{peer, v1};
-use latitude_types::{Error, RangeId};
+use latitude_types::{Error, KeyspaceId, RangeId};
 
 use crate::admin::name_of_keyspace;
 use crate::auth::access::{Principal, may_see};
@@ -25,7 +25,11 @@ pub(crate) async fn report(
 ) -> Result<v1::LoadReply, Error> {
     let wanted = lookup::listed(&kv.replicas, &request.keyspace).await?;
     let directory = kv.cluster.catalog.current();
-    let is_wanted = |record: &RangeRecord| wanted.is_none_or(|wanted| record.keyspace == wanted);
+    let ids: BTreeSet<u64> = request.range_ids.iter().copied().collect();
+    let is_wanted = |record: &RangeRecord| {
+        wanted.is_none_or(|wanted| record.keyspace == wanted)
+            && (ids.is_empty() || ids.contains(&record.id.0))
+    };
     let limit = if request.limit == 0 { LISTED.1 } else { LISTED.0.min(request.limit as usize) };
     let loads = Loads::collect_with_keys(kv).await;
     let mut ranges: Vec<_> = directory.ranges().filter(|record| is_wanted(record)).collect();
@@ -47,6 +51,7 @@ pub(crate) async fn report(
         ranges: ranges.iter().take(limit).map(|of| range_load(&directory, of, &loads)).collect(),
         keys: keys.take(limit).collect(),
         range_count: ranges.len() as u64,
+        keyspaces: by_keyspace(&directory, &loads),
         round_trips: round_trips_to_wire(&loads.round_trips(&directory)),
     })
 }
@@ -80,6 +85,7 @@ pub(crate) fn range_load(
         bytes: loads.bytes(record.id),
         regions: load.map(|load| by_region(&load.traffic)).unwrap_or_default(),
         heat: heat as i32,
+        lag_entries: load.and_then(|load| Some(load.applied - load.applied_min?)).unwrap_or(0),
     }
 }
 
@@ -120,6 +126,24 @@ fn node_load(record: &NodeRecord, loads: &Loads) -> v1::NodeLoad {
 
 fn latencies(of: &peer::Latencies) -> v1::Latencies {
     v1::Latencies { level: of.level, writes: of.writes, buckets: of.buckets.clone() }
+}
+
+fn by_keyspace(directory: &Directory, loads: &Loads) -> Vec<v1::KeyspaceLoad> {
+    let mut sums: BTreeMap<KeyspaceId, (u64, Traffic)> = BTreeMap::new();
+    for record in directory.ranges() {
+        sums.entry(record.keyspace).or_default().0 += loads.bytes(record.id);
+    }
+    for load in loads.nodes.values().flat_map(|node| &node.ranges) {
+        if let Some(record) = directory.range(RangeId(load.range_id)) {
+            add_traffic(&mut sums.entry(record.keyspace).or_default().1, load);
+        }
+    }
+    let keyspaces = directory.keyspaces().map(|keyspace| {
+        let (bytes, traffic) = sums.remove(&keyspace.id).unwrap_or_default();
+        let served = Some(rates(|kind| traffic.total(kind)));
+        v1::KeyspaceLoad { keyspace: keyspace.name.clone(), bytes, served }
+    });
+    keyspaces.collect()
 }
 
 /// The load from each region that has recently sent requests.

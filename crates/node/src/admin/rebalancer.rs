@@ -55,7 +55,7 @@ pub(crate) async fn plan_moves(
         reason: split.reason,
         why: "it is too large for the move, so it splits first: this plan omits the moves of its halves".into(),
     }));
-    let rate = control.host.config.snapshots.bytes_per_second.max(1);
+    let rate = control.replicas.snapshots.rate();
     let keyspace = |range: RangeId| name_of_keyspace(&directory, range);
     let blocked = plan.blocked.iter().chain(&stuck).map(|one| v1::BlockedMove {
         range_id: one.range.0,

@@ -9,8 +9,10 @@
 
 mod admission;
 mod rights;
+mod slow_log;
 mod watch;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use bytes::Bytes;
 use latitude_directory::KeyspaceRecord;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
-use latitude_types::{Error, Reason};
+use latitude_types::{Error, Kind, Reason};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -27,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::admission::keeps_or_frees_lock;
 use self::admission::{Admission, Permit};
 use self::rights::authorize;
+use self::slow_log::SlowLog;
 pub(crate) use self::watch::GuardedWatch;
 use crate::admin::keyspaces::locks;
 use crate::auth::access::Principal;
@@ -36,6 +39,7 @@ use crate::cluster::startup::AfterJoin;
 use crate::host::Host;
 use crate::host::frames::error_reply;
 use crate::host::metrics::CommandLabels;
+use crate::host::stages::{self, Stage};
 use crate::kv::request::{Request, keyspace_of};
 use crate::kv::serve::give_up_at;
 use crate::kv::{Kv, router};
@@ -49,6 +53,7 @@ pub(crate) struct Gateway {
     auth: Arc<Auth>,
     kv: Arc<AfterJoin<Kv>>,
     admission: Admission,
+    slow_log: SlowLog,
     /// Locked while this node creates a keyspace for locks.
     creating_locks: Arc<Mutex<()>>,
     /// Cancelled when the node begins to drain.
@@ -62,6 +67,7 @@ impl Gateway {
             auth: Arc::clone(auth),
             kv: Arc::clone(kv),
             admission: Admission::new(&auth.cluster),
+            slow_log: SlowLog::default(),
             creating_locks: Arc::default(),
             draining: CancellationToken::new(),
         }
@@ -77,9 +83,15 @@ impl Gateway {
         self.kv.wait_briefly().await;
         let (started, tag) = (Instant::now(), command.tag);
         let mut labels = CommandLabels::of(command);
-        let result = self.within_quota(principal, command, arrived, started, &mut labels).await;
+        let (result, timeline) = {
+            let work = pin!(self.within_quota(principal, command, arrived, started, &mut labels));
+            stages::measure(arrived, started, work).await
+        };
         let mut reply = result.unwrap_or_else(|error| {
             access_log::call(&self.auth, principal, "command", Some(&error));
+            if !principal.is_node() && error.kind() != Kind::Redirect {
+                self.host.metrics.history.count_error(error.reason.name());
+            }
             error_reply(&error)
         });
         reply.tag = tag;
@@ -92,6 +104,9 @@ impl Gateway {
         self.host.metrics.observe_reply(labels, &reply, took);
         if !principal.is_node() {
             self.host.metrics.observe_latency(labels, &reply, took);
+        }
+        if (started - arrived) + took >= self.host.settings.slow_request.get() {
+            self.slow_log.record(&self.auth.cluster, command, labels, &reply, timeline);
         }
         reply
     }
@@ -152,6 +167,7 @@ impl Gateway {
             Some(quota) => {
                 let size = |operation: &Wire| (operation.key_count(), operation.encoded_len());
                 let (keys, bytes) = command.operation.as_ref().map_or((1, 0), size);
+                let _waiting = Stage::Queue.begin();
                 quota.admit(&self.auth, keys, bytes).await?;
             }
             None => {}
@@ -185,6 +201,9 @@ impl Gateway {
         labels.set_level(request.level_asked);
         authorize(&self.auth, principal, &request, &keyspace.name)?;
         let result = kv.execute(command, &mut request, &keyspace, started).await;
+        if result.is_ok() && !principal.is_node() {
+            self.host.metrics.keyspaces.count(keyspace.id, request.operation.is_write());
+        }
         permit.on_result(command, result.as_ref().err());
         result
     }

@@ -6,6 +6,7 @@ pub(crate) mod format;
 mod gauges;
 mod hot_keys;
 mod process;
+mod ranges;
 
 use latitude_rpc::pb::v1;
 use parking_lot::Mutex;
@@ -17,6 +18,7 @@ use self::certificates::Certificates;
 use self::gauges::Readings;
 use self::hot_keys::HotKeys;
 use self::process::Process;
+use self::ranges::Ranges;
 use crate::api::service::Services;
 use crate::auth::access::Principal;
 use crate::host::metrics::Metrics;
@@ -28,6 +30,7 @@ pub(crate) struct Exporter {
     readings: Readings,
     certificates: Certificates,
     hot_keys: HotKeys,
+    ranges: Ranges,
 }
 
 impl Exporter {
@@ -36,8 +39,9 @@ impl Exporter {
         let readings = Readings::register(&mut registry);
         let certificates = Certificates::register(&mut registry);
         let hot_keys = HotKeys::register(&mut registry);
+        let ranges = Ranges::register(&mut registry);
         metrics.register(&mut registry);
-        Self { registry: Mutex::new(registry), readings, certificates, hot_keys }
+        Self { registry: Mutex::new(registry), ranges, readings, certificates, hot_keys }
     }
 
     /// All metrics as OpenMetrics text. Hot keys are named only if the principal may read them.
@@ -52,6 +56,7 @@ impl Exporter {
         self.readings.refresh(services, kv, health);
         self.certificates.refresh(&services.host);
         self.hot_keys.refresh(kv, principal);
+        self.ranges.refresh(kv);
         // The names of the process metrics have no prefix.
         let mut process = Registry::default();
         process.register_collector(Box::new(Process));

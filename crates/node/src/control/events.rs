@@ -1,5 +1,7 @@
 //! Logs cluster events: unreachable nodes, ranges without a leader, and elections. A condition gets one line
-//! when it begins and one when it ends, however many ranges it affects.
+//! when it begins and one when it ends, however many ranges it affects. `admin events` lists the same.
+
+mod own_health;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -10,7 +12,9 @@ use latitude_consensus::LeaderToken;
 use latitude_types::{NodeId, RangeId};
 use tokio::time::Instant;
 
+use self::own_health::OwnHealth;
 use crate::cluster::Cluster;
+use crate::host::events::EventKind;
 use crate::replica::Replicas;
 
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,13 +23,19 @@ const LEADERLESS_FOR: Duration = Duration::from_secs(5);
 /// The most ranges that one line names.
 const NAMED_MAX: usize = 8;
 
-/// The periodic job that logs cluster events.
+/// The periodic job that logs cluster events, and samples the requests for the history.
 pub(super) fn logger(replicas: Arc<Replicas>) -> impl FnMut() {
     let mut unreachable: BTreeMap<NodeId, Instant> = BTreeMap::new();
     let mut led: BTreeMap<RangeId, LeaderToken> = BTreeMap::new();
     let mut leaderless: BTreeMap<RangeId, Instant> = BTreeMap::new();
     let mut logged_since = None;
+    let mut own_health = OwnHealth::default();
+    let started = concat!("the node has started, with version ", env!("CARGO_PKG_VERSION"));
+    replicas.host.record_event(EventKind::Health, started);
     move || {
+        let host = &replicas.host;
+        sample_requests(&replicas.cluster);
+        own_health.check(&replicas);
         if replicas.cluster.is_liveness_stale() {
             return;
         }
@@ -45,7 +55,9 @@ pub(super) fn logger(replicas: Arc<Replicas>) -> impl FnMut() {
         }
         if !elected.is_empty() {
             led.retain(|range, _| replicas.get(*range).is_some());
-            tracing::info!(count = elected.len(), ranges = names(elected.iter()), "elected leader");
+            let ranges = names(elected.iter());
+            tracing::info!(count = elected.len(), ranges, "elected leader");
+            host.record_event(EventKind::Election, format!("elected leader of {ranges}"));
         }
         leaderless.retain(|range, _| without_leader.contains(range));
         for range in without_leader {
@@ -58,14 +70,23 @@ pub(super) fn logger(replicas: Arc<Replicas>) -> impl FnMut() {
                 logged_since = Some(Instant::now());
                 let (count, ranges) = (lasting.len(), names(lasting.into_iter()));
                 tracing::warn!(count, ranges, "ranges have no leader with a quorum");
+                host.record_event(EventKind::Health, format!("no leader with a quorum: {ranges}"));
             }
             (true, Some(since)) if leaderless.is_empty() => {
                 logged_since = None;
                 tracing::info!(after = ?rounded(since), "every range has a leader again");
+                host.record_event(EventKind::Health, "every range has a leader again");
             }
             _ => {}
         }
     }
+}
+
+fn sample_requests(cluster: &Cluster) {
+    let (host, directory) = (&cluster.host, cluster.catalog.current());
+    host.metrics.update_history(host.unix_ms());
+    let keyspaces: BTreeSet<_> = directory.keyspaces().map(|keyspace| keyspace.id).collect();
+    host.metrics.keyspaces.retain(|keyspace| keyspaces.contains(keyspace));
 }
 
 fn log_reachability(cluster: &Cluster, unreachable: &mut BTreeMap<NodeId, Instant>) {
@@ -77,9 +98,11 @@ fn log_reachability(cluster: &Cluster, unreachable: &mut BTreeMap<NodeId, Instan
             None if is_unreachable => {
                 unreachable.insert(node, Instant::now());
                 tracing::warn!(peer = %node, "the node is unreachable");
+                cluster.host.record_event(EventKind::Health, format!("{node} is unreachable"));
             }
             Some(since) if !is_unreachable => {
                 tracing::info!(peer = %node, after = ?rounded(*since), "the node is reachable again");
+                cluster.host.record_event(EventKind::Health, format!("{node} is reachable again"));
                 unreachable.remove(&node);
             }
             _ => {}

@@ -23,7 +23,7 @@ use latitude_types::{KeyspaceId, NodeId, RangeId};
 use tokio::time::{sleep, timeout};
 
 use crate::kv::Kv;
-pub(crate) use report::{add_traffic, own_report};
+pub(crate) use report::{add_traffic, bytes as replica_bytes, own_report};
 
 /// The request of background tasks. Keys are data, which must stay in the regions of its replicas.
 pub(super) const WITHOUT_KEYS: LoadRequest = LoadRequest { omit_keys: true, stored_keyspace: 0 };
@@ -57,6 +57,8 @@ pub(crate) struct RangeLoad {
     pub(crate) bytes: u64,
     /// The highest applied index.
     pub(crate) applied: u64,
+    /// The lowest one. `None` if no replica has reported one.
+    pub(crate) applied_min: Option<u64>,
     /// The leader. Its applied index comes first, so that a deposed leader compares lower.
     pub(crate) leader: Option<(u64, NodeId, Heat)>,
     /// The heat at the followers. They serve the strict reads of regions far from the leader.
@@ -101,6 +103,11 @@ impl Loads {
                 let known = loads.ranges.entry(RangeId(range.range_id)).or_default();
                 known.bytes = known.bytes.max(range.bytes);
                 known.applied = known.applied.max(range.applied);
+                if range.applied > 0
+                    && known.applied_min.is_none_or(|lowest| range.applied < lowest)
+                {
+                    known.applied_min = Some(range.applied);
+                }
                 let heat = Heat::try_from(range.heat).unwrap_or_default();
                 known.leader = known.leader.max(range.leads.then_some((range.applied, node, heat)));
                 if !range.leads {

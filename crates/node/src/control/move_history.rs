@@ -7,6 +7,7 @@ use latitude_directory::{Directory, Ending, Move, RangeRecord, Stage};
 use latitude_types::{Error, Generation, NodeId};
 
 use crate::host::Host;
+use crate::host::events::EventKind;
 use crate::kv::{Kv, meta};
 
 /// The number of finished moves that are kept.
@@ -50,7 +51,7 @@ pub(crate) async fn update(kv: &Kv, directory: &Directory) -> Result<(), Error> 
             Stage::Ended(ending) => {
                 let took = now.saturating_sub(entry.began_ms);
                 if entry.ended.is_none() {
-                    log_end(&entry, ending, took);
+                    log_end(kv, &entry, ending, took);
                     let row = Move { ended: Some((now, ending)), ..entry.clone() }.encode();
                     meta::put(kv, &entry.key(), row.into()).await?;
                 }
@@ -65,14 +66,17 @@ pub(crate) async fn update(kv: &Kv, directory: &Directory) -> Result<(), Error> 
     Ok(())
 }
 
-fn log_end(entry: &Move, ending: Ending, took_ms: u64) {
+fn log_end(kv: &Kv, entry: &Move, ending: Ending, took_ms: u64) {
     let Move { range, reason, .. } = entry;
     let (from, to) = (name(entry.from), name(entry.to));
     match ending {
         Ending::Done => tracing::info!(%range, from, to, reason, took_ms, "a replica has moved"),
         Ending::Cancelled => tracing::info!(%range, from, to, reason, "a move was cancelled"),
-        Ending::Dropped => {}
+        Ending::Dropped => return,
     }
+    let verb = if matches!(ending, Ending::Done) { "finished" } else { "cancelled" };
+    let message = format!("{verb} the move of {range} from {from} to {to} after {took_ms} ms");
+    kv.host.record_event(EventKind::Move, message);
 }
 
 fn name(node: Option<NodeId>) -> String {
@@ -92,7 +96,11 @@ pub(crate) async fn begin(
     let entry = record_start(kv, changed, cause).await?;
     let written = meta::replace_range(kv, record, changed).await;
     match &written {
-        Ok(()) => tracing::info!(%range, from, to, reason, "started to move a replica"),
+        Ok(()) => {
+            tracing::info!(%range, from, to, reason, "started to move a replica");
+            let message = format!("started to move {range} from {from} to {to}: {reason}");
+            kv.host.record_event(EventKind::Move, message);
+        }
         // If the write took effect after all, only the history row is missing.
         Err(error) if !error.may_have_applied() => drop(meta::delete(kv, &entry.key()).await),
         Err(_) => {}

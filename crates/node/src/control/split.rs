@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::{Cluster, liveness};
 use crate::control::{controller, groups};
+use crate::host::events::EventKind;
 use crate::kv::Kv;
 use crate::kv::meta::{self, WRITE_WITHIN};
 use crate::replica::closed_timestamps::gone;
@@ -43,6 +44,7 @@ pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, E
             return Err(changing(range, "has just changed"));
         }
         tracing::info!(%range, %child, "a range has split");
+        kv.host.record_event(EventKind::Split, format!("{child} has split off {range}"));
         let opened = kv.replicas.registry.wait_for(|| kv.replicas.get(child)).await;
         write_record(kv, &opened.record).await?;
         Ok(kv

@@ -16,6 +16,8 @@ use latitude_types::{Error, Reason, Timestamp};
 use tokio::sync::Mutex;
 use tokio::time::{Duration, Instant, sleep, timeout_at};
 
+use super::stages::Stage;
+
 /// How often the bound is checked. Well below half the reserve.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -179,6 +181,7 @@ impl Clock {
         if !self.is_settled() {
             return false;
         }
+        let _waiting = Stage::Sync.begin();
         Mark::BoundRaisedOnDemand.hit();
         let bound = self.inner.hybrid.bound_covering(needed);
         self.raise_to(needed, bound).await

@@ -82,6 +82,8 @@ pub struct Limits {
     pub kept_log_percent: u32,
     /// The timeout of a request that sets none.
     pub default_timeout: Duration,
+    /// A request or a sync that takes this long is logged.
+    pub slow_request: Duration,
     /// The approximate memory limit for one range's unfolded local writes, in bytes. Further writes are
     /// refused.
     pub unfolded_bytes_max: usize,
@@ -114,6 +116,7 @@ impl Default for Limits {
             free_space_floor: 512 << 20,
             kept_log_percent: 25,
             default_timeout: Duration::from_secs(10),
+            slow_request: Duration::from_millis(500),
             unfolded_bytes_max: 64 << 20,
             node_unfolded_bytes_max: 512 << 20,
             laggards_bytes_max: 256 << 20,

@@ -3,10 +3,13 @@
 //! `docs/reference/metrics.md` lists them all. A name that was released stays.
 
 mod elections;
+pub(crate) mod history;
+mod keyspaces;
 mod latencies;
 pub(crate) mod shedding;
 mod traffic;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consensus::Group;
@@ -22,9 +25,13 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use self::elections::Elections;
+use self::history::History;
+use self::keyspaces::KeyspaceRequests;
 use self::latencies::Latencies;
 use self::shedding::Shedding;
 use self::traffic::Traffic;
+use super::stages::Stage;
+use super::syncs::Syncs;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabels {
@@ -60,10 +67,15 @@ struct EventLabels {
     merged: &'static str,
 }
 
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct StageLabels {
+    stage: &'static str,
+}
+
 /// The operation and level under which a command is counted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommandLabels {
-    operation: &'static str,
+    pub(crate) operation: &'static str,
     /// `None`: its keyspace's default, which is not known yet.
     level: Option<Level>,
 }
@@ -83,7 +95,7 @@ impl CommandLabels {
         self.level = Some(level);
     }
 
-    fn level(self) -> &'static str {
+    pub(crate) fn level(self) -> &'static str {
         match self.level {
             Some(Level::Strict) => "strict",
             Some(Level::Sequential) => "sequential",
@@ -101,6 +113,10 @@ pub(crate) struct Metrics {
     pub(crate) shedding: Shedding,
     pub(crate) traffic: Traffic,
     pub(crate) latencies: Latencies,
+    pub(crate) history: History,
+    pub(crate) keyspaces: KeyspaceRequests,
+    pub(crate) syncs: Arc<Syncs>,
+    slow_requests: Family<StageLabels, Counter>,
     operations: Family<ResultLabels, Counter>,
     operation_seconds: Family<OperationLabels, Histogram>,
     forwarded: Counter,
@@ -130,6 +146,10 @@ impl Metrics {
             shedding: Shedding::default(),
             traffic: Traffic::new(),
             latencies: Latencies::new(),
+            history: History::default(),
+            keyspaces: KeyspaceRequests::default(),
+            syncs: Arc::new(Syncs::new()),
+            slow_requests: Family::default(),
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latencies),
             forwarded: Counter::default(),
@@ -162,6 +182,19 @@ impl Metrics {
         );
         self.shedding.register(registry);
         self.traffic.register(registry);
+        registry.register(
+            "sync_seconds",
+            "Time a sync of the store took",
+            self.syncs.seconds.clone(),
+        );
+        for stage in Stage::ALL {
+            self.count_slow(stage, 0);
+        }
+        registry.register(
+            "slow_requests",
+            "Requests that took longer than --slow-request, by their longest stage",
+            self.slow_requests.clone(),
+        );
         let build = [("version", env!("CARGO_PKG_VERSION").to_string())];
         let build = build.into_iter().chain([("feature_level", LEVEL.to_string())]);
         registry.register(
@@ -241,6 +274,15 @@ impl Metrics {
             "Events sent to watches; a merged one may stand for several changes",
             self.watch_events.clone(),
         );
+    }
+
+    pub(crate) fn count_slow(&self, longest: Stage, requests: u64) {
+        self.slow_requests.get_or_create(&StageLabels { stage: longest.name() }).inc_by(requests);
+    }
+
+    /// Adds the latest requests to the history.
+    pub(crate) fn update_history(&self, unix_ms: u64) {
+        self.history.update(unix_ms, || self.latencies.report());
     }
 
     pub(crate) fn observe_entry(&self, operations: usize) {

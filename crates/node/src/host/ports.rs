@@ -28,6 +28,8 @@ pub struct Ports {
     pub cpu: Box<dyn CpuMeter>,
     /// The web console, if the node has one.
     pub console: Option<Console>,
+    /// The process, unless several nodes share it.
+    pub process: Option<Arc<dyn Process>>,
     /// The seed for all other randomness.
     pub seed: u64,
 }
@@ -37,6 +39,18 @@ pub struct Ports {
 /// The node checks no credentials for the console. A gRPC call is checked as that of any client, and must carry the
 /// extensions of the console's request, which identify its connection.
 pub type Console = fn(axum::Router) -> axum::Router;
+
+/// The settings of the process that runs the node.
+pub trait Process: Send + Sync {
+    /// The settings at its start, as TOML. They must contain no secret.
+    fn config(&self) -> String;
+
+    /// The current log filter.
+    fn log_level(&self) -> String;
+
+    /// Replaces the log filter, or returns why it is invalid.
+    fn set_log_level(&self, level: &str) -> Result<(), String>;
+}
 
 /// Measures the CPU of the node's process.
 pub trait CpuMeter: Send + Sync {

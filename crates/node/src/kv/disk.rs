@@ -10,6 +10,7 @@ use latitude_storage::{Lane, Tier, offload};
 use latitude_types::{Error, Key, Reason};
 use tokio::time::{Instant, timeout_at};
 
+use crate::host::stages::Stage;
 use crate::kv::request::Operation;
 use crate::kv::serve::Serving;
 
@@ -37,6 +38,7 @@ impl Serving<'_> {
     ) -> Result<T, Error> {
         let (kv, handle, request) = (self.kv.clone(), self.handle.clone(), self.request.clone());
         let (started, give_up) = (self.started, self.give_up_at());
+        let _waiting = Stage::Disk.begin();
         let tier = if self.query().is_some() { Tier::Bulk } else { Tier::Disk };
         let job = move || {
             let serving = Serving { kv: &kv, handle: &handle, request: &request, started };

@@ -12,6 +12,7 @@ use latitude_types::{Error, NodeId, OriginTimestamps, Reason, RoutingKey};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Kv;
+use crate::host::stages::Stage;
 use crate::kv::read::ahead::following_ranges;
 use crate::kv::request::Request;
 use crate::kv::serve::Serving;
@@ -65,6 +66,7 @@ impl Serving<'_> {
                 self.kv.streams.own_unfolded(self.handle.id(), &origins.span, &origins, needed)
             };
             let Some(missing) = missing else { return Ok(()) };
+            let _waiting = Stage::Dependency.begin();
             Mark::FoldedForRead.hit();
             let folded = async {
                 self.kv.streams.propose_fold(self.handle.id(), needed.clone()).await?;
@@ -85,6 +87,7 @@ impl Serving<'_> {
         if *needed == OriginTimestamps::default() || is_folded {
             return Ok(());
         }
+        let _waiting = Stage::Dependency.begin();
         Mark::FoldedForWrite.hit();
         let proposed = self.kv.streams.propose_fold(self.handle.id(), needed.clone());
         match timeout_at(self.fold_by(), proposed).await {

@@ -3,6 +3,7 @@
 pub(super) mod ahead;
 mod causal;
 mod follower;
+pub(super) mod locks;
 mod sequential;
 mod staleness;
 
@@ -18,7 +19,9 @@ use latitude_types::{
 };
 use tokio::time::{Instant, timeout_at};
 
+use self::locks::SnapshotLocks;
 use crate::host::clock::Clock;
+use crate::host::stages::Stage;
 use crate::kv::request::{Operation, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::{expiry, query, quorum, values};
@@ -76,6 +79,7 @@ impl Serving<'_> {
         }
         let session_ts =
             self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::session_ts);
+        let waiting = Stage::Quorum.begin();
         let barrier = self.handle.strict_read_barrier(session_ts);
         let proof = tokio::select! {
             biased;
@@ -84,12 +88,14 @@ impl Serving<'_> {
                 return Err(missing.unwrap_or_else(|| self.timeout_error()));
             }
         };
+        drop(waiting);
         // Entries applied during this fold are harmless: the read index stays valid.
         if let Some(own) = self.request.session.as_ref().map(Token::own) {
             self.wait_until_folded(own).await?;
         }
         // Keys that become due during the read may stay, or a scan of steadily expiring keys would never end.
         let mut due_by = None;
+        let mut first_read = None;
         loop {
             let read = self.read_base(move |serving, tier| {
                 let base = serving.base(tier);
@@ -97,7 +103,14 @@ impl Serving<'_> {
                     ReadEvidence { staleness_ms: Some(0), ..ReadEvidence::in_log(proof) };
                 serving.read_from(&base.reader().map_err(internal)?, evidence)
             });
-            let answer = read.await?;
+            let mut answer = read.await?;
+            if answer.may_be_locked() {
+                let limit = (self.give_up_at(), Reason::DeadlineExceeded);
+                match Box::pin(self.after_locks(answer, &mut first_read, limit)).await? {
+                    Some(complete) => answer = complete,
+                    None => continue,
+                }
+            }
             let due = self.due_registers(&answer, &mut due_by);
             if due.is_empty() {
                 return Ok(answer);
@@ -139,6 +152,8 @@ impl Serving<'_> {
         reader: &Reader<'_>,
         evidence: ReadEvidence,
     ) -> Result<Answer, Error> {
+        let is_in_log = evidence.session_effect == SessionEffect::InLog;
+        let locks = is_in_log.then(|| SnapshotLocks::of(self.handle, reader.meta()));
         let mut session = self.session();
         let mut receipt = self.receipt();
         let (range, meta) = (self.handle.id(), reader.meta());
@@ -213,6 +228,8 @@ impl Serving<'_> {
         };
         let session_ts =
             self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::session_ts);
+        let extent =
+            locks.and_then(|locks| self.extent(&result, observed.stamps.time, meta, &locks));
         let new_session_ts = session_ts.max(meta.last_commit_ts);
         if observed.hidden > Timestamp::ZERO {
             // The session must not see the value again on a node whose clock is slower. This node's clock is past
@@ -258,7 +275,7 @@ impl Serving<'_> {
             receipt.capped = waited_for.map_or_else(Vec::new, |p| capped_to_wire(&meta.origins, p));
             receipt.server_us = self.started.elapsed().as_micros() as u64;
         }
-        Ok(Answer { result, receipt, session })
+        Ok(Answer { result, receipt, session, extent })
     }
 }
 
@@ -312,6 +329,11 @@ pub(crate) fn capped_to_wire(
         .collect()
 }
 
+/// The bound at which a scan resumes after a key. Going forward, that is the smallest key above it.
+fn resume_after(key: &[u8], scan: &Scan) -> Bytes {
+    if scan.reverse { Bytes::copy_from_slice(key) } else { [key, &[0]].concat().into() }
+}
+
 /// Reads the part of a scan that lies in one range, and computes the key at which it resumes.
 fn read_scan(
     reader: &Reader<'_>,
@@ -332,14 +354,7 @@ fn read_scan(
     observed.hidden = page.hidden;
     let range = &reader.meta().span;
     let resume = if page.more {
-        page.reached.map(|key| {
-            if scan.reverse {
-                Bytes::copy_from_slice(key.as_bytes())
-            } else {
-                // The smallest key above the last one visited.
-                [key.as_bytes(), &[0]].concat().into()
-            }
-        })
+        page.reached.map(|key| resume_after(key.as_bytes(), scan))
     } else if scan.reverse {
         // Resume below this range if the scan's span extends there.
         (range.start() > scan.span.start()).then(|| Bytes::copy_from_slice(range.start()))

@@ -32,6 +32,7 @@ use self::search::{Next, Search};
 use super::Kv;
 use crate::cluster::Cluster;
 use crate::host::clock::with_deadline;
+use crate::host::stages::Stage;
 use crate::kv::own_writes::session_of_own_writes;
 use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, Serving, give_up_at};
@@ -341,7 +342,10 @@ async fn route_anywhere(
                     Some(Some(reply)) = early_reply => Some(Ok(reply)),
                 }
             }
-            (Next::Pause(pause), _) => timeout(pause, attempts.late_success()).await.ok().map(Ok),
+            (Next::Pause(pause), _) => {
+                let _waiting = Stage::Forward.begin();
+                timeout(pause, attempts.late_success()).await.ok().map(Ok)
+            }
             (Next::GiveUp(error), _) => return Err(error),
         };
         match attempt {
@@ -373,6 +377,7 @@ async fn route_anywhere(
 
 /// Waits for an election to end, and returns the leader. Returns `None` on timeout.
 async fn next_leader(here: &Replica, deadline: Instant) -> Option<ReplicaId> {
+    let _waiting = Stage::Quorum.begin();
     let until = deadline.min(Instant::now() + ELECTION_TIMEOUT);
     let mut known = here.group.leadership();
     while known.leader.is_none() {

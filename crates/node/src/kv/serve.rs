@@ -19,6 +19,8 @@ use tokio::time::Instant;
 
 use super::Kv;
 use crate::cluster::Cluster;
+use crate::host::stages;
+use crate::kv::read::locks::Extent;
 use crate::kv::request::Request;
 use crate::kv::{meters, quorum};
 use crate::replica::handle::Replica;
@@ -32,6 +34,8 @@ pub(crate) struct Answer {
     pub(super) result: v1::reply::Result,
     pub(super) receipt: v1::Receipt,
     pub(super) session: Option<Token>,
+    /// Set for a strict or sequential page, and for such a get in a range with locks.
+    pub(super) extent: Option<Box<Extent>>,
 }
 
 /// A request being served here.
@@ -49,6 +53,7 @@ pub(crate) async fn serve(
     request: &Request,
     started: Instant,
 ) -> Result<Answer, Error> {
+    stages::set_range(handle.id());
     let is_write = request.operation.is_write();
     if is_write {
         kv.host.maybe_drop_reply(handle.id())?;

@@ -15,6 +15,7 @@ use tokio::task::AbortHandle;
 
 use crate::cluster::Cluster;
 use crate::cluster::leases::Leases;
+use crate::host::stages::Stage;
 use crate::replica::closed_timestamps::ClosedTimestamps;
 use crate::replica::proposer::{Proposer, not_leader};
 use crate::replica::single_flight::SingleFlight;
@@ -220,7 +221,10 @@ impl Replica {
     /// Requests a closed timestamp, and waits until this replica has reached it. The base then has every write that
     /// was acknowledged before this call.
     pub(crate) async fn catch_up(&self) -> Result<Closed, Error> {
+        let waiting = Stage::Quorum.begin();
         let closed = self.closed_timestamps.demand().await?;
+        drop(waiting);
+        let _waiting = Stage::Apply.begin();
         let at = LogPosition { term: closed.at.term, index: closed.at.index };
         self.group.passed(at).await.map_err(|error| self.read_error(error))?;
         Ok(closed)

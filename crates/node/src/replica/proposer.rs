@@ -23,7 +23,9 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use latitude_consensus::{Appended, Group, LeaderToken, LogPosition, ProposeError, ReadError};
+use latitude_consensus::{
+    Appended, EntryTimes, Group, LeaderToken, LogPosition, ProposeError, ReadError,
+};
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Body, Entry, Operation, Reply, Segment, Write};
 use latitude_types::{
@@ -36,8 +38,8 @@ pub(crate) use self::pending::Attempt;
 use self::pending::{PendingWrite, PendingWrites};
 use crate::cluster::Cluster;
 use crate::cluster::peers::Peers;
-use crate::host::Host;
 use crate::host::clock::Clock;
+use crate::host::{Host, stages};
 
 /// One entry carries at most this many operations ...
 const OPERATIONS_MAX: usize = 1024;
@@ -57,6 +59,8 @@ pub(crate) struct Written {
     pub(crate) reply: Reply,
     pub(crate) at: LogPosition,
     pub(crate) commit_ts: CommitTimestamp,
+    /// `None` at a follower.
+    pub(crate) times: Option<EntryTimes>,
 }
 
 /// A proposal that is queued for the next log entry.
@@ -188,8 +192,13 @@ impl Proposer {
             }
             None => drop(operation),
         }
+        let _waiting = stages::begin_log_write();
         // Once queued it may have been appended, even if the queue is gone.
-        received.await.unwrap_or_else(|_| Err(stopped()))
+        let written = received.await.unwrap_or_else(|_| Err(stopped()))?;
+        if let Some(times) = written.times {
+            stages::entry_applied(times);
+        }
+        Ok(written)
     }
 
     /// Queues a fold immediately, ahead of every operation proposed after this call. The future resolves when
@@ -370,7 +379,12 @@ struct Answers {
 impl Answers {
     fn succeed(self, appended: Appended, commit_ts: CommitTimestamp) {
         for (pending, reply) in self.operations.into_iter().zip(appended.applied.replies) {
-            pending.answer(Ok(Written { reply, at: appended.at, commit_ts }));
+            pending.answer(Ok(Written {
+                reply,
+                at: appended.at,
+                commit_ts,
+                times: Some(appended.times),
+            }));
         }
         self.others.into_iter().for_each(|answer| drop(answer.send(Ok(appended.at))));
     }

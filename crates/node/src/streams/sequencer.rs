@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{State, Streams};
+use crate::host::stages::Stage;
 
 /// The maximum number of batches that await a sync. Later batches are written while an earlier one syncs.
 const IN_FLIGHT_MAX: usize = 4;
@@ -71,23 +72,28 @@ impl Streams {
     pub(crate) async fn write(&self, draft: Draft, deadline: Instant) -> Result<Accepted, Error> {
         let (granted, pause) = {
             let mut state = self.state();
+            self.open_gate_at_lock(&mut state, draft.range);
             (state.take_credit(&draft), self.throttle_delay(&state, draft.range))
         };
         if let Some(granted) = granted {
+            let _waiting = Stage::Queue.begin();
             // Boxed, so that the future of a write that does not wait stays small.
             Box::pin(self.wait_for_credit(draft.range, granted, deadline)).await;
         } else if let Some(pause) = pause {
+            let _waiting = Stage::Queue.begin();
             tokio::time::sleep(pause).await;
         }
         loop {
             match self.attempt(&draft)? {
                 Attempt::Queued(origin_ts, written) => {
                     self.inner.queued.notify_one();
+                    let _waiting = Stage::Sync.begin();
                     written.await.unwrap_or_else(|_| Err(stopped()))?;
                     let (delta, admitted) = ((self.inner.node, origin_ts), draft.admitted);
                     return Ok(Accepted { delta, admitted, duplicate: false });
                 }
                 Attempt::Known(delta) => {
+                    let _waiting = Stage::Sync.begin();
                     self.durable(&delta).await?;
                     let (at, admitted) = ((delta.origin, delta.origin_ts), delta.admitted);
                     return Ok(Accepted { delta: at, admitted, duplicate: true });

@@ -242,5 +242,8 @@ settings! {
             key: "level",
             env: ["LATITUDE_LOG_LEVEL", "LATITUDE_LOG"],
         }
+
+        /// Log each request that takes this long, with the time of its stages
+        slow_request: Millis { value: "DURATION", default: "500ms", bounds: "1ms"..="24h" }
     }
 }

@@ -76,6 +76,7 @@ impl Program {
             failpoints: Arc::clone(&self.crash_point) as Arc<dyn Failpoints>,
             cpu: Box::new(self.cpu.clone()),
             console: None,
+            process: None,
             seed,
         };
         let read_mode = *self.read_mode.lock().expect(NO_PANIC);

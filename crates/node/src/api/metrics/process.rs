@@ -1,9 +1,10 @@
-//! Memory and open files of the process, under the names that Prometheus clients use. They exist on Linux only.
+//! CPU, memory and open files of the process, under the names that Prometheus clients use. They exist on Linux only.
 
 use std::fs;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 #[derive(Debug)]
@@ -22,8 +23,25 @@ impl Collector for Process {
             let Some(gauge) = value.map(ConstGauge::new) else { continue };
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
+        if let Some(counter) = cpu_seconds().map(ConstCounter::new) {
+            let (name, help) = ("process_cpu_seconds", "User and system CPU time of the process.");
+            counter.encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                counter.metric_type(),
+            )?)?;
+        }
         Ok(())
     }
+}
+
+/// The sum of `utime` and `stime`, which Linux reports in hundredths of a second.
+fn cpu_seconds() -> Option<f64> {
+    let text = fs::read_to_string("/proc/self/stat").ok()?;
+    // The name of the program, in parentheses, may contain spaces.
+    let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    times.map(|ticks| Some(ticks.parse::<f64>().ok()? / 100.0)).sum()
 }
 
 /// The first number on the line of a file that begins with `label`.

@@ -32,7 +32,9 @@ impl Latitude for Services {
     async fn execute(&self, request: Request<v1::Command>) -> Result<Response<v1::Reply>, Status> {
         let (deadline, unsent) = (grpc_timeout(&request), unsent(&request)?);
         let principal = principal(&request)?;
+        let traceparent = traceparent_header(&request);
         let mut command = request.into_inner();
+        set_default_traceparent(&mut command, &traceparent);
         command.tag = 0;
         limit_timeout(&mut command, deadline).map_err(status)?;
         let held = reserve_reply(&self.host, &unsent, &mut command).await.map_err(status)?;
@@ -45,8 +47,10 @@ impl Latitude for Services {
     ) -> Result<Response<v1::BatchReply>, Status> {
         let (deadline, unsent) = (grpc_timeout(&request), unsent(&request)?);
         let principal = principal(&request)?;
+        let traceparent = traceparent_header(&request);
         let mut batch = request.into_inner();
         for command in &mut batch.commands {
+            set_default_traceparent(command, &traceparent);
             limit_timeout(command, deadline).map_err(status)?;
         }
         if batch.commands.len() > COMMANDS_MAX {
@@ -230,6 +234,18 @@ fn shed_unread(host: &Host) -> Error {
     host.metrics.shedding.count(Cause::UnreadReplies);
     let message = "too many unread replies: read them, then retry";
     Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(100))
+}
+
+/// The header that OpenTelemetry adds to a call, or an empty string. A long one is invalid, and is not copied.
+fn traceparent_header<T>(request: &Request<T>) -> String {
+    let header = request.metadata().get("traceparent").and_then(|value| value.to_str().ok());
+    header.filter(|text| text.len() <= 128).unwrap_or_default().to_owned()
+}
+
+fn set_default_traceparent(command: &mut v1::Command, header: &str) {
+    if command.traceparent.is_empty() {
+        command.traceparent.push_str(header);
+    }
 }
 
 /// The error has no count, because decoding stops at the limit.

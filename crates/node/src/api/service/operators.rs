@@ -6,7 +6,7 @@ use std::time::Duration;
 use latitude_recovery::StorePlan;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::admin_server::Admin;
-use latitude_types::{Error, RangeId, Reason};
+use latitude_types::{Error, NodeId, RangeId, Reason};
 use tonic::{Request, Response, Status};
 
 use super::{Services, principal, status};
@@ -44,6 +44,53 @@ impl Admin for Services {
         let health = self.cluster_health(Duration::ZERO).await;
         let kv = self.control.get().ok().map(|control| &*control.kv);
         Ok(Response::new(admin::status::status(&self.auth, &self.replicas, kv, health)))
+    }
+
+    async fn list_events(
+        &self,
+        request: Request<v1::ListEventsRequest>,
+    ) -> Result<Response<v1::ListEventsReply>, Status> {
+        let forwarded = forward::is_forwarded(&request);
+        let reply = admin::incident::events(&self.cluster, request.get_ref(), forwarded).await;
+        reply.map(Response::new).map_err(status)
+    }
+
+    async fn history(
+        &self,
+        request: Request<v1::HistoryRequest>,
+    ) -> Result<Response<v1::HistoryReply>, Status> {
+        let forwarded = forward::is_forwarded(&request);
+        let reply = admin::incident::history(&self.cluster, request.into_inner(), forwarded).await;
+        Ok(Response::new(reply))
+    }
+
+    async fn diagnose(
+        &self,
+        request: Request<v1::DiagnoseRequest>,
+    ) -> Result<Response<v1::DiagnoseReply>, Status> {
+        let node = NodeId(request.get_ref().node);
+        if let Some(node) = forward::other_node(&self.cluster, node).map_err(status)? {
+            let reply = admin::incident::diagnose_other(&self.cluster, node).await;
+            return reply.map(Response::new).map_err(status);
+        }
+        let own = self.status(Request::new(v1::StatusRequest {})).await?.into_inner();
+        let process = self.host.settings.process.as_ref();
+        Ok(Response::new(v1::DiagnoseReply {
+            // Without a principal, hot keys are hidden.
+            metrics: self.exporter.render(self, None, own.health.as_ref()),
+            status: Some(own),
+            config: process.map(|process| process.config()).unwrap_or_default(),
+            settings: Some(admin::settings::current(&self.replicas)),
+        }))
+    }
+
+    async fn configure(
+        &self,
+        request: Request<v1::ConfigureRequest>,
+    ) -> Result<Response<v1::ConfigureReply>, Status> {
+        let forwarded = forward::is_forwarded(&request);
+        let reply = admin::settings::configure(&self.replicas, logged(request)?, forwarded).await;
+        reply.map(Response::new).map_err(status)
     }
 
     async fn list_nodes(

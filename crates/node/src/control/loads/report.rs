@@ -115,7 +115,7 @@ fn by_group(kv: &Kv, range: RangeId, meter: &Meter) -> Option<Meter> {
 
 /// The approximate size of a replica on disk. An idle one is estimated once per period, however often `top`
 /// polls.
-pub(super) fn bytes(kv: &Kv, handle: &Replica) -> u64 {
+pub(crate) fn bytes(kv: &Kv, handle: &Replica) -> u64 {
     let sizes = || kv.meters.sizes.lock();
     let state = (handle.group.epoch(), handle.group.applied_position().0.index);
     let known = sizes().get(&handle.id()).copied().filter(|(at, _)| *at == state);

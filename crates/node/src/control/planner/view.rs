@@ -130,7 +130,10 @@ fn health(control: &Control, node: NodeId, moves: &Moves) -> Health {
         _ if has_damaged_store(control, node) => Health::Dead,
         true if moves.replaced.contains(&node) => Health::Returned,
         true => Health::Reachable,
-        false if control.cluster.time_since_reply(node) >= control.host.config.replace_after => {
+        false
+            if control.cluster.time_since_reply(node)
+                >= control.host.settings.replace_after.get() =>
+        {
             Health::Dead
         }
         false => Health::Unreachable,

@@ -19,6 +19,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, Error, NodeId, OriginTimestamps, Reason, Timestamp};
 use tokio::time::{Instant, timeout_at};
 
+use crate::host::stages::Stage;
 use crate::kv::quorum;
 use crate::kv::read::{ReadEvidence, SessionEffect};
 use crate::kv::request::Operation;
@@ -268,6 +269,7 @@ impl Serving<'_> {
             // Subscribe before the check, so that no change is missed.
             let mut changes = self.kv.streams.changes();
             let Some(missing) = unmet() else { return Ok(()) };
+            let _waiting = Stage::Dependency.begin();
             match &missing {
                 Unmet::Stream(_) => Mark::WaitsForStream.hit(),
                 Unmet::Logs(_) => Mark::WaitsForLogs.hit(),

@@ -14,6 +14,7 @@ use futures::future::join;
 use latitude_types::{Error, NodeId, Reason};
 use tokio::time::{Instant, timeout_at};
 
+use crate::host::stages::Stage;
 use crate::kv::serve::Serving;
 
 /// Requests for the leader's and the origins' positions are sent again after this time and three round trips.
@@ -64,6 +65,7 @@ impl Serving<'_> {
             }
             let asked = Instant::now();
             let round_trip = self.kv.cluster.peers.round_trip_max();
+            let _waiting = Stage::Dependency.begin();
             let again = asked + RETRY_AFTER + 3 * round_trip;
             // Errors are ignored: after a failed refresh the age is still too large.
             let refreshed = join(self.refresh_base(), self.refresh_streams(shown, asked));

@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::search::{Prospect, Search};
 use crate::cluster::Cluster;
 use crate::cluster::peers::Forwarded;
+use crate::host::stages;
 use crate::kv::meters;
 use crate::replica::handle::Replica;
 
@@ -54,6 +55,7 @@ impl<'a> Attempts<'a> {
         here: Option<&Replica>,
     ) -> Step {
         let (cluster, deadline, timeout) = (self.cluster, self.deadline, search.attempt_timeout());
+        let _waiting = stages::begin_forward(target, record.id);
         let mut expires = Instant::now() + timeout;
         let mut attempt = match self.open.iter().position(|open| open.node() == target) {
             Some(index) => self.open.remove(index),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use latitude_types::{Error, NodeId, Outcome, Reason};
 use tokio::time::{Instant, sleep};
 
+use crate::host::stages::Stage;
 use crate::kv::serve::Serving;
 
 /// How often to check which replicas beyond the quorum have a log entry on disk.
@@ -51,6 +52,7 @@ impl Serving<'_> {
                 let error = Error::new(Reason::DeadlineExceeded, message);
                 return Err(Error { outcome: Outcome::Unknown, ..error });
             }
+            let _waiting = Stage::Quorum.begin();
             tokio::select! {
                 _ = told.changed() => {}
                 () = sleep(POLL_EVERY) => {}

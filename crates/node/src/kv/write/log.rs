@@ -112,7 +112,7 @@ impl Serving<'_> {
         deps: &Dependencies,
     ) -> Result<Answer, Error> {
         let Self { handle, request, .. } = *self;
-        let Written { reply, at, commit_ts } = written;
+        let Written { reply, at, commit_ts, .. } = written;
         let (key, op, _) = request.operation.as_write().expect("only a write has a log entry");
         let lock_time = self.lock_time(op)?;
         let done = reply.result.map_err(Refusal::into_error)?;
@@ -150,7 +150,7 @@ impl Serving<'_> {
             }
             session
         });
-        Ok(Answer { result, receipt, session })
+        Ok(Answer { result, receipt, session, extent: None })
     }
 
     /// Identifies this attempt of a write. Fails if this replica is not the leader.

@@ -8,6 +8,7 @@ use latitude_types::{Error, Key, OperationKind, RangeId, Reason};
 use tokio::time::Instant;
 
 use crate::host::metrics::shedding::Cause;
+use crate::host::stages::Stage;
 use crate::host::throttle::Debtor;
 use crate::kv::serve::Serving;
 
@@ -31,6 +32,7 @@ impl Serving<'_> {
         let birth = self.request.id.map_or_else(|| host.clock.estimate(), |id| id.id.birth);
         // The rest of the time is for the write itself: a timeout there would leave its outcome unknown.
         let until = began + self.give_up_at().saturating_duration_since(began) * 3 / 4;
+        let _waiting = Stage::Queue.begin();
         let passed = host.pass_throttle(debtor, birth, self.stored_bytes(key, op), until).await;
         host.metrics.shedding.observe_delay(node, began.elapsed());
         passed.map_err(|retry_after| {
