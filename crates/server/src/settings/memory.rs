@@ -75,7 +75,10 @@ fn machine_memory(root: &Path) -> Option<u64> {
 /// The lowest limit of this process's cgroup and its ancestors, in cgroups v2 or v1.
 fn cgroup_limit(root: &Path) -> Option<u64> {
     let limit = |group: &Cgroup| {
-        group.read(if group.is_v2 { "memory.max" } else { "memory.limit_in_bytes" })?.parse().ok()
+        // Above `memory.high`, the kernel slows the process almost to a halt.
+        let files: &[&str] =
+            if group.is_v2 { &["memory.max", "memory.high"] } else { &["memory.limit_in_bytes"] };
+        files.iter().filter_map(|file| group.read(file)?.parse::<u64>().ok()).min()
     };
     Cgroup::all(root, "memory").iter().filter_map(limit).min()
 }
@@ -109,6 +112,12 @@ mod tests {
             default_with("0::/a/b", &[("a/b/memory.max", "max"), ("a/memory.max", GIB)]),
             "768MiB"
         );
+        for max in ["max", "2147483648"] {
+            assert_eq!(
+                default_with("0::/", &[("memory.max", max), ("memory.high", GIB)]),
+                "768MiB"
+            );
+        }
         let (v1, file) = ("5:cpu:/\n4:memory:/docker/1\n0::/", "memory/memory.limit_in_bytes");
         assert_eq!(default_with(v1, &[(file, GIB)]), "768MiB");
         assert_eq!(default_with(v1, &[(file, "9223372036854771712")]), "4GiB");
