@@ -169,7 +169,8 @@ validate=(on host kubectl create --dry-run=server --validate=strict --warnings-a
 helm template db "$CHART" --set image.repository=localhost/latitude > default.yaml
 helm_with_values template --set-json 'image.pullSecrets=["pull"],tolerations=[{"key":"db","operator":"Exists"}]' \
     --set 'image.tag=test,regionLabel=,storage.className=ssd,extraArgs={--round-trip-max=250ms}' \
-    --set certificates.nodeSecret=a,certificates.rootSecret=b,clusterDomain=cluster.test > all.yaml
+    --set certificates.nodeSecret=a,certificates.rootSecret=b,clusterDomain=cluster.test,ipv6=true > all.yaml
+grep -qF -- '--listen=[::]:7400' all.yaml || fail "the nodes do not listen on IPv6"
 sed s/podManagementPolicy/podManagmentPolicy/ default.yaml > wrong.yaml
 for file in default.yaml all.yaml; do "${validate[@]}" $file > /dev/null || fail "the API server rejects $file"; done
 refused 'unknown field "spec.podManagmentPolicy"' "${validate[@]}" wrong.yaml

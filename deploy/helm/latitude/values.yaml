@@ -35,6 +35,9 @@ resources:
   requests: { cpu: "2", memory: 4Gi }
   limits: { memory: 4Gi }
 
+# Listen on IPv6 too. A cluster whose primary IP family is IPv6 needs this.
+ipv6: false
+
 # More flags for `latitude start`, such as --round-trip-max=250ms.
 extraArgs: []
 

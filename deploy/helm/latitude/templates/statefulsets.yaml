@@ -49,7 +49,7 @@ spec:
             - --region={{ .name }}
             - --store=/var/lib/latitude
             - --certs=/certs
-            - --listen=0.0.0.0:7400
+            - --listen={{ if $.Values.ipv6 }}[::]{{ else }}0.0.0.0{{ end }}:7400
             - --advertise=$(POD_NAME).{{ $.Release.Name }}.{{ include "latitude.domain" $ }}:7400
             - --join={{ include "latitude.join" $ }}
             {{- range $.Values.extraArgs }}
