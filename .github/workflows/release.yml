@@ -36,5 +36,6 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: latitude
-          path: target/dist
+          # An artifact keeps no file modes and no empty directories, and the image needs both.
+          path: target/dist.tar
           if-no-files-found: error

@@ -127,9 +127,16 @@ fn package(program: &Path, version: &str, dist: &Path) -> Result<()> {
 
     remove_dir(dist)?;
     fs::rename(&staging, dist).with_context(|| format!("cannot create {}", dist.display()))?;
+    bundle(dist)?;
     println!("release: wrote {}", dist.display());
     file_names(dist)?.iter().for_each(|name| println!("  {name}"));
     Ok(())
+}
+
+/// Packs `dist` into a tar file beside it, which keeps its modes and its empty directories.
+fn bundle(dist: &Path) -> Result<()> {
+    let mut tar = Command::new("tar");
+    run(tar.arg("-cf").arg(dist.with_extension("tar")).arg("-C").arg(dist).arg("."))
 }
 
 /// The sorted names of a directory's entries.
@@ -155,6 +162,23 @@ mod tests {
 
     fn parse(line: &str) -> Result<Options> {
         Options::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn the_artifact_of_the_workflow_keeps_modes_and_empty_directories() {
+        use std::os::unix::fs::PermissionsExt;
+        let workflow = include_str!("../../.github/workflows/release.yml");
+        let artifact =
+            workflow.lines().find_map(|line| line.trim().strip_prefix("path: ")).unwrap();
+        let root = tempfile::tempdir().unwrap();
+        let dist = root.path().join("target/dist");
+        fs::create_dir_all(dist.join("empty")).unwrap();
+        fs::write(dist.join("latitude"), "").unwrap();
+        fs::set_permissions(dist.join("latitude"), fs::Permissions::from_mode(0o755)).unwrap();
+        bundle(&dist).unwrap();
+        let listed =
+            output(Command::new("tar").arg("-tvf").arg(root.path().join(artifact))).unwrap();
+        assert!(listed.contains("-rwxr-xr-x") && listed.contains("./empty/"), "{listed}");
     }
 
     #[test]
