@@ -8,6 +8,7 @@ COPY lib64 /lib64
 COPY usr /usr
 # A new named volume inherits the owner of /var/lib/latitude.
 COPY --chown=65532:65532 var /var
+COPY --chown=65532:65532 tmp /tmp
 
 # Kubernetes can verify `runAsNonRoot` only for a numeric user.
 USER 65532:65532

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Assembles the build context of the container image: the program, its libraries and their licences, a user, a data
-# directory and the Dockerfile. Run it on the Debian or Ubuntu system that built the program. The file THIRD-PARTY must
-# be next to the program.
+# Assembles the build context of the container image: the program, its libraries and their licences, CA certificates,
+# a user, its directories and the Dockerfile. Run it on the Debian or Ubuntu system that built the program. The file
+# THIRD-PARTY must be next to the program.
 set -euo pipefail
 umask 022
 
@@ -25,8 +25,11 @@ program=$1 out=$2 here=$(dirname "$0")
 command -v dpkg-query > /dev/null || fail "dpkg-query is missing; it finds the licences of the libraries"
 libraries=$(ldd "$program") || fail "$program is not a dynamically linked program for this system"
 [[ $libraries != *'not found'* ]] || fail "$program needs a library that is not installed: $libraries"
+# The system's own bundle may include private authorities of this machine.
+authorities=(/usr/share/ca-certificates/mozilla/*.crt)
+[ -f "${authorities[0]}" ] || fail "the package ca-certificates is missing; buckets and webhooks need it"
 
-mkdir -p "$out"/{etc,lib64,usr/lib,usr/share/common-licenses,var/lib/latitude}
+mkdir -p "$out"/{etc/ssl/certs,lib64,usr/lib,usr/share/common-licenses,var/lib/latitude}
 install -m 644 "$here/Dockerfile" "$out/Dockerfile"
 install -D -m 755 "$program" "$out/usr/bin/latitude"
 install -D -m 644 "$here/../../LICENSE" "$out/usr/share/doc/latitude/LICENSE"
@@ -36,6 +39,10 @@ echo 'latitude:x:65532:65532:Latitude:/var/lib/latitude:/sbin/nologin' > "$out/e
 echo 'latitude:x:65532:' > "$out/etc/group"
 # Since version 2.34, glibc has both sources built in, so the image needs no libnss files.
 echo 'hosts: files dns' > "$out/etc/nsswitch.conf"
+
+install -d -m 1777 "$out/tmp"
+awk 1 "${authorities[@]}" > "$out/etc/ssl/certs/ca-certificates.crt"
+install -D -m 644 /usr/share/doc/ca-certificates/copyright "$out/usr/share/doc/ca-certificates/copyright"
 
 packages=()
 while read -r library; do

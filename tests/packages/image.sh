@@ -14,6 +14,10 @@ for file in latitude/{LICENSE,THIRD-PARTY} latitude/LIBRARIES libc6/copyright ..
     [ -s "rootfs/usr/share/doc/$file" ] || fail "the image lacks /usr/share/doc/$file"
 done
 
+step "the image has CA certificates for buckets and webhooks, and /tmp for salvage"
+grep -q 'BEGIN CERTIFICATE' rootfs/etc/ssl/certs/ca-certificates.crt || fail "the image lacks CA certificates"
+expect 65532 stat --format %u rootfs/tmp
+
 step "the default command runs without root, and listens only inside its container"
 connect node node.test
 connect client

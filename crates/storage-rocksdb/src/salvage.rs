@@ -68,7 +68,13 @@ impl SalvagedStore {
         let (db, rebuilt) = match open_whole(&database, &options) {
             Ok(db) => (db, None),
             Err(error) => {
-                let (db, rebuilt) = rebuild(&database, &options).map_err(|_| error.clone())?;
+                let (db, rebuilt) = rebuild(&database, &options).map_err(|cause| {
+                    let message = format!(
+                        "{}; a repair in a temporary directory (TMPDIR) failed too: {cause}",
+                        error.message
+                    );
+                    Error::new(error.kind, message)
+                })?;
                 problems.push(format!(
                     "the tables were read one by one, so any key may be missing or have an old value: {}",
                     error.message
