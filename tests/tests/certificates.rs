@@ -57,6 +57,22 @@ impl WorkDir {
 }
 
 #[test]
+fn a_name_revokes_the_certificates_that_were_written_elsewhere() -> Result<()> {
+    let workdir = WorkDir::new()?;
+    for name in ["ada", "ada", "ada.b"] {
+        workdir.run(&format!("certs client {name} --out laptop"))?;
+        fs::remove_dir_all(workdir.path("laptop"))?;
+    }
+    workdir.run("certs revoke ada")?;
+    let listed = workdir.run("certs list")?;
+    ensure!(
+        listed.matches(": ada, revoked").count() == 2 && listed.contains(": ada.b, valid"),
+        "{listed}"
+    );
+    Ok(())
+}
+
+#[test]
 fn no_command_damages_an_authority() -> Result<()> {
     let workdir = WorkDir::new()?;
     workdir.run("certs init --certs other")?;
@@ -123,7 +139,6 @@ async fn a_revoked_certificate_is_refused_for_root_and_for_a_node() -> Result<()
     workdir.run("certs revoke us1/node.crt")?;
     // `--out` also copies the revocation list.
     workdir.run("certs client ada --out eu1")?;
-    workdir.run("certs revoke ada").err().context("ada's certificate is in eu1, not in certs")?;
     eventually("the thief's open connection ends", async || {
         let error = thief.admin().nodes().await.err().context("the thief is served")?;
         ensure!(error.message.contains("our certificate is revoked"), "{error}");

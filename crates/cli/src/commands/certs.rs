@@ -111,6 +111,8 @@ struct IssueArgs {
 }
 
 const AUTHORITY: (&str, &str) = ("ca.crt", "ca.key");
+/// The folder of the authority with a copy of each certificate that was written elsewhere.
+const ISSUED: &str = "issued";
 
 pub(super) fn run(args: &CertsArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let dir = &args.certs;
@@ -216,12 +218,18 @@ fn issue(
     }
     share_authority(dir, out)?;
     at.write(pair, args.overwrite)?;
-    let until = certificates(&at.certificate)?.into_iter().next().map(|own| own.expires_text);
+    let issued = certificates(&at.certificate)?.swap_remove(0);
+    if out.canonicalize().ok() != dir.canonicalize().ok() {
+        let copy = dir.join(ISSUED).join(format!("{name}.{}.crt", hex::encode(&issued.serial)));
+        // The authority may be on a read-only mount.
+        if let Err(error) = write(&copy, &pair.certificate, 0o644, true) {
+            output.note(&format!(
+                "warning: keep the certificate's file for `certs revoke`, because {error:#}"
+            ))?;
+        }
+    }
     let (certificate, key) = (at.certificate.display(), at.key.display());
-    output.line(&format!(
-        "wrote {certificate} and {key}, valid until {}",
-        until.unwrap_or_default()
-    ))?;
+    output.line(&format!("wrote {certificate} and {key}, valid until {}", issued.expires_text))?;
     Ok(())
 }
 
@@ -253,12 +261,24 @@ fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }
 
-fn list(dir: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
+/// The sorted paths of the certificates in a directory.
+fn files_in(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let entries = fs::read_dir(dir).with_context(|| format!("{} cannot be read", dir.display()))?;
     let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
     let mut paths: Vec<PathBuf> =
         paths.filter(|path| path.extension().is_some_and(|extension| extension == "crt")).collect();
     paths.sort();
+    Ok(paths)
+}
+
+/// The authority's copies of the certificates that it has written elsewhere.
+fn copies(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let issued = dir.join(ISSUED);
+    if issued.exists() { files_in(&issued) } else { Ok(Vec::new()) }
+}
+
+fn list(dir: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
+    let paths = [files_in(dir)?, copies(dir)?].concat();
     let revocations = match revoke::lists(dir) {
         Ok(lists) => lists,
         Err(failure) => {

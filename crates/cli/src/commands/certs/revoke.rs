@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use latitude_tls::{Certificate, RevocationList};
 
-use super::{AUTHORITY, authority, certificates, pem, write};
+use super::{AUTHORITY, authority, certificates, copies, pem, write};
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -24,9 +24,14 @@ pub(super) fn run(
     let own = authority.certificate();
     let (mut revoked, mut lines) = (Vec::new(), Vec::new());
     for target in targets {
-        let certificate = find(dir, target, own)?;
-        lines.push(format!("revoked {:?}, serial {}", certificate.name, certificate.serial_text()));
-        revoked.push(certificate.serial);
+        for certificate in find(dir, target, own)? {
+            lines.push(format!(
+                "revoked {:?}, serial {}",
+                certificate.name,
+                certificate.serial_text()
+            ));
+            revoked.push(certificate.serial);
+        }
     }
     for text in serials {
         revoked.push(serial(text)?);
@@ -73,11 +78,16 @@ fn save(dir: &Path, lists: &[RevocationList]) -> Result<(), Failure> {
     Ok(write(&dir.join(FILE), &text, 0o644, true)?)
 }
 
-/// Finds a certificate by its path or its client name. `authority` must have signed it.
-fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Certificate, Failure> {
+/// Finds a certificate by its path, or all certificates of a client. `authority` must have signed them.
+fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Vec<Certificate>, Failure> {
     let name = target.display();
     let in_dir = [format!("client.{name}.crt"), format!("{name}.crt")].map(|file| dir.join(file));
     let path = std::iter::once(target.to_path_buf()).chain(in_dir).find(|path| path.is_file());
+    let mut found =
+        if target.is_file() { Vec::new() } else { written_elsewhere(dir, target, authority)? };
+    if path.is_none() && !found.is_empty() {
+        return Ok(found);
+    }
     let path = path.ok_or_else(|| Failure::UsageWithHint {
         message: format!("{target:?} is neither a file nor a client in {}", dir.display()),
         hint: "name the file of the certificate, or give its number with --serial".to_owned(),
@@ -95,7 +105,26 @@ fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Certificat
             hint: "name the directory of its authority with --certs".to_owned(),
         });
     }
-    Ok(certificate)
+    found.insert(0, certificate);
+    Ok(found)
+}
+
+/// The certificates that `authority` has issued to a client with `--out`.
+fn written_elsewhere(
+    dir: &Path,
+    client: &Path,
+    authority: &Certificate,
+) -> Result<Vec<Certificate>, Failure> {
+    let (prefix, mut found) = (format!("client.{}.", client.display()), Vec::new());
+    for path in copies(dir)? {
+        if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix)) {
+            found.extend(certificates(&path)?);
+        }
+    }
+    found.retain(|certificate| {
+        Path::new(&certificate.name) == client && certificate.is_signed_by(authority)
+    });
+    Ok(found)
 }
 
 /// Parses a serial number as OpenSSL prints it, with or without colons.
