@@ -1,7 +1,11 @@
 //! `latitude backup` and `latitude restore`.
 
 mod bucket;
+mod encrypted;
+mod faulty_bucket;
 mod history;
+mod keyspaces;
+mod restores;
 mod salvage;
 mod slow;
 

@@ -1,7 +1,7 @@
 //! Users in a backup.
 
 use anyhow::{Context, Result, ensure};
-use latitude_client::{Credentials, Reason};
+use latitude_client::{Credentials, Edit, Level, Reason};
 
 use super::{Secured, keyspace, refused};
 
@@ -41,11 +41,16 @@ async fn applications_log_in_to_a_restored_cluster_as_before() -> Result<()> {
     for keyspace in
         [new.with_token(1, &tokens[0])?, keyspace(new.at(2, None)?.credentials(password))]
     {
-        let keyspace = keyspace.with_level(latitude_client::Level::Strict);
+        let keyspace = keyspace.with_level(Level::Strict);
         ensure!(keyspace.get("key").await?.value.is_some());
         refused(keyspace.get("other").await, Reason::PermissionDenied, "")?;
     }
     refused(new.with_token(0, &tokens[1])?.get("key").await, Reason::Unauthenticated, "")?;
+    // A load is exempt from the size limit, so the right to write is not enough.
+    new.root("admin keyspace create maps --type map", "")?;
+    let maps = new.with_token(0, &tokens[0])?.client().keyspace("maps").with_level(Level::Strict);
+    let load = Edit::load(&[("field".into(), "value".into())], false);
+    refused(maps.edit("key", load).await, Reason::PermissionDenied, "`admin`")?;
     new.fixture.passed();
     Ok(())
 }
