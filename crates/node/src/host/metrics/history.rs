@@ -48,10 +48,10 @@ impl History {
             errors: std::mem::take(&mut state.errors),
         };
         // Samples lie in the future after the clock was set back.
-        let kept = unix_ms.saturating_sub(KEPT_MS)..=unix_ms;
+        let kept = unix_ms.saturating_sub(KEPT_MS)..unix_ms + INTERVAL_MS;
         state.samples.retain(|sample| kept.contains(&sample.from_unix_ms));
         if let Some(last) = state.samples.back_mut() {
-            if last.from_unix_ms == added.from_unix_ms {
+            if last.from_unix_ms >= added.from_unix_ms {
                 add_sample(last, &added);
                 return;
             }
