@@ -1,6 +1,7 @@
 //! The client of the admin API.
 
 mod ensure;
+mod incident;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -206,7 +207,8 @@ impl Admin {
     /// Returns the load of nodes and regions, and the `limit` busiest ranges and keys of a keyspace. An empty
     /// name selects all keyspaces.
     pub async fn load(&self, keyspace: &str, limit: u32) -> Result<v1::LoadReply> {
-        let request = v1::LoadRequest { keyspace: keyspace.to_string(), limit };
+        let request =
+            v1::LoadRequest { keyspace: keyspace.to_string(), limit, range_ids: Vec::new() };
         self.read(request, |mut admin, request| Box::pin(async move { admin.load(request).await }))
             .await
     }

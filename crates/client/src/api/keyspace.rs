@@ -46,6 +46,7 @@ pub(crate) struct Options {
     pub(crate) receipt: ReceiptDetail,
     pub(crate) timeout: Duration,
     pub(crate) request_id: Option<Arc<str>>,
+    pub(crate) traceparent: Option<Arc<str>>,
     pub(crate) session: Option<Session>,
     pub(crate) staleness_max: Option<Duration>,
     /// The fallback levels, in order of preference.
@@ -86,6 +87,7 @@ impl Keyspace {
             receipt: ReceiptDetail::default(),
             timeout,
             request_id: None,
+            traceparent: None,
             session: client.session().cloned(),
             staleness_max: None,
             accept: Arc::new([]),
@@ -146,6 +148,13 @@ impl Keyspace {
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = timeout;
+        self
+    }
+
+    /// Sets the W3C `traceparent` that a node logs if one of these operations is slow. Nodes ignore an invalid one.
+    #[must_use]
+    pub fn with_traceparent(mut self, traceparent: impl Into<String>) -> Self {
+        self.options.traceparent = Some(traceparent.into().into());
         self
     }
 

@@ -171,6 +171,7 @@ impl Run<'_> {
             timeout_ms: attempt.share.map_or(u32::MAX, whole_ms),
             receipt: receipt.to_wire(),
             max_staleness_ms: options.staleness_max.filter(|_| read).map(whole_ms),
+            traceparent: options.traceparent.as_deref().unwrap_or_default().to_string(),
             request_id: options.request_id.as_deref().unwrap_or_default().to_string(),
             no_forward: !attempt.may_forward,
             relay: self.relay == Relay::InUse,

@@ -90,8 +90,13 @@ impl Link {
         deadline: Instant,
     ) -> Result<Flight> {
         let data = command.operation.as_ref().map_or(0, |operation| operation.traits().data_len);
-        let v1::Command { keyspace, token, request_id, .. } = &command;
-        let size = data + keyspace.len() + token.len() + request_id.len() + COMMAND_OVERHEAD;
+        let v1::Command { keyspace, token, request_id, traceparent, .. } = &command;
+        let size = data
+            + keyspace.len()
+            + token.len()
+            + request_id.len()
+            + traceparent.len()
+            + COMMAND_OVERHEAD;
         if size > COMMAND_SIZE_MAX {
             let message = format!(
                 "the command has about {size} bytes, and the limit is {COMMAND_SIZE_MAX}: send a smaller value"
