@@ -37,6 +37,7 @@ Exit codes:
      did not hold, `lock` or `elect` gave up waiting, `limit take` found too few tokens,
      `admin audit` found replicas that differ, `admin status` found the cluster unhealthy,
      `admin node can-stop` found the node needed, `backup verify` or `list` found damage,
+     `admin settings` did not reach a node,
      `update` did not find its key, `--partial` left out keys, `consumer list` found a consumer
      without progress, or `restore` could write only a part of a key.
   2  The command or request is invalid, or the cluster's state does not allow it. Fix the cause

@@ -3,6 +3,7 @@
 
 pub(crate) mod entry;
 pub(crate) mod grid;
+pub(crate) mod history;
 pub(crate) mod human;
 pub(crate) mod load;
 pub(crate) mod progress;

@@ -2,7 +2,9 @@
 
 mod audit;
 mod confirm;
+mod debug_bundle;
 pub(crate) mod deltas;
+pub(crate) mod events;
 pub(crate) mod explain_range;
 mod hot;
 pub(crate) mod keyspace;
@@ -15,6 +17,7 @@ mod range;
 pub(crate) mod ranges;
 mod rebalancer;
 pub(crate) mod role;
+mod settings;
 pub(crate) mod status;
 mod upgrade;
 mod user;
@@ -40,6 +43,8 @@ Examples:
   latitude admin seal n2 --wait 5m
   latitude admin hot
   latitude admin explain-range r7
+  latitude admin events --since 1h
+  latitude admin settings --log-level debug --node n2
   latitude admin moves
   latitude admin plan --join eu:2
   latitude admin range move r7 --from-node n1 --to-node n4
@@ -107,6 +112,20 @@ pub(crate) enum AdminCommand {
     Hot(hot::HotArgs),
     /// Explain the placement of a range, and how to improve it
     ExplainRange(explain_range::ExplainRangeArgs),
+    /// List recent elections, moves, splits, changes of health and slow requests, from all nodes
+    ///
+    /// Each node keeps its last 500 events of each kind in memory, until it restarts. The command needs no quorum.
+    Events(events::EventsArgs),
+    /// Save the status, metrics, settings and events of all nodes in one archive
+    ///
+    /// The archive has no values, credentials or hot keys. It has addresses, names of keyspaces, and the keys at
+    /// which ranges start. The command needs no quorum, and lists the parts that it could not get.
+    DebugBundle(debug_bundle::DebugBundleArgs),
+    /// Show or change the log level and other settings of running nodes
+    ///
+    /// A change lasts until the node restarts, and needs no quorum. Exits with 1 if some nodes did not reply; the
+    /// others have the change.
+    Settings(settings::SettingsArgs),
     /// List current and recent replica moves
     Moves,
     /// Preview replica moves, now or after adding or removing nodes
@@ -176,6 +195,9 @@ pub(super) async fn run(
         AdminCommand::Role(command) => role::run(command, &admin, output).await,
         AdminCommand::Hot(args) => hot::run(args, &admin, output).await,
         AdminCommand::ExplainRange(args) => explain_range::run(args, &admin, output).await,
+        AdminCommand::Events(args) => events::run(args, &admin, output).await,
+        AdminCommand::DebugBundle(args) => debug_bundle::run(args, &admin, output).await,
+        AdminCommand::Settings(args) => settings::run(args, &admin, output).await,
         AdminCommand::Moves => moves::run(&admin, output).await,
         AdminCommand::Plan(args) => plan::run(args, &admin, output).await,
         AdminCommand::Range(command) => range::run(command, &admin, output).await,

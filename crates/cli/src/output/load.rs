@@ -113,6 +113,14 @@ pub fn load_json(load: &LoadReply) -> Json {
     };
     let mut all = hot_json(load);
     all["range_count"] = load.range_count.into();
+    let keyspaces = load.keyspaces.iter().map(|keyspace| {
+        json!({
+            "keyspace": keyspace.keyspace,
+            "bytes": keyspace.bytes,
+            "served": keyspace.served.map(rates_json),
+        })
+    });
+    all["keyspaces"] = keyspaces.collect();
     all["nodes"] = load.nodes.iter().map(node).collect();
     all["regions"] = load.regions.iter().map(region_json).collect();
     all
@@ -143,6 +151,7 @@ pub(crate) fn range_json(of: &RangeLoad) -> Json {
         "end_base64": of.end.as_deref().map(to_base64),
         "leader": (of.leader != 0).then_some(of.leader),
         "bytes": of.bytes,
+        "lag_entries": of.lag_entries,
         "heat": (of.heat() != Heat::Unspecified).then_some(of.heat().as_str_name()),
         "regions": of.regions.iter().map(region_json).collect::<Json>(),
     })

@@ -34,6 +34,7 @@ fn view(nodes: u32, key: &str, screen: Screen) -> Vec<String> {
         leader: 1,
         bytes: 400 << 20,
         regions: vec![sent("us", id.into()), sent("", 50.0)],
+        lag_entries: 0,
         heat: if id == 2 { Heat::OneKey } else { Heat::Unspecified } as i32,
     };
     let hot = |key| HotKey { range_id: 2, keyspace: "orders".into(), key, rate: 3100.0 };
@@ -43,6 +44,7 @@ fn view(nodes: u32, key: &str, screen: Screen) -> Vec<String> {
         ranges: (2..30).map(range).collect(),
         keys: vec![hot(Some(key.to_owned().into())), hot(None)],
         range_count: 1200,
+        keyspaces: Vec::new(),
         round_trips: Vec::new(),
     };
     let moving = MoveStatus {
