@@ -85,6 +85,7 @@ pub(super) fn read<'a>(
             result: v1::reply::Result::GetMany(v1::GetManyResult { results }),
             receipt: if wants_receipt { receipt } else { v1::Receipt::default() },
             session: (wants_receipt || request.session.is_some()).then_some(session),
+            extent: None,
         };
         Ok(answer.into_reply())
     })
@@ -199,17 +200,16 @@ impl Read<'_> {
         let mut behind = Pieces::new();
         for part in &parts {
             part.observe(session, level);
-            let lags =
-                |mark| part.closed.max(mark) < moment && !InjectedBug::MomentUnchecked.is_on();
-            let marks = part.marks.iter().filter(|(_, mark)| lags(*mark));
+            // A mark proves nothing: a later entry may finish a transaction that takes effect before it.
+            let lags = part.closed < moment && !InjectedBug::MomentUnchecked.is_on();
+            let marks = part.marks.iter().filter(|_| lags);
             behind.extend(marks.map(|(span, mark)| (span.clone(), Since::After(*mark))));
         }
         behind.sort();
         // This node's clock has passed the moment, and each leader's does so when it receives the request.
         for part in self.poll_all(behind, Close::Now, Round::CatchUp).await? {
-            let hides_versions = |change: &Arc<Change>| {
-                change.cause == Cause::Merged && change.commit_ts.time > moment
-            };
+            let hides_versions =
+                |change: &Arc<Change>| change.cause == Cause::Merged && change.changed > moment;
             if part.has_more
                 || part.closed < moment
                 || !part.resets.is_empty()
@@ -218,7 +218,7 @@ impl Read<'_> {
                 return Ok(None);
             }
             part.observe(session, level);
-            let changes = part.changes.into_iter().filter(|change| change.commit_ts.time <= moment);
+            let changes = part.changes.into_iter().filter(|change| change.changed <= moment);
             rows.extend(changes.map(|change| (change.key.clone(), change)));
         }
         rows.retain(|_, row| row.exists());

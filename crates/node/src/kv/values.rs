@@ -87,7 +87,7 @@ pub(crate) fn result_of_change(
     let Some(change) = change else { return get_result(Content::Deleted.value(value_type), None) };
     v1::GetResult {
         expiry: change.expires.map(|expires| expiry(expires, now)),
-        changed: change.commit_ts.time.0,
+        changed: change.changed.0,
         ..get_result(change.content.value(value_type), Some(change.version))
     }
 }
@@ -97,7 +97,7 @@ pub(crate) fn event(change: &Change, value_type: ValueType, now: Timestamp) -> v
     let mut event = v1::Event {
         key: Bytes::copy_from_slice(change.key.as_bytes()),
         version: Some(change.version.to_wire()),
-        changed: change.commit_ts.time.0,
+        changed: change.changed.0,
         merged: change.cause == Cause::Merged,
         ..v1::Event::default()
     };

@@ -11,6 +11,9 @@
 //! Strict parts must also take effect in the order of the scan. A range without a newer entry than the noted one shows
 //! its state at T. Any other shows a later state, so it ends the page. Otherwise one client could write z, another
 //! then write a at a slower clock, and the scan return the new a with the old z.
+//!
+//! If one of its ranges has had a lock, all parts must also hold at one moment. Otherwise the page could have half of
+//! a transaction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +30,7 @@ use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::ReadEvidence;
+use super::locks::Extent;
 use crate::kv::request::{Operation, Request, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::{Kv, meters};
@@ -85,6 +89,8 @@ impl Serving<'_> {
         if replicas.is_empty() || (is_strict && self.kv.cluster.peers.is_unsynced()) {
             return;
         }
+        let Some(first) = answer.extent.take() else { return };
+        let mut extents = vec![(*first, self.handle)];
         let noted: Vec<_> =
             replicas.iter().map(|replica| replica.group.applied_position().1).collect();
         let until = self.close_by();
@@ -109,7 +115,12 @@ impl Serving<'_> {
                 let Ok(Some(true)) = timeout_at(until, closes.next()).await else { return };
                 part = serving.read_part().await;
             }
-            let Part::Read(part, last_commit_ts) = part else { return };
+            let Part::Read(mut part, last_commit_ts) = part else { return };
+            let Some(extent) = part.extent.take() else { return };
+            extents.push((*extent, handle));
+            if may_split_a_transaction(&extents) {
+                return;
+            }
             meters::count(self.kv, handle, &request);
             rest = rest_of(&request, &part);
             append(answer, *part);
@@ -173,11 +184,19 @@ impl Serving<'_> {
         let staleness_ms = staleness.map(|bound| bound.as_micros().div_ceil(1000) as u64);
         let evidence = ReadEvidence { staleness_ms, ..ReadEvidence::in_log(v1::Proof::ClosedTime) };
         let answer = self.read_from(reader, evidence)?;
-        if !self.due_registers(&answer, &mut None).is_empty() {
+        let must_wait = answer.may_be_locked() && self.needs_open_transactions();
+        if must_wait || !self.due_registers(&answer, &mut None).is_empty() {
             return Ok(Part::NeedsOwnRequest);
         }
         Ok(Part::Read(Box::new(answer), last_commit_ts))
     }
+}
+
+/// Whether the parts of a page may have some writes of a transaction without the others.
+fn may_split_a_transaction(parts: &[(Extent, &Replica)]) -> bool {
+    let moment = parts.iter().map(|(extent, _)| extent.moment).max().unwrap_or_default();
+    parts.iter().any(|(extent, _)| extent.has_had_locks)
+        && !parts.iter().all(|(extent, replica)| extent.holds_at(moment, replica))
 }
 
 /// Waits until the replica has all entries that were committed before the first poll. Returns whether it has.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use latitude_consistency::Route;
 use latitude_probe::Mark;
 use latitude_rpc::pb::v1;
-use latitude_types::Error;
+use latitude_types::{Error, Reason};
 use tokio::time::{Instant, timeout};
 
 use super::ReadEvidence;
@@ -37,13 +37,23 @@ impl Serving<'_> {
         if self.needs_fold() {
             return Err(to_leader());
         }
-        let read = self.read_base(|serving, tier| {
-            let base = serving.base(tier);
-            let evidence = ReadEvidence::in_log(v1::Proof::ReadIndex);
-            let evidence = ReadEvidence { staleness_ms: Some(0), ..evidence };
-            serving.read_from(&base.reader().map_err(internal)?, evidence)
-        });
-        let answer = read.await?;
+        let (mut first_read, limit) = (None, (self.short_deadline(), Reason::ReplicaBehind));
+        let answer = loop {
+            let read = self.read_base(|serving, tier| {
+                let base = serving.base(tier);
+                let evidence = ReadEvidence::in_log(v1::Proof::ReadIndex);
+                let evidence = ReadEvidence { staleness_ms: Some(0), ..evidence };
+                serving.read_from(&base.reader().map_err(internal)?, evidence)
+            });
+            let answer = read.await?;
+            if !answer.may_be_locked() {
+                break answer;
+            }
+            let complete = Box::pin(self.after_locks(answer, &mut first_read, limit)).await;
+            if let Some(answer) = complete.map_err(|_| to_leader())? {
+                break answer;
+            }
+        };
         if !self.due_registers(&answer, &mut None).is_empty() {
             return Err(to_leader());
         }

@@ -39,16 +39,27 @@ impl Serving<'_> {
         let mut waited = false;
         // The duration of the last request to the leader.
         let mut took = None;
+        let mut first_read = None;
         loop {
-            let shortfall = match self.answer_by_closed_time(false).await? {
-                Ok(answer) => return Ok(answer),
-                Err(shortfall) if self.may_skip_own_writes(&shortfall, give_up) => {
-                    match self.answer_by_closed_time(true).await? {
-                        Ok(answer) => return Ok(answer),
-                        Err(shortfall) => shortfall,
+            let shortfall = {
+                let read = match self.answer_by_closed_time(false).await? {
+                    Err(shortfall) if self.may_skip_own_writes(&shortfall, give_up) => {
+                        self.answer_by_closed_time(true).await?
                     }
+                    read => read,
+                };
+                match read {
+                    Ok(answer) if !answer.may_be_locked() => return Ok(answer),
+                    Ok(answer) => {
+                        // Another replica may have the outcome of the transaction.
+                        let limit = (give_up, Reason::ReplicaBehind);
+                        match Box::pin(self.after_locks(answer, &mut first_read, limit)).await? {
+                            Some(answer) => return Ok(answer),
+                            None => continue,
+                        }
+                    }
+                    Err(shortfall) => shortfall,
                 }
-                Err(shortfall) => shortfall,
             };
             if !waited {
                 waited = true;

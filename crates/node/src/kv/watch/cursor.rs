@@ -37,7 +37,7 @@ pub(super) struct Cursor {
     seen: OriginTimestamps,
     /// The replica's last entry at the first poll.
     target: Option<Timestamp>,
-    /// The range has no entry after `target` and up to this time.
+    /// No entry after `target` changes the keys with effect up to this time.
     closed: Timestamp,
     is_caught_up: bool,
     /// The nodes that have failed recently.

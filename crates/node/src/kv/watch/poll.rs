@@ -1,9 +1,10 @@
 //! A poll asks a replica for the changes of some keys after their marks. Watches and reads at one moment use it.
 //!
 //! ```text
-//!   find the replica ─▶ close a timestamp, wait for the session ─▶ step ─▶ nothing new? wait, and step again
+//!   find the replica ─▶ close a timestamp, wait for the session and locks ─▶ step ─▶ nothing new? wait, and step again
 //! ```
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,12 +21,14 @@ use latitude_types::{
     CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, KeyspaceId, Level, NodeId,
     OriginTimestamps, RangeId, Reason, Timestamp,
 };
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::step::{Step, step};
 use super::unfolded::Folds;
 use crate::cluster::Cluster;
+use crate::kv::read::locks;
 use crate::kv::{Kv, quorum, router};
 use crate::replica::handle::Replica;
 
@@ -110,7 +113,7 @@ pub(crate) struct Polled {
     pub(crate) hidden: Timestamp,
     /// The time of the replica's last entry.
     pub(crate) applied: Timestamp,
-    /// The range has no further entry up to this time.
+    /// No later entry changes the keys with effect up to this time. It may be below `applied` if a key is locked.
     pub(crate) closed: Timestamp,
     /// The next value of [`Poll::seen`].
     pub(crate) seen: OriginTimestamps,
@@ -128,7 +131,21 @@ pub(crate) struct Polled {
     pub(crate) folds: Option<Folds>,
 }
 
+impl Poll {
+    pub(super) fn spans(&self) -> impl Iterator<Item = &KeySpan> {
+        self.pieces.iter().map(|(span, _)| span)
+    }
+}
+
 impl Polled {
+    /// The indexes and times of the changes that took effect before their entry. In a message they follow
+    /// [`Self::folds`], because the encoding of a change has only one time.
+    fn earlier_changes(&self) -> BTreeMap<usize, Timestamp> {
+        let changes = self.changes.iter().enumerate();
+        let earlier = changes.filter(|(_, change)| change.changed != change.commit_ts.time);
+        earlier.map(|(index, change)| (index, change.changed)).collect()
+    }
+
     /// Adds the result to a session, like that of a read at this level.
     pub(crate) fn observe(&self, session: &mut Token, level: Level) {
         let mut deps = self.deps.clone();
@@ -185,9 +202,19 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
     let malformed = |error: postcard::Error| unreachable(format!("{node}: {error}"));
     let (polled, rest) =
         postcard::take_from_bytes::<Result<Polled, Error>>(&reply).map_err(malformed)?;
-    let folds =
-        if rest.is_empty() { None } else { postcard::from_bytes(rest).map_err(malformed)? };
-    Ok(Polled { folds, ..polled? })
+    let (folds, rest) = take_if_present(rest).map_err(malformed)?;
+    let (earlier, _) = take_if_present::<BTreeMap<usize, Timestamp>>(rest).map_err(malformed)?;
+    let mut polled = Polled { folds, ..polled? };
+    for (index, change) in polled.changes.iter_mut().enumerate() {
+        let changed = earlier.get(&index).copied().unwrap_or(change.commit_ts.time);
+        Arc::make_mut(change).changed = changed;
+    }
+    Ok(polled)
+}
+
+/// Decodes a value that a message may omit at its end.
+fn take_if_present<T: DeserializeOwned + Default>(bytes: &[u8]) -> postcard::Result<(T, &[u8])> {
+    if bytes.is_empty() { Ok((T::default(), bytes)) } else { postcard::take_from_bytes(bytes) }
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {
@@ -209,7 +236,10 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
     };
     let polled = serve(kv, poll).await;
     let folds = polled.as_ref().ok().and_then(|polled| polled.folds.as_ref());
-    let reply = encode(&(&polled, folds));
+    let reply = match polled.as_ref().map(Polled::earlier_changes) {
+        Ok(earlier) if !earlier.is_empty() => encode(&(&polled, folds, earlier)),
+        _ => encode(&(&polled, folds)),
+    };
     // A longer message would end the connection.
     if reply.len() > MESSAGE_MAX
         && let Some(largest) = polled.iter().flat_map(|of| &of.changes).max_by_key(|of| of.size())
@@ -363,13 +393,42 @@ async fn prepare(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<(), Error> {
         Close::IfAwake if !handle.group.is_quiet() => drop(close(kv, handle, limit).await),
         Close::IfAwake | Close::No => {}
     }
-    let Some(token) = &poll.token else { return Ok(()) };
+    let closed_entries = handle.group.applied_position().1.time;
+    if let Some(token) = &poll.token {
+        cover_session(kv, handle, poll, token, limit).await?;
+    }
+    if !poll.level.writes_through_log() || handle.group.locks().borrow().is_empty() {
+        return Ok(());
+    }
+
+    // The transactions that hold earlier locks may precede the closed timestamp or the session.
+    let time = match (poll.close, &poll.token) {
+        (Close::Now, _) => closed_entries.next(),
+        (_, Some(token)) => Token::decode(token)?.session_ts().time,
+        (_, None) => return Ok(()),
+    };
+    let spans: Vec<_> = poll.spans().collect();
+    let unlocked = timeout(limit, locks::unlocked(handle, &spans, time)).await;
+    unlocked.map_err(|_| locks::still_locked(Reason::ReplicaBehind))?
+}
+
+/// Waits until the replica has the entries and the local writes that a session needs.
+async fn cover_session(
+    kv: &Kv,
+    handle: &Replica,
+    poll: &Poll,
+    token: &[u8],
+    limit: Duration,
+) -> Result<(), Error> {
     // The shortest read at the level waits for everything that the session needs. After a closed timestamp, a
     // sequential read does so for a strict one.
     let level = if poll.level == Level::Strict { Level::Sequential } else { poll.level };
     let start = Bytes::copy_from_slice(first_key(poll));
-    // The end keeps it from reading ahead.
-    let end = handle.group.span().end().map(Bytes::copy_from_slice).filter(|end| start < *end);
+    // The end keeps it from reading ahead, and from waiting at the locks of other keys.
+    let first = poll.spans().next().filter(|_| level == Level::Sequential);
+    let range = handle.group.span();
+    let end = first.and_then(KeySpan::end).into_iter().chain(range.end()).min();
+    let end = end.map(Bytes::copy_from_slice).filter(|end| start < *end);
     let scan =
         v1::Scan { start, end, limit: 1, keys_only: true, max_bytes: 1, ..v1::Scan::default() };
     let command = v1::Command {

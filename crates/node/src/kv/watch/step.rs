@@ -12,6 +12,7 @@ use super::local;
 use super::poll::{Close, Poll, Polled, Purpose};
 use super::unfolded::Folds;
 use crate::kv::Kv;
+use crate::kv::read::locks::SnapshotLocks;
 use crate::kv::serve::internal;
 use crate::replica::closed_timestamps::gone;
 use crate::replica::handle::Replica;
@@ -80,6 +81,12 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
         return Err(moved());
     }
     let applied = plan.meta.last_commit_ts.time;
+    let closed = closed.map_or(applied, |closed| closed.time.max(applied));
+    let unlocked_to = match SnapshotLocks::of(handle, &plan.meta).unlocked_to(poll.spans()) {
+        // The buffer gets the newer entries in a moment.
+        None if needs_closed => return Ok(Step::Behind(applied)),
+        time => time.unwrap_or_default(),
+    };
     let mut polled = Polled {
         range: (plan.meta.id, plan.meta.epoch),
         span: plan.span.clone(),
@@ -90,7 +97,7 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
         deps: Default::default(),
         hidden: Timestamp::ZERO,
         applied,
-        closed: closed.map_or(applied, |closed| closed.time.max(applied)),
+        closed: closed.min(unlocked_to),
         seen: poll.seen.clone(),
         has_all_deltas: deltas.is_none(),
         has_more: false,
@@ -137,8 +144,9 @@ async fn scan(
     // The oldest marks come first. Otherwise a client that is too slow for the buffer would repeat its first page.
     pieces.sort_by_key(|(_, since)| *since);
     let shown = local::Shown::of(kv, handle, poll, pieces.iter().map(|(span, _)| span))?;
-    let (span, all) = (polled.span.clone(), pieces.clone());
+    let (span, all, replica) = (polled.span.clone(), pieces.clone(), handle.clone());
     let read = move |reader: Reader<'_>| {
+        let locks = SnapshotLocks::of(&replica, reader.meta());
         if reader.meta().span != span && !InjectedBug::MarkPastSplit.is_on() {
             return Err(moved());
         }
@@ -148,11 +156,16 @@ async fn scan(
                 reader.changed_since(keys, *since, &mut page, bytes_max).map_err(internal)?;
             }
         }
-        Ok((page, reader.meta().last_commit_ts.time, reader.unfolded()))
+        Ok((page, reader.meta().last_commit_ts.time, reader.unfolded(), locks))
     };
     // Long scans use the engine's threads even if they would hit the cache.
     let is_short = matches!(poll.purpose, Purpose::Read | Purpose::Moment);
-    let (page, mark, merged) = read_base(kv, handle, is_short, read).await?;
+    let (page, mark, merged, locks) = read_base(kv, handle, is_short, read).await?;
+    if is_short && poll.pieces.iter().all(|(_, since)| *since == Since::Start) {
+        // All rows come from the snapshot, which may be newer than the buffer.
+        let unlocked_to = locks.unlocked_to(poll.spans()).unwrap_or_default();
+        polled.closed = polled.closed.max(mark.min(unlocked_to));
+    }
     polled.folds.iter_mut().for_each(|folds| folds.show(&merged));
     polled.has_more |= !page.scanned.iter().eq(all.iter().map(|(span, _)| span));
     // The buffer reaches the snapshot's entry a moment later.

@@ -154,7 +154,7 @@ impl Serving<'_> {
             false => WriteResult::Edited { version, existed: existed.to_vec() },
         };
         let result = result_of(op, &done, Duration::ZERO);
-        Ok(Answer { result, receipt, session })
+        Ok(Answer { result, receipt, session, extent: None })
     }
 
     /// Reads the state of the write's key on this replica.
@@ -314,6 +314,7 @@ mod tests {
                 meta: meta.clone().into(),
                 folded_up_to: Timestamp::from_ms(9),
                 garbage: Default::default(),
+                locks: Default::default(),
             };
             Found::without_reading(&base, &Key::new(key).unwrap(), Timestamp::from_ms(birth))
                 .is_none()
