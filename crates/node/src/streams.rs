@@ -30,6 +30,7 @@ mod folding;
 mod freshness;
 #[cfg(test)]
 mod fuzz;
+mod locked;
 mod overlays;
 mod ownership;
 mod ranges;
@@ -153,6 +154,8 @@ struct State {
     /// How far the streams have arrived at other nodes.
     delivery: delivery::Delivery,
     flow_control: flow_control::FlowControl,
+    /// The locks of the ranges that have any.
+    locks: BTreeMap<RangeId, Arc<latitude_range::Locks>>,
     /// The age of this node's view of each remote stream.
     freshness: freshness::Freshness,
     /// For each range, the store has all of this node's own deltas above this origin timestamp.
@@ -231,6 +234,7 @@ impl Streams {
             followed: BTreeMap::new(),
             delivery: delivery::Delivery::default(),
             flow_control: flow_control::FlowControl::default(),
+            locks: BTreeMap::new(),
             freshness: freshness::Freshness::new(clock.hybrid().peek()),
             own_above: BTreeMap::new(),
             own_changes: 1,

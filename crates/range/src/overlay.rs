@@ -226,6 +226,19 @@ impl Overlay {
         Some(self.by_origin.get(&origin)?.deltas.front()?.origin_ts)
     }
 
+    /// The origin timestamp of an origin's first delta that has one of these keys.
+    pub fn first_with_key<'a>(
+        &mut self,
+        origin: NodeId,
+        keys: impl Iterator<Item = &'a Key>,
+    ) -> Option<Timestamp> {
+        self.first_of(origin)?;
+        self.index();
+        let of_origin = || (origin, Timestamp::ZERO)..=(origin, Timestamp::MAX);
+        let firsts = keys.filter_map(|key| self.by_key.0.get(key)?.range(of_origin()).next());
+        firsts.map(|(_, delta)| delta.origin_ts).min()
+    }
+
     /// The visible deltas of these keys: those of each origin up to the origin timestamp that `limit`
     /// returns.
     pub fn visible(&self, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> VisibleDeltas {

@@ -134,8 +134,14 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
     // Expose the deltas that an earlier incarnation stored. If all peers are unreachable, nothing else
     // triggers this.
     streams.advance_visible(&replicas);
+    let mut locks = group.locks();
+    locks.mark_changed();
     loop {
         let next = handle.group.applied_position().0.index + 1;
+        if locks.has_changed().unwrap_or(false) {
+            let now = Arc::clone(&locks.borrow_and_update());
+            streams.on_locks(handle.id(), now);
+        }
         tokio::select! {
             changed = &mut leadership => {
                 let Ok(now) = changed else { return };

@@ -7,6 +7,7 @@
 //!
 //! A strict request may need an unfolded write, and then waits for all earlier ones. So the backlog must stay short.
 //! Only a fold creates a [`Gate`]. A region that is cut off applies no folds, so only its quota limits its writes.
+//! The same holds while the lock of a transaction stops the folds.
 
 mod gate;
 
@@ -78,6 +79,16 @@ impl Streams {
         let (gates, now) = (&mut state.flow_control.gates, Instant::now());
         let gate = gates.remove(&range).or_else(|| fold.needs_gate().then(|| Gate::new(now)));
         gates.extend(gate.and_then(|gate| gate.after(fold, now)).map(|gate| (range, gate)));
+        self.open_gate_at_lock(state, range);
+    }
+
+    /// Removes the gate of a range if a lock will stop this node's folds. Its writes would wait for the transaction.
+    pub(super) fn open_gate_at_lock(&self, state: &mut State, range: RangeId) {
+        if state.flow_control.gates.contains_key(&range)
+            && state.foldable_to(range, self.inner.node).is_some()
+        {
+            state.flow_control.forget(range);
+        }
     }
 
     /// Measures the fold of this node's deltas. `None` if there was none, or if it cannot affect a gate.
@@ -122,8 +133,27 @@ mod tests {
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 
-    use super::super::testing::{HERE, delta, origins, streams};
+    use super::super::testing::{HERE, delta, lock_on, origins, streams};
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn no_write_waits_for_a_fold_that_a_lock_stops() {
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap());
+        let (streams, range) = (streams(&engine), RangeId(7));
+        streams.open_range(range, &origins(range, &[(HERE, 0)]), true);
+        for origin_ts in 1..2_000 {
+            streams.state().overlays.open(range).insert(Arc::new(delta(HERE, range, origin_ts)));
+        }
+        let has_gate = || !streams.state().flow_control.gates.is_empty();
+        streams.on_folded(range, &origins(range, &[(HERE, 1)]));
+        streams.on_locks(range, lock_on("other"));
+        assert!(has_gate(), "no delta has that key");
+        streams.on_locks(range, lock_on("k"));
+        assert!(!has_gate());
+        streams.on_folded(range, &origins(range, &[(HERE, 2)]));
+        assert!(!has_gate(), "a late fold creates none");
+        assert_eq!(streams.stopped_origins(range), [HERE]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_write_waits_until_half_of_its_timeout_or_until_the_folds_have_stopped() {

@@ -15,13 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::{LeaderToken, LogPosition};
 use latitude_directory::REGIONS_LEVEL;
 use latitude_probe::InjectedBug;
 use latitude_range::{
-    Body, FoldCursor, LOSING_FOLDS_LEVEL, Origin, OriginState, Segment, ValueType,
+    Body, FoldCursor, LOSING_FOLDS_LEVEL, Origin, OriginState, Segment, ValueType, has_folded,
 };
 use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason, Timestamp};
 use tokio::sync::{mpsc, oneshot};
@@ -88,8 +89,15 @@ struct FoldState {
     requests: Vec<FoldRequest>,
 }
 
+/// How much of a proposal was folded.
+enum Reach {
+    Whole,
+    /// It stopped at a key that was locked while it was in flight, or it followed such a proposal.
+    Part,
+}
+
 enum Outcome {
-    Fold { range: RangeId, bytes: usize, took: Duration, result: Result<LogPosition, Error> },
+    Fold { range: RangeId, bytes: usize, took: Duration, result: Result<Reach, Error> },
     Origins(RangeId, Result<LogPosition, Error>),
 }
 
@@ -191,11 +199,14 @@ fn settle(ranges: &mut BTreeMap<RangeId, FoldState>, outcome: Outcome, round_tri
         Outcome::Fold { range, bytes, took, result } => {
             let folds = ranges.entry(range).or_default();
             folds.in_flight = folds.in_flight.saturating_sub(1);
-            if let Err(error) = result {
-                tracing::debug!(%range, %error, "a fold was not applied");
-                folds.failed = Some(Instant::now() + PAUSE);
-            } else {
-                folds.size_limit.observe(bytes, took, round_trip);
+            match result {
+                Ok(Reach::Whole) => folds.size_limit.observe(bytes, took, round_trip),
+                // Apply would skip every segment from the cursor on, and a busy range always has one in flight.
+                Ok(Reach::Part) => folds.cursor.reset(),
+                Err(error) => {
+                    tracing::debug!(%range, %error, "a fold was not applied");
+                    folds.failed = Some(Instant::now() + PAUSE);
+                }
             }
         }
         Outcome::Origins(range, result) => {
@@ -209,13 +220,13 @@ fn settle(ranges: &mut BTreeMap<RangeId, FoldState>, outcome: Outcome, round_tri
     }
 }
 
-type PendingOutcome = futures::future::BoxFuture<'static, Outcome>;
+type PendingOutcome = BoxFuture<'static, Outcome>;
 
 impl FoldState {
     fn is_needed(&self, now: Instant) -> bool {
         let has_work = self.backlog != Backlog::Empty || self.has_origin_work || self.is_urgent();
-        let has_folded = self.proposed.is_some_and(|at| now < at + SPACING_MAX);
-        has_work || has_folded || self.in_flight > 0 || self.changing
+        let is_recent = self.proposed.is_some_and(|at| now < at + SPACING_MAX);
+        has_work || is_recent || self.in_flight > 0 || self.changing
     }
 
     /// Whether this pass of the folder visits the range.
@@ -306,7 +317,8 @@ impl FoldState {
             let limit = |origin| {
                 let by_age = may_wait.then(|| streams.probably_delivered(&cluster.peers, origin));
                 let by_report = awaits_delivery.then(|| streams.delivered(origin)).flatten();
-                Some((origin, by_age.into_iter().chain(by_report).min()?))
+                let by_lock = streams.state().foldable_to(range, origin);
+                Some((origin, by_age.into_iter().chain(by_report).chain(by_lock).min()?))
             };
             let limits = origins.iter().filter_map(|origin| limit(origin.node)).collect();
             let segments = streams.next_segments(self, handle, &origins, &need, &limits);
@@ -326,7 +338,7 @@ impl FoldState {
             if !segments.is_empty() {
                 self.in_flight += 1;
                 let proposed = *self.proposed.insert(Instant::now());
-                let folded = handle.proposer.fold(segments);
+                let folded = propose(handle, segments);
                 let outcome =
                     move |result| Outcome::Fold { range, bytes, took: proposed.elapsed(), result };
                 pending.push(folded.map(outcome).boxed());
@@ -338,7 +350,9 @@ impl FoldState {
             match cursor.behind(&origins, &need.origin_timestamps) {
                 None => drop(need.queued.send(Ok(()))),
                 Some(origin) => {
-                    streams.nudge(cluster, origin);
+                    if !streams.stopped_origins(range).contains(&origin) {
+                        streams.nudge(cluster, origin);
+                    }
                     waiting.push(need);
                 }
             }
@@ -346,6 +360,20 @@ impl FoldState {
         self.requests = waiting;
         pending
     }
+}
+
+/// Queues a fold at once. The result resolves when it is applied.
+fn propose(handle: &Replica, segments: Vec<Segment>) -> BoxFuture<'static, Result<Reach, Error>> {
+    let mut ends = OriginTimestamps::default();
+    segments.iter().for_each(|segment| ends.advance(segment.origin, segment.to));
+    let (applied, handle) = (handle.proposer.fold(segments), handle.clone());
+    Box::pin(async move {
+        applied.await?;
+        let has_stopped = handle.group.summary().is_some_and(|summary| {
+            summary.meta.has_had_locks() && !has_folded(&summary.meta.origins, &ends)
+        });
+        Ok(if has_stopped { Reach::Part } else { Reach::Whole })
+    })
 }
 
 /// Returns the feature level that a range needs for its folds, if it lacks that level and all nodes support it.

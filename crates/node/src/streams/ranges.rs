@@ -143,6 +143,7 @@ impl Streams {
         let mut state = self.state();
         state.overlays.close(range);
         state.flow_control.forget(range);
+        state.locks.remove(&range);
         state.passive.remove(&range);
         state.removed.retain(|(of, _)| *of != range);
         state.release(range);

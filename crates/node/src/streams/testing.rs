@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use latitude_clock::{HybridClock, MAX_CLOCK_OFFSET_DEFAULT, ManualClock};
 use latitude_consensus::{Committer, FlushInline, Origins};
-use latitude_range::{Delta, Op, Origin, OriginState};
+use latitude_range::{Attempt, Delta, Locks, Op, Origin, OriginState, Record};
+use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
@@ -85,6 +86,27 @@ pub(super) fn delta(origin: NodeId, range: RangeId, origin_ts: u64) -> Delta {
         extensions: Vec::new(),
         deps: Dependencies::default(),
     }
+}
+
+/// Builds the locks of a range in which one transaction has a condition on a key.
+pub(super) fn lock_on(name: &str) -> Arc<Locks> {
+    let range = RangeId(1);
+    let record = Record {
+        id: delta(HERE, range, 1).id,
+        fingerprint: None,
+        attempt: Attempt { coordinator: HERE, began: NOW, incarnation: 1, keys: Vec::new() },
+        voted: CommitTimestamp::ZERO,
+        committed: None,
+        dropped: 0,
+        writes: Vec::new(),
+        shared: vec![Key::new(name.as_bytes()).expect("the key is short")],
+        deps: Dependencies::default(),
+    };
+    let engine = MemoryEngine::open(&MemoryDisk::new()).expect("the disk is new");
+    let mut batch = Batch::new();
+    batch.put(Column::Base, key::local::record(range, &record.id), record.encode());
+    engine.write(batch).expect("there is room");
+    Arc::new(Locks::load(range, &engine).expect("the record is intact"))
 }
 
 /// Builds a batch that stores [`delta`].

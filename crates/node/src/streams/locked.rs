@@ -1,0 +1,47 @@
+//! Tracks where the locks of transactions stop folds.
+//!
+//! A fold ends before the first delta of a locked key, and the origin's later deltas wait too. Until the key is
+//! unlocked, the leader does not propose them, and the origin's local writes do not wait for their fold.
+
+use std::sync::Arc;
+
+use latitude_range::Locks;
+use latitude_types::{NodeId, RangeId, Timestamp};
+
+use super::{State, Streams};
+
+impl State {
+    /// The highest origin timestamp that a range can fold of an origin. `None` if no lock limits it.
+    pub(super) fn foldable_to(&mut self, range: RangeId, origin: NodeId) -> Option<Timestamp> {
+        let locks = self.locks.get(&range)?;
+        let first = self.overlays.get_mut(&range)?.first_with_key(origin, locks.keys())?;
+        Some(Timestamp(first.0.saturating_sub(1)))
+    }
+}
+
+impl Streams {
+    /// Records the locks of a range's base.
+    pub(super) fn on_locks(&self, range: RangeId, locks: Arc<Locks>) {
+        let mut state = self.state();
+        let before = match locks.is_empty() {
+            true => state.locks.remove(&range),
+            false => state.locks.insert(range, locks),
+        };
+        self.open_gate_at_lock(&mut state, range);
+        let has_deltas = state.overlays.get(&range).is_some_and(|overlay| !overlay.is_empty());
+        drop(state);
+        if before.is_some() && has_deltas {
+            // The folder may continue.
+            self.notify();
+        }
+    }
+
+    /// The origins whose folds in a range wait at a lock.
+    pub(crate) fn stopped_origins(&self, range: RangeId) -> Vec<NodeId> {
+        let mut state = self.state();
+        let origins = state.folded.get(&range).filter(|_| state.locks.contains_key(&range));
+        let Some(origins) = origins.cloned() else { return Vec::new() };
+        let nodes = origins.iter().map(|origin| origin.node);
+        nodes.filter(|node| state.foldable_to(range, *node).is_some()).collect()
+    }
+}
