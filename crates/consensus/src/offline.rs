@@ -37,6 +37,8 @@ pub struct Replayed {
     pub members: Configuration,
     /// The ranges that splits in the rest of the log create. No replica is staged for them.
     pub split_off: Vec<RangeMeta>,
+    /// Those ranges and then the range itself, with their votes on transactions.
+    pub ranges: Vec<Range>,
 }
 
 /// Applies the entries that a replica has not applied yet to `staged`, whether they are committed or not.
@@ -52,7 +54,7 @@ pub fn replay(
     let mut range = Range::open(id, view).map_err(io::Error::other)?;
     let (applied, mut membership) = read_applied(view, id)?;
     let (base, mut last) = (range.meta().clone(), applied);
-    let (mut tail, mut split_off, mut damage) = (Vec::<EntryId>::new(), Vec::new(), None);
+    let (mut tail, mut ranges, mut damage) = (Vec::<EntryId>::new(), Vec::<Range>::new(), None);
     let next_index = |last: Option<LogId>| last.map_or(0, |id| id.index + 1);
     for row in
         view.scan(Column::Log, key::log::entries_from(id, generation, next_index(last)).scan())
@@ -74,7 +76,7 @@ pub fn replay(
                 let entry = RangeEntry::decode(&proposal.0).map_err(io::Error::other)?;
                 let entry = entry.for_membership(membership.log_id().map_or(0, |id| id.index));
                 let applied = range.apply(&entry, staged).map_err(io::Error::other)?;
-                split_off.extend(applied.child.map(|child| child.meta().clone()));
+                ranges.extend(applied.child.map(|child| *child));
             }
             EntryPayload::Membership(members) => {
                 let nodes = members.nodes().map(|(replica, _)| replica.node).collect();
@@ -88,7 +90,10 @@ pub fn replay(
         last = Some(log_id);
     }
     let (applied, members) = (applied.as_ref().map(entry_id), Configuration::of(&membership));
-    Ok(Replayed { base, applied, tail, damage, meta: range.meta().clone(), members, split_off })
+    let split_off = ranges.iter().map(|child| child.meta().clone()).collect();
+    let meta = range.meta().clone();
+    ranges.push(range);
+    Ok(Replayed { base, applied, tail, damage, meta, members, split_off, ranges })
 }
 
 /// The term of a replica's vote, or 0 if it has none.

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Raise the number with every change of the encoded types.
-const HEADER: &[u8] = b"latitude recovery 1\n";
+const HEADER: &[u8] = b"latitude recovery 2\n";
 
 /// Bytes are not the survey or the plan that was expected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

@@ -2,7 +2,9 @@
 
 use latitude_directory::NodeRecord;
 use latitude_range::RangeMeta;
-use latitude_types::{ClusterIdentity, KeySpan, NodeId, RangeId, ReplicaId, StoreId, Timestamp};
+use latitude_types::{
+    ClusterIdentity, Key, KeySpan, NodeId, RangeId, ReplicaId, StoreId, Timestamp,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
@@ -36,6 +38,10 @@ pub struct Preview {
     pub renamed: Vec<String>,
     /// The replicas that cannot be read and are deleted, each with the error.
     pub unreadable: Vec<(NodeId, RangeId, String)>,
+    /// Whether a transaction may lose its writes in some ranges, and keep those in others.
+    pub may_split_transactions: bool,
+    /// The keyspaces and keys of those that a survivor has a record of.
+    pub transactions: Vec<Vec<(String, Key)>>,
 }
 
 /// Keys that may lose acknowledged log writes.

@@ -6,7 +6,9 @@ use latitude_directory::{
     Counter, Directory, KeyspaceOptions, KeyspaceRecord, NodeRecord, NodeState,
 };
 use latitude_range::OriginState;
-use latitude_types::{ClusterIdentity, KeyspaceId, Level, NodeId, RangeId, StoreId, Timestamp};
+use latitude_types::{
+    ClusterIdentity, Key, KeyspaceId, Level, NodeId, RangeId, StoreId, Timestamp,
+};
 
 use crate::check::check_ranges;
 use crate::directory::{self, Rows};
@@ -321,7 +323,11 @@ fn preview(
     let unreadable = surveys.iter().flat_map(|survey| {
         survey.unreadable.iter().map(|(range, error)| (survey.node.id, *range, error.clone()))
     });
+    let mut replicas = surveys.iter().flat_map(|survey| &survey.replicas);
     Preview {
+        may_split_transactions: !losses.is_empty()
+            && replicas.any(|replica| replica.replayed.has_had_locks()),
+        transactions: endangered_transactions(surveys, keyspaces, &losses),
         intact: (ranges().count() - losses.len()) as u64,
         losses,
         meta,
@@ -329,6 +335,25 @@ fn preview(
         renamed: renamed.map(|record| record.name.clone()).collect(),
         unreadable: unreadable.collect(),
     }
+}
+
+/// The keys of each transaction that has a record on a survivor, and a key that may lose writes.
+fn endangered_transactions(
+    surveys: &[Survey],
+    keyspaces: &[Keyspace],
+    losses: &[Loss],
+) -> Vec<Vec<(String, Key)>> {
+    let named = |(id, key): &(KeyspaceId, Key)| {
+        let (keyspace, _) = keyspaces.iter().find(|(keyspace, _)| keyspace.id == *id)?;
+        Some((keyspace.name.clone(), key.clone()))
+    };
+    let may_lose = |(keyspace, key): &(String, Key)| {
+        losses.iter().any(|loss| loss.keyspace == *keyspace && loss.span.contains(key.as_bytes()))
+    };
+    let replicas = surveys.iter().flat_map(|survey| &survey.replicas);
+    let distinct: BTreeSet<_> = replicas.flat_map(|replica| &replica.transactions).collect();
+    let all = distinct.into_iter().map(|keys| keys.iter().filter_map(named).collect::<Vec<_>>());
+    all.filter(|keys| keys.iter().any(may_lose)).collect()
 }
 
 /// For each lost origin, the time up to which every range has its local writes at some member.

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use latitude_directory::NodeRecord;
 use latitude_range::RangeMeta;
-use latitude_types::{ClusterIdentity, CommitTimestamp, NodeId, RangeId, ReplicaId, Timestamp};
+use latitude_types::{
+    ClusterIdentity, CommitTimestamp, Key, KeyspaceId, NodeId, RangeId, ReplicaId, Timestamp,
+};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -80,6 +82,8 @@ pub struct Replica {
     pub split_off: Vec<RangeMeta>,
     /// For each origin, a timestamp up to which the store has its local writes in this range.
     pub held: Vec<(NodeId, Timestamp)>,
+    /// The keys, in all ranges, of each transaction that has a record here after the whole log.
+    pub transactions: Vec<Vec<(KeyspaceId, Key)>>,
 }
 
 impl Survey {

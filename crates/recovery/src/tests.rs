@@ -4,10 +4,10 @@ use latitude_directory::{
     Address, Change, Counter, Directory, KeyspaceRecord, KeyspaceState, NodeRecord, NodeState,
     RangeRecord, key,
 };
-use latitude_range::{Origin, OriginState, RangeMeta};
+use latitude_range::{LOCKS_LEVEL, Origin, OriginState, RangeMeta};
 use latitude_types::{
-    ClusterId, ClusterIdentity, CommitTimestamp, Epoch, Generation, KeySpan, KeyspaceId, Level,
-    NodeId, RangeId, ReplicaId, StoreId, Timestamp,
+    ClusterId, ClusterIdentity, CommitTimestamp, Epoch, Generation, Key, KeySpan, KeyspaceId,
+    Level, NodeId, RangeId, ReplicaId, StoreId, Timestamp,
 };
 
 use super::*;
@@ -70,6 +70,7 @@ fn replica(node: u32, meta: RangeMeta) -> Replica {
         members: Members { voters: vec![(1..=3).map(id).collect()], learners: [].into() },
         split_off: Vec::new(),
         held: Vec::new(),
+        transactions: Vec::new(),
     }
 }
 
@@ -194,6 +195,21 @@ fn a_replica_that_may_have_lost_entries_does_not_count_for_a_quorum() {
         let (plan, _) = planned(vec![survey(1, [whole(1, 10)]), second], &losing(&[3]));
         assert_eq!(plan.preview.losses[0].copy, Some((NodeId(1), Timestamp(10))));
     }
+}
+
+#[test]
+fn the_preview_lists_the_open_transactions_of_a_range_that_may_lose_writes() {
+    let key = Key::new(b"k").unwrap();
+    let with_record = |node| {
+        let locked = RangeMeta { feature_level: LOCKS_LEVEL, ..meta(DATA.0, KeySpan::all(), 10) };
+        let transactions = vec![vec![(KeyspaceId::DEFAULT, key.clone())]];
+        survey(node, [Replica { transactions, ..replica(node, locked) }])
+    };
+    let alone = planned(vec![with_record(1)], &losing(&[2, 3])).0.preview;
+    assert!(alone.may_split_transactions);
+    assert_eq!(alone.transactions, [[("default".to_owned(), key.clone())]]);
+    let quorum = planned(vec![with_record(1), with_record(2)], &losing(&[3])).0.preview;
+    assert!(!quorum.may_split_transactions && quorum.transactions.is_empty());
 }
 
 #[test]

@@ -10,7 +10,16 @@ use crate::output::table::table;
 use crate::text::{date, one_line};
 
 pub(super) fn text(plan: &Plan) -> String {
-    let Preview { intact, losses, meta, streams, renamed, unreadable } = &plan.preview;
+    let Preview {
+        intact,
+        losses,
+        meta,
+        streams,
+        renamed,
+        unreadable,
+        may_split_transactions,
+        transactions,
+    } = &plan.preview;
     let survivors = names(plan.stores.iter().map(|store| store.node));
     let lost = names(plan.lost.iter().map(|node| node.id));
     let lost = if lost.is_empty() { "none".into() } else { lost.join(", ") };
@@ -21,6 +30,23 @@ pub(super) fn text(plan: &Plan) -> String {
         lines
             .push(table(["KEYSPACE", "RANGE", "KEYS", "COPY", "MAY LOSE"], losses.iter().map(row)));
         lines.push(String::new());
+    }
+    if *may_split_transactions {
+        lines.push(
+            "A transaction may lose its writes in these ranges, and keep those in others.".into(),
+        );
+    }
+    for keys in transactions {
+        let keys: Vec<_> = keys
+            .iter()
+            .map(|(keyspace, key)| {
+                format!("{} in {}", one_line(key.as_bytes()), printable(keyspace))
+            })
+            .collect();
+        lines.push(format!(
+            "An open transaction may end partly applied. Check its keys afterwards: {}.",
+            keys.join(", ")
+        ));
     }
     if *intact > 0 {
         lines.push(format!(
@@ -74,7 +100,16 @@ fn row(loss: &Loss) -> [String; 5] {
 }
 
 pub(super) fn json(plan: &Plan) -> Json {
-    let Preview { intact, losses, meta, streams, renamed, unreadable } = &plan.preview;
+    let Preview {
+        intact,
+        losses,
+        meta,
+        streams,
+        renamed,
+        unreadable,
+        may_split_transactions,
+        transactions,
+    } = &plan.preview;
     let time = |time: &Timestamp| date(time.unix_ms());
     let loss = |loss: &Loss| {
         json!({
@@ -91,6 +126,11 @@ pub(super) fn json(plan: &Plan) -> Json {
     let unreadable = unreadable.iter().map(|(node, range, error)| {
         json!({ "node": node.to_string(), "range": range.to_string(), "error": error })
     });
+    let transactions = transactions.iter().map(|keys| {
+        keys.iter()
+            .map(|(keyspace, key)| json!({ "keyspace": keyspace, "key": one_line(key.as_bytes()) }))
+            .collect::<Vec<_>>()
+    });
     json!({
         "survivors": names(plan.stores.iter().map(|store| store.node)),
         "lost": names(plan.lost.iter().map(|node| node.id)),
@@ -102,6 +142,8 @@ pub(super) fn json(plan: &Plan) -> Json {
             MetaLoss::After(to) => json!({ "state": "partial", "complete_to": time(to) }),
             MetaLoss::All => json!({ "state": "lost" }),
         },
+        "may_split_transactions": may_split_transactions,
+        "open_transactions": transactions.collect::<Vec<_>>(),
         "renamed_keyspaces": renamed,
         "unreadable_replicas": unreadable.collect::<Vec<_>>(),
     })

@@ -6,7 +6,7 @@
 use std::io;
 
 use latitude_consensus::{Bases, LeaderToken, inspect, offline};
-use latitude_range::{Content, Staged, ValueRow};
+use latitude_range::{Content, Range, RangeMeta, Staged, ValueRow};
 use latitude_recovery::{Restart, Source, StorePlan};
 use latitude_storage::{Batch, Column, View, key};
 use latitude_types::{Key, KeyspaceId, RangeId, WriteTime};
@@ -20,10 +20,16 @@ pub(super) fn stage(view: &dyn View, plan: &StorePlan) -> io::Result<Batch> {
     let restarted: Vec<_> = plan.restarts.iter().map(|restart| &restart.meta).collect();
     let (mut staged, mut removals) = (Staged::new(view), Batch::new());
     let mut leftovers = Bases::gaps(view)?;
+    let mut additions = Batch::new();
     delete(&mut removals, Column::Node, key::node::gaps());
     for (range, replica) in stored.iter().filter(|(range, _)| !plan.kept.contains(range)) {
         if plan.restarts.iter().any(|restart| restart.source == Source::Log(range)) {
             let replayed = offline::replay(view, range, replica.generation, &mut staged)?;
+            for restart in
+                plan.restarts.iter().filter(|restart| restart.source == Source::Log(range))
+            {
+                stage_records(&replayed.ranges, &restart.meta, &mut additions);
+            }
             leftovers.extend(replayed.split_off.into_iter().chain([replayed.meta]));
         } else if let Ok((meta, _)) = Bases::read(view, range) {
             leftovers.push(meta);
@@ -38,7 +44,6 @@ pub(super) fn stage(view: &dyn View, plan: &StorePlan) -> io::Result<Batch> {
             removals.delete(Column::Node, row(range));
         }
     }
-    let mut additions = Batch::new();
     for before in &leftovers {
         match before.keyspace {
             KeyspaceId::META if restarted.iter().any(|meta| meta.id == RangeId::META) => {}
@@ -54,6 +59,10 @@ pub(super) fn stage(view: &dyn View, plan: &StorePlan) -> io::Result<Batch> {
     }
     for restart in &plan.restarts {
         stage_restart(restart, &staged, &mut additions)?;
+        if let Source::Base(from) = restart.source {
+            let source = Range::open(from, view).map_err(io::Error::other)?;
+            stage_records(&[source], &restart.meta, &mut additions);
+        }
         if restart.meta.id == RangeId::META {
             stage_directory(restart, plan, &mut additions)?;
         }
@@ -91,6 +100,20 @@ fn stage_restart(restart: &Restart, staged: &Staged<'_>, batch: &mut Batch) -> i
     offline::stage_restart(meta, inspect::EntryId { leader, index: at.index }, learners, batch);
     stage_replica(meta.id, at.leader, batch);
     Ok(())
+}
+
+/// Gives a restarted range its part of the records of transactions. Without its vote, a transaction that has committed
+/// elsewhere would lose its writes here.
+fn stage_records(sources: &[Range], meta: &RangeMeta, batch: &mut Batch) {
+    for source in sources.iter().filter(|source| source.meta().overlaps(meta)) {
+        for record in source.locks().records() {
+            let row_key = key::local::record(meta.id, &record.id);
+            match record.within(meta) {
+                Some(part) => batch.put(Column::Base, row_key, part.encode()),
+                None => batch.delete(Column::Base, row_key),
+            }
+        }
+    }
 }
 
 fn stage_directory(meta: &Restart, plan: &StorePlan, batch: &mut Batch) -> io::Result<()> {
