@@ -37,5 +37,7 @@ mod snapshots;
 mod splits;
 mod sweeps;
 mod throttle;
+mod transaction_reads;
+mod transaction_workloads;
 mod waking;
 mod watches;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use latitude_range::{Delta, ValueRow};
+use latitude_range::{Delta, Record, ValueRow};
 use latitude_storage::key::base::{Row, RowKind, decode};
 use latitude_storage::{Column, Scan, View, key};
 use latitude_types::{KeyspaceId, NodeId, RangeId};
@@ -39,6 +39,17 @@ impl Cluster {
             }
         }
         Some(counts)
+    }
+
+    /// The records of transactions in a node's store, with their ranges; none while it is down.
+    pub fn records(&self, node: u32) -> Vec<(RangeId, Record)> {
+        let engine = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade();
+        let Some(engine) = engine.filter(|_| self.is_up(node)) else { return Vec::new() };
+        let rows = engine.scan(Column::Base, key::local::all().into()).flatten();
+        rows.filter_map(|(row_key, row)| {
+            Some((key::local::decode_record(&row_key)?.0, Record::decode(&row).ok()?))
+        })
+        .collect()
     }
 
     /// Whether a node that is up has a replica of a range, even a new one.

@@ -13,6 +13,7 @@
 //! [`expiring`] adds the key's expiry, and predicts the results of locks and of the conditions of transactions.
 
 mod expiring;
+mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -321,6 +322,9 @@ impl Values {
     /// Applies an operation whose result is `done`. Returns whether the model has the same result.
     fn log(&mut self, of: &Operation, at: WriteTime, done: &WriteResult, meta: &RangeMeta) -> bool {
         let Operation { id, key, op, removed_ids, .. } = of;
+        if let Ok(Some(step)) = of.step() {
+            return self.step(id, step, at.time, done, meta);
+        }
         let Some(transaction) = of.transaction().ok().flatten() else {
             let write = LogWrite { id, at, op, removed_ids, ttl_ms: of.ttl_ms() };
             return self.key(key, meta).log(&write, done);
@@ -334,8 +338,7 @@ impl Values {
             return *done == WriteResult::Failed { condition: condition as u32 };
         }
         for part in &transaction.writes {
-            let (op, removed_ids, ttl_ms) = (&part.op, &part.removed_ids[..], part.ttl_ms);
-            self.key(&part.key, meta).write(&LogWrite { id, at, op, removed_ids, ttl_ms });
+            self.key(&part.key, meta).write(&steps::log_write(id, at, part));
         }
         matches!(done, WriteResult::Written { version } | WriteResult::Edited { version, .. } if *version == at)
     }

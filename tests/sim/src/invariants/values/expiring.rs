@@ -1,10 +1,11 @@
 //! Adds expiry, locks and conditions to the model of a key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use latitude_range::{
-    Delta, LOSING_FOLDS_LEVEL, LockOp, Op, Precondition, ValueRow, ValueType, WriteResult,
+    Delta, LOSING_FOLDS_LEVEL, LockOp, Op, Precondition, TransactionWrite, ValueRow, ValueType,
+    WriteResult,
 };
 use latitude_types::{CommitTimestamp, OperationId, Timestamp, WriteTime};
 
@@ -20,6 +21,8 @@ pub(super) struct Expiring {
     changed: Timestamp,
     /// The local writes that were folded, or removed before their fold. Their TTLs no longer count.
     spent: BTreeSet<OperationId>,
+    /// The transactions that have locked the key, each with its write unless the lock is shared.
+    pub(super) locks: BTreeMap<OperationId, Option<TransactionWrite>>,
 }
 
 /// A log write to one key: an operation, or a part of a transaction.
@@ -39,6 +42,7 @@ impl Expiring {
             expires: None,
             changed: Timestamp::ZERO,
             spent: BTreeSet::new(),
+            locks: BTreeMap::new(),
         }
     }
 
@@ -119,7 +123,7 @@ impl Expiring {
 
     /// Removes the value in an entry with the time `now`, if its expiry is at or before `due`.
     pub(super) fn expire(&mut self, due: Timestamp, now: Timestamp) {
-        if self.expires.take_if(|expires| *expires <= due).is_none() {
+        if !self.locks.is_empty() || self.expires.take_if(|expires| *expires <= due).is_none() {
             return;
         }
         self.changed = now;
@@ -139,6 +143,7 @@ impl Expiring {
 
     /// Updates the expiry after the model has received a write.
     fn wrote(&mut self, time: WriteTime, ttl_ms: Option<u64>, now: Timestamp) {
+        assert!(self.locks.is_empty(), "the write at {time} changes a locked key");
         let (own, is_latest) = (ttl_ms.map(|ms| time.time.plus_ms(ms)), self.latest < Some(time));
         let decides = match self.model {
             Model::Register(_) => is_latest,
@@ -160,7 +165,7 @@ impl Expiring {
     /// Whether a row has this content, expiry and last change.
     pub(super) fn is(&self, row: Option<&ValueRow>, now: CommitTimestamp) -> bool {
         let has_times =
-            |row: &ValueRow| row.expires() == self.expires && row.commit_ts.time == self.changed;
+            |row: &ValueRow| row.expires() == self.expires && row.changed() == self.changed;
         matches!(self.model, Model::Unknown)
             || (self.model.is(row, now) && row.is_none_or(has_times))
     }

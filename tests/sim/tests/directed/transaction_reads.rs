@@ -1,0 +1,418 @@
+//! Reads, watches and folds beside an open transaction.
+//!
+//! n1 leads the keys below `m` and coordinates. Its messages to the leader of the other keys are slow, so a
+//! transaction first locks only `a`, and then has finished `a` while `x` is still locked.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use futures::StreamExt;
+use latitude_client::wire::command::Operation;
+use latitude_client::wire::transact_write::Operation as Write;
+use latitude_client::{Level, Session, wire};
+use latitude_rpc::ToWire;
+use latitude_sim::Cluster;
+use latitude_sim::workload::KEYSPACE;
+use tokio::time::sleep;
+use tokio::try_join;
+
+use super::script::{SECOND, Script, command, get, layout, play, put, regions, split_at};
+
+const DELAY: Duration = Duration::from_millis(500);
+/// Keys and their new values. An empty value deletes the key.
+type Writes = [(&'static str, &'static str)];
+const TRANSFER: &Writes = &[("a", "new"), ("x", "new")];
+
+/// Runs a script on five nodes. n3 follows both ranges, and n4 leads `x`.
+fn on_five_nodes(seed: u64, test: impl AsyncFnOnce(&Script) -> Result<()> + 'static) {
+    play(layout(seed, 5), split_at(&["m"]), async move |script| {
+        script.place("a", [1, 2, 3]).await?;
+        script.place("x", [3, 4, 5]).await?;
+        lead_and_fill(script, 4).await?;
+        script.on(|cluster| cluster.delay(1, 4, DELAY)).await;
+        Box::pin(test(script)).await
+    });
+}
+
+async fn lead_and_fill(script: &Script, leader_of_x: u32) -> Result<()> {
+    script.lead("a", 1).await?;
+    script.lead("x", leader_of_x).await?;
+    commit(script, 1, &[("a", "old"), ("x", "old")]).await?;
+    sleep(SECOND).await;
+    Ok(())
+}
+
+async fn commit(script: &Script, node: u32, writes: &Writes) -> Result<()> {
+    let write = |&(key, value): &(&'static str, &'static str)| {
+        let operation = match value {
+            "" => Write::Delete(wire::Delete { key: key.into(), ..Default::default() }),
+            _ => {
+                Write::Put(wire::Put { key: key.into(), value: value.into(), ..Default::default() })
+            }
+        };
+        let write = Some(wire::TransactWrite { operation: Some(operation), ttl_ms: None });
+        wire::CommitWrite { write, ..Default::default() }
+    };
+    let commit = wire::Commit { writes: writes.iter().map(write).collect(), ..Default::default() };
+    let reply =
+        script.send(node, Level::Strict, Operation::Commit(commit)).await.context("commit")?;
+    ensure!(
+        matches!(&reply.result, Some(wire::reply::Result::Commit(result)) if result.applied),
+        "{reply:?}"
+    );
+    Ok(())
+}
+
+fn is_locked(cluster: &Cluster, node: u32, key: &str) -> bool {
+    let mut writes = cluster.records(node).into_iter().flat_map(|(_, record)| record.writes);
+    writes.any(|write| write.key.as_bytes() == key.as_bytes())
+}
+
+/// Commits the writes, and starts `check` once a node has finished `a` but not `x`.
+async fn half_finished(
+    script: &Script,
+    node: u32,
+    writes: &Writes,
+    check: impl AsyncFnOnce() -> Result<()>,
+) -> Result<()> {
+    let check = Box::pin(async {
+        let is_half = move |cluster: &mut Cluster| {
+            is_locked(cluster, node, "x") && !is_locked(cluster, node, "a")
+        };
+        script.until("only x is locked", is_half).await?;
+        check().await
+    });
+    try_join!(Box::pin(commit(script, 1, writes)), check).map(drop)
+}
+
+fn get_many(keys: &[&'static str]) -> Operation {
+    Operation::GetMany(wire::GetMany { keys: keys.iter().map(|key| Bytes::from(*key)).collect() })
+}
+
+fn scan_from(start: &'static str) -> wire::Scan {
+    wire::Scan { start: start.into(), ..Default::default() }
+}
+
+/// The values of a reply. A page also has its keys, and the key at which it resumes.
+fn text(reply: &wire::Reply) -> String {
+    let value = |got: &wire::GetResult| {
+        got.value.as_ref().map_or("none".into(), |value| value.escape_ascii().to_string())
+    };
+    let words: Vec<String> = match &reply.result {
+        Some(wire::reply::Result::Get(got)) => vec![value(got)],
+        Some(wire::reply::Result::GetMany(many)) => many.results.iter().map(value).collect(),
+        Some(wire::reply::Result::Scan(page)) => {
+            let rows = page
+                .rows
+                .iter()
+                .map(|row| format!("{}={}", row.key.escape_ascii(), row.value.escape_ascii()));
+            let resume = page.resume.iter().map(|key| format!("..{}", key.escape_ascii()));
+            rows.chain(resume).collect()
+        }
+        other => vec![format!("{other:?}")],
+    };
+    words.join(" ")
+}
+
+async fn expect(
+    script: &Script,
+    node: u32,
+    read: wire::Command,
+    expected: &str,
+) -> Result<wire::Reply> {
+    let what = format!("{:?} at n{node}: {:?}", read.level(), read.operation);
+    let reply = Box::pin(script.host.send(node, read)).await.context(what.clone())?;
+    ensure!(text(&reply) == expected, "{what} returns `{}`, not `{expected}`", text(&reply));
+    Ok(reply)
+}
+
+fn strict(operation: Operation) -> wire::Command {
+    command(Level::Strict, operation)
+}
+
+fn sequential(operation: Operation) -> wire::Command {
+    command(Level::Sequential, operation)
+}
+
+#[test]
+fn after_one_write_was_read_a_strict_read_or_that_session_sees_the_other() {
+    on_five_nodes(1, async |script| {
+        half_finished(script, 3, TRANSFER, async || {
+            let token = expect(script, 1, strict(get("a")), "new").await?.token;
+            let reads = [
+                (4, strict(get("x")), "new"),
+                (4, strict(Operation::Scan(scan_from("m"))), "x=new"),
+                (3, strict(get_many(&["x", "y"])), "new none"),
+                (3, wire::Command { token: token.clone(), ..sequential(get("x")) }, "new"),
+                (3, wire::Command { max_staleness_ms: Some(400), ..sequential(get("x")) }, "new"),
+                // These do not wait.
+                (3, sequential(get("x")), "old"),
+                (3, wire::Command { token, ..command(Level::Causal, get("x")) }, "old"),
+                (3, command(Level::Eventual, get("x")), "old"),
+            ];
+            expect_all(script, reads).await
+        })
+        .await
+    });
+}
+
+async fn expect_all(
+    script: &Script,
+    reads: impl IntoIterator<Item = (u32, wire::Command, &'static str)>,
+) -> Result<()> {
+    let reads =
+        reads.into_iter().map(|(node, read, expected)| expect(script, node, read, expected));
+    futures::future::try_join_all(reads).await.map(drop)
+}
+
+#[test]
+fn a_strict_read_at_a_follower_waits_too() {
+    play(regions(2), split_at(&["m"]), async |script| {
+        lead_and_fill(script, 3).await?;
+        script.on(|cluster| cluster.delay(1, 3, DELAY)).await;
+        half_finished(script, 2, TRANSFER, async || {
+            let reply = expect(script, 2, strict(get("x")), "new").await?;
+            assert_eq!(reply.receipt.map(|receipt| receipt.node), Some(2));
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
+fn a_read_of_several_keys_has_both_writes_with_one_time() {
+    on_five_nodes(3, async |script| {
+        half_finished(script, 3, TRANSFER, async || {
+            // The range of x passes the moment of the read, but its lock is older.
+            script.send(4, Level::Strict, put("y", "later")).await?;
+            sleep(DELAY / 5).await;
+            // n2 polls x at another node.
+            let reply = expect(script, 2, sequential(get_many(&["a", "x"])), "new new").await?;
+            let Some(wire::reply::Result::GetMany(many)) = reply.result else { bail!("no values") };
+            assert_eq!(many.results[0].changed, many.results[1].changed);
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
+fn a_read_that_waits_omits_a_transaction_from_after_its_moment() {
+    on_five_nodes(4, async |script| {
+        let read = Box::pin(async {
+            script.until("a is locked", |cluster| is_locked(cluster, 1, "a")).await?;
+            script.send(1, Level::Strict, put("b", "new")).await?;
+            expect_all(
+                script,
+                [
+                    (1, sequential(get_many(&["a", "b"])), "old new"),
+                    (1, sequential(Operation::Scan(scan_from(""))), "a=old b=new ..m"),
+                ],
+            )
+            .await
+        });
+        try_join!(commit(script, 1, TRANSFER), read).map(drop)
+    });
+}
+
+#[test]
+fn a_page_with_a_later_row_gets_the_writes_of_the_transaction() {
+    on_five_nodes(5, async |script| {
+        script.strict().put("v", "old").await?;
+        let writes = [("a", "new"), ("u", "new"), ("v", ""), ("w", "new"), ("x", "new")];
+        half_finished(script, 3, &writes, async || {
+            script.send(4, Level::Strict, put("y", "later")).await?;
+            let all = || scan_from("m");
+            let pages = [
+                (all(), "u=new w=new x=new y=later"),
+                (wire::Scan { keys_only: true, ..all() }, "u= w= x= y="),
+                (wire::Scan { limit: 3, ..all() }, "u=new w=new x=new ..x\\x00"),
+                (wire::Scan { limit: 3, reverse: true, ..all() }, "y=later x=new w=new ..w"),
+            ];
+            expect_all(
+                script,
+                pages.map(|(scan, rows)| (4, sequential(Operation::Scan(scan)), rows)),
+            )
+            .await
+        })
+        .await
+    });
+}
+
+#[test]
+fn a_scan_ends_although_its_span_always_has_a_lock() {
+    on_five_nodes(6, async |script| {
+        let writer = |writes: &'static Writes, offset: Duration| {
+            Box::pin(async move {
+                sleep(offset).await;
+                for _ in 0..5 {
+                    commit(script, 1, writes).await?;
+                }
+                anyhow::Ok(())
+            })
+        };
+        let scan = async {
+            sleep(SECOND).await;
+            expect(script, 1, strict(Operation::Scan(scan_from(""))), "a=new b=new c=new ..m").await
+        };
+        try_join!(
+            writer(TRANSFER, Duration::ZERO),
+            writer(&[("b", "new"), ("y", "new")], SECOND / 3),
+            writer(&[("c", "new"), ("z", "new")], 2 * SECOND / 3),
+            scan,
+        )
+        .map(drop)
+    });
+}
+
+#[test]
+fn a_page_does_not_read_ahead_into_the_other_half_of_a_transaction() {
+    play(regions(7), split_at(&["m"]), async |script| {
+        lead_and_fill(script, 3).await?;
+        let scan = || sequential(Operation::Scan(scan_from("")));
+        // n2 does not even have the lock of a.
+        script.on(|cluster| cluster.hold(1, 2)).await;
+        commit(script, 3, TRANSFER).await?;
+        script.until("n2 has finished x", |cluster| !is_locked(cluster, 2, "x")).await?;
+        expect(script, 2, scan(), "a=old ..m").await?;
+        script.on(Cluster::release_all).await;
+        sleep(2 * SECOND).await;
+        expect(script, 2, scan(), "a=new x=new").await.map(drop)
+    });
+}
+
+#[test]
+fn a_replica_between_the_commit_time_and_the_finish_does_not_serve_the_old_value() {
+    on_five_nodes(8, async |script| {
+        half_finished(script, 3, TRANSFER, async || {
+            let token = script.send(4, Level::Strict, put("y", "later")).await?.token;
+            expect(script, 5, wire::Command { token, ..sequential(get("y")) }, "later").await?;
+            script.on(|cluster| cluster.delay(4, 5, DELAY / 2)).await;
+            Ok(())
+        })
+        .await?;
+        let read = || command(Level::Causal, get("x"));
+        let token = expect(script, 4, read(), "new").await?.token;
+        ensure!(script.on(|cluster| is_locked(cluster, 5, "x")).await, "n5 does not lag");
+        expect(script, 5, wire::Command { token, ..read() }, "new").await.map(drop)
+    });
+}
+
+/// A backup is such a watch, and a restore takes its events up to a time.
+#[test]
+fn a_barrier_has_both_writes_with_one_time() {
+    on_five_nodes(9, async |script| {
+        half_finished(script, 3, TRANSFER, async || {
+            let request = wire::WatchRequest {
+                keyspace: KEYSPACE.into(),
+                level: Level::Sequential.to_wire(),
+                initial: true,
+                barrier: true,
+                ..Default::default()
+            };
+            let mut frames = script.host.watch(2, request).await?;
+            let (mut last, mut complete_to) = (BTreeMap::new(), 0);
+            while complete_to == 0 {
+                let frame = frames.next().await.context("the watch has ended")??;
+                complete_to = frame.complete_to;
+                last.extend(
+                    frame.events.into_iter().map(|event| (event.key, (event.value, event.changed))),
+                );
+            }
+            let [a, x] = ["a", "x"].map(|key| &last[key.as_bytes()]);
+            ensure!(
+                a == x && a.0 == "new" && a.1 <= complete_to,
+                "{last:?}, complete to {complete_to}"
+            );
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
+fn a_near_cache_misses_for_a_session_that_has_seen_the_other_write() {
+    on_five_nodes(10, async |script| {
+        let keys = script.at(Level::Sequential).with_session(Session::new());
+        let cached = keys.cached("x").await?;
+        sleep(SECOND).await;
+        cached.get("x").await?;
+        assert_eq!(cached.cache_stats().map(|stats| stats.hits), Some(1));
+        half_finished(script, 3, TRANSFER, async || {
+            keys.clone().with_level(Level::Strict).get("a").await?;
+            // The cache renews its complete time.
+            sleep(DELAY * 2 / 3).await;
+            let entry = cached.get_entry("x").await?.value.context("x is missing")?;
+            assert_eq!(entry.bytes(), Some(&Bytes::from("new")));
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
+fn a_stuck_lock_stops_only_folds_and_strong_reads_of_its_key() {
+    on_five_nodes(11, async |script| {
+        let lose_quorum = async {
+            script.until("a is locked", |cluster| is_locked(cluster, 1, "a")).await?;
+            script.on(|cluster| (cluster.isolate(4), cluster.isolate(5))).await;
+            anyhow::Ok(())
+        };
+        let (committed, lost) = tokio::join!(commit(script, 1, TRANSFER), lose_quorum);
+        ensure!(committed.is_err() && lost.is_ok(), "{committed:?}, {lost:?}");
+
+        let began = script.host.now();
+        for key in ["b", "a", "c"] {
+            script.send(2, Level::Causal, put(key, "local")).await?;
+        }
+        let all = || get_many(&["a", "b", "c"]);
+        expect(script, 2, command(Level::Causal, all()), "local local local").await?;
+        ensure!(script.host.now() - began < DELAY, "causal requests have waited");
+
+        sleep(SECOND).await;
+        expect(script, 1, strict(get_many(&["0", "b", "c"])), "none local none").await?;
+        let before = log_index(script).await?;
+        let error = script.send(1, Level::Strict, get("a")).await.unwrap_err();
+        ensure!(error.message.contains("locked by an open transaction"), "{error}");
+        let entries = log_index(script).await? - before;
+        ensure!(entries < 10, "the leader has proposed {entries} entries at the lock");
+
+        script.on(Cluster::heal).await;
+        script.until("a is unlocked", |cluster| !is_locked(cluster, 1, "a")).await?;
+        sleep(SECOND).await;
+        expect(script, 1, strict(get("c")), "local").await.map(drop)
+    });
+}
+
+/// The last entry of the range of `a`.
+async fn log_index(script: &Script) -> Result<u64> {
+    let read = wire::Command { receipt: wire::ReceiptDetail::Full as i32, ..strict(get("b")) };
+    let receipt = script.host.send(1, read).await?.receipt;
+    Ok(receipt.and_then(|receipt| receipt.log).context("no log position")?.index)
+}
+
+/// The writes at n3 keep a fold in flight all the time.
+#[test]
+fn a_busy_range_proposes_a_stopped_fold_again() {
+    play(regions(12), split_at(&["m"]), async |script| {
+        lead_and_fill(script, 1).await?;
+        let write = |node: u32, key: &'static str| async move {
+            let send = &script.host.connect(node)?;
+            let puts = (0..200).map(|number: u32| async move {
+                sleep(number * SECOND / 50).await;
+                send(command(Level::Causal, put(key, "local"))).await
+            });
+            anyhow::Ok(futures::future::try_join_all(puts).await?.len())
+        };
+        let check = Box::pin(async {
+            sleep(SECOND).await;
+            commit(script, 1, TRANSFER).await?;
+            script.send(2, Level::Causal, put("c", "local")).await?;
+            sleep(SECOND).await;
+            expect(script, 1, strict(get("c")), "local").await
+        });
+        try_join!(write(2, "a"), write(3, "b"), check).map(drop)
+    });
+}
