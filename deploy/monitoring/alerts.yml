@@ -151,6 +151,34 @@ groups:
         annotations:
           summary: "Due keys on {{ $labels.instance }} have waited for {{ $value | humanizeDuration }}"
           description: "Sequential reads and watches still show them. Check the node's load, and that all nodes are reachable."
+      - alert: LatitudeBackupIsLate
+        expr: min by (job, place) (latitude_backup_overdue) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup in {{ $labels.place }} has missed its next save"
+          description: "Check its job. If it will not run again, use `latitude backup forget`."
+      - alert: LatitudeConsumerFails
+        expr: min by (job, consumer) (latitude_consumer_failing) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The consumer {{ $labels.consumer }} fails"
+          description: "`latitude consumer list` shows the error."
+      - alert: LatitudeConsumerLags
+        expr: min by (job, consumer) (latitude_consumer_lag_seconds) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The consumer {{ $labels.consumer }} is {{ $value | humanizeDuration }} behind"
+          description: "Its runner has stopped or is too slow. Exclude periodic consumers from this rule."
+      - alert: LatitudeHoldEnds
+        expr: max by (job, place, consumer) (latitude_backup_hold_left_seconds or latitude_consumer_hold_left_seconds) < 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.place }}{{ $labels.consumer }} loses its deletions in {{ $value | humanizeDuration }}"
+          description: "It must then read all keys again. Run it, remove it, or raise --keep-deletes."
       - alert: LatitudeFailures
         expr: |
           sum by (instance) (rate(latitude_operations_total{result=~"INTERNAL|NO_QUORUM|NO_LEADER|DEADLINE_EXCEEDED|TOO_MANY_REQUESTS|UNFOLDED_QUOTA"}[5m]))

@@ -51,6 +51,7 @@ async fn a_node_reports_liveness_readiness_and_documented_metrics() -> Result<()
     unknown_paths_are_refused(&node).await?;
     a_node_in_no_cluster_lives_and_is_not_ready(&outside).await?;
     outside.stop().await?;
+    add_a_backup_and_a_consumer(&node).await?;
     let peer = start("peer", &["--join", &node.address().to_string()])?;
     documented_metrics_are_exported(&node).await?;
     metrics_come_in_the_accepted_format(&node).await?;
@@ -208,6 +209,23 @@ async fn a_node_in_no_cluster_lives_and_is_not_ready(node: &Single) -> Result<()
     Ok(())
 }
 
+/// Their metrics exist only while they do.
+async fn add_a_backup_and_a_consumer(node: &Single) -> Result<()> {
+    let admin = node.client().admin();
+    let keyspace_ids =
+        admin.export_keyspaces().await?.iter().map(|keyspace| keyspace.keyspace_id).collect();
+    admin
+        .record_backup(v1::RecordBackupRequest {
+            place: "b".into(),
+            keyspace_ids,
+            ..Default::default()
+        })
+        .await?;
+    let consumer = node.client().keyspace("default").consumer("mail", "").until_idle();
+    Box::pin(consumer.run(|_| async { Ok(()) }, std::future::pending())).await?;
+    Ok(())
+}
+
 async fn documented_metrics_are_exported(node: &Single) -> Result<()> {
     let raw = Raw::to(node.address())?;
     raw.execute(raw::command("default", raw::put("k", "v"))).await?;
@@ -224,6 +242,7 @@ async fn documented_metrics_are_exported(node: &Single) -> Result<()> {
     let counted = eventually("it has measured its peer", async || {
         let (_, counted) = http(node.address(), "/metrics").await?;
         ensure!(counted.contains("latitude_round_trip_seconds{"), "{counted}");
+        ensure!(counted.contains("latitude_consumer_lag_seconds{consumer=\"mail\"}"), "{counted}");
         Ok(counted)
     })
     .await?;

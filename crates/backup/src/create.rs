@@ -4,6 +4,7 @@
 //! step of a [`Backup::save`] also has the moments that the files up to it can restore.
 
 mod followed;
+pub(crate) mod report;
 pub(crate) mod steps;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ use latitude_directory::is_restore_keyspace;
 use tokio::time::{Instant, sleep_until};
 
 use self::followed::Followed;
+use self::report::Reporter;
 use self::steps::Steps;
 use crate::catalog::{Catalog, read_manifest};
 use crate::format::{Change, Manifest, Moments, Record};
@@ -43,6 +45,8 @@ pub struct Options {
     pub any_cluster: bool,
     /// Also saves roles and users.
     pub users: bool,
+    /// The planned time between two saves, by which the cluster judges whether one is late.
+    pub every: Option<Duration>,
     /// How long a keyspace may be unavailable, and a node may take to fold its local writes.
     pub timeout: Duration,
 }
@@ -66,6 +70,8 @@ pub struct Saved {
     pub recopied: Vec<String>,
     /// Whether the cluster has an unfinished restore.
     pub has_restore: bool,
+    /// Why the cluster has not recorded this save.
+    pub unrecorded: Option<latitude_client::Error>,
     /// The names in the selection that no keyspace has.
     pub unknown: Vec<String>,
 }
@@ -80,6 +86,7 @@ pub struct Backup {
     /// The keyspaces of which earlier runs have added files to the chain.
     with_files: BTreeSet<u32>,
     steps: Steps,
+    reporter: Reporter,
     /// The first moment of the chain.
     began: Option<Timestamp>,
     /// The records omit no change that matters at this time or later.
@@ -140,6 +147,7 @@ impl Backup {
             with_files,
             omitted: Vec::new(),
             client: client.clone(),
+            reporter: Reporter::new(client, place, options.every),
             options,
             began,
             exact_from: Timestamp(last.exact_from),
@@ -162,6 +170,10 @@ impl Backup {
     pub async fn save(&mut self) -> Result<Saved> {
         let client = self.client.clone();
         self.refresh_keyspaces().await?;
+        if self.began.is_none() {
+            // The report at the end repeats a lasting error.
+            Box::pin(self.reporter.report(&self.keyspaces, None)).await;
+        }
         let folded = folds::wait(&client, self.options.selection.clone(), self.options.timeout);
         self.saved.unfolded = self.read_during(folded).await??;
         let mut to = self.reach_moment().await?;
@@ -179,6 +191,7 @@ impl Backup {
         self.keyspaces.iter_mut().for_each(|keyspace| keyspace.is_whole = true);
         let (is_full, keyspaces) = (self.began.is_none(), self.keyspaces.len());
         self.began.get_or_insert(from);
+        self.saved.unrecorded = Box::pin(self.reporter.report(&self.keyspaces, Some(to))).await;
         Ok(Saved { moment: to, is_full, keyspaces, bytes, ..std::mem::take(&mut self.saved) })
     }
 

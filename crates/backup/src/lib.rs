@@ -1,4 +1,4 @@
-//! Backups. A backup is a watch of every keyspace that is written to files, so nodes keep no state for it.
+//! Backups. A backup is a watch of every keyspace that is written to files. The cluster records only its progress.
 //!
 //! ```text
 //!   cluster ── watches ─▶ Backup ─▶ data files, then a manifest ─▶ Place ─▶ Catalog ─▶ restore, verify, prune
@@ -35,6 +35,7 @@ mod tests;
 mod upkeep;
 
 pub use catalog::{Catalog, Chain, Moment, SavedKeyspace};
+pub use create::report::recorded_name;
 pub use create::{Backup, Options, Saved};
 pub use format::{Change, DataFile, Moments, Record};
 pub use keys::Keys;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use latitude_types::{Epoch, Error, Key, KeySpan, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
 
+use crate::backups::BackupRecord;
 use crate::format::{EXPIRY_LEVEL, REGIONS_LEVEL};
 use crate::homes::HomeIndex;
 use crate::moves::Move;
@@ -277,6 +278,13 @@ impl Directory {
 
     fn text_row(&self, key: &Key) -> Option<&str> {
         self.other_rows.get(key.as_bytes()).and_then(|value| std::str::from_utf8(value).ok())
+    }
+
+    /// The recorded backups, by place.
+    pub fn backups(&self) -> impl Iterator<Item = BackupRecord> {
+        let rows = self.other_rows.range(key::BACKUP.as_bytes().to_vec()..);
+        let rows = rows.take_while(|(key, _)| key.starts_with(key::BACKUP.as_bytes()));
+        rows.filter_map(|(_, value)| BackupRecord::decode(value))
     }
 
     /// The history of replica moves, by range and then oldest first. Skips records from a later version.

@@ -11,6 +11,7 @@
 //!     next/prefer/‹keyspace›, next/readers/‹keyspace›   the leader preference; whether learners follow readers
 //!     next/homes/‹keyspace›   the homes of key prefixes
 //!     next/user/‹name›, next/role/‹name›   users and roles
+//!     next/backup/‹place›   the progress of a backup
 //!     next/move/‹range›/‹generation›   the history of replica moves, for operators
 //! ```
 //!
@@ -22,6 +23,7 @@
 //! This crate is pure. It builds a [`Directory`] from rows, provides lookups, and defines the allowed changes
 //! of records. It does not read or write rows, and does not know the leaders of ranges.
 
+mod backups;
 mod change;
 mod directory;
 mod format;
@@ -34,6 +36,7 @@ mod record;
 mod restore;
 mod users;
 
+pub use backups::BackupRecord;
 pub use change::{Change, ChangeError, Members, Placement};
 pub use directory::{Directory, DirectoryError};
 pub use format::{CHANGES_LEVEL, EXPIRY_LEVEL, LEVEL, META_LEVEL, REGIONS_LEVEL, SPLIT_LEVEL};

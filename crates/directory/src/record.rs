@@ -132,6 +132,13 @@ pub mod key {
         make(ROLE, name)
     }
 
+    pub(crate) const BACKUP: &str = "next/backup/";
+
+    /// The key of a backup's record. The caller has checked that the place has at most 1024 bytes.
+    pub fn backup(place: &str) -> Key {
+        make(BACKUP, place)
+    }
+
     pub(crate) const MOVE: &str = "next/move/";
 
     /// The key of a replica move's history record.

@@ -9,12 +9,14 @@
 
 pub(crate) mod audit;
 pub(crate) mod backup;
+pub(crate) mod backup_records;
 pub(crate) mod deltas;
 pub(crate) mod explain;
 pub(crate) mod explain_key;
 pub(crate) mod forward;
 pub(crate) mod incident;
 pub(crate) mod keyspaces;
+pub(crate) mod lag;
 pub(crate) mod load;
 pub(crate) mod locate;
 pub(crate) mod moves;
@@ -26,6 +28,7 @@ pub(crate) mod salvage;
 pub(crate) mod settings;
 pub(crate) mod status;
 mod survival;
+pub(crate) mod transactions;
 pub(crate) mod users;
 
 use latitude_directory::Directory;

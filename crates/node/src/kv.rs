@@ -8,13 +8,16 @@
 //!
 //! [`Kv::parse`] turns a command into a [`Request`](request::Request), and [`Kv::execute`] returns its reply. [`meta`]
 //! uses the same path for the records of the meta range. The layer exists once the node has joined. Its tasks turn
-//! request counts into rates, expire keys, and serve the [`watch`]es.
+//! request counts into rates, expire keys, settle transactions ([`commit`]), and serve the [`watch`]es.
 //!
 //! This layer knows nothing about users, quotas or connections. The gateway checks those before it calls.
 
+pub(crate) mod commit;
+pub(crate) mod consumers;
 mod disk;
 mod expiry;
 pub(crate) mod features;
+mod holds;
 pub(crate) mod lookup;
 pub(crate) mod meta;
 pub(crate) mod meters;
@@ -43,6 +46,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use self::commit::{Transactions, monitor};
 use self::expiry::Expirer;
 use self::meters::Meters;
 use self::watch::keeper::{self, DeltaSignals};
@@ -60,10 +64,13 @@ pub(crate) struct Kv {
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) streams: Streams,
     pub(crate) meters: Arc<Meters>,
+    pub(crate) transactions: Arc<Transactions>,
     /// The last failure of a causal read whose row has a cause that this node may lack.
     pub(crate) missing_cause: Arc<Mutex<Option<(Instant, Error)>>>,
     own_ids: Arc<Mutex<OwnIds>>,
     expirer: Arc<Expirer>,
+    /// The consumers, as this node last read them.
+    pub(crate) consumers: Arc<Mutex<Vec<consumers::Consumer>>>,
     delta_signals: Arc<DeltaSignals>,
     /// One permit for each page of a query that may be processed at a time.
     queries: Arc<Semaphore>,
@@ -77,8 +84,10 @@ impl Kv {
             replicas: Arc::clone(replicas),
             streams: streams.clone(),
             meters: Arc::default(),
+            transactions: Arc::default(),
             missing_cause: Arc::default(),
             expirer: Arc::default(),
+            consumers: Arc::default(),
             delta_signals: Arc::default(),
             queries: query::permits(),
             own_ids: Arc::new(Mutex::new(OwnIds::new(&mut replicas.host.random.lock()))),
@@ -91,6 +100,8 @@ impl Kv {
         self.host.tasks.spawn("expiry", expiry::run(Arc::clone(self)));
         self.host.tasks.spawn("change buffers", keeper::keep_buffers(Arc::clone(self)));
         self.host.tasks.spawn("delta signals", keeper::signal_deltas(Arc::clone(self)));
+        self.host.tasks.spawn("holds", holds::run(Arc::clone(self)));
+        self.host.tasks.every("transactions", monitor::CHECK_EVERY, monitor::job(Arc::clone(self)));
     }
 
     /// The time at which a causal or eventual read hides due registers. A node whose clock is out of sync uses only

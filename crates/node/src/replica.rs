@@ -13,6 +13,8 @@ pub(crate) mod closed_timestamps;
 pub(crate) mod distant;
 mod floors;
 pub(crate) mod handle;
+pub(crate) mod holds;
+pub(crate) mod lock_queue;
 pub(crate) mod log_room;
 pub(crate) mod proposer;
 pub(crate) mod quarantine;
@@ -47,6 +49,8 @@ pub(crate) struct Replicas {
     pub(crate) snapshots: Snapshots,
     /// Damaged replicas, with the reason. They wait for a rebuild.
     pub(crate) quarantined: Mutex<BTreeMap<RangeId, String>>,
+    /// The ranges that the stuck transactions in these replicas wait for.
+    pub(crate) awaited_ranges: Mutex<BTreeSet<RangeId>>,
     /// The last report of the store's scrub.
     pub(crate) scrub: Mutex<Report>,
     /// Notified when a replica may have to be opened, replaced or deleted although the directory is the same.
@@ -56,6 +60,8 @@ pub(crate) struct Replicas {
     /// The ranges with a closed timestamp that is not stored yet.
     newly_closed: Mutex<BTreeSet<RangeId>>,
     met_floors: MetFloors,
+    /// The positions for which sweeps keep tombstones.
+    pub(crate) holds: Mutex<holds::Holds>,
     open: RwLock<BTreeMap<RangeId, Replica>>,
 }
 
@@ -67,11 +73,13 @@ impl Replicas {
             registry: Registry::default(),
             snapshots,
             quarantined: Mutex::default(),
+            awaited_ranges: Mutex::default(),
             scrub: Mutex::default(),
             reconcile: Notify::new(),
             changes: Changes::default(),
             newly_closed: Mutex::default(),
             met_floors: MetFloors::default(),
+            holds: Mutex::default(),
             open: RwLock::default(),
         }
     }

@@ -8,6 +8,7 @@ mod catalog;
 mod central;
 mod cluster;
 mod compression;
+mod consumers;
 mod detours;
 mod disk;
 mod everyday;

@@ -21,6 +21,19 @@ async fn a_hot_key_is_named_only_to_a_user_who_may_read_it() -> Result<()> {
         Ok(())
     })
     .await?;
+    // Nor may such a user silence the alert for a backup.
+    let keyspace_ids =
+        ada.export_keyspaces().await?.iter().map(|keyspace| keyspace.keyspace_id).collect();
+    let backup = latitude_client::wire::RecordBackupRequest {
+        place: "b".into(),
+        keyspace_ids,
+        ..Default::default()
+    };
+    super::refused(
+        ada.record_backup(backup).await,
+        latitude_client::Reason::PermissionDenied,
+        "`read`",
+    )?;
     it.fixture.passed();
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! `latitude backup`: saves a cluster, and looks after its backups.
 
+mod forget;
 mod save;
 mod upkeep;
 
@@ -47,6 +48,8 @@ enum BackupCommand {
     Verify(upkeep::VerifyArgs),
     /// Delete old chains
     Prune(upkeep::PruneArgs),
+    /// Remove the cluster's record of a backup that will not run again. Its files stay
+    Forget(forget::ForgetArgs),
 }
 
 pub(super) async fn run(args: BackupArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
@@ -55,6 +58,7 @@ pub(super) async fn run(args: BackupArgs, output: &mut Output<'_>) -> Result<Exi
         BackupCommand::Follow(args) => Box::pin(save::follow(args, output)).await,
         BackupCommand::List(args) => upkeep::list(args, output).await,
         BackupCommand::Verify(args) => upkeep::verify(args, output).await,
+        BackupCommand::Forget(args) => Box::pin(forget::run(args, output)).await,
         BackupCommand::Prune(args) => upkeep::prune(args, output).await,
     }
 }

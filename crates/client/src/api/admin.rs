@@ -15,7 +15,7 @@ use tonic::{Response, Status};
 
 use crate::api::client::{Client, IntoRead};
 use crate::model::answer::unexpected_reply;
-use crate::net::feature::{VERSIONS_LEVEL, not_enabled};
+use crate::net::feature::{EDITS_LEVEL, VERSIONS_LEVEL, not_enabled};
 use crate::net::link::{Link, attempt_timeout};
 use crate::net::race::race;
 use crate::net::transport::Channel;
@@ -40,8 +40,8 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
-    /// The feature that the call uses, if an old node would ignore its fields.
-    feature: Option<&'static str>,
+    /// The feature that the call uses and its level, if an old node would ignore or misreport the call.
+    feature: Option<(&'static str, u32)>,
 }
 
 /// Whether a call may be retried when its outcome is unknown.
@@ -62,8 +62,12 @@ impl Admin {
 
     /// A client for a call that may set a default TTL, a group separator or the time to keep deletes.
     fn for_keyspace_options(&self, are_set: bool) -> Self {
-        let feature = are_set.then_some("default TTLs, groups and kept deletes");
+        let feature = are_set.then_some(("default TTLs, groups and kept deletes", VERSIONS_LEVEL));
         Self { client: self.client.clone(), feature }
+    }
+
+    fn for_backup_records(&self) -> Self {
+        Self { client: self.client.clone(), feature: Some(("records of backups", EDITS_LEVEL)) }
     }
 
     /// Initializes a cluster from the first node that replies and its `--join` list. Waits up to `wait`
@@ -164,6 +168,14 @@ impl Admin {
             Box::pin(async move { admin.move_replica(request).await })
         });
         reply.await
+    }
+
+    /// Lists the oldest open transactions, and the ranges that they wait for.
+    pub async fn transactions(&self) -> Result<v1::ListTransactionsReply> {
+        self.read(v1::ListTransactionsRequest {}, |mut admin, request| {
+            Box::pin(async move { admin.list_transactions(request).await })
+        })
+        .await
     }
 
     /// Lists the replica moves that are in progress or have recently ended.
@@ -337,6 +349,25 @@ impl Admin {
         let mut replies = std::mem::take(&mut own.others);
         replies.push(own);
         Ok(replies)
+    }
+
+    /// Records the progress of a backup. The cluster then reports its age, and keeps the deletions that it needs.
+    pub async fn record_backup(&self, request: v1::RecordBackupRequest) -> Result<()> {
+        let checked = self.for_backup_records();
+        let reply = checked.change(Repeat::Safe, request, |mut admin, request| {
+            Box::pin(async move { admin.record_backup(request).await })
+        });
+        reply.await.map(drop)
+    }
+
+    /// Removes the record of a backup. Returns whether there was one.
+    pub async fn forget_backup(&self, place: &str) -> Result<bool> {
+        let request = v1::ForgetBackupRequest { place: place.into() };
+        let checked = self.for_backup_records();
+        let reply = checked.change(Repeat::Safe, request, |mut admin, request| {
+            Box::pin(async move { admin.forget_backup(request).await })
+        });
+        Ok(reply.await?.found)
     }
 
     /// Returns all roles and users, with the hashes of their passwords and tokens.
@@ -522,7 +553,7 @@ impl Admin {
                 Ok((number, feature_level)) => (links.remove(number), feature_level),
                 Err(error) => return Err(last.unwrap_or(error)),
             };
-            if let Some(feature) = self.feature.filter(|_| feature_level < VERSIONS_LEVEL) {
+            if let Some((feature, _)) = self.feature.filter(|(_, level)| feature_level < *level) {
                 // An earlier node may have applied the call.
                 let rejected = not_enabled(link.address(), feature);
                 return Err(last.filter(Error::may_have_applied).unwrap_or(rejected));

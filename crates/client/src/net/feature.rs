@@ -10,8 +10,8 @@ use latitude_types::{Error, Reason};
 /// The feature level that has TTLs, locks, watches, transactions and reads of several keys.
 pub(crate) const VERSIONS_LEVEL: u32 = 5;
 
-/// The feature level that has touches, edits and partial reads.
-const EDITS_LEVEL: u32 = 6;
+/// The feature level that has touches, edits, partial reads and records of backups.
+pub(crate) const EDITS_LEVEL: u32 = 6;
 
 /// Returns the name of a feature that a command uses, and that a node with this feature level lacks.
 pub(crate) fn missing(command: &v1::Command, level: u32) -> Option<&'static str> {

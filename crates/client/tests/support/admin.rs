@@ -95,6 +95,14 @@ impl Admin for FakeAdmin {
         Ok(Response::new(v1::ListRangesReply { ranges: vec![range] }))
     }
 
+    async fn list_transactions(
+        &self,
+        _: Request<v1::ListTransactionsRequest>,
+    ) -> Result<Response<v1::ListTransactionsReply>, Status> {
+        self.record("list_transactions")?;
+        Ok(Response::new(v1::ListTransactionsReply::default()))
+    }
+
     async fn list_deltas(
         &self,
         _: Request<v1::ListDeltasRequest>,
@@ -151,6 +159,22 @@ impl Admin for FakeAdmin {
     ) -> Result<Response<v1::ListUsersReply>, Status> {
         self.record("list_users")?;
         Ok(Response::new(v1::ListUsersReply::default()))
+    }
+
+    async fn record_backup(
+        &self,
+        _: Request<v1::RecordBackupRequest>,
+    ) -> Result<Response<v1::RecordBackupReply>, Status> {
+        self.record("record_backup")?;
+        Ok(Response::new(v1::RecordBackupReply::default()))
+    }
+
+    async fn forget_backup(
+        &self,
+        _: Request<v1::ForgetBackupRequest>,
+    ) -> Result<Response<v1::ForgetBackupReply>, Status> {
+        self.record("forget_backup")?;
+        Ok(Response::new(v1::ForgetBackupReply::default()))
     }
 
     async fn export_keyspaces(

@@ -30,6 +30,7 @@ pub(crate) fn status(
     let ranges = replicas.all();
     let identity = replicas.cluster.identity.lock().clone();
     let reading = replicas.host.clock.hybrid().reading();
+    let lag = kv.map(super::lag::Lag::read).unwrap_or_default();
     v1::StatusReply {
         cluster_id: membership
             .as_ref()
@@ -62,7 +63,10 @@ pub(crate) fn status(
             .chain(kv.and_then(late_expiry))
             .chain(kv.and_then(blocked_expiry))
             .chain(kv.and_then(failed_causal_read))
+            .chain(lag.warnings())
             .collect(),
+        backups: lag.backups,
+        consumers: lag.consumers,
     }
 }
 

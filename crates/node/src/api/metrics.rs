@@ -5,6 +5,7 @@ mod certificates;
 pub(crate) mod format;
 mod gauges;
 mod hot_keys;
+mod lag;
 mod process;
 mod ranges;
 
@@ -17,11 +18,15 @@ use prometheus_client::registry::Registry;
 use self::certificates::Certificates;
 use self::gauges::Readings;
 use self::hot_keys::HotKeys;
+use self::lag::LagGauges;
 use self::process::Process;
 use self::ranges::Ranges;
 use crate::api::service::Services;
 use crate::auth::access::Principal;
 use crate::host::metrics::Metrics;
+
+/// The bytes that are percent-encoded in a label.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\').add(b'%');
 
 /// The Prometheus registry of one node.
 pub(crate) struct Exporter {
@@ -30,6 +35,7 @@ pub(crate) struct Exporter {
     readings: Readings,
     certificates: Certificates,
     hot_keys: HotKeys,
+    lag: LagGauges,
     ranges: Ranges,
 }
 
@@ -40,8 +46,9 @@ impl Exporter {
         let certificates = Certificates::register(&mut registry);
         let hot_keys = HotKeys::register(&mut registry);
         let ranges = Ranges::register(&mut registry);
+        let lag = LagGauges::register(&mut registry);
         metrics.register(&mut registry);
-        Self { registry: Mutex::new(registry), ranges, readings, certificates, hot_keys }
+        Self { registry: Mutex::new(registry), lag, ranges, readings, certificates, hot_keys }
     }
 
     /// All metrics as OpenMetrics text. Hot keys are named only if the principal may read them.
@@ -56,6 +63,7 @@ impl Exporter {
         self.readings.refresh(services, kv, health);
         self.certificates.refresh(&services.host);
         self.hot_keys.refresh(kv, principal);
+        self.lag.refresh(kv);
         self.ranges.refresh(kv);
         // The names of the process metrics have no prefix.
         let mut process = Registry::default();
@@ -70,6 +78,5 @@ impl Exporter {
 
 /// The first 64 bytes of a user's text as a label value. Bytes that would end a label or its line are percent-encoded.
 fn label(text: &[u8]) -> String {
-    const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\').add(b'%');
     percent_encode(&text[..text.len().min(64)], ESCAPED).to_string()
 }

@@ -65,6 +65,7 @@ const CALLS: &[(&str, Access)] = &[
     ("/latitude.v1.Admin/ListRanges", Access::Monitor),
     ("/latitude.v1.Admin/ListHomes", Access::Monitor),
     ("/latitude.v1.Admin/ListDeltas", Access::Monitor),
+    ("/latitude.v1.Admin/ListTransactions", Access::Monitor),
     ("/latitude.v1.Admin/ListOrigins", Access::Monitor),
     ("/latitude.v1.Admin/ListMoves", Access::Monitor),
     ("/latitude.v1.Admin/Plan", Access::Monitor),
@@ -76,6 +77,9 @@ const CALLS: &[(&str, Access)] = &[
     ("/latitude.v1.Admin/History", Access::Monitor),
     ("/latitude.v1.Admin/Diagnose", Access::Admin),
     ("/latitude.v1.Admin/Configure", Access::Admin),
+    // It also needs the right to read the keyspaces of the backup.
+    ("/latitude.v1.Admin/RecordBackup", Access::Monitor),
+    ("/latitude.v1.Admin/ForgetBackup", Access::Admin),
     ("/latitude.v1.Admin/Init", Access::Admin),
     ("/latitude.v1.Admin/SetOrigin", Access::Admin),
     ("/latitude.v1.Admin/CreateKeyspace", Access::Admin),

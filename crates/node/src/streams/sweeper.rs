@@ -17,14 +17,16 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use latitude_consensus::{BackgroundBudget, LeaderToken, Summary, Work};
 use latitude_range::{Body, Reader, Sweep, SweepCursor, SweepPlan, SweepStep};
-use latitude_storage::{Engine, Lane, Tier, offload};
+use latitude_storage::{Lane, Tier, offload};
 use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::Streams;
+use crate::host::Host;
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
+use crate::replica::holds;
 use crate::replica::quiescence::Visits;
 
 /// How often to check whether a range needs a sweep.
@@ -40,11 +42,30 @@ struct SweepState {
     token: Option<LeaderToken>,
     cursor: SweepCursor,
     waiting: bool,
+    /// Whether a scan has had a hold. The cursor may then wait for days, also after the hold has ended.
+    was_held: bool,
+}
+
+/// The reasons to keep the tombstones of a range for longer than ten minutes.
+#[derive(Clone, Copy)]
+struct Keeping {
+    setting: Option<Duration>,
+    hold: Option<Timestamp>,
+}
+
+impl Keeping {
+    fn apply(self, sweep: Sweep, now: Timestamp) -> Sweep {
+        let held_ms = self.hold.map_or(0, |hold| holds::keep_ms(hold, now));
+        Sweep {
+            keep_deletes_ms: held_ms.max(self.setting.unwrap_or_default().as_millis() as u64),
+            ..sweep
+        }
+    }
 }
 
 /// Runs the scans of all ranges.
 struct Scanner {
-    engine: Arc<dyn Engine>,
+    host: Arc<Host>,
     budget: Arc<BackgroundBudget>,
     /// One scan runs at a time, because its cost is known only afterwards.
     turn: Mutex<()>,
@@ -62,7 +83,7 @@ enum Outcome {
 pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
     let mut ranges: BTreeMap<RangeId, SweepState> = BTreeMap::new();
     let scanner = Arc::new(Scanner {
-        engine: Arc::clone(&replicas.host.engine),
+        host: Arc::clone(&replicas.host),
         budget: Arc::clone(replicas.snapshots.background()),
         turn: Mutex::new(()),
     });
@@ -140,11 +161,16 @@ impl SweepState {
         let now = replicas.host.clock.estimate();
         let Summary { meta, garbage, .. } = handle.group.summary()?;
         let handle = handle.clone();
-        let keeping = |sweep| {
+        let hold = garbage.span.as_ref().and_then(|_| {
+            replicas.holds.lock().oldest(meta.keyspace, &meta.span, meta.gc_commit_ts.time)
+        });
+        if self.was_held && hold.is_none() {
+            (self.cursor, self.was_held) = (SweepCursor::default(), false);
+        }
+        let keeping = || {
             let directory = replicas.cluster.catalog.current();
             let keyspace = directory.keyspaces().find(|keyspace| keyspace.id == meta.keyspace);
-            let keep = keyspace.and_then(|keyspace| keyspace.options.keep_deletes);
-            Sweep { keep_deletes_ms: keep.unwrap_or_default().as_millis() as u64, ..sweep }
+            Keeping { setting: keyspace.and_then(|keyspace| keyspace.options.keep_deletes), hold }
         };
         match self.cursor.next(now, meta.last_commit_ts, &garbage, &meta.origins, stable) {
             SweepStep::Idle => None,
@@ -157,10 +183,11 @@ impl SweepState {
                 }))
             }
             SweepStep::Scan(sweep) => {
-                Some(Box::pin(scan(Arc::clone(scanner), handle, now, keeping(sweep))))
+                self.was_held |= hold.is_some();
+                Some(Box::pin(scan(Arc::clone(scanner), handle, now, sweep, keeping())))
             }
             SweepStep::Close(sweep) => {
-                let sweep = keeping(sweep);
+                let sweep = keeping().apply(sweep, now);
                 Some(Box::pin(async move {
                     if propose(&handle, sweep).await { Outcome::Done } else { Outcome::Failed }
                 }))
@@ -170,9 +197,17 @@ impl SweepState {
 }
 
 /// Scans the base for the rows that a sweep would remove, and proposes the sweep if there are any.
-async fn scan(scanner: Arc<Scanner>, handle: Replica, now: Timestamp, sweep: Sweep) -> Outcome {
-    let Scanner { engine, budget, turn } = &*scanner;
-    let (range, store, planned) = (handle.id(), Arc::clone(engine), sweep.clone());
+async fn scan(
+    scanner: Arc<Scanner>,
+    handle: Replica,
+    now: Timestamp,
+    sweep: Sweep,
+    keeping: Keeping,
+) -> Outcome {
+    let Scanner { host, budget, turn } = &*scanner;
+    let engine = &host.engine;
+    let (range, store, planned) =
+        (handle.id(), Arc::clone(engine), keeping.apply(sweep.clone(), now));
     let plan =
         move || Reader::new(range, &*store.snapshot_in(Tier::Bulk))?.plan_sweep(now, &planned);
     let turn = turn.lock().await;
@@ -186,7 +221,8 @@ async fn scan(scanner: Arc<Scanner>, handle: Replica, now: Timestamp, sweep: Swe
     drop(turn);
     match scanned {
         Ok(plan) if plan.changes() == 0 => Outcome::Swept(Box::new(plan)),
-        Ok(plan) => match propose(&handle, sweep).await {
+        // The scan may have waited long for its turn.
+        Ok(plan) => match propose(&handle, keeping.apply(sweep, host.clock.estimate())).await {
             true => Outcome::Swept(Box::new(plan)),
             false => Outcome::Failed,
         },

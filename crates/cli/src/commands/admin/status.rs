@@ -1,5 +1,6 @@
 //! `latitude admin status`: the health of the cluster, then the details of one node.
 
+mod lag;
 mod snapshots;
 
 use std::time::Duration;
@@ -234,7 +235,7 @@ fn status_text(status: &StatusReply) -> String {
     for warning in &status.warnings {
         text += &format!("warning: {warning}\n\n");
     }
-    for (name, value) in fields {
+    for (name, value) in fields.into_iter().chain(lag::fields(status)) {
         text += &format!("{name:<11} {value}\n");
     }
     if !status.not_serving.is_empty() {
@@ -286,6 +287,8 @@ pub fn status_json(status: &StatusReply) -> Json {
             "shedding": health.shedding.iter().map(shedding_json).collect::<Vec<_>>(),
         })),
         "warnings": status.warnings,
+        "backups": status.backups.iter().map(lag::backup_json).collect::<Vec<_>>(),
+        "consumers": status.consumers.iter().map(lag::consumer_json).collect::<Vec<_>>(),
         "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
     })
 }

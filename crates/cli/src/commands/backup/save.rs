@@ -88,6 +88,7 @@ impl Saver {
                 full: args.full,
                 any_cluster: true,
                 users: args.users,
+                every: None,
                 timeout: args.connect.timeout,
             },
             progress: Rc::new(Progress::new(None, output.format())),
@@ -115,6 +116,7 @@ pub(super) async fn create(args: CreateArgs, output: &mut Output<'_>) -> Result<
 /// Runs until it is killed, or until a failure that needs the operator.
 pub(super) async fn follow(args: FollowArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let mut saver = Saver::new(&args.create, output).await?;
+    saver.options.every = Some(args.every.0);
     // A wrong address or bucket should end the command, so the first failure is not retried.
     let mut opened = Ok(saver.open().await.map_err(|error| of_open(error, output))?);
     loop {
@@ -201,6 +203,9 @@ fn report(saved: &Saved, output: &mut Output<'_>) -> Result<(), Failure> {
     }
     for name in &saved.unknown {
         output.note(&format!("warning: there is no keyspace {name:?}"))?;
+    }
+    if let Some(error) = &saved.unrecorded {
+        output.note(&format!("warning: the cluster has not recorded this backup, so `admin status` does not show it: {error}"))?;
     }
     if saved.has_restore {
         output.note(

@@ -110,6 +110,15 @@ impl Admin for Services {
         reply.map(Response::new).map_err(status)
     }
 
+    async fn list_transactions(
+        &self,
+        request: Request<v1::ListTransactionsRequest>,
+    ) -> Result<Response<v1::ListTransactionsReply>, Status> {
+        let control = self.joined().await?;
+        let (principal, forwarded) = (principal(&request)?, forward::is_forwarded(&request));
+        Ok(Response::new(admin::transactions::list(&control.kv, &principal, forwarded).await))
+    }
+
     async fn list_origins(
         &self,
         request: Request<v1::ListOriginsRequest>,
@@ -355,6 +364,25 @@ impl Admin for Services {
             keyspaces::plan_keyspace(&control.cluster, settings).await.map_err(status)?;
         }
         admin::backup::export_keyspaces(&control.replicas).await.map(Response::new).map_err(status)
+    }
+
+    async fn record_backup(
+        &self,
+        request: Request<v1::RecordBackupRequest>,
+    ) -> Result<Response<v1::RecordBackupReply>, Status> {
+        let (control, principal) = (self.joined().await?, principal(&request)?);
+        let reply =
+            admin::backup_records::record(&control.kv, &principal, request.into_inner()).await;
+        reply.map(Response::new).map_err(status)
+    }
+
+    async fn forget_backup(
+        &self,
+        request: Request<v1::ForgetBackupRequest>,
+    ) -> Result<Response<v1::ForgetBackupReply>, Status> {
+        let control = self.joined().await?;
+        let reply = admin::backup_records::forget(&control.kv, &logged(request)?.place).await;
+        reply.map(Response::new).map_err(status)
     }
 
     async fn export_users(

@@ -1,0 +1,99 @@
+//! Reads the states that runners store in the keyspace `consumers`. Clients write them, so a row may contain anything.
+
+use bytes::Bytes;
+use latitude_range::Position;
+use latitude_rpc::consumer::{State, is_name, position_parts};
+use latitude_rpc::pb::v1;
+use latitude_rpc::{FromWire, ToWire};
+use latitude_types::{Error, KeySpan, Level, Reason, Timestamp};
+use prost::Message;
+use tokio::time::Instant;
+
+use super::Kv;
+use super::lookup::CONSUMERS;
+use super::router::route_boxed;
+
+const PAGE_ROWS: u32 = 256;
+
+pub(crate) struct Consumer {
+    pub(crate) name: String,
+    pub(crate) keyspace: String,
+    pub(crate) is_running: bool,
+    pub(crate) is_failing: bool,
+    /// The time from which its lag counts. `None`: it has none.
+    pub(crate) behind_since: Option<Timestamp>,
+    /// It needs the deletions in each span after its time. Empty if it will get a reset anyway.
+    pub(crate) marks: Vec<(KeySpan, Timestamp)>,
+}
+
+pub(super) async fn read_all(kv: &Kv) -> Result<Vec<Consumer>, Error> {
+    let (mut consumers, mut locked, mut next) = (Vec::new(), String::new(), Some(Bytes::new()));
+    while let Some(start) = next {
+        let page = scan(kv, start).await?;
+        for row in &page.rows {
+            // The keys of a consumer sort as `dead/…`, `lock`, `retry`, `state`.
+            match split(&row.key) {
+                Some((name, "lock")) => name.clone_into(&mut locked),
+                Some((name, "state")) => consumers.extend(decode(kv, name, row, locked == name)),
+                _ => {}
+            }
+        }
+        next = page.resume.map(|resume| match split(&resume) {
+            Some((name, rest)) if rest.starts_with("dead/") => format!("{name}/lock").into(),
+            _ => resume.clone(),
+        });
+    }
+    Ok(consumers)
+}
+
+fn split(key: &[u8]) -> Option<(&str, &str)> {
+    std::str::from_utf8(key).ok()?.split_once('/').filter(|(name, _)| is_name(name))
+}
+
+/// An eventual read needs no quorum, and wakes no range.
+async fn scan(kv: &Kv, start: Bytes) -> Result<v1::ScanResult, Error> {
+    let scan = v1::Scan { start, limit: PAGE_ROWS, ..v1::Scan::default() };
+    let command = v1::Command {
+        keyspace: CONSUMERS.into(),
+        level: Level::Eventual.to_wire(),
+        operation: Some(v1::command::Operation::Scan(scan)),
+        ..v1::Command::default()
+    };
+    let started = Instant::now();
+    let (keyspace, request) = kv.parse(&command, started).await?;
+    match route_boxed(kv, &command, &request, &keyspace, started).await?.result {
+        Some(v1::reply::Result::Scan(page)) => Ok(page),
+        Some(v1::reply::Result::Error(error)) => Err(Error::from_wire(error)?),
+        _ => Err(Error::new(Reason::Internal, "unexpected reply type for a scan")),
+    }
+}
+
+fn decode(kv: &Kv, name: &str, row: &v1::Row, is_running: bool) -> Option<Consumer> {
+    let state = State::decode(row.value.clone()).ok()?;
+    let (stored, is_failing) = (Timestamp(row.version.as_ref()?.time), !state.error.is_empty());
+    let waiting_since = (state.waiting_since > 0).then_some(Timestamp(state.waiting_since));
+    Some(Consumer {
+        name: name.into(),
+        keyspace: state.keyspace.chars().filter(char::is_ascii_graphic).take(64).collect(),
+        is_running,
+        is_failing,
+        behind_since: waiting_since.or((is_failing || !is_running).then_some(stored)),
+        marks: marks(kv, &state, stored).unwrap_or_default(),
+    })
+}
+
+fn marks(kv: &Kv, state: &State, stored: Timestamp) -> Option<Vec<(KeySpan, Timestamp)>> {
+    // The runner may have scanned keys whose marks it has not stored yet.
+    let began = if state.began > 0 { Timestamp(state.began) } else { stored };
+    let position = match position_parts(&state.position).unwrap_or_default() {
+        (_, []) => return Some(vec![(KeySpan::prefix(&state.prefix), began)]),
+        (_, marks) => Position::decode(marks).ok()?,
+    };
+    let directory = kv.cluster.catalog.current();
+    let keyspace = directory.keyspace(&state.keyspace, None).ok()?;
+    if Some(position.cluster) != kv.cluster.id() || position.keyspace != keyspace.id {
+        return None;
+    }
+    let pieces = position.within(position.span()).into_iter();
+    Some(pieces.map(|(span, since)| (span, since.mark().unwrap_or(began))).collect())
+}
