@@ -14,6 +14,7 @@ mod numbers;
 mod pauses;
 mod playground;
 mod recovery;
+mod supervision;
 mod txn;
 mod watches;
 

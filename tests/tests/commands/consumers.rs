@@ -291,8 +291,9 @@ async fn a_handler_that_hangs_is_killed_with_its_children_and_run_again() -> Res
     with_node("handler-hangs", async |cli, _| {
         cli.ok("put k v").await?;
         let handler = "test -e hung && exec cat; touch hung; echo hangs; sleep 200; true";
-        let mut runner =
-            cli.spawn(&format!("consume slow k --from-start --until-idle -- {handler}"))?;
+        let mut runner = cli.spawn(&format!(
+            "consume slow k --handler-timeout 10s --from-start --until-idle -- {handler}"
+        ))?;
         ensure!(runner.line().await? == "hangs");
         runner.note("the handler has not finished").await?;
         ensure!(serde_json::from_str::<Value>(&runner.line().await?)?["key"] == "k");
