@@ -10,12 +10,12 @@
 //!
 //! - the metadata: span, epoch, origins with their folded timestamps, last commit timestamp, GC commit
 //!   timestamp;
-//! - the stored results of log writes;
+//! - the stored results of log writes, and the records of transactions;
 //! - values with their commit timestamps, versions and live ids, tombstones, and the id rows beside keys.
 //!
 //! It omits data in which healthy replicas may differ (pitfall 25):
 //!
-//! - the dependencies of values, which each node may trim at its own pace;
+//! - the dependencies of values and records, which each node may trim at its own pace;
 //! - everything outside the base: unfolded deltas, watermarks, closed timestamps, the applied position.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +26,7 @@ use latitude_types::{Dependencies, RangeId};
 use crate::codec::DecodeError;
 use crate::image::ImageChecksum;
 use crate::meta::RangeMeta;
+use crate::record::Record;
 use crate::row::ValueRow;
 
 /// The format of the checksum. It rises with every change, so that two formats are never compared.
@@ -72,6 +73,9 @@ impl Auditor {
             self.hash_row(row_key, &meta.encode());
         } else if key::local::decode_id_window(row_key).is_some() {
             self.hash_row(row_key, row);
+        } else if key::local::decode_record(row_key).is_some() {
+            let record = Record { deps: Dependencies::default(), ..Record::decode(row)? };
+            self.hash_row(row_key, &record.encode());
         } else {
             let what = "key of a row";
             let message = || format!("{row_key:02x?} has an unknown format");

@@ -28,6 +28,9 @@ pub struct Change {
     pub key: Key,
     /// The entry that last changed the key's row.
     pub commit_ts: CommitTimestamp,
+    /// The time of the [last change](ValueRow::changed). It is not part of the encoding.
+    #[serde(skip)]
+    pub changed: Timestamp,
     /// The version of the value or of the deletion.
     pub version: WriteTime,
     /// The new content.
@@ -56,9 +59,9 @@ pub enum Cause {
 impl Change {
     /// The change that leads to a row.
     pub fn of(key: Key, row: ValueRow, cause: Cause) -> Self {
-        let expires = row.expires();
+        let (changed, expires) = (row.changed(), row.expires());
         let ValueRow { commit_ts, version, content, deps, .. } = row;
-        Self { key, commit_ts, version, content, expires, cause, deps }
+        Self { key, commit_ts, changed, version, content, expires, cause, deps }
     }
 
     /// Whether the key exists after the change.

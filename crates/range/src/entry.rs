@@ -10,7 +10,7 @@
 //! only once every node of the cluster has the feature level for it, so every voter can apply the entry.
 
 use bytes::Bytes;
-use latitude_crdt::Op;
+use latitude_crdt::{LockOp, Op};
 use latitude_types::{
     CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
     OriginTimestamps, RangeId, Timestamp,
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, DecodeError};
 use crate::command::{Audit, Expire, Split, Sweep, Transaction};
 use crate::extension::{self, Extension};
+use crate::step::Step;
 
 const VERSION: u8 = 1;
 
@@ -155,7 +156,7 @@ pub struct Operation {
     pub must_fold: OriginTimestamps,
     /// The session's dependency set.
     pub deps: Dependencies,
-    /// Its TTL, or its transaction.
+    /// Its TTL, its fingerprint, and its transaction or step.
     pub extensions: Vec<Extension>,
 }
 
@@ -186,6 +187,41 @@ impl Operation {
     /// Its conditions and writes, if it is a transaction.
     pub fn transaction(&self) -> Result<Option<Transaction>, DecodeError> {
         extension::transaction(&self.extensions)
+    }
+
+    /// The hash of its client's command.
+    pub fn fingerprint(&self) -> Option<u64> {
+        extension::number(&self.extensions, extension::FINGERPRINT)
+    }
+
+    /// Whether it is a step of a transaction on any keys.
+    pub fn is_step(&self) -> bool {
+        self.extensions.iter().any(|extension| extension.kind == extension::STEP)
+    }
+
+    /// Its step, if it is one.
+    pub fn step(&self) -> Result<Option<Step>, DecodeError> {
+        extension::step(&self.extensions)
+    }
+
+    /// The keys at whose locks it must wait, and whether it needs each of them exclusively.
+    pub fn accesses(&self) -> Result<Vec<(Key, bool)>, DecodeError> {
+        if !matches!(self.op, Op::Transact) {
+            // Transactions with a condition on a lock's fence must not starve its renewal.
+            let is_shared = matches!(self.op, Op::Lock(LockOp::Renew { .. }));
+            return Ok(vec![(self.key.clone(), !is_shared)]);
+        }
+        let Transaction { conditions, writes } = self.checked_part()?.unwrap_or_default();
+        let written = writes.into_iter().map(|write| (write.key, true));
+        Ok(written.chain(conditions.into_iter().map(|condition| (condition.key, false))).collect())
+    }
+
+    /// The conditions and writes of its transaction, its Commit or its Prepare.
+    pub(crate) fn checked_part(&self) -> Result<Option<Transaction>, DecodeError> {
+        match self.step()? {
+            Some(step) => Ok(step.into_part()),
+            None => self.transaction(),
+        }
     }
 }
 

@@ -18,10 +18,11 @@ use latitude_types::{Key, Timestamp, WriteTime};
 
 use crate::changes::Cause;
 use crate::command::Expire;
+use crate::key_locks::Locks;
 use crate::merge::MergeContext;
 use crate::meta::{OriginState, RangeMeta};
 use crate::result::ApplyError;
-use crate::row::ValueRow;
+use crate::row::{FINISHED, ValueRow};
 use crate::staged::Staged;
 
 /// The most keys that a leader puts into one [`Expire`].
@@ -58,6 +59,7 @@ impl Expire {
     pub(crate) fn apply(
         &self,
         meta: &RangeMeta,
+        locks: &Locks,
         context: MergeContext,
         staged: &mut Staged<'_>,
     ) -> Result<(), ApplyError> {
@@ -68,7 +70,8 @@ impl Expire {
             let origins = origins.filter(|origin| !self.replaced.contains(&origin.node));
             due = origins.map(|origin| origin.folded).fold(due, Timestamp::min);
         }
-        for key in self.keys.iter().filter(|key| meta.span.contains(key.as_bytes())) {
+        let is_free = |key: &[u8]| meta.span.contains(key) && locks.on(key).is_empty();
+        for key in self.keys.iter().filter(|key| is_free(key.as_bytes())) {
             if let Some(row) = context.stored(key, staged)?.filter(|row| row.is_due(due)) {
                 context.expire(key, row, staged);
             }
@@ -90,8 +93,11 @@ impl MergeContext {
         }))
     }
 
+    /// A Finish expires nothing: its rows must show the state at the time of the transaction.
     pub(crate) fn is_due_register(&self, row: &ValueRow) -> bool {
-        self.value_type == ValueType::Register && row.is_due(self.at.commit_ts.time)
+        self.value_type == ValueType::Register
+            && self.at.ordinal != FINISHED
+            && row.is_due(self.at.commit_ts.time)
     }
 
     /// Replaces a row with its tombstone, and returns the tombstone.

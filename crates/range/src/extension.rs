@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
 use crate::command::Transaction;
+use crate::step::Step;
 
 /// In an operation or a delta: the TTL in milliseconds, as 8 big-endian bytes.
 pub(crate) const TTL: u16 = 16;
@@ -20,6 +21,10 @@ pub(crate) const TRANSACTION: u16 = 18;
 pub(crate) const FINGERPRINT: u16 = 19;
 /// In the row of a register, or its tombstone: the [`WriteTime`] of the touch that decided its expiry.
 pub(crate) const TOUCHED: u16 = 20;
+/// In an operation: a [`Step`].
+pub(crate) const STEP: u16 = 21;
+/// In a finished row that a reader has merged with deltas: its last change, as 8 big-endian bytes. Never stored.
+pub(crate) const CHANGED: u16 = 22;
 
 /// Data that an operation, a delta or a row may have in addition to its fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -46,6 +51,11 @@ impl Extension {
         Self { kind: TRANSACTION, body: codec::encode_between(&[], transaction, 0).into() }
     }
 
+    /// The step of an [`Op::Transact`](crate::Op::Transact) that belongs to a transaction on any keys.
+    pub fn step(step: &Step) -> Self {
+        Self { kind: STEP, body: codec::encode_between(&[], step, 0).into() }
+    }
+
     /// The fingerprint of a log write, which distinguishes a retry from another write with the same id.
     pub fn fingerprint(fingerprint: u64) -> Self {
         Self::of_number(FINGERPRINT, fingerprint)
@@ -53,6 +63,10 @@ impl Extension {
 
     pub(crate) fn touched(time: WriteTime) -> Self {
         Self { kind: TOUCHED, body: codec::encode_between(&[], &time, 0).into() }
+    }
+
+    pub(crate) fn changed(time: Timestamp) -> Self {
+        Self::of_number(CHANGED, time.0)
     }
 
     fn of_number(kind: u16, number: u64) -> Self {
@@ -77,7 +91,7 @@ pub(crate) fn check(
         }
         if kind == TOUCHED {
             codec::decode_to_end::<WriteTime>(what, &extension.body)?;
-        } else if kind != TRANSACTION && extension.number().is_none() {
+        } else if !matches!(kind, TRANSACTION | STEP) && extension.number().is_none() {
             let message = format!("its extension {kind} does not have 8 bytes");
             return Err(DecodeError::Damaged { what, message });
         }
@@ -99,6 +113,12 @@ pub(crate) fn touched(extensions: &[Extension]) -> Option<WriteTime> {
 pub(crate) fn transaction(extensions: &[Extension]) -> Result<Option<Transaction>, DecodeError> {
     let found = extensions.iter().find(|extension| extension.kind == TRANSACTION);
     found.map(|extension| codec::decode_to_end("transaction", &extension.body)).transpose()
+}
+
+/// The step among the extensions.
+pub(crate) fn step(extensions: &[Extension]) -> Result<Option<Step>, DecodeError> {
+    let found = extensions.iter().find(|extension| extension.kind == STEP);
+    found.map(|extension| codec::decode_to_end("transaction step", &extension.body)).transpose()
 }
 
 /// The approximate size of extensions, in bytes.

@@ -17,9 +17,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::codec;
 use crate::{
-    Admission, Audit, Body, Condition, Delta, Entry, Expire, Extension, IdTable, Operation,
-    Position, Precondition, Range, RangeMeta, Reader, Segment, SegmentDelta, Since, Staged, Sweep,
-    Transaction, TransactionWrite, ValueRow, Write,
+    Admission, Attempt, Audit, Body, Condition, Delta, Entry, Expire, Extension, IdTable,
+    Operation, Outcome, Position, Precondition, Prepare, Range, RangeMeta, Reader, Segment,
+    SegmentDelta, Since, Staged, Step, Sweep, Transaction, TransactionWrite, ValueRow, Write,
 };
 
 const RANGE: RangeId = RangeId(4);
@@ -215,6 +215,46 @@ fn entries_of_a_log() {
             let key = Key::new(b"k").unwrap();
             let row = Reader::new(RANGE, &engine).unwrap().get(&key).unwrap();
             let _ = row.map(|row| row.read(value_type));
+        }
+        true
+    });
+}
+
+/// The same for a step of a transaction, before and after its Prepare.
+#[test]
+fn steps_of_a_transaction() {
+    let keys = || vec![Key::new(b"k").unwrap()];
+    let all = keys().into_iter().map(|key| (KEYSPACE, key)).collect();
+    let prepare = Step::Prepare(Box::new(Prepare {
+        part: transaction(),
+        condition_indexes: vec![1, 2, 3, 4],
+        write_indexes: vec![0],
+        attempt: Attempt {
+            coordinator: ORIGIN,
+            began: commit_ts(5).time,
+            incarnation: 1,
+            keys: all,
+        },
+        dropped: 1,
+    }));
+    let outcome = Outcome::Committed(WriteTime::of_log_write(commit_ts(21), 0));
+    let steps = [
+        prepare.clone(),
+        Step::Commit(transaction()),
+        Step::Ask { keys: keys(), dropped: 2 },
+        Step::Finish { keys: keys(), dropped: 1, outcome },
+        Step::Forget { keys: keys() },
+    ];
+    fuzz(steps.iter().map(|step| Extension::step(step).body), |bytes| {
+        let Ok(step) = codec::decode_to_end::<Step>("step", bytes) else { return false };
+        for order in [[&prepare, &step], [&step, &steps[3]]] {
+            let (engine, mut range) = written(ValueType::Register);
+            for (ms, step) in [20, 30].into_iter().zip(order) {
+                let extensions = vec![Extension::step(step)];
+                let body = write(vec![Operation { extensions, ..operation(50, Op::Transact) }]);
+                assert!(apply(&engine, &mut range, &entry(ms, body)));
+                assert_eq!(Range::open(RANGE, &engine).as_ref(), Ok(&range));
+            }
         }
         true
     });

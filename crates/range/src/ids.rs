@@ -24,9 +24,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_types::{ClientId, OPERATION_ID_LIFETIME, OperationId, Timestamp};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::codec::{self, DecodeError};
 use crate::result::WriteResult;
+use crate::step::{Abort, Outcome, Vote};
 
 /// A window without fingerprints. Every version writes it alike, so their replicas stay equal (INV-9).
 const VERSION: u8 = 1;
@@ -103,6 +105,12 @@ fn expires_at(birth: Timestamp) -> Timestamp {
     birth.plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64)
 }
 
+/// The id under which a transaction's outcome is stored if another write has its client and sequence.
+fn substitute(id: &OperationId, fingerprint: Option<u64>) -> OperationId {
+    let hash = xxh3_128(&codec::encode_between(&[], &(id, fingerprint), 0));
+    OperationId { client: ClientId(hash.to_be_bytes()), ..*id }
+}
+
 /// The stored result of a write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StoredResult {
@@ -161,6 +169,46 @@ impl IdTable {
         }
         self.by_expiry.insert((window.expires_at(), id.client));
         self.dirty.insert(id.client);
+    }
+
+    /// The outcome of a transaction without a record, at the commit timestamp `now`. An id that is no longer accepted
+    /// counts as a no.
+    pub(crate) fn outcome(
+        &self,
+        id: &OperationId,
+        fingerprint: Option<u64>,
+        now: Timestamp,
+    ) -> Option<Outcome> {
+        let found = match self.look_up(&substitute(id, fingerprint), fingerprint) {
+            Lookup::New => self.look_up(id, fingerprint),
+            found => found,
+        };
+        Some(Outcome::Aborted(match found {
+            Lookup::Known(StoredResult { done: WriteResult::Vote(Vote::Decided(outcome)) }) => {
+                return Some(outcome);
+            }
+            _ if now > id.expires_at() => Abort::IdExpired,
+            Lookup::Known(_) | Lookup::Reused => Abort::IdReused,
+            Lookup::Retired => Abort::IdRetired,
+            Lookup::New => return None,
+        }))
+    }
+
+    /// Records the outcome of a transaction. It never replaces the result of another write.
+    pub(crate) fn record_outcome(
+        &mut self,
+        id: &OperationId,
+        fingerprint: Option<u64>,
+        answered_below: u64,
+        outcome: Outcome,
+    ) {
+        let is_free = matches!(self.look_up(id, fingerprint), Lookup::New | Lookup::Retired);
+        let id = match is_free && outcome != Outcome::Aborted(Abort::IdReused) {
+            true => *id,
+            false => substitute(id, fingerprint),
+        };
+        let done = WriteResult::Vote(Vote::Decided(outcome));
+        self.record(&id, fingerprint, answered_below, StoredResult { done });
     }
 
     /// Drops the windows whose ids have all expired at the commit timestamp `now`.

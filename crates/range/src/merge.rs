@@ -66,6 +66,12 @@ enum Loaded {
 }
 
 impl MergeContext {
+    pub(crate) fn new(meta: &RangeMeta, commit_ts: CommitTimestamp, ordinal: u32) -> Self {
+        let RangeMeta { keyspace, value_type, feature_level, gc_commit_ts, .. } = *meta;
+        let at = WritePosition { commit_ts, ordinal };
+        Self { keyspace, value_type, feature_level, swept: gc_commit_ts.time, at }
+    }
+
     /// Applies a log write whose id is new and whose key is in a range with this span.
     pub(crate) fn log_write(
         &self,
@@ -353,15 +359,12 @@ impl Delta {
             // An origin is removed only after its last write is folded.
             None => self.admitted <= meta.last_commit_ts,
         };
-        let RangeMeta { keyspace, value_type, feature_level, .. } = *meta;
-        if is_folded || keyspace != self.keyspace || !meta.span.contains(self.key.as_bytes()) {
+        if is_folded || !meta.holds(self.keyspace, &self.key) {
             return Ok(());
         }
         let commit_ts =
             meta.last_commit_ts.max(CommitTimestamp { time: self.origin_ts, node: self.origin });
-        let at = WritePosition { commit_ts, ordinal: FOLDED };
-        MergeContext { keyspace, value_type, feature_level, swept: meta.gc_commit_ts.time, at }
-            .fold(self, staged)
+        MergeContext::new(meta, commit_ts, FOLDED).fold(self, staged)
     }
 }
 

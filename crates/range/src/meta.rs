@@ -2,7 +2,7 @@
 
 use latitude_crdt::ValueType;
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, KeySpan, KeyspaceId, NodeId, RangeId, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, NodeId, RangeId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -12,12 +12,14 @@ use crate::entry::Admission;
 const VERSION: u8 = 1;
 
 /// The highest feature level this version knows. A range's own level only rises through its log.
-pub const FEATURE_LEVEL: u32 = LOSING_FOLDS_LEVEL;
+pub const FEATURE_LEVEL: u32 = LOCKS_LEVEL;
 /// The level of a new range. Each node creates its replica on its own, so all versions must agree on it (INV-9).
 const FIRST_LEVEL: u32 = 1;
 /// From this level of a range on, a fold that does not win a register leaves its row as it is. Below it, the row
 /// gets the fold's commit timestamp and dependencies.
 pub const LOSING_FOLDS_LEVEL: u32 = 2;
+/// A range has this level from its first yes vote on. So a version that would ignore its locks cannot apply its log.
+pub const LOCKS_LEVEL: u32 = 3;
 
 /// A range's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -127,6 +129,16 @@ impl RangeMeta {
     /// Whether a split created the range.
     pub fn is_child(&self) -> bool {
         self.floor > CommitTimestamp::ZERO
+    }
+
+    /// Whether a transaction has ever locked a key in the range, or in the range that it split from.
+    pub fn has_had_locks(&self) -> bool {
+        self.feature_level >= LOCKS_LEVEL
+    }
+
+    /// Whether the key belongs to the range.
+    pub fn holds(&self, keyspace: KeyspaceId, key: &Key) -> bool {
+        self.keyspace == keyspace && self.span.contains(key.as_bytes())
     }
 
     /// Whether the two ranges share a key.

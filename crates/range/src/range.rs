@@ -1,19 +1,23 @@
 //! Applies log entries.
 
-use std::collections::BTreeSet;
+mod steps;
 
-use latitude_crdt::WritePosition;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use latitude_crdt::Op;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_storage::{Column, View, key};
 use latitude_types::{CommitTimestamp, Dependencies, NodeId, OperationKind, RangeId, Timestamp};
 
 use crate::codec::DecodeError;
-use crate::command::Sweep;
+use crate::command::{Split, Sweep};
 use crate::delta::Delta;
 use crate::entry::{Admission, Body, Entry, Operation, Segment, SegmentDelta};
 use crate::extension;
 use crate::fold::has_folded;
 use crate::ids::{IdTable, Lookup, StoredResult};
+use crate::key_locks::Locks;
 use crate::merge::MergeContext;
 use crate::meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
 use crate::result::{ApplyError, Refusal, WriteResult};
@@ -23,12 +27,15 @@ use crate::sweep::{self, Change};
 
 /// One key range, replayed identically on every replica.
 ///
-/// Holds the metadata and the ids in memory, because every entry needs them. Both are also rows of the base,
+/// Holds the metadata, the ids and the locks in memory, because every entry needs them. They are also rows of the base,
 /// written in the same batch as the effects of the entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Range {
     meta: RangeMeta,
     ids: IdTable,
+    locks: Arc<Locks>,
+    /// Whether it is a new child, whose records have no rows yet.
+    is_unstaged: bool,
     /// The error of an entry that failed, perhaps half-way. The state in memory is then invalid.
     failed: Option<ApplyError>,
 }
@@ -71,7 +78,8 @@ impl Range {
             })?;
             ids.load(client, &row)?;
         }
-        Ok(Self { meta, ids, failed: None })
+        let locks = Arc::new(Locks::load(id, view)?);
+        Ok(Self { meta, ids, locks, is_unstaged: false, failed: None })
     }
 
     /// The range's metadata after the last entry applied.
@@ -121,7 +129,8 @@ impl Range {
             Body::Write(write) => &write.operations,
             _ => &[],
         };
-        let known = [extension::TTL, extension::TRANSACTION, extension::FINGERPRINT];
+        let known =
+            [extension::TTL, extension::TRANSACTION, extension::FINGERPRINT, extension::STEP];
         let is_known =
             |of: &Operation| extension::check("operation", &of.extensions, &known).is_ok();
         if !operations.iter().all(is_known) {
@@ -154,15 +163,12 @@ impl Range {
                 Body::Expire(expire) => {
                     expire.apply(
                         &self.meta,
+                        &self.locks,
                         self.merge_context(entry.commit_ts, FOLDED),
                         staged,
                     )?;
                 }
-                Body::Split(split) => {
-                    // Both ranges keep the ids, so that a retry finds its first result in either.
-                    let with_ids = |meta| Self { meta, ids: self.ids.copied(), failed: None };
-                    child = split.divide(&mut self.meta).map(with_ids).map(Box::new);
-                }
+                Body::Split(split) => child = self.split(split, staged).map(Box::new),
                 Body::RaiseLevel(level) => {
                     self.meta.feature_level = self.meta.feature_level.max(*level);
                     self.check_can_apply()?;
@@ -181,14 +187,16 @@ impl Range {
     }
 
     fn merge_context(&self, commit_ts: CommitTimestamp, ordinal: u32) -> MergeContext {
-        let RangeMeta { keyspace, value_type, feature_level, gc_commit_ts, .. } = self.meta;
-        MergeContext {
-            keyspace,
-            value_type,
-            feature_level,
-            swept: gc_commit_ts.time,
-            at: WritePosition { commit_ts, ordinal },
-        }
+        MergeContext::new(&self.meta, commit_ts, ordinal)
+    }
+
+    /// Returns the child. Both ranges keep the ids, so that a retry finds its first result in either. Records are
+    /// divided by key.
+    fn split(&mut self, split: &Split, staged: &mut Staged<'_>) -> Option<Self> {
+        let meta = split.divide(&mut self.meta)?;
+        let locks = Arc::new(self.locks.within(&meta));
+        self.shrink_records(staged);
+        Some(Self { meta, ids: self.ids.copied(), locks, is_unstaged: true, failed: None })
     }
 
     /// Admits a node, which may accept local writes above this commit timestamp. No effect on a node that is
@@ -299,7 +307,7 @@ impl Range {
     }
 
     /// Folds the segment's deltas above F into the base, in order. A segment that begins above F is skipped
-    /// entirely, because the deltas in the gap would be lost.
+    /// entirely, because the deltas in the gap would be lost. The fold stops before the first delta of a locked key.
     fn apply_segment(
         &mut self,
         commit_ts: CommitTimestamp,
@@ -312,7 +320,7 @@ impl Range {
             return Ok(());
         };
         let Origin { folded, last, .. } = meta.origins[at];
-        let to = last.map_or(segment.to, |last| segment.to.min(last));
+        let mut to = last.map_or(segment.to, |last| segment.to.min(last));
         // A segment that covers only a part of the range cannot advance F for the whole range.
         let covers = segment.span.intersection(&meta.span).as_ref() == Some(&meta.span);
         if segment.from < folded && folded < to {
@@ -334,6 +342,10 @@ impl Range {
             if is_folded || delta.origin_ts > to {
                 continue;
             }
+            if !self.locks.on(delta.key.as_bytes()).is_empty() {
+                to = folded.max(Timestamp(delta.origin_ts.0.saturating_sub(1)));
+                break;
+            }
             // No origin accepts an operation that is invalid for the type. If one did, that must not stop
             // every replica.
             let fits = delta.op.check(meta.value_type, OperationKind::Local).is_ok();
@@ -352,8 +364,13 @@ impl Range {
         operation: &Operation,
         staged: &mut Staged<'_>,
     ) -> Result<Reply, ApplyError> {
-        let id = &operation.id;
-        let fingerprint = extension::number(&operation.extensions, extension::FINGERPRINT);
+        let context = self.merge_context(commit_ts, ordinal);
+        if matches!(operation.op, Op::Transact)
+            && let Some(step) = operation.step()?
+        {
+            return self.apply_step(context, operation, step, staged);
+        }
+        let (id, fingerprint) = (&operation.id, operation.fingerprint());
         match self.ids.look_up(id, fingerprint) {
             Lookup::Known(answer) => {
                 Mark::DuplicateAnswered.hit();
@@ -379,17 +396,16 @@ impl Range {
         if !self.meta.span.contains(operation.key.as_bytes()) {
             return Ok(Reply::refused(Refusal::Moved));
         }
+        if let Some(holder) = self.holder_against(context, operation, staged)? {
+            return Ok(Reply::refused(Refusal::Locked(holder)));
+        }
         if !has_folded(&self.meta.origins, &operation.must_fold) {
             return Ok(Reply::refused(Refusal::NotFolded));
         }
         if operation.op.check(self.meta.value_type, OperationKind::Log).is_err() {
             return Ok(Reply::refused(Refusal::InvalidOp));
         }
-        let (done, mut deps) = match self.merge_context(commit_ts, ordinal).log_write(
-            operation,
-            &self.meta.span,
-            staged,
-        )? {
+        let (done, mut deps) = match context.log_write(operation, &self.meta.span, staged)? {
             Ok(written) => written,
             Err(refusal) => return Ok(Reply::refused(refusal)),
         };
@@ -407,9 +423,14 @@ impl Range {
         Ok(Reply { result: Ok(done), duplicate: false, deps })
     }
 
-    /// Stages the metadata and the id windows that have changed; for a new child, all of them.
+    /// Stages the metadata and the id windows that have changed; for a new child, all of them and its records.
     pub fn stage(&mut self, staged: &mut Staged<'_>) {
         let range = self.meta.id;
+        if std::mem::take(&mut self.is_unstaged) {
+            for record in self.locks.records() {
+                staged.put(key::local::record(range, &record.id), record.encode());
+            }
+        }
         for (client, row) in self.ids.take_dirty(self.meta.last_commit_ts.time) {
             let key = key::local::id_window(range, client);
             match row {

@@ -57,7 +57,7 @@ impl<'a> ReadSet<'a> {
     fn add_operation(&mut self, operation: &Operation) {
         if !matches!(operation.op, Op::Transact) {
             self.add_write(&operation.key, &operation.op, operation.ttl_ms());
-        } else if let Ok(Some(transaction)) = operation.transaction() {
+        } else if let Ok(Some(transaction)) = operation.checked_part() {
             transaction.conditions.iter().for_each(|condition| self.add_key(&condition.key));
             for write in &transaction.writes {
                 self.add_write(&write.key, &write.op, write.ttl_ms);

@@ -13,6 +13,7 @@ use latitude_types::{
 use crate::command::Sweep;
 use crate::delta::Delta;
 use crate::expiry::Lifetime;
+use crate::extension::Extension;
 use crate::id_rows::ReadIds;
 use crate::merge::into_apply_error;
 use crate::meta::RangeMeta;
@@ -177,7 +178,14 @@ impl<'a> Reader<'a> {
         key: &Key,
         row: Option<ValueRow>,
     ) -> Result<Option<ValueRow>, ApplyError> {
+        let changed = row.as_ref().map(ValueRow::changed);
         let mut row = self.merge_deltas(key, row)?;
+        // A delta may have replaced the version, in which a finished row keeps its last change.
+        if let Some((row, changed)) = row.as_mut().zip(changed)
+            && row.changed() != changed
+        {
+            row.extensions.push(Extension::changed(changed));
+        }
         if let Some(row) = row.as_mut().filter(|row| row.is_due(self.now)) {
             row.content = Content::Deleted;
         }

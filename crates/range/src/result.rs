@@ -1,10 +1,11 @@
 //! The results of applying an entry: a write's result, its refusal, or the failure of the replica.
 
 use latitude_crdt::CONTENT_LEN_MAX;
-use latitude_types::{Error, RangeId, Reason, WriteTime};
+use latitude_types::{Error, OperationId, RangeId, Reason, WriteTime};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::DecodeError;
+use crate::step::Vote;
 
 /// The result of a log write.
 ///
@@ -45,6 +46,8 @@ pub enum WriteResult {
         /// Whether each of their names existed before.
         existed: Vec<bool>,
     },
+    /// The state of a transaction in the range, after one of its steps.
+    Vote(Vote),
 }
 
 /// The reason why an operation had no effect. The log alone decides this, so all replicas agree.
@@ -72,6 +75,10 @@ pub enum Refusal {
     Full,
     /// The lock may have had another holder in this entry, with the same fence: propose again.
     FenceInUse,
+    /// This transaction has locked one of the keys: propose again after its Finish.
+    Locked(OperationId),
+    /// The transaction's record has had a step from a node that knows of more dropped keyspaces.
+    StaleDirectory,
 }
 
 impl Refusal {
@@ -81,6 +88,15 @@ impl Refusal {
             Self::StaleTimestamp | Self::FenceInUse => Error::new(
                 Reason::LeaderChanged,
                 "the write was not applied because its commit timestamp is out of order: retry",
+            ),
+            Self::Locked(_) => Error::new(
+                Reason::DeadlineExceeded,
+                "the write was not applied because an open transaction has locked its key: retry, and see \
+                 `latitude admin transactions` if this lasts",
+            ),
+            Self::StaleDirectory => Error::new(
+                Reason::LeaderChanged,
+                "a keyspace was dropped while the transaction was open: retry",
             ),
             Self::Moved => Error::new(
                 Reason::RangeMoved,

@@ -12,6 +12,8 @@ const VERSION: u8 = 1;
 
 /// The ordinal of a row that was last changed by a fold or by an expiry entry.
 pub const FOLDED: u32 = u32::MAX;
+/// The ordinal of a row that was last changed by the Finish of a transaction.
+pub const FINISHED: u32 = u32::MAX - 1;
 
 /// The expiry after a `persist` of any type but a register. An earlier write that is folded late can only extend an
 /// expiry, so it cannot restore its TTL.
@@ -23,7 +25,7 @@ pub(crate) const NEVER: Timestamp = Timestamp::MAX;
 pub struct ValueRow {
     /// The commit timestamp of the entry that last changed it.
     pub commit_ts: CommitTimestamp,
-    /// The index of the operation in that entry; [`FOLDED`] if the entry folded a local write.
+    /// The index of the operation in that entry, or [`FOLDED`] or [`FINISHED`].
     pub ordinal: u32,
     /// The time of the write that won; also the value's version.
     pub version: WriteTime,
@@ -51,6 +53,16 @@ impl ValueRow {
         let row: Self = codec::decode(what, VERSION, bytes)?;
         extension::check(what, &row.extensions, &[extension::EXPIRY, extension::TOUCHED])?;
         Ok(row)
+    }
+
+    /// The time of its last change. All writes of a transaction have the same, although each range finishes them in
+    /// an entry of its own.
+    pub fn changed(&self) -> Timestamp {
+        match self.ordinal {
+            FINISHED => extension::number(&self.extensions, extension::CHANGED)
+                .map_or(self.version.time, Timestamp),
+            _ => self.commit_ts.time,
+        }
     }
 
     /// The time at which the key expires. A tombstone in the base has none.

@@ -1,7 +1,7 @@
-//! Transactions on keys of one range: conditions and writes that take effect at one log position.
+//! Checks and applies conditions and writes on keys of one range.
 
-use latitude_crdt::{ValueType, Write};
-use latitude_types::{Dependencies, KeySpan, OperationKind};
+use latitude_crdt::{Content, Op, ValueType, Write, WritePosition};
+use latitude_types::{CommitTimestamp, Dependencies, KeySpan, OperationId, OperationKind};
 
 use crate::command::{Condition, Precondition, Transaction, TransactionWrite};
 use crate::entry::Operation;
@@ -9,6 +9,34 @@ use crate::merge::{Logged, MergeContext};
 use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::ValueRow;
 use crate::staged::Staged;
+use crate::step::Abort;
+
+/// The result of checking a transaction.
+#[derive(Default)]
+pub(crate) struct Checked {
+    /// The reason why it cannot be applied.
+    pub(crate) abort: Option<Abort>,
+    /// The dependencies of the rows that its conditions and bounds have read.
+    pub(crate) deps: Dependencies,
+    /// The latest entry that changed one of these rows.
+    pub(crate) last_change: CommitTimestamp,
+    /// See [`Reader::may_show_swept`](crate::Reader::may_show_swept).
+    pub(crate) may_show_swept: bool,
+}
+
+impl Checked {
+    fn depend_on(&mut self, row: Option<&ValueRow>, value_type: ValueType) {
+        self.may_show_swept |= row.is_none() || value_type != ValueType::Register;
+        if let Some(row) = row {
+            self.deps.join(&row.deps);
+            self.last_change = self.last_change.max(row.commit_ts);
+        }
+    }
+
+    fn aborted(self, abort: Abort) -> Self {
+        Self { abort: Some(abort), ..self }
+    }
+}
 
 impl Precondition {
     fn holds(&self, row: Option<&ValueRow>) -> bool {
@@ -17,13 +45,13 @@ impl Precondition {
             Self::Exists(exists) => *exists,
             Self::Value(value) => row.value() == Some(value),
             Self::Version(version) => row.version == *version,
-            Self::Changed(time) => row.commit_ts.time == *time,
+            Self::Changed(time) => row.changed() == *time,
         }
     }
 }
 
 impl Transaction {
-    /// Applies the transaction of `operation` in a range with these keys.
+    /// Applies the group transaction of `operation` in a range with these keys.
     pub(crate) fn apply(
         &self,
         operation: &Operation,
@@ -31,31 +59,20 @@ impl Transaction {
         context: MergeContext,
         staged: &mut Staged<'_>,
     ) -> Result<Logged, ApplyError> {
-        let value_type = context.value_type;
         if !self.keys().all(|key| span.contains(key.as_bytes())) {
             return Ok(Err(Refusal::Moved));
         }
-        let is_valid = |write: &TransactionWrite| {
-            TransactionWrite::allows(&write.op)
-                && write.op.check(value_type, OperationKind::Log).is_ok()
-        };
-        if !self.writes.iter().all(is_valid) {
+        if !self.writes.iter().all(|write| TransactionWrite::allows(&write.op)) {
             return Ok(Err(Refusal::InvalidOp));
         }
-        let mut deps = Dependencies::default();
-        for (index, Condition { key, expected }) in (0..).zip(&self.conditions) {
-            let row = context.current(key, staged)?;
-            row.iter().for_each(|row| deps.join(&row.deps));
-            if !expected.holds(row.as_ref()) {
-                return Ok(Ok((WriteResult::Failed { condition: index }, deps)));
+        let Checked { abort, mut deps, .. } = self.check(context, staged)?;
+        match abort {
+            None => {}
+            Some(Abort::Condition(condition)) => {
+                return Ok(Ok((WriteResult::Failed { condition }, deps)));
             }
-        }
-        // A full key is the only reason for which a write can still fail.
-        for write in self.writes.iter().filter(|_| value_type != ValueType::Register) {
-            let state = context.stored(&write.key, staged)?.map(|row| row.state());
-            if !state.unwrap_or_default().has_room_for(value_type, &write.op, &write.removed_ids) {
-                return Ok(Err(Refusal::Full));
-            }
+            Some(Abort::Full(_)) => return Ok(Err(Refusal::Full)),
+            Some(_) => return Ok(Err(Refusal::InvalidOp)),
         }
         let mut existed = Vec::new();
         for write in &self.writes {
@@ -64,15 +81,72 @@ impl Transaction {
         // A reader of a written key depends on the values that the conditions have read.
         let mut written_deps = operation.deps.clone();
         written_deps.join(&deps);
-        for TransactionWrite { key, op, removed_ids, ttl_ms } in &self.writes {
-            let write = Write::log(&operation.id, context.at, op, removed_ids);
-            drop(context.write(key, &write, *ttl_ms, &written_deps, staged)?);
-        }
+        context.write_all(&operation.id, &self.writes, context.at, &written_deps, staged)?;
         let version = context.at.time();
         let result = match existed.is_empty() {
             true => WriteResult::Written { version },
             false => WriteResult::Edited { version, existed },
         };
         Ok(Ok((result, deps)))
+    }
+
+    /// Checks types, conditions, bounds and room. If they pass, no write can fail until its key changes.
+    pub(crate) fn check(
+        &self,
+        context: MergeContext,
+        staged: &mut Staged<'_>,
+    ) -> Result<Checked, ApplyError> {
+        let (value_type, mut checked) = (context.value_type, Checked::default());
+        let is_valid = |TransactionWrite { op, .. }: &TransactionWrite| {
+            (TransactionWrite::allows(op) || matches!(op, Op::AddWithin { .. }))
+                && op.check(value_type, OperationKind::Log).is_ok()
+        };
+        if !self.writes.iter().all(is_valid) {
+            return Ok(checked.aborted(Abort::InvalidOp));
+        }
+        for (index, Condition { key, expected }) in (0..).zip(&self.conditions) {
+            let row = context.current(key, staged)?;
+            checked.depend_on(row.as_ref(), value_type);
+            if !expected.holds(row.as_ref()) {
+                return Ok(checked.aborted(Abort::Condition(index)));
+            }
+        }
+        // A register has no bounds, and is never full.
+        for (index, write) in (0..).zip(&self.writes).filter(|_| value_type != ValueType::Register)
+        {
+            let row = context.stored(&write.key, staged)?;
+            let state = row.as_ref().map(ValueRow::state).unwrap_or_default();
+            if let Op::AddWithin { amount, least, most } = write.op {
+                checked.depend_on(row.as_ref(), value_type);
+                let sum = if let Content::Counter(sum) = state.content { sum } else { 0 };
+                let bounds =
+                    least.map_or(i128::MIN, i128::from)..=most.map_or(i128::MAX, i128::from);
+                if !bounds.contains(&sum.wrapping_add(amount.into())) {
+                    return Ok(checked.aborted(Abort::Bound(index)));
+                }
+            }
+            if !state.has_room_for(value_type, &write.op, &write.removed_ids) {
+                return Ok(checked.aborted(Abort::Full(index)));
+            }
+        }
+        Ok(checked)
+    }
+}
+
+impl MergeContext {
+    /// Applies the checked writes of a transaction. `position` gives them their version, and starts their TTLs.
+    pub(crate) fn write_all(
+        &self,
+        id: &OperationId,
+        writes: &[TransactionWrite],
+        position: WritePosition,
+        deps: &Dependencies,
+        staged: &mut Staged<'_>,
+    ) -> Result<(), ApplyError> {
+        for TransactionWrite { key, op, removed_ids, ttl_ms } in writes {
+            let write = Write::log(id, position, op, removed_ids);
+            drop(self.write(key, &write, *ttl_ms, deps, staged)?);
+        }
+        Ok(())
     }
 }

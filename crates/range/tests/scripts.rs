@@ -667,6 +667,7 @@ fn show_reply(reply: &Reply) -> String {
         }
         Ok(WriteResult::Edited { existed, .. }) => format!("edited: found {existed:?}"),
         Ok(WriteResult::Failed { condition }) => format!("failed at condition {condition}"),
+        Ok(WriteResult::Vote(vote)) => format!("{vote:?}"),
         Err(refusal) => format!("refused: {refusal:?}"),
     };
     if reply.duplicate { format!("{result}, a duplicate") } else { result }

@@ -8,6 +8,7 @@ mod edits;
 mod expiry;
 mod layout;
 mod locks;
+mod steps;
 mod touches;
 mod transactions;
 

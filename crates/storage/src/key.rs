@@ -12,6 +12,8 @@
 //! Base     0 u32, range u64, [1]                                      metadata of a range
 //!          0 u32, range u64, [2]                                      applied position of its log
 //!          0 u32, range u64, [3], client 16 B                         replies to log writes, by client
+//!          0 u32, range u64, [4], birth u64, client 16 B,             record of a transaction
+//!              sequence u64
 //!          keyspace u32, ‹key›, [1]                                   value
 //!          keyspace u32, ‹key›, [2], birth u64, client 16 B,          result of a local write, or the
 //!              sequence u64, [1 log | 2 local]                        mark of a spent id

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use latitude_range::{ApplyError, Garbage, RangeMeta, Reader, ValueType};
+use latitude_range::{ApplyError, Garbage, Locks, RangeMeta, Reader, ValueType};
 use latitude_storage::{Column, Engine, Error, Kind, Rows, Scan, Tier, View, key};
 use latitude_types::{Key, RangeId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
@@ -25,6 +25,8 @@ pub struct Summary {
     pub folded_up_to: Timestamp,
     /// The garbage that the base may have.
     pub garbage: Garbage,
+    /// The records of transactions, and their locks.
+    pub locks: Arc<Locks>,
 }
 
 /// The range's metadata and applied row, valid between two changes of its base.
@@ -188,6 +190,7 @@ mod tests {
             meta: Arc::new(meta),
             folded_up_to: Timestamp::ZERO,
             garbage: Garbage::default(),
+            locks: Arc::default(),
         };
         let publish = || published.publish(summary(meta.clone()), Bytes::new());
         publish();

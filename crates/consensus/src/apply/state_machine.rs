@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{
-    Applied, Audit, Entry as RangeEntry, FoldCache, Garbage, GarbageRow, Prefetched, Range,
+    Applied, Audit, Entry as RangeEntry, FoldCache, Garbage, GarbageRow, Locks, Prefetched, Range,
     RangeMeta, ReadSet, Staged,
 };
 use latitude_storage::{Batch, Column, Engine, Tier, View, key};
@@ -103,6 +103,7 @@ pub(crate) struct StateMachine {
     membership: StoredMembership,
     progress: watch::Sender<Progress>,
     origins: watch::Sender<Arc<Origins>>,
+    locks: watch::Sender<Arc<Locks>>,
     configuration: watch::Sender<Arc<Configuration>>,
     closed_used: Arc<ClosedUsed>,
     audits: Audits,
@@ -125,6 +126,7 @@ pub(crate) struct Watched {
     pub(crate) progress: watch::Receiver<Progress>,
     /// The range's origins and their fold progress. Updated once the change is readable in the base.
     pub(crate) origins: watch::Receiver<Arc<Origins>>,
+    pub(crate) locks: watch::Receiver<Arc<Locks>>,
     /// The range's members.
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
     pub(crate) published: Published,
@@ -148,11 +150,13 @@ impl StateMachine {
         log.limit_cache(&store.snapshots.log_cache);
         let progress = watch::Sender::new(progress(applied.as_ref(), &range));
         let origins = watch::Sender::new(Arc::new(origins_of(applied.as_ref(), &range)));
+        let locks = watch::Sender::new(Arc::clone(range.locks()));
         let configuration = watch::Sender::new(Arc::new(Configuration::of(&membership)));
         let row = engine.get(Column::Node, &key::node::garbage(id)).map_err(io::Error::other)?;
         let watched = Watched {
             progress: progress.subscribe(),
             origins: origins.subscribe(),
+            locks: locks.subscribe(),
             configuration: configuration.subscribe(),
             published: Published::default(),
             awaited: AwaitedWrites::default(),
@@ -178,6 +182,7 @@ impl StateMachine {
             membership,
             progress,
             origins,
+            locks,
             configuration,
             closed_used,
             audits,
@@ -203,15 +208,16 @@ impl StateMachine {
     fn publish(&self, applied_row: Bytes) -> Arc<RangeMeta> {
         let meta = Arc::new(self.range.meta().clone());
         let (folded_up_to, garbage) = (self.folded_up_to, self.garbage.clone());
-        self.published
-            .publish(Summary { meta: Arc::clone(&meta), folded_up_to, garbage }, applied_row);
+        let locks = Arc::clone(self.range.locks());
+        let summary = Summary { meta: Arc::clone(&meta), folded_up_to, garbage, locks };
+        self.published.publish(summary, applied_row);
         meta
     }
 
     /// Notifies the watchers. Call it once the applied entries are readable in the base.
     fn notify_watchers(&self) {
         // Members come before origins: a watcher that sees a new origin must also see it as a member. The
-        // applied position comes last, because its watchers may then read the other two.
+        // applied position comes last, because its watchers may then read the others.
         self.configuration.send_if_modified(|configuration| {
             let changed = configuration.id != *self.membership.log_id();
             if changed {
@@ -224,6 +230,13 @@ impl StateMachine {
             let changed = origins.list != meta.origins || origins.epoch != meta.epoch;
             if changed {
                 *origins = Arc::new(origins_of(self.applied.as_ref(), &self.range));
+            }
+            changed
+        });
+        self.locks.send_if_modified(|locks| {
+            let changed = !Arc::ptr_eq(locks, self.range.locks());
+            if changed {
+                *locks = Arc::clone(self.range.locks());
             }
             changed
         });

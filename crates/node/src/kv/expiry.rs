@@ -269,7 +269,13 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
             if must_fold != OriginTimestamps::default() {
                 kv.streams.propose_fold(handle.id(), must_fold).await?;
             }
-            let keys = due.into_iter().map(|due| due.key).collect();
+            // A locked key keeps its hint, so a later pass finds it again.
+            let locks = Arc::clone(&handle.group.locks().borrow());
+            let keys = due.into_iter().map(|due| due.key);
+            let keys: Vec<_> = keys.filter(|key| locks.on(key.as_bytes()).is_empty()).collect();
+            if keys.is_empty() {
+                return Ok(());
+            }
             append(&kv, &handle, Expire { keys, replaced }).await
         };
         let late =
@@ -283,8 +289,16 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
     Some(settled)
 }
 
-/// On the leader: removes those of the keys that are due.
+/// On the leader: removes those of the keys that are due. First waits for the transactions that have locked them.
 pub(super) async fn expire(kv: &Kv, handle: &Replica, keys: Vec<Key>) -> Result<(), Error> {
+    let mut locks = handle.group.locks();
+    let found = Arc::clone(&locks.borrow());
+    for key in &keys {
+        for lock in found.on(key.as_bytes()) {
+            // If the replica has stopped, the proposal fails.
+            drop(locks.wait_for(|now| !now.on(key.as_bytes()).contains(lock)).await);
+        }
+    }
     append(kv, handle, Expire { keys, replaced: Vec::new() }).await
 }
 

@@ -38,6 +38,7 @@ fn again(row: &[u8]) -> Vec<Vec<u8>> {
         stream::decode(row).map(|(node, at)| stream::delta(node, at)),
         log::decode_entry(row).map(|(range, generation, at)| log::entry(range, generation, at)),
         local::decode_id_window(row).map(|(range, client)| local::id_window(range, client)),
+        local::decode_record(row).map(|(range, id)| local::record(range, &id)),
         node::decode_peer(row).map(node::peer),
         node::decode_visible(row).map(node::visible),
         node::decode_watermarks(row).map(node::watermarks),

@@ -1,12 +1,13 @@
 //! A range's own rows, in keyspace 0 of the column `Base`. They are part of its replicated state.
 
-use latitude_types::{ClientId, KeyspaceId, RangeId};
+use latitude_types::{ClientId, KeyspaceId, OperationId, OperationKind, RangeId, Timestamp};
 
 use super::{Span, done, take};
 
 const META: u8 = 1;
 const APPLIED: u8 = 2;
 const ID_WINDOW: u8 = 3;
+const RECORD: u8 = 4;
 
 /// The range's metadata: span, epoch, origins.
 pub fn meta(range: RangeId) -> Vec<u8> {
@@ -30,6 +31,20 @@ pub fn id_windows(range: RangeId) -> Span {
     Span { start: key(range, ID_WINDOW, 0), end: key(range, ID_WINDOW + 1, 0) }
 }
 
+/// The record of a transaction. Its id is that of a log write.
+pub fn record(range: RangeId, id: &OperationId) -> Vec<u8> {
+    let mut out = key(range, RECORD, 8 + 16 + 8);
+    out.extend_from_slice(&id.birth.0.to_be_bytes());
+    out.extend_from_slice(&id.client.0);
+    out.extend_from_slice(&id.sequence.to_be_bytes());
+    out
+}
+
+/// The records of all transactions.
+pub fn records(range: RangeId) -> Span {
+    Span { start: key(range, RECORD, 0), end: key(range, RECORD + 1, 0) }
+}
+
 /// All of the range's own rows.
 pub fn span_of(range: RangeId) -> Span {
     Span::of_kinds(prefix(range, 0))
@@ -46,6 +61,18 @@ pub fn decode_id_window(mut row: &[u8]) -> Option<(RangeId, ClientId)> {
     let range = take_prefix(&mut row, ID_WINDOW)?;
     let client = ClientId(take(&mut row)?);
     done(row, (range, client))
+}
+
+/// Decodes the key of a [`record`] row. `None` for any other row.
+pub fn decode_record(mut row: &[u8]) -> Option<(RangeId, OperationId)> {
+    let range = take_prefix(&mut row, RECORD)?;
+    let id = OperationId {
+        birth: Timestamp(u64::from_be_bytes(take(&mut row)?)),
+        client: ClientId(take(&mut row)?),
+        sequence: u64::from_be_bytes(take(&mut row)?),
+        kind: OperationKind::Log,
+    };
+    done(row, (range, id))
 }
 
 fn prefix(range: RangeId, suffix: usize) -> Vec<u8> {

@@ -1,0 +1,139 @@
+//! The transaction records of a range in memory, and the locks that they hold on keys.
+//!
+//! A plain put reads no row, so it finds a lock only here.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use latitude_storage::{Column, View, key};
+use latitude_types::{Key, KeySpan, OperationId, RangeId, Timestamp};
+
+use crate::meta::RangeMeta;
+use crate::record::Record;
+use crate::result::ApplyError;
+
+/// The most records of a range. Votes depend on both limits, so they are part of the format.
+pub const RECORDS_MAX: usize = 1024;
+/// The most bytes in the records of a range.
+pub const RECORD_BYTES_MAX: usize = 16 << 20;
+
+/// One transaction's lock on a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeyLock {
+    /// The transaction.
+    pub id: OperationId,
+    /// The time of its vote in this range. It takes effect later than that.
+    pub voted: Timestamp,
+    /// The time at which its attempt began.
+    pub began: Timestamp,
+    /// Whether it writes the key. Otherwise it has only a condition on it.
+    pub is_exclusive: bool,
+}
+
+/// The records of a range, and their locks.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Locks {
+    records: BTreeMap<OperationId, Arc<Record>>,
+    /// One exclusive lock, or shared ones in the order of their ids. No list is empty.
+    by_key: BTreeMap<Key, Vec<KeyLock>>,
+    bytes: usize,
+}
+
+impl Locks {
+    /// Reads the records of a range. The scan passes all recently deleted records, so it is too slow for each request.
+    pub fn load(range: RangeId, view: &dyn View) -> Result<Self, ApplyError> {
+        let mut locks = Self::default();
+        for row in view.scan(Column::Base, key::local::records(range).scan()) {
+            locks.insert(Record::decode(&row?.1)?);
+        }
+        Ok(locks)
+    }
+
+    /// Whether no key is locked. There may still be committed records.
+    pub fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
+    /// All records, in the order of their ids.
+    pub fn records(&self) -> impl ExactSizeIterator<Item = &Arc<Record>> {
+        self.records.values()
+    }
+
+    /// The record of a transaction.
+    pub fn record(&self, id: &OperationId) -> Option<&Arc<Record>> {
+        self.records.get(id)
+    }
+
+    /// The locks on a key.
+    pub fn on(&self, key: &[u8]) -> &[KeyLock] {
+        self.by_key.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// The locked keys, in order.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.by_key.keys()
+    }
+
+    /// The exclusive locks in a span, in the order of their keys.
+    pub fn exclusive<'a>(
+        &'a self,
+        span: &KeySpan,
+    ) -> impl Iterator<Item = (&'a Key, KeyLock)> + use<'a> {
+        let end = span.end().map_or(Bound::Unbounded, Bound::Excluded);
+        let locked = self.by_key.range::<[u8], _>((Bound::Included(span.start()), end));
+        locked.map(|(key, locks)| (key, locks[0])).filter(|(_, lock)| lock.is_exclusive)
+    }
+
+    /// The time of the earliest vote among the exclusive locks in a span.
+    pub fn oldest_exclusive(&self, span: &KeySpan) -> Option<Timestamp> {
+        self.exclusive(span).map(|(_, lock)| lock.voted).min()
+    }
+
+    /// The locks that conflict with an exclusive or a shared access to a key.
+    pub fn blocking<'a>(
+        &'a self,
+        key: &Key,
+        is_exclusive: bool,
+    ) -> impl Iterator<Item = KeyLock> + use<'a> {
+        let locks = self.on(key.as_bytes()).iter().copied();
+        locks.filter(move |lock| is_exclusive || lock.is_exclusive)
+    }
+
+    pub(crate) fn has_room_for(&self, record: &Record) -> bool {
+        self.records.len() < RECORDS_MAX && self.bytes + record.size() <= RECORD_BYTES_MAX
+    }
+
+    /// The parts of the records that belong to a range.
+    pub(crate) fn within(&self, meta: &RangeMeta) -> Self {
+        let mut locks = Self::default();
+        self.records().filter_map(|record| record.within(meta)).for_each(|part| locks.insert(part));
+        locks
+    }
+
+    /// Adds a record, or replaces the one with its id.
+    pub(crate) fn insert(&mut self, record: Record) {
+        let (id, voted, began) = (record.id, record.voted.time, record.attempt.began);
+        self.remove(&id);
+        for (key, is_exclusive) in record.locked_keys() {
+            let locks = self.by_key.entry(key.clone()).or_default();
+            let index = locks.partition_point(|lock| lock.id < id);
+            locks.insert(index, KeyLock { id, voted, began, is_exclusive });
+        }
+        self.bytes += record.size();
+        self.records.insert(id, Arc::new(record));
+    }
+
+    pub(crate) fn remove(&mut self, id: &OperationId) {
+        let Some(record) = self.records.remove(id) else { return };
+        self.bytes -= record.size();
+        for (key, _) in record.locked_keys() {
+            if let Some(locks) = self.by_key.get_mut(key) {
+                locks.retain(|lock| lock.id != *id);
+                if locks.is_empty() {
+                    self.by_key.remove(key);
+                }
+            }
+        }
+    }
+}

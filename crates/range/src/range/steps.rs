@@ -1,0 +1,297 @@
+//! Applies the [steps](Step) of transactions.
+//!
+//! A vote is in the transaction's record, or else in the id table. The record comes first, because it never expires.
+//! Every no is stored or permanent, so a late Prepare cannot lock again. A refusal is no vote, and stores nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use latitude_crdt::Op;
+use latitude_storage::key;
+use latitude_types::{CommitTimestamp, Dependencies, Key, OperationId, OperationKind};
+
+use super::{Range, Reply};
+use crate::command::Transaction;
+use crate::entry::Operation;
+use crate::fold::has_folded;
+use crate::key_locks::Locks;
+use crate::merge::MergeContext;
+use crate::meta::LOCKS_LEVEL;
+use crate::record::Record;
+use crate::result::{ApplyError, Refusal, WriteResult};
+use crate::staged::Staged;
+use crate::step::{Abort, Outcome, Prepare, Step, Vote};
+use crate::transaction::Checked;
+
+impl Range {
+    /// The records of transactions, and their locks. The pointer changes with them while a clone of it exists.
+    pub fn locks(&self) -> &Arc<Locks> {
+        &self.locks
+    }
+
+    /// The range's vote on a transaction. `None` if it can still vote either way.
+    pub fn vote(&self, id: &OperationId, fingerprint: Option<u64>) -> Option<Vote> {
+        let outcome = match self.locks.record(id) {
+            Some(record) if record.fingerprint == fingerprint => return Some(record.vote()),
+            Some(_) => Some(Outcome::Aborted(Abort::IdReused)),
+            None => self.ids.outcome(id, fingerprint, self.meta.last_commit_ts.time),
+        };
+        outcome.map(Vote::Decided)
+    }
+
+    pub(super) fn apply_step(
+        &mut self,
+        context: MergeContext,
+        operation: &Operation,
+        step: Step,
+        staged: &mut Staged<'_>,
+    ) -> Result<Reply, ApplyError> {
+        let (id, fingerprint) = (&operation.id, operation.fingerprint());
+        if id.kind != OperationKind::Log {
+            return Ok(Reply::refused(Refusal::InvalidOp));
+        }
+        // Before the id: after a split, this range's vote says nothing about the child's keys.
+        if !self.has_keys_of(&step) {
+            return Ok(Reply::refused(Refusal::Moved));
+        }
+        let own = self.locks.record(id).filter(|record| record.fingerprint == fingerprint);
+        if let Some(record) = own.cloned() {
+            return self.apply_to_record(&record, operation, &step, staged);
+        }
+        if let Some(Vote::Decided(outcome)) = self.vote(id, fingerprint) {
+            // These follow from other writes of the client, whose results may expire before this id does.
+            if matches!(outcome, Outcome::Aborted(Abort::IdReused | Abort::IdRetired)) {
+                self.ids.record_outcome(id, fingerprint, 0, outcome);
+            }
+            return Ok(Reply::repeated(Vote::Decided(outcome), Dependencies::default()));
+        }
+        let abort = match step {
+            Step::Commit(transaction) => {
+                return self.commit(context, operation, &transaction, staged);
+            }
+            Step::Prepare(prepare) => return self.prepare(context, operation, *prepare, staged),
+            Step::Ask { .. } => Abort::Asked,
+            Step::Finish { outcome: Outcome::Aborted(abort), .. } => abort,
+            Step::Finish { .. } | Step::Forget { .. } => Abort::Lost,
+        };
+        Ok(self.decide(operation, Outcome::Aborted(abort), Dependencies::default()))
+    }
+
+    /// A transaction whose lock keeps an operation from being applied.
+    pub(super) fn holder_against(
+        &self,
+        context: MergeContext,
+        operation: &Operation,
+        staged: &Staged<'_>,
+    ) -> Result<Option<OperationId>, ApplyError> {
+        if self.locks.is_empty() {
+            return Ok(None);
+        }
+        for (key, is_exclusive) in operation.accesses()? {
+            let Some(lock) = self.locks.on(key.as_bytes()).first() else { continue };
+            if is_exclusive || lock.is_exclusive {
+                return Ok(Some(lock.id));
+            }
+            // A condition removes a due register, on which the holder's condition relies.
+            if operation.op == Op::Transact
+                && context.stored(&key, staged)?.is_some_and(|row| context.is_due_register(&row))
+            {
+                return Ok(Some(lock.id));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reduces the records to the keys that this range has kept in a split.
+    pub(super) fn shrink_records(&mut self, staged: &mut Staged<'_>) {
+        for record in Arc::clone(&self.locks).records() {
+            match record.within(&self.meta) {
+                Some(part) => self.put_record(part, staged),
+                None => self.delete_record(&record.id, staged),
+            }
+        }
+    }
+
+    /// A range votes once, so a Prepare must also have all keys of the transaction that are in the range.
+    fn has_keys_of(&self, step: &Step) -> bool {
+        let named: BTreeSet<&Key> = step.keys().into_iter().collect();
+        let Step::Prepare(prepare) = step else {
+            return named.iter().all(|key| self.meta.span.contains(key.as_bytes()));
+        };
+        let here =
+            prepare.attempt.keys.iter().filter(|(keyspace, key)| self.meta.holds(*keyspace, key));
+        !named.is_empty() && named == here.map(|(_, key)| key).collect::<BTreeSet<_>>()
+    }
+
+    /// Checks the conditions and writes of a Commit or a Prepare, unless it must be proposed again.
+    fn check_part(
+        &self,
+        context: MergeContext,
+        operation: &Operation,
+        part: &Transaction,
+        staged: &mut Staged<'_>,
+    ) -> Result<Result<Checked, Refusal>, ApplyError> {
+        if operation.id.birth > context.at.commit_ts.time {
+            return Ok(Err(Refusal::IdFromFuture));
+        }
+        // Before the folds, which may have stopped at the same lock.
+        if let Some(holder) = self.holder_against(context, operation, staged)? {
+            return Ok(Err(Refusal::Locked(holder)));
+        }
+        if !has_folded(&self.meta.origins, &operation.must_fold) {
+            return Ok(Err(Refusal::NotFolded));
+        }
+        let mut checked = part.check(context, staged)?;
+        if checked.may_show_swept {
+            checked.deps.join(&self.meta.gc_deps);
+            checked.last_change = checked.last_change.max(self.meta.gc_commit_ts);
+        }
+        Ok(Ok(checked))
+    }
+
+    fn commit(
+        &mut self,
+        context: MergeContext,
+        operation: &Operation,
+        transaction: &Transaction,
+        staged: &mut Staged<'_>,
+    ) -> Result<Reply, ApplyError> {
+        let Checked { abort, mut deps, .. } =
+            match self.check_part(context, operation, transaction, staged)? {
+                Ok(checked) => checked,
+                Err(refusal) => return Ok(Reply::refused(refusal)),
+            };
+        if let Some(abort) = abort {
+            return Ok(self.decide(operation, Outcome::Aborted(abort), deps));
+        }
+        deps.join(&operation.deps);
+        context.write_all(&operation.id, &transaction.writes, context.at, &deps, staged)?;
+        Ok(self.decide(operation, Outcome::Committed(context.at.time()), deps))
+    }
+
+    fn prepare(
+        &mut self,
+        context: MergeContext,
+        operation: &Operation,
+        prepare: Prepare,
+        staged: &mut Staged<'_>,
+    ) -> Result<Reply, ApplyError> {
+        let Checked { abort, mut deps, last_change, .. } =
+            match self.check_part(context, operation, &prepare.part, staged)? {
+                Ok(checked) => checked,
+                Err(refusal) => return Ok(Reply::refused(refusal)),
+            };
+        if let Some(abort) = abort {
+            return Ok(self.decide(operation, Outcome::Aborted(prepare.renumber(abort)), deps));
+        }
+        deps.join(&operation.deps);
+        if last_change > CommitTimestamp::ZERO {
+            // Readers of the writes in other ranges need this entry too.
+            deps.add_log(self.meta.id, self.meta.epoch, last_change);
+        }
+        let Prepare { part: Transaction { conditions, writes }, attempt, dropped, .. } = prepare;
+        let mut shared: BTreeSet<Key> =
+            conditions.into_iter().map(|condition| condition.key).collect();
+        for write in &writes {
+            shared.remove(&write.key);
+        }
+        let record = Record {
+            id: operation.id,
+            fingerprint: operation.fingerprint(),
+            attempt,
+            voted: context.at.commit_ts,
+            committed: None,
+            dropped,
+            writes,
+            shared: shared.into_iter().collect(),
+            deps: deps.clone(),
+        };
+        if !self.locks.has_room_for(&record) {
+            return Ok(self.decide(operation, Outcome::Aborted(Abort::TooManyRecords), deps));
+        }
+        self.meta.feature_level = self.meta.feature_level.max(LOCKS_LEVEL);
+        self.put_record(record, staged);
+        Ok(Reply::voted(Vote::Yes(context.at.commit_ts), deps))
+    }
+
+    fn apply_to_record(
+        &mut self,
+        record: &Record,
+        operation: &Operation,
+        step: &Step,
+        staged: &mut Staged<'_>,
+    ) -> Result<Reply, ApplyError> {
+        let dropped = step.dropped().unwrap_or(record.dropped);
+        match (record.committed, step) {
+            (Some(_), Step::Forget { .. }) => self.delete_record(&record.id, staged),
+            (None, _) if dropped < record.dropped => {
+                return Ok(Reply::refused(Refusal::StaleDirectory));
+            }
+            (None, Step::Finish { outcome, .. }) => {
+                return self.finish(record, operation, *outcome, staged);
+            }
+            (None, _) if dropped > record.dropped => {
+                self.put_record(Record { dropped, ..record.clone() }, staged);
+            }
+            _ => return Ok(Reply::repeated(record.vote(), record.deps.clone())),
+        }
+        Ok(Reply::voted(record.vote(), record.deps.clone()))
+    }
+
+    fn finish(
+        &mut self,
+        record: &Record,
+        operation: &Operation,
+        outcome: Outcome,
+        staged: &mut Staged<'_>,
+    ) -> Result<Reply, ApplyError> {
+        let abort = match outcome {
+            Outcome::Aborted(abort) => abort,
+            // The outcome counted an earlier vote, which a recovery has lost. The keys may have changed since.
+            Outcome::Committed(version) if version.time <= record.voted.time => Abort::Lost,
+            // The next write of a key must be later than the transaction.
+            Outcome::Committed(version) if self.meta.last_commit_ts.time <= version.time => {
+                return Ok(Reply::refused(Refusal::StaleTimestamp));
+            }
+            Outcome::Committed(version) => {
+                let (committed, deps) = (Some(version), operation.deps.clone());
+                let record = Record { committed, deps: deps.clone(), ..record.clone() };
+                record.write(&self.meta, self.meta.last_commit_ts, version, staged)?;
+                self.put_record(
+                    Record { writes: Vec::new(), shared: Vec::new(), ..record },
+                    staged,
+                );
+                return Ok(self.decide(operation, outcome, deps));
+            }
+        };
+        self.delete_record(&record.id, staged);
+        Ok(self.decide(operation, Outcome::Aborted(abort), Dependencies::default()))
+    }
+
+    /// Stores the outcome, and returns it as the reply.
+    fn decide(&mut self, operation: &Operation, outcome: Outcome, deps: Dependencies) -> Reply {
+        let Operation { id, answered_below, .. } = operation;
+        self.ids.record_outcome(id, operation.fingerprint(), *answered_below, outcome);
+        Reply::voted(Vote::Decided(outcome), deps)
+    }
+
+    fn put_record(&mut self, record: Record, staged: &mut Staged<'_>) {
+        staged.put(key::local::record(self.meta.id, &record.id), record.encode());
+        Arc::make_mut(&mut self.locks).insert(record);
+    }
+
+    fn delete_record(&mut self, id: &OperationId, staged: &mut Staged<'_>) {
+        staged.delete(key::local::record(self.meta.id, id));
+        Arc::make_mut(&mut self.locks).remove(id);
+    }
+}
+
+impl Reply {
+    fn voted(vote: Vote, deps: Dependencies) -> Self {
+        Self { result: Ok(WriteResult::Vote(vote)), duplicate: false, deps }
+    }
+
+    fn repeated(vote: Vote, deps: Dependencies) -> Self {
+        Self { duplicate: true, ..Self::voted(vote, deps) }
+    }
+}
