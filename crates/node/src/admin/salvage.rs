@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use latitude_consensus::{Bases, offline};
 use latitude_directory::{Change, Directory, KeyspaceRecord, RangeRecord};
-use latitude_range::{Content, Delta, RangeMeta, Staged, ValueRow, ValueType};
+use latitude_range::{
+    Content, Delta, Range, RangeMeta, Record, Staged, ValueRow, ValueType, settle_outside_log,
+};
 use latitude_recovery::unnamed_keyspace;
 use latitude_rpc::pb::v1;
 use latitude_storage::{Column, Layered, View, key};
@@ -125,16 +127,17 @@ impl<'a> Salvage<'a> {
     }
 }
 
-/// Applies the rest of each replica's log. Returns the ranges that the store then has.
+/// Applies the rest of each replica's log, and ends open transactions. Returns the ranges that the store then has.
 fn replay_logs(view: &mut Layered<&dyn View>, problems: &mut Vec<String>) -> Vec<RangeMeta> {
-    let (store, mut split_off) = (*view.below(), Vec::new());
+    let (store, mut children) = (*view.below(), Vec::new());
     let stored = StoredReplicas::load(store, NodeId::default());
     let stored = stored.map_err(|error| problems.push(error.to_string())).ok();
     for (range, replica) in stored.iter().flat_map(StoredReplicas::iter) {
         let mut staged = Staged::new(store);
         let damage = match offline::replay(store, range, replica.generation, &mut staged) {
             Ok(replayed) => {
-                split_off.extend(replayed.split_off);
+                let ranges = replayed.ranges.into_iter();
+                children.extend(ranges.filter(|child| child.meta().id != range));
                 replayed.damage
             }
             Err(error) => Some(error.to_string()),
@@ -149,7 +152,43 @@ fn replay_logs(view: &mut Layered<&dyn View>, problems: &mut Vec<String>) -> Vec
     let metas = own_rows.filter_map(|(row_key, row)| {
         RangeMeta::decode(&row).ok().filter(|meta| key::local::meta(meta.id) == row_key)
     });
-    metas.chain(split_off).collect()
+    let mut metas: Vec<_> = metas.collect();
+    let split_off: Vec<_> = children.iter().map(Range::meta).cloned().collect();
+    settle(view, &metas, children, problems);
+    metas.extend(split_off);
+    metas
+}
+
+/// Applies the open transactions that the store knows to be committed. `ranges` are those without rows of their own.
+fn settle(
+    view: &mut Layered<&dyn View>,
+    stored: &[RangeMeta],
+    mut ranges: Vec<Range>,
+    problems: &mut Vec<String>,
+) {
+    for meta in stored {
+        match Range::open(meta.id, view) {
+            Ok(range) => ranges.push(range),
+            Err(error) if meta.has_had_locks() => {
+                problems
+                    .push(format!("the open transactions of {} cannot be read: {error}", meta.id));
+            }
+            Err(_) => {}
+        }
+    }
+    let mut staged = Staged::new(view);
+    match settle_outside_log(&ranges, &mut staged) {
+        Ok(unknown) => problems.extend(unknown.iter().map(|record| describe_unknown(record))),
+        Err(error) => problems.push(format!("open transactions may be partly applied: {error}")),
+    }
+    let batch = staged.into_batch();
+    view.write(batch);
+}
+
+fn describe_unknown(record: &Record) -> String {
+    let name = |(keyspace, key): &(KeyspaceId, Key)| format!("{key:?} in keyspace {}", keyspace.0);
+    let keys: Vec<_> = record.attempt.keys.iter().map(name).collect();
+    format!("a transaction with an unknown outcome is left out. Its keys are {}", keys.join(", "))
 }
 
 /// Merges the local writes that the logs lack. Returns the time of the newest one.
