@@ -101,7 +101,12 @@ pub fn judge(history: &History, workload: Workload) -> Vec<Check> {
         Workload::Bank => {
             return [vec![total(&operations)], check_log_operations(operations)].concat();
         }
-        Workload::Expiry | Workload::Locks | Workload::Watch | Workload::Transfers => {
+        Workload::Expiry
+        | Workload::Locks
+        | Workload::Watch
+        | Workload::Transfers
+        | Workload::TxnAppend
+        | Workload::TxnBank => {
             return features::judge(history, workload);
         }
         Workload::Deletes | Workload::Durability => vec![

@@ -41,7 +41,7 @@ use tokio::time::{Instant, sleep};
 use crate::raw::Raw;
 use crate::target::Target;
 use features::Watcher;
-pub(crate) use features::{GROUP_SEPARATOR, TRANSFERS_TOTAL, random_account};
+pub(crate) use features::{GROUP_SEPARATOR, OPENING_BALANCES, TRANSFERS_TOTAL, random_account};
 use keys::Keys;
 pub use probe::unserved;
 use process::{OperationOptions, Role};

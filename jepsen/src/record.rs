@@ -1,10 +1,10 @@
-//! The observations of the workloads for expiry, locks, watches and transfers.
+//! The observations of the workloads for expiry, locks, watches and transactions.
 //!
 //! The micro-operations of a history have no place for a TTL, a fence or an event. So the line that completes an
 //! operation has these details in its `receipt`, and a stored history is enough to repeat the checks.
 
 use latitude_checker::history::Body;
-use latitude_checker::{History, bank, expiry, locks, watch};
+use latitude_checker::{History, bank, expiry, locks, serializable, watch};
 use latitude_client::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -21,6 +21,10 @@ pub(crate) enum Record {
     Watcher(watch::Watcher),
     Bank(bank::Read),
     Chain(bank::Read),
+    Txn(serializable::Txn),
+    Transfer(serializable::Transfer),
+    /// All accounts at one moment.
+    Balances(Vec<i64>),
 }
 
 impl Record {

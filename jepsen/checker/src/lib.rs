@@ -7,7 +7,7 @@
 //!
 //!   consistency levels   linearizable   sequential   causal
 //!   single guarantees    sessions   counter   set   durability   convergence
-//!   features             expiry   locks   watch   bank
+//!   features             expiry   locks   watch   bank   serializable
 //!   liveness             availability
 //! ```
 //!
@@ -40,6 +40,7 @@ mod report;
 #[cfg(test)]
 mod rng;
 pub mod sequential;
+pub mod serializable;
 mod session_order;
 pub mod sessions;
 pub mod set;

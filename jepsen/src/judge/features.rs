@@ -1,12 +1,13 @@
-//! Passes the records of a history to the checkers for expiry, locks, watches and banks.
+//! Passes the records of a history to the checkers for expiry, locks, watches, banks and transactions.
 
 use std::time::Duration;
 
 use latitude_checker::history::Body;
+use latitude_checker::serializable::{self, End, Transfer, Txn};
 use latitude_checker::{History, Level, Problem, bank, expiry, locks, watch};
 
 use super::{Check, Finding};
-use crate::load::{TRANSFERS_TOTAL, Workload};
+use crate::load::{OPENING_BALANCES, TRANSFERS_TOTAL, Workload};
 use crate::nemesis::Fault;
 use crate::record::Record;
 
@@ -23,6 +24,7 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
     };
     let (mut puts, mut reads, mut holds, mut writes) = (vec![], vec![], vec![], vec![]);
     let (mut watchers, mut banks, mut chains) = (Vec::<watch::Watcher>::new(), vec![], vec![]);
+    let (mut txns, mut transfers, mut snapshots) = (vec![], vec![], vec![]);
     for record in records {
         match record {
             Record::Put(put) => puts.push(put),
@@ -35,6 +37,9 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
             },
             Record::Bank(read) => banks.push(read),
             Record::Chain(read) => chains.push(read),
+            Record::Txn(txn) => txns.push(txn),
+            Record::Transfer(transfer) => transfers.push(transfer),
+            Record::Balances(balances) => snapshots.push(balances),
         }
     }
     match workload {
@@ -43,11 +48,27 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
         }
         Workload::Locks => vec![to_check("one holder", locks::check(&holds))],
         Workload::Watch => vec![to_check("events", watch::check(&writes, &watchers))],
+        Workload::TxnAppend => vec![to_check("serializable", check_appends(&txns))],
+        Workload::TxnBank => vec![to_check("balances", check_bank(&transfers, &snapshots))],
         _ => vec![
             to_check("total", bank::check(&banks, TRANSFERS_TOTAL)),
             to_check("one moment", bank::check_chains(&chains)),
         ],
     }
+}
+
+fn check_appends(txns: &[Txn]) -> Result<(), Problem> {
+    serializable::check_appends(txns)?;
+    let is_exercised =
+        txns.iter().any(|txn| txn.end == End::Committed && txn.appends().count() > 1);
+    is_exercised.then_some(()).ok_or(Problem::Unexercised("no transaction wrote two keys"))
+}
+
+fn check_bank(transfers: &[Transfer], snapshots: &[Vec<i64>]) -> Result<(), Problem> {
+    let last = snapshots.last().ok_or(Problem::Unexercised("the bank was never read"))?;
+    serializable::check_bank(&OPENING_BALANCES, transfers, snapshots, last)?;
+    let is_exercised = snapshots.iter().any(|balances| balances != last);
+    is_exercised.then_some(()).ok_or(Problem::Unexercised("no read observed a transfer"))
 }
 
 /// Sequential reads use no clock, so they have no bound. Causal and eventual reads have none if a node's clock
@@ -63,7 +84,7 @@ fn bounds(history: &History) -> expiry::Bounds {
     expiry::Bounds { early: CLOCK_TOLERANCE, late }
 }
 
-fn to_check(name: &'static str, checked: Result<usize, Problem>) -> Check {
+fn to_check<T>(name: &'static str, checked: Result<T, Problem>) -> Check {
     let finding = match checked {
         Ok(_) => Finding::Holds,
         Err(problem @ Problem::Violation { .. }) => Finding::Broken(problem.to_string()),

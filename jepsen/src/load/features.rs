@@ -1,8 +1,9 @@
-//! Starts and ends the workloads for expiry, locks, watches and transfers. Their clients use only the SDK.
+//! Starts and ends the workloads for expiry, locks, watches and transactions. Their clients use only the SDK.
 
 mod actor;
 mod expiry;
 mod locks;
+mod transactions;
 mod transfers;
 mod watch;
 
@@ -17,6 +18,7 @@ use super::values::value_of;
 use super::{Load, Workload};
 use crate::target::eventually;
 use actor::Actor;
+pub(crate) use transactions::OPENING_BALANCES;
 pub(crate) use transfers::{GROUP_SEPARATOR, TOTAL as TRANSFERS_TOTAL, random_account};
 pub(super) use watch::Watcher;
 
@@ -33,11 +35,18 @@ impl Load {
                 Workload::Expiry => self.processes.spawn(expiry::put_and_read(actor)),
                 Workload::Locks => self.processes.spawn(locks::compete(actor)),
                 Workload::Watch => self.processes.spawn(watch::write(actor)),
+                Workload::TxnAppend => self.processes.spawn(transactions::append(actor)),
+                Workload::TxnBank => self.processes.spawn(transactions::transfer(actor)),
                 _ => self.processes.spawn(transfers::transfer_and_read(actor)),
             };
         }
         if workload == Workload::Transfers {
             self.processes.spawn(transfers::write_chain(actor(clients)));
+        }
+        if workload.spans_ranges() {
+            for id in clients..clients + self.shared.target.regions().count() {
+                self.processes.spawn(transactions::write_causally(actor(id)));
+            }
         }
         if workload == Workload::Watch {
             for id in 0..watch::WATCHERS {
@@ -53,6 +62,9 @@ impl Load {
         let workload = self.workload();
         self.shared.target.replicas_equal(workload.name(), time_limit).await?;
         let mut actor = Actor::new(&self.shared, 0, Duration::ZERO);
+        if workload.spans_ranges() {
+            return Box::pin(transactions::read_back(actor, time_limit)).await;
+        }
         let keyspace = actor.at(Level::Strict);
         let expired = async || lasting_content(&keyspace).await;
         let base = eventually("every key with a TTL has expired", time_limit, expired).await?;

@@ -48,6 +48,10 @@ pub enum Workload {
     Watch,
     /// Transfer money between keys with transactions, and read several keys at one moment
     Transfers,
+    /// Read and append to lists with transactions over several ranges, beside causal writers
+    TxnAppend,
+    /// Transfer money between counters in several ranges, beside causal writers
+    TxnBank,
 }
 
 /// The behaviour of a process: its levels, and the sessions that it continues.
@@ -94,6 +98,8 @@ impl Workload {
             Self::Locks => "locks",
             Self::Watch => "watch",
             Self::Transfers => "transfers",
+            Self::TxnAppend => "txn-append",
+            Self::TxnBank => "txn-bank",
         }
     }
 
@@ -110,9 +116,10 @@ impl Workload {
             | Self::Locks
             | Self::Watch
             | Self::Transfers
+            | Self::TxnAppend
             | Self::Mixed
             | Self::Causal => wire::ValueType::Register,
-            Self::Counter | Self::Bounded => wire::ValueType::Counter,
+            Self::Counter | Self::Bounded | Self::TxnBank => wire::ValueType::Counter,
             Self::Set => wire::ValueType::Set,
             Self::Map => wire::ValueType::Map,
             Self::Flag => wire::ValueType::Flag,
@@ -136,6 +143,12 @@ impl Workload {
     /// Whether it has its own clients, because single reads and writes cannot express its operations.
     pub fn is_feature(self) -> bool {
         matches!(self, Self::Expiry | Self::Locks | Self::Watch | Self::Transfers)
+            || self.spans_ranges()
+    }
+
+    /// Whether it runs transactions over several ranges.
+    pub(super) fn spans_ranges(self) -> bool {
+        matches!(self, Self::TxnAppend | Self::TxnBank)
     }
 
     /// The levels of its operations.
@@ -213,9 +226,15 @@ impl Workload {
         match (self, random.random_range(0..100), seen) {
             (_, 0..45, _) => MicroOp::Read { key: key(), value: Value::Absent },
             // The clients of single nodes only read here: the checks must know every write.
-            (Self::Expiry | Self::Locks | Self::Watch | Self::Transfers, ..) => {
-                MicroOp::Read { key: key(), value: Value::Absent }
-            }
+            (
+                Self::Expiry
+                | Self::Locks
+                | Self::Watch
+                | Self::Transfers
+                | Self::TxnAppend
+                | Self::TxnBank,
+                ..,
+            ) => MicroOp::Read { key: key(), value: Value::Absent },
             (Self::Bank, _, Value::Integer(from)) => MicroOp::CompareAndSet {
                 key: key(),
                 from: Some(*from),
