@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { beforeEach, test } from "node:test";
 
-import { clear, histogram, percentile, record, samples, total } from "../web/history.js";
+import { allSamples, clear, histogram, percentile, record, recordPast, samples, total } from "../web/history.js";
 
 /** A report in which each node has counted so many causal reads, or is silent. */
 const report = (...counts) => ({
@@ -41,4 +41,16 @@ test("a percentile is the upper bound of its bucket", () => {
     [0.025, 0.05, 0.1],
   );
   assert.equal(percentile([], 0.5), undefined);
+});
+
+test("the past follows the browser's clock, and ends where the page's own samples begin", () => {
+  record(report(7), 130_000);
+  const { latencies } = report(5).nodes[0];
+  const intervals = [0, 15_000, 30_000].map((from) => ({ from_unix_ms: from, to_unix_ms: from + 15_000, latencies }));
+  recordPast({ unix_ms: 45_000, samples: intervals }, 145_000);
+  assert.deepEqual(
+    allSamples().map(({ from }) => from),
+    [100_000, 115_000, 130_000],
+  );
+  assert.equal(total(histogram(allSamples(), "causal")), 10);
 });

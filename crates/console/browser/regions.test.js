@@ -45,6 +45,17 @@ test("the cluster view has the verdict, the nodes, and the requests to all nodes
   assert.equal(await row("Requests", "eventual").textContent(), "eventual0––0––");
 });
 
+test("a new page has the earlier requests, errors and events, and the sizes of keyspaces and ranges", async () => {
+  await api("get?level=strict&key=YQ==&keyspace=nowhere");
+  page = await open(browser, ap);
+  await shows(row("Requests", "causal"), /[\d.]+ m?s$/);
+  await shows(region("Errors"), "KEYSPACE_UNKNOWN");
+  await shows(region("Events"), "elected leader of");
+  await shows(row("Keyspaces", "shop"), /^shopregisterstrictautomatic3.*B/);
+  await region("Keyspaces").getByRole("link", { name: "shop" }).click();
+  await shows(row("Ranges", "shop"), /ap, eu, us[\d.]+ (Ki)?B\d+$/);
+});
+
 test("the keyboard finds the range of a key, and the plan for a new node", async () => {
   const ranges = (await cluster.run("admin ranges -k shop --output json"))
     .trim()
@@ -187,6 +198,8 @@ test("other host names, other sites, writes and bad parameters are refused", asy
     `get?level=strict&key=${long}`,
     "explain-range?range=-1",
     "plan?join=",
+    "sizes?ranges=1,x",
+    "events?kind=x",
   ]) {
     const response = await api(path);
     assert.equal(response.status, 400, path);

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use latitude_cli::address::PlaceName;
 use latitude_cli::shown::{
-    deltas_json, explanation_json, keyspace_json, load_json, move_json, plan_json,
-    predictions_json, range_json, round_trip_json, status_json, why_unfolded,
+    deltas_json, event_json, explanation_json, history_json, keyspace_json, latencies_json,
+    load_json, move_json, plan_json, predictions_json, range_json, round_trip_json, status_json,
+    why_unfolded,
 };
-use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Level, NodeId};
+use latitude_types::{Error, NodeId};
 use serde_json::{Value as Json, json};
 
 use crate::call::{Call, invalid, reply};
@@ -19,6 +19,8 @@ use crate::call::{Call, invalid, reply};
 const BUSY_RANGES_MAX: u32 = 1000;
 const HOT_KEYS_MAX: usize = 20;
 const DELTAS_MAX: usize = 25;
+const EVENTS_MAX: u32 = 20;
+const HOUR_MS: u64 = 3_600_000;
 
 pub(crate) async fn status(call: &Call) -> Result<Json, Error> {
     Ok(status_json(&reply(call.admin().status(call.request(v1::StatusRequest {})).await)?))
@@ -26,21 +28,43 @@ pub(crate) async fn status(call: &Call) -> Result<Json, Error> {
 
 /// The load of the nodes with their histograms, of the ranges that are not idle, and of the hot keys.
 pub(crate) async fn load(call: &Call) -> Result<Json, Error> {
-    let request = v1::LoadRequest { keyspace: String::new(), limit: BUSY_RANGES_MAX };
+    let request = v1::LoadRequest { limit: BUSY_RANGES_MAX, ..Default::default() };
     let mut load = reply(call.admin().load(call.request(request)).await)?;
     load.ranges.retain(|range| !range.regions.is_empty());
     load.keys.truncate(HOT_KEYS_MAX);
-    let histogram = |of: &v1::Latencies| {
-        let level = Option::<Level>::from_wire(of.level).ok().flatten().map(Level::name);
-        json!({ "level": level, "writes": of.writes, "buckets": of.buckets })
-    };
     let mut all = load_json(&load);
     for (index, node) in load.nodes.iter().enumerate() {
-        all["nodes"][index]["latencies"] = node.latencies.iter().map(histogram).collect();
+        all["nodes"][index]["latencies"] = node.latencies.iter().map(latencies_json).collect();
     }
     all["round_trips"] = load.round_trips.iter().map(round_trip_json).collect();
     all["ranges_cut"] = (load.ranges.len() == BUSY_RANGES_MAX as usize).into();
     Ok(all)
+}
+
+/// The size and the lag of the ranges in the comma-separated list `ranges`, whether or not they are idle.
+pub(crate) async fn sizes(call: &Call) -> Result<Json, Error> {
+    let ids: Result<Vec<u64>, _> = call.text("ranges").split(',').map(str::parse).collect();
+    let range_ids = ids.map_err(|_| invalid("the parameter `ranges` must be a list of numbers"))?;
+    let request = v1::LoadRequest { keyspace: String::new(), limit: BUSY_RANGES_MAX, range_ids };
+    let mut load = load_json(&reply(call.admin().load(call.request(request)).await)?);
+    Ok(load["ranges"].take())
+}
+
+/// The errors of the last hour, and with `latencies` the successful requests too.
+pub(crate) async fn history(call: &Call) -> Result<Json, Error> {
+    let request = call.request(v1::HistoryRequest { latencies: call.text("latencies") == "true" });
+    Ok(history_json(&reply(call.admin().history(request).await)?))
+}
+
+/// The newest events of the last hour: those of one `kind`, or all but slow requests.
+pub(crate) async fn events(call: &Call) -> Result<Json, Error> {
+    let kinds = Some(call.text("kind")).into_iter().filter(|kind| !kind.is_empty()).collect();
+    let request = v1::ListEventsRequest { age_max_ms: HOUR_MS, kinds, limit: EVENTS_MAX };
+    let list = reply(call.admin().list_events(call.request(request)).await)?;
+    Ok(json!({
+        "events": list.events.iter().rev().map(event_json).collect::<Json>(),
+        "missing": list.missing.iter().map(|missing| missing.node).collect::<Json>(),
+    }))
 }
 
 pub(crate) async fn keyspaces(call: &Call) -> Result<Json, Error> {

@@ -78,6 +78,9 @@ async fn dispatch(grpc: Router, request: Parts) -> Result<Json, Error> {
     match call.name() {
         "status" => admin::status(&call).await,
         "load" => admin::load(&call).await,
+        "sizes" => admin::sizes(&call).await,
+        "history" => admin::history(&call).await,
+        "events" => admin::events(&call).await,
         "keyspaces" => admin::keyspaces(&call).await,
         "ranges" => admin::ranges(&call).await,
         "explain-key" => admin::explain_key(&call).await,

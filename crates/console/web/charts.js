@@ -1,9 +1,9 @@
-// Line charts and the strips of the heat map, as SVG. Both span the time axis of the history.
+// Line charts and the strips of the heat map, as SVG. Only the charts include the time before the page was opened.
 
 /** @import { Sample } from "./history.js" */
 import { h } from "./dom.js";
 import { LEVELS, clock } from "./format.js";
-import { samples, timeAxis } from "./history.js";
+import { allSamples, samples, timeAxis } from "./history.js";
 
 const [WIDTH, HEIGHT, LEFT, TOP, BOTTOM] = [520, 170, 58, 8, 22];
 /** The lowest rate of each shade of the heat map, per second. */
@@ -17,13 +17,14 @@ export const SHADES = [0, 0.5, 10, 100, 1000, 10_000];
  * @param {"linear" | "logarithmic"} scale
  */
 export function levelChart(title, valueOf, label, scale) {
-  const timed = samples.filter(({ from, to }) => to > from);
+  const timed = allSamples().filter(({ from, to }) => to > from);
   const lines = LEVELS.map((level) => ({ level, values: timed.map((sample) => valueOf(sample, level)) }));
   const values = lines.flatMap((line) => line.values).filter((value) => value !== undefined);
   const ticks = scale === "linear" ? linearTicks(Math.max(1, ...values)) : powersOfTen(values);
   const measure = scale === "linear" ? Number : Math.log10;
   const [low, high] = [measure(Math.min(...ticks)), measure(Math.max(...ticks))];
-  const { from, to } = timeAxis();
+  const { from: opened, to } = timeAxis();
+  const from = Math.min(opened, timed[0]?.from ?? opened);
   /** @type {(time: number) => string} */
   const x = (time) => (LEFT + ((time - from) / (to - from)) * (WIDTH - LEFT - 4)).toFixed(1);
   /** @type {(value: number) => string} */

@@ -1,6 +1,6 @@
-// The load of the cluster since the page was opened, in bounded memory.
+// The load of the cluster in bounded memory: the hour before the page was opened, and the time since.
 
-/** @import { Load, NodeLoad } from "./types.js" */
+/** @import { History, Latencies, Load, NodeLoad } from "./types.js" */
 import { POLL_MS } from "./api.js";
 import { rate } from "./format.js";
 
@@ -25,12 +25,46 @@ export const samples = [];
  */
 export const reports = new Map();
 let lastAt = 0;
+/**
+ * The samples from the memory of the nodes, once they are loaded. They have no heat.
+ * @type {Sample[] | undefined}
+ */
+let past;
 
 export function clear() {
   samples.length = 0;
   reports.clear();
   lastAt = 0;
+  past = undefined;
 }
+
+export const hasPast = () => past !== undefined;
+
+/** The samples of the nodes, followed by those of the page. */
+export const allSamples = () => [...(past ?? []), ...samples];
+
+/**
+ * Adds the time before the first report.
+ * @param {History} history
+ * @param {number} at When it arrived. The clock of the browser may differ from that of the node.
+ */
+export function recordPast(history, at) {
+  const [offset, opened] = [at - history.unix_ms, samples[0]?.from ?? at];
+  past = history.samples.flatMap((interval) => {
+    const [from, end] = [interval.from_unix_ms + offset, interval.to_unix_ms + offset];
+    // The page has counted later requests itself.
+    if (from >= opened || end > opened + POLL_MS) return [];
+    const to = Math.min(end, opened);
+    // An interval that has just begun has no meaningful rate, so it gets no length.
+    return [
+      { from: to - from < 2 * POLL_MS ? to : from, to, requests: named(interval), heatFrom: to, heat: new Map() },
+    ];
+  });
+}
+
+/** @type {(report: {latencies: Latencies[]}) => Histograms} */
+const named = ({ latencies }) =>
+  new Map(latencies.map(({ level, writes, buckets }) => [`${level} ${writes ? "writes" : "reads"}`, buckets]));
 
 /**
  * Adds a report, unless it follows the last one too closely for a meaningful rate.
@@ -48,7 +82,7 @@ export function record(load, at) {
     reports.set(node.node, { load: node, at });
   }
   // The system's clock was set back.
-  if (at < lastAt) samples.length = 0;
+  if (at < lastAt) [samples.length, past] = [0, undefined];
   const from = lastAt > 0 && lastAt < at ? lastAt : at;
   const heat = new Map(load.ranges.map((range) => [range.range, rate(range.regions)]));
   const heatFrom = from === at ? at - POLL_MS : Math.max(from, at - 3 * POLL_MS);
@@ -63,9 +97,6 @@ export function record(load, at) {
  * @param {NodeLoad} after
  */
 function since(before, after) {
-  /** @type {(load: NodeLoad) => Histograms} */
-  const named = (load) =>
-    new Map(load.latencies.map((of) => [`${of.level} ${of.writes ? "writes" : "reads"}`, of.buckets]));
   const difference = named(after);
   for (const [name, buckets] of named(before)) {
     difference.set(

@@ -6,7 +6,7 @@
 import { POLL_MS, contact, feed, now, poll, refresh, withFeeds } from "./api.js";
 import { h, patch } from "./dom.js";
 import { duration, nodeList, nodeName, sentence } from "./format.js";
-import { record } from "./history.js";
+import { hasPast, record, recordPast } from "./history.js";
 import { login, loginForm, signIn, signOut } from "./login.js";
 import { href, prose } from "./parts.js";
 import { cluster } from "./views/cluster.js";
@@ -50,6 +50,8 @@ function page() {
   // The history continues in every view.
   const [status, report] = [feed("status"), feed("load")];
   if (report.data) record(report.data, report.at);
+  const past = hasPast() ? undefined : feed("history", { latencies: "true" });
+  if (past?.data) recordPast(past.data, past.at);
   const { isLost, at } = contact();
   visited.set(view, parameters);
   document.title = `${view.title} · Latitude`;

@@ -4,7 +4,10 @@
  * @typedef {object} Routes
  * @property {Status} status
  * @property {Load} load
- * @property {{keyspace: string, type: string}[]} keyspaces
+ * @property {Keyspace[]} keyspaces
+ * @property {(RangeLoad & {lag_entries: number})[]} sizes
+ * @property {History} history
+ * @property {{events: {node: number, unix_ms: number, kind: string, message: string}[], missing: number[]}} events
  * @property {Range[]} ranges
  * @property {Predictions} explain-key
  * @property {Explanation} explain-range
@@ -26,6 +29,23 @@
  * @property {?{healthy: boolean, nodes: number, ranges: number, problems: string[], advice: string[]}} health
  * @property {string[]} warnings
  * @property {NodeStatus[]} nodes
+ * @property {{place: string, age_ms: ?number, overdue: boolean}[]} backups
+ * @property {{name: string, keyspace: string, lag_ms: ?number, running: boolean, failing: boolean}[]} consumers
+ */
+
+/**
+ * @typedef {object} Keyspace
+ * @property {string} keyspace
+ * @property {string} type
+ * @property {number} ranges
+ * @property {?string} default_level
+ * @property {{region: string, replicas: number}[]} place
+ */
+
+/**
+ * @typedef {{level: string, writes: boolean, buckets: number[]}} Latencies
+ * @typedef {{from_unix_ms: number, to_unix_ms: number, latencies: Latencies[], errors: {reason: string, count: number}[]}} Interval
+ * @typedef {{unix_ms: number, missing: number[], samples: Interval[]}} History
  */
 
 /**
@@ -54,6 +74,7 @@
  * @property {NodeLoad[]} nodes
  * @property {RegionLoad[]} regions
  * @property {RangeLoad[]} ranges
+ * @property {{keyspace: string, bytes: number, served: ?Rates}[]} keyspaces
  * @property {boolean} ranges_cut
  * @property {number} range_count
  * @property {{from: string, to: string, round_trip_us: number}[]} round_trips
@@ -69,7 +90,7 @@
  * @property {number} bytes
  * @property {number} disk_bytes
  * @property {number} disk_free_bytes
- * @property {{level: string, writes: boolean, buckets: number[]}[]} latencies
+ * @property {Latencies[]} latencies
  */
 
 /**

@@ -1,4 +1,4 @@
-// The verdict of `admin status`, the nodes by region, and the requests of clients by level.
+// The verdict of `admin status`, the nodes by region, the requests of clients by level, and the last hour.
 
 /** @import { Sample } from "../history.js" */
 /** @import { NodeStatus, Status } from "../types.js" */
@@ -6,7 +6,9 @@ import { POLL_MS, contact, feed, now } from "../api.js";
 import { levelChart } from "../charts.js";
 import { h } from "../dom.js";
 import { LEVELS, NONE, count, duration, nodeName, number, sentence, size } from "../format.js";
-import { histogram, percentile, reports, samples, total } from "../history.js";
+import { allSamples, histogram, percentile, reports, samples, total } from "../history.js";
+import { errors, events } from "../incidents.js";
+import { backups, consumers, keyspaces } from "../keyspaces.js";
 import { card, command, empty, failure, loaded, missingNodes, note, prose, table } from "../parts.js";
 import { roundTrips } from "../regions.js";
 
@@ -17,7 +19,19 @@ export function cluster() {
     return [card("Cluster", "", failure(status.error), other)];
   }
   const joined = status.data?.nodes.length ? status.data : undefined;
-  return [loaded(status, verdict), joined && nodes(joined), joined && requests(), joined && roundTrips()];
+  if (!joined) return [loaded(status, verdict)];
+  return [
+    loaded(status, verdict),
+    nodes(joined),
+    requests(),
+    errors(),
+    events("Events", ""),
+    events("Slow requests", "slow"),
+    keyspaces(),
+    backups(joined),
+    consumers(joined),
+    roundTrips(),
+  ];
 }
 
 /** @param {Status} status */
@@ -114,7 +128,7 @@ function disk(bytes, free) {
 
 function requests() {
   const subtitle =
-    "Successful requests of clients to all nodes since this page was opened. Latency is the time on the node.";
+    "Successful requests of clients to all nodes, from an hour before this page was opened. Latency is the time on the node.";
   const content = loaded(feed("load"), (load) => [
     missingNodes(
       load.nodes.filter((node) => node.answered).map(({ node }) => node),
@@ -131,7 +145,7 @@ function requests() {
         "logarithmic",
       ),
     ),
-    total(histogram(samples, "")) > 0
+    total(histogram(allSamples(), "")) > 0
       ? levels()
       : empty("No request yet. To send one: ", command("put greeting hello")),
   ]);
@@ -150,7 +164,7 @@ function levels() {
   const last = samples.at(-1);
   /** @param {string} name */
   const cells = (name) => {
-    const times = [0.5, 0.99].map((share) => percentile(histogram(samples, name), share));
+    const times = [0.5, 0.99].map((share) => percentile(histogram(allSamples(), name), share));
     return [number(last ? perSecond(last, name) : 0), ...times.map((ms) => (ms ? duration(ms) : NONE))];
   };
   return table(

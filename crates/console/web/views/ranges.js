@@ -68,7 +68,7 @@ export function ranges(parameters) {
     all.data &&
       card(
         "Ranges",
-        "",
+        "The lag is that of the slowest reachable replica, in log entries.",
         loaded(all, (list) =>
           page(
             list.filter((of) => !keyspace || of.keyspace === keyspace),
@@ -84,7 +84,7 @@ export function ranges(parameters) {
 /** @param {Range} range */
 function span({ start, end }) {
   /** @type {(key: ?string, open: string) => Element} */
-  const bound = (key, open) => (key ? h("span.clipped", {}, keyText(key)) : h("span.old", {}, open));
+  const bound = (key, open) => (key ? h("span.clipped.bound", { title: key }, keyText(key)) : h("span.old", {}, open));
   return [bound(start, "the first key"), bound(end, "the end")];
 }
 
@@ -158,16 +158,28 @@ function page(list, parameters) {
   const last = Math.ceil(list.length / PAGE_ROWS);
   const current = Math.min(last, Math.max(1, parseInt(parameters.page ?? "") || 1));
   const first = (current - 1) * PAGE_ROWS;
-  const silent =
-    feed("status")
-      .data?.nodes.filter(({ live }) => !live)
-      .map(({ node }) => node) ?? [];
-  const rows = list.slice(first, first + PAGE_ROWS).map((of) => [
+  const nodes = feed("status").data?.nodes ?? [];
+  const silent = nodes.filter(({ live }) => !live).map(({ node }) => node);
+  const shown = list.slice(first, first + PAGE_ROWS);
+  const sizes = feed("sizes", { ranges: shown.map(({ range }) => range).join() }, 5000).data;
+  /** @param {Range} range */
+  const regionsSizeAndLag = ({ range, replicas }) => {
+    const regions = nodes
+      .filter(({ node }) => replicas.some((replica) => replica.node === node))
+      .map(({ region }) => region);
+    const load = sizes?.find((measured) => measured.range === range);
+    return [
+      h("span.wraps", {}, [...new Set(regions)].sort().join(", ")),
+      load ? size(load.bytes) : NONE,
+      load ? number(load.lag_entries) : NONE,
+    ];
+  };
+  const rows = shown.map((of) => [
     h("a", { href: href("ranges", { ...parameters, key: "", range: String(of.range) }) }, `r${of.range}`),
     of.keyspace,
     ...span(of),
     h(
-      "span",
+      "span.wraps",
       {},
       of.replicas.map(({ node, learner }) => {
         const state = silent.includes(node) ? " unreachable" : learner ? " learner" : "";
@@ -175,6 +187,7 @@ function page(list, parameters) {
       }),
     ),
     of.leader ? nodeName(of.leader) : h("span.badge.warn", {}, "not known"),
+    ...regionsSizeAndLag(of),
   ]);
   /** @type {(text: string, to: number) => Element} */
   const link = (text, to) =>
@@ -191,7 +204,7 @@ function page(list, parameters) {
     link("Last", last),
   ];
   return [
-    table(["Range", "Keyspace", "From", "To, exclusive", "Replicas", "Leader"], rows),
+    table(["Range", "Keyspace", "From", "To, exclusive", "Replicas", "Leader", "Regions", "#Size", "#Lag"], rows),
     last > 1 && h("p.pages", {}, h("span", {}, position), links),
   ];
 }

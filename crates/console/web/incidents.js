@@ -1,0 +1,53 @@
+// The errors, events and slow requests of the last hour, from the memory of the nodes.
+
+import { feed } from "./api.js";
+import { h } from "./dom.js";
+import { clock, nodeList, nodeName, number } from "./format.js";
+import { card, command, empty, loaded, note, table } from "./parts.js";
+
+const EVERY_MS = 5000;
+
+/** @param {number[]} nodes */
+const missingNote = (nodes) => nodes.length > 0 && h("p.stale", {}, `Without those of ${nodeList(nodes)}.`);
+
+export function errors() {
+  const content = loaded(feed("history", {}, EVERY_MS), ({ samples, missing }) => {
+    /** @type {Map<string, {total: number, from: number, to: number}>} */
+    const reasons = new Map();
+    for (const sample of samples) {
+      for (const { reason, count } of sample.errors) {
+        const { total, from } = reasons.get(reason) ?? { total: 0, from: sample.from_unix_ms };
+        reasons.set(reason, { total: total + count, from, to: sample.to_unix_ms });
+      }
+    }
+    const rows = [...reasons]
+      .sort(([, a], [, b]) => b.to - a.to || b.total - a.total)
+      .map(([reason, { total, from, to }]) => [h("code", {}, reason), number(total), clock(from), clock(to)]);
+    return [
+      missingNote(missing),
+      rows.length > 0 ? table(["Reason", "#Requests", "#From", "#Until"], rows) : empty("No request has failed."),
+    ];
+  });
+  return card("Errors", "In the last hour, without redirects. A client may have retried with success.", content);
+}
+
+/**
+ * @param {string} title
+ * @param {"" | "slow"} kind Empty: all but slow requests.
+ */
+export function events(title, kind) {
+  const content = loaded(feed("events", { kind }, EVERY_MS), ({ events: newest, missing }) => {
+    const rows = newest.map((event) => [
+      clock(event.unix_ms),
+      nodeName(event.node),
+      event.kind,
+      h("span.wraps", {}, event.message),
+    ]);
+    return [
+      missingNote(missing),
+      rows.length > 0 ? table(["Time", "Node", "Kind", "Event"], rows) : empty("There are none."),
+      rows.length > 0 && note("To list more: ", command(kind ? `admin events --kind ${kind}` : "admin events")),
+    ];
+  });
+  return card(title, "The newest of the last hour.", content);
+}
