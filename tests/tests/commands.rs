@@ -7,6 +7,7 @@ mod expiry;
 mod explain;
 mod filters;
 mod homes;
+mod incidents;
 mod init;
 mod keyspaces;
 mod locks;

@@ -16,6 +16,7 @@ mod expiry;
 mod expiry_outages;
 mod health;
 mod homes;
+mod incidents;
 mod kept_logs;
 mod learners;
 mod leases;

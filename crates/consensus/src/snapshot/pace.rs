@@ -44,6 +44,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn a_new_rate_applies_to_the_next_bytes() {
+        let (pace, begun) = (Pace::new(1_000), Instant::now());
+        pace.pass(1_000).await;
+        pace.set_rate(100);
+        pace.pass(1_000).await;
+        pace.pass(0).await;
+        assert_eq!(begun.elapsed(), Duration::from_secs(11));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn the_rate_is_limited_and_idle_time_allows_no_burst() {
         let pace = Pace::new(1_000);
         let begun = Instant::now();
