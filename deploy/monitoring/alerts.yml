@@ -188,6 +188,22 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the operations at {{ $labels.instance }} fail"
           description: "latitude_operations_total has the reasons, docs/reference/errors.md what they mean."
+      - alert: LatitudeSlowRequests
+        expr: |
+          sum by (instance) (rate(latitude_slow_requests_total[5m]))
+            / sum by (instance) (rate(latitude_operations_total[5m])) > 0.01
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the operations at {{ $labels.instance }} take longer than --slow-request"
+          description: "`latitude admin events --kind slow` shows where they wait. See docs/operating/incidents.md."
+      - alert: LatitudeSlowDisk
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(latitude_sync_seconds_bucket[5m]))) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The 99th percentile of the syncs at {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "Check the disk and its other users, or lower --compaction-bytes-per-second."
       - alert: LatitudeShedsLoad
         expr: sum by (instance, cause) (rate(latitude_requests_shed_total[2m])) > 1
         for: 5m

@@ -15,7 +15,8 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 /// The files that name metrics.
-const NAMING: [(&str, &str); 4] = [
+const NAMING: [(&str, &str); 5] = [
+    ("docs/operating/incidents.md", include_str!("../../docs/operating/incidents.md")),
     ("deploy/monitoring/grafana.json", include_str!("../../deploy/monitoring/grafana.json")),
     ("deploy/monitoring/alerts.yml", include_str!("../../deploy/monitoring/alerts.yml")),
     ("docs/operating/monitoring.md", include_str!("../../docs/operating/monitoring.md")),
