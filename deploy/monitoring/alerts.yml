@@ -144,6 +144,13 @@ groups:
         annotations:
           summary: "Local writes on {{ $labels.instance }} have not entered their log for {{ $value | humanizeDuration }}"
           description: "Strict readers do not see them yet. `latitude admin deltas` says what holds them back."
+      - alert: LatitudeTransactionIsStuck
+        expr: latitude_transaction_age_seconds > 10
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A transaction on {{ $labels.instance }} has been open for {{ $value | humanizeDuration }}"
+          description: "`latitude admin transactions` shows its locked keys, and the range that it waits for."
       - alert: LatitudeExpiryIsLate
         expr: latitude_expiry_delay_seconds > 60
         for: 2m

@@ -231,6 +231,10 @@ impl Group {
         if !is_settled || !status.voters.contains(&self.replica()) {
             return None;
         }
+        // The node looks for abandoned transactions only in the replicas that are awake.
+        if self.locks().borrow().records().next().is_some() {
+            return None;
+        }
         let others = self.other_members();
         let roster = self.activity.roster.get()?;
         let live = roster.live();

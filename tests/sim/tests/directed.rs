@@ -41,5 +41,6 @@ mod sweeps;
 mod throttle;
 mod transaction_reads;
 mod transaction_workloads;
+mod transactions;
 mod waking;
 mod watches;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use latitude_client::wire::{AlterKeyspaceRequest, CreateKeyspaceRequest, ValueType};
-use latitude_client::{Client, Edit, Event, Level, Reason, Scan, Transaction};
+use latitude_client::{Client, Commit, Edit, Event, Level, Reason, Scan, Transaction};
 use latitude_testbed::Node;
 use latitude_tests::fixture::{TIMEOUT, binary};
 use latitude_tests::{Fixture, eventually};
@@ -81,10 +81,12 @@ async fn are_rejected(client: &Client) -> Result<()> {
     ensure_not_enabled("a new default TTL", admin.alter_keyspace(alter).await)
 }
 
-/// Checks that a touch is rejected until the upgrade is finished, and that `import` and `set add` work without edits.
+/// Checks that new operations are rejected until the upgrade is finished, and that `import` and `set add` work without edits.
 pub(super) async fn wait_for_level_6(fixture: &Fixture) -> Result<()> {
     let client = fixture.client("eu");
     ensure_not_enabled("a touch", client.keyspace("default").touch("cart", TTL).await)?;
+    let commit = Commit::new().on(&client.keyspace("default"), Transaction::new().put("a", "1"));
+    ensure_not_enabled("a transaction on any keys", client.commit(commit).await)?;
     let sets = CreateKeyspaceRequest { r#type: ValueType::Set as i32, ..named("sets") };
     client.admin().create_keyspace(sets).await?;
     let sets = client.keyspace("sets");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::Reason::{PermissionDenied, RateLimited, Unauthenticated};
-use latitude_client::{Level, Scan, wire as v1};
+use latitude_client::{Commit, Level, Operation, Scan, Transaction, wire as v1};
 use latitude_rpc::net;
 use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::{eventually, raw};
@@ -29,6 +29,7 @@ async fn locks_watches_and_several_keys_obey_rights_and_limits() -> Result<()> {
     ensure_refused("a watch without a login", anonymous, Unauthenticated)?;
     each_key_needs_its_right(&it, &ada).await?;
     a_report_needs_the_right_to_read(&it, &ada).await?;
+    a_commit_needs_rights_in_each_keyspace(&it).await?;
     a_scan_needs_rights_only_in_the_ranges_that_it_reaches(&it).await?;
     let fence = only_an_allowed_lock_creates_the_keyspace(&it, &ada).await?;
     a_cache_ends_with_its_right(&it, &root).await?;
@@ -63,6 +64,22 @@ async fn each_key_needs_its_right(it: &Secured, ada: &Node) -> Result<()> {
         ensure_refused(what, execute(ada, "grouped", operation).await, PermissionDenied)?;
     }
     execute(ada, "grouped", transact(&["g/r"], &["g/w"])).await?;
+    Ok(())
+}
+
+async fn a_commit_needs_rights_in_each_keyspace(cluster: &Secured) -> Result<()> {
+    cluster.root("admin keyspace create sums --type counter", "")?;
+    let client = cluster.at(0, Some("ada"))?.build();
+    let (grouped, sums) = (client.keyspace("grouped"), client.keyspace("sums"));
+    let first =
+        Commit::new().on(&grouped, Transaction::new().if_absent("k-order").put("k-order", "v"));
+    let add = |key: &str| Transaction::new().write(Operation::add(key, 1));
+    let bounded = Transaction::new().write(Operation::add_within("g/w", 1, Some(0), None));
+    for denied in [add("g/r"), bounded, Transaction::new().if_absent("g/w")] {
+        let result = client.commit(first.clone().on(&sums, denied)).await;
+        ensure!(result.as_ref().is_err_and(|error| error.reason == PermissionDenied), "{result:?}");
+    }
+    ensure!(client.commit(first.on(&sums, add("g/w").if_absent("g/r"))).await?.value.is_applied());
     Ok(())
 }
 

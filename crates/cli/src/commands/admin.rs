@@ -19,6 +19,7 @@ mod rebalancer;
 pub(crate) mod role;
 mod settings;
 pub(crate) mod status;
+mod transactions;
 mod upgrade;
 mod user;
 
@@ -82,6 +83,11 @@ pub(crate) enum AdminCommand {
     /// Local writes are causal and eventual writes. One node, their origin, accepts them, and the range's
     /// leader later folds them into the Raft log.
     Deltas(deltas::DeltasArgs),
+    /// List the open transactions, their locked keys, and the ranges that they wait for
+    ///
+    /// A transaction ends automatically once all its ranges have a quorum. A key is shown only to users who may
+    /// read it.
+    Transactions,
     /// Compare the replicas of each range by checksum, at the same log index
     ///
     /// Exits with 1 if replicas differ, and with 3 if some could not be compared.
@@ -186,6 +192,7 @@ pub(super) async fn run(
         AdminCommand::Deltas(deltas) => {
             deltas::run(deltas, &client, args.connect.timeout, output).await
         }
+        AdminCommand::Transactions => transactions::run(&admin, output).await,
         AdminCommand::Audit(args) => audit::run(args, &admin, output).await,
         AdminCommand::Origins(args) => origins::run(args, &client, output).await,
         AdminCommand::Seal(args) => origins::set(&client, OriginState::Sealed, args, output).await,

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::admission::keeps_or_frees_lock;
 use self::admission::{Admission, Permit};
-use self::rights::authorize;
+use self::rights::{authorize, authorize_commit};
 use self::slow_log::SlowLog;
 pub(crate) use self::watch::GuardedWatch;
 use crate::admin::keyspaces::locks;
@@ -191,6 +191,10 @@ impl Gateway {
         if let Some(Wire::Join(join)) = &command.operation {
             return Box::pin(kv.join_sessions(command, join, started)).await;
         }
+        if let Some(Wire::Commit(wire)) = &command.operation {
+            // The permit gets no result, because a wait for locks is no sign of overload.
+            return Box::pin(self.commit(principal, command, wire, started, labels)).await;
+        }
         let (keyspace, mut request) = match kv.parse(command, started).await {
             Err(error) if error.reason == Reason::KeyspaceUnknown => {
                 // Boxed, so that this rare path does not enlarge the future of every command.
@@ -206,6 +210,21 @@ impl Gateway {
         }
         permit.on_result(command, result.as_ref().err());
         result
+    }
+
+    async fn commit(
+        &self,
+        principal: &Principal,
+        command: &v1::Command,
+        wire: &v1::Commit,
+        started: Instant,
+        labels: &mut CommandLabels,
+    ) -> Result<v1::Reply, Error> {
+        let kv = self.kv.get()?;
+        let commit = kv.parse_commit(command, wire, started).await?;
+        labels.set_level(commit.request.level_asked);
+        authorize_commit(&self.auth, principal, &commit)?;
+        kv.commit(commit, started).await
     }
 
     /// Creates the keyspace of a lock that is valid and allowed, and parses the command again. Returns `unknown`

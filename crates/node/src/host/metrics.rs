@@ -110,6 +110,8 @@ impl CommandLabels {
 pub(crate) struct Metrics {
     pub(crate) size_splits: Counter,
     pub(crate) load_splits: Counter,
+    pub(crate) lock_waits: Counter,
+    pub(crate) settled_transactions: Counter,
     pub(crate) shedding: Shedding,
     pub(crate) traffic: Traffic,
     pub(crate) latencies: Latencies,
@@ -143,6 +145,8 @@ impl Metrics {
         Self {
             size_splits: Counter::default(),
             load_splits: Counter::default(),
+            lock_waits: Counter::default(),
+            settled_transactions: Counter::default(),
             shedding: Shedding::default(),
             traffic: Traffic::new(),
             latencies: Latencies::new(),
@@ -179,6 +183,16 @@ impl Metrics {
             "load_splits",
             "Hot ranges that this node has split",
             self.load_splits.clone(),
+        );
+        registry.register(
+            "transaction_lock_waits",
+            "Writes that have waited at this leader for the keys of a transaction",
+            self.lock_waits.clone(),
+        );
+        registry.register(
+            "settled_transactions",
+            "Transactions that this node has ended in place of their coordinator",
+            self.settled_transactions.clone(),
         );
         self.shedding.register(registry);
         self.traffic.register(registry);
@@ -351,6 +365,7 @@ impl Metrics {
             Some(Answer::Scan(_)) => ("scan", "ok".to_string()),
             Some(Answer::GetMany(_)) => ("get_many", "ok".to_string()),
             Some(Answer::Transact(_)) => ("transact", "ok".to_string()),
+            Some(Answer::Commit(_)) => ("commit", "ok".to_string()),
             Some(Answer::Lock(_)) => ("lock", "ok".to_string()),
             Some(Answer::Join(_)) => ("join", "ok".to_string()),
             Some(Answer::Error(error)) => ("any", error.reason.clone()),

@@ -21,7 +21,7 @@ use crate::kv::serve::Serving;
 const REPROPOSE_AFTER: Duration = Duration::from_millis(500);
 /// The age at which a request stops waiting for a fold. A client near the leader times out after one second.
 /// `NOT_FOLDED` must arrive before that, or the client has to report the write's outcome as unknown.
-const WAIT_MAX: Duration = Duration::from_millis(800);
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(800);
 
 /// Returns an implicit session for a strict or sequential request that has none, if this node has unfolded
 /// local writes to the same keys.
@@ -92,16 +92,17 @@ impl Serving<'_> {
         let proposed = self.kv.streams.propose_fold(self.handle.id(), needed.clone());
         match timeout_at(self.fold_by(), proposed).await {
             Ok(proposed) => proposed,
-            Err(_) => {
-                let origins = self.handle.group.origins();
-                let behind = origins
-                    .borrow()
-                    .iter()
-                    .find(|o| o.folded < o.capped(needed.of(o.node)))
-                    .map(|o| o.node);
-                Err(not_folded(behind.unwrap_or_default()))
-            }
+            Err(_) => Err(self.not_folded_error(needed)),
         }
+    }
+
+    /// The error for a fold that is late. It names an origin that is behind.
+    pub(super) fn not_folded_error(&self, needed: &OriginTimestamps) -> Error {
+        let origins = self.handle.group.origins();
+        let origins = origins.borrow();
+        let behind =
+            origins.iter().find(|origin| origin.folded < origin.capped(needed.of(origin.node)));
+        not_folded(behind.map(|origin| origin.node).unwrap_or_default())
     }
 }
 
@@ -109,7 +110,7 @@ impl Serving<'_> {
 pub(crate) fn not_folded(origin: NodeId) -> Error {
     let message = format!(
         "the operation depends on this session's local writes at {origin}, which have not \
-         reached the range's leader: retry when {origin} is reachable, or begin a new session"
+         reached the range's leader or wait for a transaction: retry when {origin} is reachable, or begin a new session"
     );
     Error::new(Reason::NotFolded, message)
 }

@@ -1,6 +1,7 @@
 //! A client's command, parsed, validated and planned once.
 
 mod collections;
+pub(crate) mod commit;
 mod fingerprint;
 #[cfg(test)]
 mod fuzz;
@@ -201,6 +202,18 @@ impl Request {
         default_timeout: Duration,
     ) -> Result<Self, Error> {
         let operation = parse_operation(&command, keyspace)?;
+        Self::with_operation(operation, command, keyspace, cluster, now, default_timeout)
+    }
+
+    /// Plans a command whose operation is parsed.
+    fn with_operation(
+        operation: Operation,
+        command: v1::Command,
+        keyspace: &KeyspaceRecord,
+        cluster: ClusterIdentity,
+        now: Instant,
+        default_timeout: Duration,
+    ) -> Result<Self, Error> {
         let part = collections::parse_part(&command, keyspace.value_type)?;
         let class = operation.level_class(keyspace.value_type);
         let level = Option::<Level>::from_wire(command.level)?;

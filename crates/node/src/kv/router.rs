@@ -255,6 +255,27 @@ async fn route(
     }
 }
 
+/// Returns the range of a transaction's first key. Any node can coordinate it, but a client that does its own routing
+/// is redirected, so that it learns of splits and leaders.
+pub(super) fn check_coordinator(
+    kv: &Kv,
+    keyspace: &KeyspaceRecord,
+    request: &Request,
+) -> Result<RangeId, Error> {
+    let record = find_range(&kv.cluster.catalog.current(), keyspace, request.routing_key())?;
+    if !request.no_forward {
+        return Ok(record.id);
+    }
+    local_replica::check_route(&record, request)?;
+    let here = local_replica::replica(kv, &record, request)
+        .ok_or_else(|| not_here(kv, &record, request))?;
+    let is_near = here.leads() || request.relay && here.distant_leader(&kv.cluster).is_some();
+    match here.group.leadership().leader.filter(|leader| !kv.cluster.is_suspect(leader.node)) {
+        Some(leader) if !is_near => Err(not_leader(here.id(), Some(leader))),
+        _ => Ok(record.id),
+    }
+}
+
 /// Waits for an election in progress: this node learns the result sooner than the client would retry.
 async fn serve_after_election(
     kv: &Kv,
@@ -387,7 +408,7 @@ async fn next_leader(here: &Replica, deadline: Instant) -> Option<ReplicaId> {
 }
 
 /// Creates an id for a write that has none, so that every node recognizes a retry.
-async fn own_id<'a>(kv: &'a Kv, request: &Request) -> Result<OwnId<'a>, Error> {
+pub(super) async fn own_id<'a>(kv: &'a Kv, request: &Request) -> Result<OwnId<'a>, Error> {
     if kv.cluster.peers.is_unsynced() {
         let message = "this node's clock differs from those of most nodes, so it cannot create an operation \
          id: set an id on the write, or try another node";

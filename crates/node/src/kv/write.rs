@@ -5,7 +5,9 @@ mod acks;
 mod follower;
 mod local;
 mod log;
+mod queue;
 mod read_first;
+mod step;
 mod throttle;
 
 use std::time::Duration;
@@ -95,7 +97,7 @@ fn version_of(done: &WriteResult) -> Option<v1::Version> {
         | WriteResult::Added { version, .. }
         | WriteResult::Edited { version, .. } => Some(version.to_wire()),
         WriteResult::Mismatch { found } => found.as_ref().map(ToWire::to_wire),
-        WriteResult::OutOfBounds { .. } | WriteResult::Failed { .. } => None,
+        WriteResult::OutOfBounds { .. } | WriteResult::Failed { .. } | WriteResult::Vote(_) => None,
     }
 }
 
@@ -120,7 +122,8 @@ fn result_of(op: &Op, done: &WriteResult, lock_time: Duration) -> v1::reply::Res
                 WriteResult::Written { .. }
                 | WriteResult::Mismatch { .. }
                 | WriteResult::Edited { .. }
-                | WriteResult::Failed { .. } => (true, None),
+                | WriteResult::Failed { .. }
+                | WriteResult::Vote(_) => (true, None),
             };
             Result::CounterAdd(v1::CounterAddResult { applied, version, sum })
         }

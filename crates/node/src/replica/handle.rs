@@ -17,6 +17,7 @@ use crate::cluster::Cluster;
 use crate::cluster::leases::Leases;
 use crate::host::stages::Stage;
 use crate::replica::closed_timestamps::ClosedTimestamps;
+use crate::replica::lock_queue::LockQueue;
 use crate::replica::proposer::{Proposer, not_leader};
 use crate::replica::single_flight::SingleFlight;
 
@@ -33,6 +34,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) record: Arc<RangeRecord>,
     pub(crate) group: Group,
     pub(crate) proposer: Proposer,
+    pub(crate) lock_queue: LockQueue,
     /// Read indexes.
     pub(crate) reads: SingleFlight<u64, ReadError>,
     /// Whether the lease holds, and the read index if it does.

@@ -11,6 +11,7 @@ use super::Replicas;
 use crate::host::tasks::spawn_detached;
 use crate::replica::closed_timestamps::{ClosedTimestamps, gone};
 use crate::replica::handle::{Replica, ReplicaParts};
+use crate::replica::lock_queue::LockQueue;
 use crate::replica::proposer::Proposer;
 use crate::replica::quarantine;
 use crate::replica::single_flight::SingleFlight;
@@ -74,6 +75,7 @@ impl Replica {
             record: Arc::clone(record),
             group: group.clone(),
             proposer,
+            lock_queue: LockQueue::default(),
             reads,
             leased_reads,
             closes,

@@ -1,12 +1,14 @@
 //! Counts the deltas that are not folded yet.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use latitude_directory::RangeRecord;
 use latitude_range::Overlay;
-use latitude_types::{NodeId, RangeId, Timestamp};
+use latitude_types::{Key, KeySpan, NodeId, RangeId, Timestamp};
 
 use super::Streams;
+use crate::replica::handle::Replica;
 
 /// The totals over all ranges on this node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,6 +69,19 @@ impl Streams {
             total.bytes += delta.size();
         }
         totals.into_values().collect()
+    }
+
+    /// For each origin with unfolded deltas of a key up to its limit, the origin timestamp of the last one.
+    pub(crate) fn last_unfolded(
+        &self,
+        handle: &Replica,
+        key: &Key,
+        limit: impl Fn(NodeId) -> Timestamp,
+    ) -> BTreeMap<NodeId, Timestamp> {
+        let origins = Arc::clone(&handle.group.origins().borrow());
+        let deltas =
+            self.state().shown(handle.id(), &KeySpan::of_key(key), |_, origin| limit(origin));
+        deltas.unfolded(&origins).into_iter().map(|(origin, (_, last))| (origin, last)).collect()
     }
 
     pub(crate) fn unfolded_of(&self, range: RangeId) -> Vec<OfOrigin> {

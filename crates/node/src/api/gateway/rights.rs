@@ -6,7 +6,32 @@ use latitude_types::{Error, Key, KeySpan};
 
 use crate::auth::access::{self, DataAccess, Principal};
 use crate::auth::{Auth, access_log};
+use crate::kv::request::commit::Commit;
 use crate::kv::request::{Operation, Request};
+
+/// Like [`authorize`], in the keyspace of each condition and write.
+pub(super) fn authorize_commit(
+    auth: &Auth,
+    principal: &Principal,
+    commit: &Commit,
+) -> Result<(), Error> {
+    let (directory, level) = (auth.cluster.catalog.current(), commit.request.plan.level);
+    let check = |keyspace: &str, key: &Key, rights: &'static [Right]| {
+        let span = &|| KeySpan::of_key(key);
+        let command = DataAccess { operation: "commit", keyspace, span, level, rights };
+        let allowed = access::check_command(principal, &command, &directory);
+        access_log::command(principal, &command, &allowed);
+        allowed
+    };
+    for (keyspace, condition) in &commit.conditions {
+        check(&keyspace.name, &condition.key, &[Read])?;
+    }
+    commit.writes.iter().try_for_each(|(keyspace, write)| match write.op {
+        // Bounds reveal the counter's value.
+        Op::AddWithin { .. } => check(&keyspace.name, &write.key, &[Write, Read]),
+        _ => check(&keyspace.name, &write.key, &[Write]),
+    })
+}
 
 /// Checks and logs the access to each key, up to the first denial.
 pub(super) fn authorize(

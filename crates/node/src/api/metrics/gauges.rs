@@ -125,6 +125,22 @@ const GAUGES: &[Reading] = &[
     ("kept_log_bytes", "Bytes in the logs that are kept for absent or lagging replicas", |at| {
         at.services.replicas.snapshots.log_room().kept_bytes()
     }),
+    ("transaction_records", "Records of open transactions in this node's replicas", |at| {
+        at.ranges.iter().map(|handle| handle.group.locks().borrow().records().len() as u64).sum()
+    }),
+    ("transaction_age_seconds", "Age of the oldest record of a transaction, or 0", |at| {
+        let first_vote = |handle: &Replica| {
+            handle.group.locks().borrow().records().map(|record| record.voted).min()
+        };
+        let (first, now) =
+            (at.ranges.iter().filter_map(first_vote).min(), at.services.host.clock.estimate());
+        first.map_or(0, |first| now.ms().saturating_sub(first.time.ms()) / 1000)
+    }),
+    (
+        "transaction_awaited_range",
+        "The id of a range that a stuck transaction waits for, or 0",
+        |at| at.services.replicas.awaited_ranges.lock().first().map_or(0, |range| range.0),
+    ),
     ("unfolded_writes", "Local writes held here that are not in their range's log yet", |at| {
         at.unfolded.count as u64
     }),

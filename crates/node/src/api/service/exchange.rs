@@ -35,6 +35,7 @@ use crate::control::{Control, health, loads, members};
 use crate::host::frames::gather::{Sharing, expects_more_replies};
 use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
+use crate::kv::commit;
 use crate::kv::watch::poll;
 use crate::replica::distant;
 use crate::streams;
@@ -197,7 +198,11 @@ impl Peer {
                     Poll::Ready(message) => ready.push(message),
                     Poll::Pending => in_flight.push(work),
                 },
-                Reply::Later(work) if call.kind == MessageKind::Forward => commands.push(work),
+                Reply::Later(work)
+                    if matches!(call.kind, MessageKind::Forward | MessageKind::Transaction) =>
+                {
+                    commands.push(work)
+                }
                 Reply::Later(work) => in_flight.push(work),
             }
         }
@@ -233,6 +238,7 @@ impl Peer {
             MessageKind::Changes => self.changes(call, body),
             MessageKind::Forward => self.forward(call, body),
             MessageKind::Fetch => self.fetch(call, &body),
+            MessageKind::Transaction => self.transaction(call, body),
         }
     }
 
@@ -244,6 +250,16 @@ impl Peer {
                 forwarded::execute(gateway, &control.kv, connection.unsent(), command).await;
             let (kind, body) = control.cluster.peers.reply_or_ticket(reply);
             Call { kind, ..call }.success(body)
+        }))
+    }
+
+    fn transaction(&self, call: Call, body: Bytes) -> Reply {
+        let kv = Arc::clone(&self.control.kv);
+        Reply::Later(Box::pin(async move {
+            match commit::message::on_message(&kv, &body).await {
+                Ok(body) => call.success(body),
+                Err(error) => call.failure(error),
+            }
         }))
     }
 

@@ -88,6 +88,13 @@ impl Peers {
         Forwarded { peers: self, node, range, reply, transit }
     }
 
+    /// Queues a message of a transaction. It may have keys of several keyspaces, so it is not compressed.
+    pub(crate) fn transaction(&self, node: NodeId, body: Bytes) -> Forwarded<'_> {
+        let (range, lane) = (RangeId(0), self.choose_lane(node, body.len(), true));
+        let reply = self.call_node(MessageKind::Transaction, node, range, lane, body);
+        Forwarded { peers: self, node, range, reply, transit: Transit::None }
+    }
+
     /// The kind and body of the response to a forwarded command: its encoded reply, or a ticket for it.
     pub(crate) fn reply_or_ticket(&self, reply: Bytes) -> (MessageKind, Bytes) {
         if reply.len() <= REPLY_LEN_MAX {

@@ -41,6 +41,7 @@ pub(super) fn explain(findings: Findings) -> ClusterHealth {
 fn problems(found: &Findings) -> Vec<String> {
     let quarantined: Vec<_> = found.quarantined.iter().map(|(node, _)| node).collect();
     let lagging: Vec<_> = found.lagging.iter().collect();
+    let awaited: Vec<_> = found.awaited.iter().collect();
     let lacking = found.under_replicated.len();
     let problems = [
         phrase(&found.unreachable, "is unreachable", "are unreachable"),
@@ -59,6 +60,7 @@ fn problems(found: &Findings) -> Vec<String> {
         phrase(&found.without_quorum, "has no quorum", "have no quorum"),
         phrase(&found.without_leader, "has no leader", "have no leader"),
         phrase(&found.unstable, "keeps losing its leader", "keep losing their leaders"),
+        phrase(&awaited, "blocks a transaction", "block transactions"),
         found.is_stale.then(|| "this node's list of ranges is out of date".into()),
     ];
     problems.into_iter().flatten().collect()
@@ -113,6 +115,9 @@ fn advice(found: &Findings) -> Vec<String> {
             "Compare the round trips below with --round-trip-max, and look for stalled disks or CPUs."
                 .into(),
         );
+    }
+    if !found.awaited.is_empty() {
+        advice.push("`latitude admin transactions` shows the keys that stay locked.".into());
     }
     if advice.is_empty() && can_change && !found.under_replicated.is_empty() {
         advice.push(match found.lagging.is_empty() && found.stopping.is_empty() {

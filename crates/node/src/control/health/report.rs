@@ -26,6 +26,7 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
     HealthReport {
         unreachable: unreachable.map(|node| node.0).collect(),
         store_damaged,
+        awaited_ranges: replicas.awaited_ranges.lock().iter().map(|range| range.0).collect(),
         quarantine: replicas.cluster.quarantine().unwrap_or_default(),
         damaged: damaged.collect(),
         disk_full: replicas.host.is_disk_full(),

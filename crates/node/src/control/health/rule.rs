@@ -50,6 +50,8 @@ pub(super) struct Findings {
     pub(super) without_quorum: Vec<RangeId>,
     pub(super) without_leader: Vec<RangeId>,
     pub(super) unstable: Vec<RangeId>,
+    /// The ranges that stuck transactions wait for.
+    pub(super) awaited: BTreeSet<RangeId>,
     /// For each node, the ranges that are not known to keep a quorum without it.
     pub(super) needed: BTreeMap<NodeId, Vec<RangeId>>,
     /// It does not affect the verdict: a probe that fails under load would take capacity away.
@@ -118,6 +120,7 @@ impl Survey {
             ..Findings::default()
         };
         for (node, report) in &self.nodes {
+            findings.awaited.extend(report.awaited_ranges.iter().copied().map(RangeId));
             findings.shedding.extend(report.shedding.iter().map(|shed| (*node, shed.clone())));
             let status = |snapshot| super::snapshots::status(*node, snapshot);
             findings.snapshots.extend(

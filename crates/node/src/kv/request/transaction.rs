@@ -25,7 +25,29 @@ pub(super) fn parse(
     ttl: Option<Duration>,
     keyspace: &KeyspaceRecord,
 ) -> Result<Operation, Error> {
-    let (count, bytes) = (wire.conditions.len() + wire.writes.len(), wire.encoded_len());
+    check_size(wire.conditions.len() + wire.writes.len(), wire.encoded_len(), wire.edit_changes())?;
+    let conditions = wire.conditions.iter().map(|wire| condition(wire, keyspace.value_type));
+    let writes = wire.writes.iter().map(|wire| write(wire, ttl, keyspace));
+    let transaction = Transaction {
+        conditions: conditions.collect::<Result<_, _>>()?,
+        writes: writes.collect::<Result<_, _>>()?,
+    };
+    if !transaction.writes.iter().all(|write| TransactionWrite::allows(&write.op)) {
+        let message = "an add in `transact` cannot have bounds: use `commit`";
+        return Err(Error::new(Reason::ArgumentInvalid, message));
+    }
+    let key = transaction.keys().next().cloned().ok_or_else(empty)?;
+    let mut written = BTreeSet::new();
+    if let Some(again) = transaction.writes.iter().find(|write| !written.insert(&write.key)) {
+        return Err(written_twice(&again.key));
+    }
+    transaction.keys().try_for_each(|other| check_group(&key, other, keyspace))?;
+    let transaction = Some(Arc::new(transaction));
+    Ok(Operation::Write { key, op: Op::Transact, context: Vec::new(), ttl: None, transaction })
+}
+
+/// Checks the numbers of conditions and writes, of bytes, and of changes in edits.
+pub(super) fn check_size(count: usize, bytes: usize, edit_changes: usize) -> Result<(), Error> {
     if count > KEYS_MAX || bytes > BYTES_MAX {
         let message = format!(
             "the transaction has more than {KEYS_MAX} conditions and writes, or more than {BYTES_MAX} \
@@ -33,26 +55,16 @@ pub(super) fn parse(
         );
         return Err(Error::new(Reason::BatchTooLarge, message));
     }
-    check_count("transaction", wire.edit_changes())?;
-    let conditions = wire.conditions.iter().map(|wire| condition(wire, keyspace.value_type));
-    let writes = wire.writes.iter().map(|wire| write(wire, ttl, keyspace));
-    let transaction = Transaction {
-        conditions: conditions.collect::<Result<_, _>>()?,
-        writes: writes.collect::<Result<_, _>>()?,
-    };
-    let Some(key) = transaction.keys().next().cloned() else {
-        let message = "the transaction is empty: give it a condition or a write";
-        return Err(Error::new(Reason::ArgumentInvalid, message));
-    };
-    let mut written = BTreeSet::new();
-    if let Some(again) = transaction.writes.iter().find(|write| !written.insert(&write.key)) {
-        let message =
-            format!("the transaction writes {:?} twice: keep one write for each key", again.key);
-        return Err(Error::new(Reason::ArgumentInvalid, message));
-    }
-    transaction.keys().try_for_each(|other| check_group(&key, other, keyspace))?;
-    let transaction = Some(Arc::new(transaction));
-    Ok(Operation::Write { key, op: Op::Transact, context: Vec::new(), ttl: None, transaction })
+    check_count("transaction", edit_changes)
+}
+
+pub(super) fn empty() -> Error {
+    Error::new(Reason::ArgumentInvalid, "the transaction is empty: give it a condition or a write")
+}
+
+pub(super) fn written_twice(key: &Key) -> Error {
+    let message = format!("the transaction writes {key:?} twice: keep one write for each key");
+    Error::new(Reason::ArgumentInvalid, message)
 }
 
 /// Rejects keys of two groups even if they are in one range today, because the next split may separate them.
@@ -74,14 +86,14 @@ fn check_group(first: &Key, other: &Key, keyspace: &KeyspaceRecord) -> Result<()
     let short =
         |key: &Key| key.as_bytes()[..key.as_bytes().len().min(64)].escape_ascii().to_string();
     let message = format!(
-        "a transaction can use only the keys of one group, and \"{}\" and \"{}\" are in different ones: {advice}",
+        "unlike `commit`, `transact` can use only the keys of one group, and \"{}\" and \"{}\" are in different ones: {advice}",
         short(first),
         short(other)
     );
     Err(Error::new(Reason::NotOneGroup, message))
 }
 
-fn condition(wire: &v1::Condition, value_type: ValueType) -> Result<Condition, Error> {
+pub(super) fn condition(wire: &v1::Condition, value_type: ValueType) -> Result<Condition, Error> {
     use v1::condition::Expected;
     let expected = match &wire.expected {
         Some(Expected::Exists(exists)) => Precondition::Exists(*exists),
@@ -105,7 +117,7 @@ fn condition(wire: &v1::Condition, value_type: ValueType) -> Result<Condition, E
     Ok(Condition { key: Key::from_wire(&wire.key)?, expected })
 }
 
-fn write(
+pub(super) fn write(
     wire: &v1::TransactWrite,
     ttl: Option<Duration>,
     keyspace: &KeyspaceRecord,
@@ -133,10 +145,6 @@ fn write(
     let (key, op, removed_ids) = parse_op(&command, keyspace)?;
     if matches!(op, Op::Load(_)) {
         return Err(Error::new(Reason::ArgumentInvalid, "a transaction cannot contain a load"));
-    }
-    if !TransactionWrite::allows(&op) {
-        let message = "an add in a transaction cannot have bounds: use a condition on the counter's last change";
-        return Err(Error::new(Reason::ArgumentInvalid, message));
     }
     let ttl = ttl_of_write(&op, wire.ttl_ms.map(ttl_of).transpose()?.or(ttl), keyspace);
     Ok(TransactionWrite { key, op, removed_ids, ttl_ms: ttl.map(|ttl| ttl.as_millis() as u64) })

@@ -108,6 +108,7 @@ pub(super) fn parse_op(
         | Wire::Scan(_)
         | Wire::Query(_)
         | Wire::Transact(_)
+        | Wire::Commit(_)
         | Wire::Join(_) => {
             return Err(Error::new(Reason::Internal, "the operation is not a write of one key"));
         }

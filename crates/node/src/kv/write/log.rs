@@ -11,6 +11,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{
     Dependencies, Error, Key, NodeId, OperationId, OperationKind, OriginTimestamps, RangeId, Reason,
 };
+use tokio::time::error::Elapsed;
 use tokio::time::timeout_at;
 
 use super::{Accepted, result_of, version_of};
@@ -32,32 +33,9 @@ impl Serving<'_> {
         let Self { kv, handle, request, .. } = *self;
         let write = self.accept_write(OperationKind::Log).await?;
         let Accepted { key, op, context, id: WriteId { id, answered_below }, .. } = write;
-        if id.sequence - answered_below > UNANSWERED_MAX {
-            return Err(Error::new(
-                Reason::TooManyRequests,
-                format!(
-                    "the range stores more than {UNANSWERED_MAX} write results for this client: \
-                 advance answered_below as replies arrive"
-                ),
-            )
-            .retry_after(Duration::from_millis(100)));
-        }
+        check_unanswered(write.id)?;
         with_deadline(self.give_up_at(), kv.host.clock.admit(write.latest_birth())).await?;
-        let mut must_fold =
-            request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
-        // A log write does not name the values that it removes, so all that its session saw must be folded first
-        // (pitfall B9).
-        let removes_observed = op.traits().removes_observed.contains(&handle.record.value_type);
-        if let Some(session) = request.session.as_ref().filter(|_| removes_observed) {
-            must_fold.join(&kv.streams.all_it_may_have_seen(&session.deps().seen));
-            let origins = Arc::clone(&handle.group.origins().borrow());
-            let own = handle.group.replica().node;
-            if handle.has_streams() && !origins.iter().any(|origin| origin.node == own) {
-                // This node is not an origin, so it has no reports of the stable writes that tokens omit. The
-                // session's clock is an upper bound for them.
-                origins.iter().for_each(|origin| must_fold.advance(origin.node, session.clock()));
-            }
-        }
+        let must_fold = self.must_fold(op);
         let deps = if InjectedBug::LogDepsDropped.is_on() {
             Dependencies::default()
         } else {
@@ -79,21 +57,27 @@ impl Serving<'_> {
         if let Some(error) = self.missing_quorum() {
             return Err(error);
         }
-        self.propose_fold_first(&must_fold).await?;
+        let mut meets_locks = self.may_meet_locks(key, &must_fold);
+        if !meets_locks {
+            self.propose_fold_first(&must_fold).await?;
+        }
         if request.ack_replicas > 1 {
             // The quorum may have fewer replicas.
             handle.group.pause_batching();
         }
         let written = loop {
+            if meets_locks {
+                // Boxed, so that this rare path does not enlarge the future of every command.
+                break Box::pin(self.propose_in_turn(operation(), false)).await?;
+            }
             let (attempt, deadline) = (self.attempt(id)?, self.give_up_at());
-            match timeout_at(deadline, handle.proposer.propose(operation(), attempt, deadline))
-                .await
-            {
-                Ok(Ok(written)) if written.reply.result == Err(Refusal::FenceInUse) => {}
-                Ok(written) => {
-                    break written.map_err(|error| with_unreachable_voters(handle, error))?;
-                }
-                Err(_) => return Err(self.timeout_error()),
+            let proposal =
+                timeout_at(deadline, handle.proposer.propose(operation(), attempt, deadline)).await;
+            let written = self.proposal_result(proposal)?;
+            match written.reply.result {
+                Err(Refusal::FenceInUse) => {}
+                Err(Refusal::Locked(_)) => meets_locks = true,
+                _ => break written,
             }
         };
         let durable_on = match written.reply.result {
@@ -101,6 +85,44 @@ impl Serving<'_> {
             Err(_) => Vec::new(),
         };
         self.log_answer(written, durable_on, &must_fold, &deps)
+    }
+
+    /// The local writes that must be in the base before the write.
+    pub(super) fn must_fold(&self, op: &Op) -> OriginTimestamps {
+        let Self { kv, handle, request, .. } = *self;
+        let mut must_fold =
+            request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
+        // A log write does not name the values that it removes, so all that its session saw must be folded first
+        // (pitfall B9).
+        let removes_observed = op.traits().removes_observed.contains(&handle.record.value_type);
+        if let Some(session) = request.session.as_ref().filter(|_| removes_observed) {
+            must_fold.join(&kv.streams.all_it_may_have_seen(&session.deps().seen));
+            let origins = Arc::clone(&handle.group.origins().borrow());
+            let own = handle.group.replica().node;
+            if handle.has_streams() && !origins.iter().any(|origin| origin.node == own) {
+                // This node is not an origin, so it has no reports of the stable writes that tokens omit. The
+                // session's clock is an upper bound for them.
+                origins.iter().for_each(|origin| must_fold.advance(origin.node, session.clock()));
+            }
+        }
+        must_fold
+    }
+
+    /// Proposes an operation once. The first poll queues it.
+    pub(super) async fn propose(&self, operation: LogOperation) -> Result<Written, Error> {
+        let (attempt, deadline) = (self.attempt(operation.id)?, self.give_up_at());
+        self.proposal_result(
+            timeout_at(deadline, self.handle.proposer.propose(operation, attempt, deadline)).await,
+        )
+    }
+
+    fn proposal_result(
+        &self,
+        proposal: Result<Result<Written, Error>, Elapsed>,
+    ) -> Result<Written, Error> {
+        proposal
+            .map_err(|_| self.timeout_error())?
+            .map_err(|error| with_unreachable_voters(self.handle, error))
     }
 
     /// Builds the answer to a write that this replica has applied. `must_fold` and `deps` are those of its entry.
@@ -154,7 +176,7 @@ impl Serving<'_> {
     }
 
     /// Identifies this attempt of a write. Fails if this replica is not the leader.
-    fn attempt(&self, id: OperationId) -> Result<Attempt, Error> {
+    pub(super) fn attempt(&self, id: OperationId) -> Result<Attempt, Error> {
         let current = self.handle.group.leadership();
         let leadership =
             current.token.ok_or_else(|| not_leader(self.handle.id(), current.leader))?;
@@ -190,7 +212,7 @@ impl Serving<'_> {
     }
 
     /// Returns the current dependencies of the rows that the write has read.
-    fn row_deps(&self, key: &Key) -> Result<Dependencies, Error> {
+    pub(super) fn row_deps(&self, key: &Key) -> Result<Dependencies, Error> {
         let snapshot = self.kv.host.engine.snapshot();
         let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
         let mut deps = reader.meta().gc_deps.clone();
@@ -200,6 +222,21 @@ impl Serving<'_> {
         }
         Ok(deps)
     }
+}
+
+/// Rejects the write of a client that does not confirm its replies.
+pub(super) fn check_unanswered(WriteId { id, answered_below }: WriteId) -> Result<(), Error> {
+    if id.sequence - answered_below > UNANSWERED_MAX {
+        return Err(Error::new(
+            Reason::TooManyRequests,
+            format!(
+                "the range stores more than {UNANSWERED_MAX} write results for this client: \
+                 advance answered_below as replies arrive"
+            ),
+        )
+        .retry_after(Duration::from_millis(100)));
+    }
+    Ok(())
 }
 
 /// Adds the unreachable voters to a `NO_QUORUM` error.

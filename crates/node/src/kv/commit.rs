@@ -1,0 +1,47 @@
+//! Transactions on any keys. See `docs/internals/transactions.md`.
+//!
+//! ```text
+//!   one range:  Commit ─▶ reply
+//!   several:    Prepare ─┬─ all votes, or one no ─┬─▶ Finish ─▶ reply ─▶ Forget
+//!                        └─ a failure ─▶ Ask ─────┘
+//! ```
+//!
+//! The node that receives the request is its [`coordinator`], and stores nothing. Any node can [`settle`] a
+//! transaction, and the [`monitor`] decides when. Both use a [`round`] for each step, whose [`delivery`] finds the
+//! leaders.
+
+mod coordinator;
+mod decision;
+mod delivery;
+pub(crate) mod message;
+pub(super) mod monitor;
+mod round;
+pub(super) mod settle;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use latitude_types::{NodeId, OperationId, RangeId};
+use parking_lot::Mutex;
+
+/// The transactions that this node works on.
+#[derive(Default)]
+pub(crate) struct Transactions {
+    /// The number of attempts that it coordinates.
+    running: Mutex<BTreeMap<OperationId, usize>>,
+    settling: Mutex<BTreeSet<OperationId>>,
+    /// The ranges that have failed the last attempt to settle a transaction, with their errors.
+    awaited: Mutex<BTreeMap<OperationId, BTreeMap<RangeId, String>>>,
+    /// The last known leaders of ranges without a replica on this node.
+    leaders: Mutex<BTreeMap<RangeId, NodeId>>,
+}
+
+impl Transactions {
+    /// The ranges that a transaction is known to wait for, with their errors.
+    pub(crate) fn awaited_ranges(&self, id: &OperationId) -> BTreeMap<RangeId, String> {
+        self.awaited.lock().get(id).cloned().unwrap_or_default()
+    }
+
+    fn is_running(&self, id: &OperationId) -> bool {
+        self.running.lock().contains_key(id)
+    }
+}

@@ -1,0 +1,349 @@
+//! Runs a client's transaction, and builds its reply.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use latitude_consistency::Token;
+use latitude_range::{Abort, Attempt, Outcome, Refusal, Vote};
+use latitude_rpc::ToWire;
+use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::commit_result::Failed;
+use latitude_types::Outcome::{NotApplied, Unknown};
+use latitude_types::{Dependencies, Error, OperationId, Reason};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::Transactions;
+use super::message::{Header, keyspace_dropped};
+use super::round::{Phase, Round};
+use crate::host::clock::with_deadline;
+use crate::host::stages::Stage;
+use crate::kv::request::WriteId;
+use crate::kv::request::commit::Commit;
+use crate::kv::serve::{Answer, give_up_at};
+use crate::kv::{Kv, meters, router};
+
+/// The longest wait for votes. Meanwhile the transaction may hold locks in its other ranges.
+pub(super) const PREPARE_MAX: Duration = Duration::from_secs(7);
+/// The time before the deadline that is kept for an Ask or a Finish: a fixed time plus a number of round trips.
+const RESERVE: (Duration, u32) = (Duration::from_millis(200), 3);
+
+struct Coordinator<'a> {
+    kv: &'a Kv,
+    commit: &'a Commit,
+    started: Instant,
+    give_up: Instant,
+    /// `None` once the client has its reply.
+    client: Option<oneshot::Sender<Result<v1::Reply, Error>>>,
+}
+
+/// Counts an attempt as running until it is dropped.
+struct Running<'a>(&'a Transactions, OperationId);
+
+impl Kv {
+    /// Coordinates a transaction that the client may run.
+    pub(crate) async fn commit(
+        &self,
+        commit: Commit,
+        started: Instant,
+    ) -> Result<v1::Reply, Error> {
+        let give_up = give_up_at(&self.cluster, commit.request.deadline, started);
+        let range = router::check_coordinator(self, commit.first_keyspace(), &commit.request)?;
+        if let Some(session) = &commit.request.session {
+            router::admit_session(self, session, give_up).await?;
+        }
+        let (kv, deadline, (client, reply)) =
+            (self.clone(), commit.request.deadline, oneshot::channel());
+        // A client that disconnects must not leave its keys locked.
+        self.host.tasks.spawn("transaction", async move {
+            let mut coordinator =
+                Coordinator { kv: &kv, commit: &commit, started, give_up, client: Some(client) };
+            if let Err(error) = coordinator.run().await {
+                coordinator.reply(Err(error));
+            }
+        });
+        let _waiting = Stage::Quorum.begin();
+        let reply = match timeout_at(deadline, reply).await {
+            Ok(Ok(reply)) => reply?,
+            Ok(Err(_)) => {
+                return Err(Error::unknown(
+                    Reason::ShuttingDown,
+                    "the node stopped during the transaction",
+                ));
+            }
+            Err(_) => {
+                let message = "the deadline passed before all ranges had finished the transaction";
+                return Err(Error::unknown(Reason::DeadlineExceeded, message));
+            }
+        };
+        self.host.maybe_drop_reply(range)?;
+        Ok(reply)
+    }
+}
+
+impl Coordinator<'_> {
+    async fn run(&mut self) -> Result<(), Error> {
+        let Self { kv, commit, give_up, .. } = *self;
+        let (id, _own_id) = match commit.request.id {
+            Some(id) => (id, None),
+            None => {
+                let own_id = with_deadline(give_up, router::own_id(kv, &commit.request)).await?;
+                (own_id.id, Some(own_id))
+            }
+        };
+        let header = self.header(id);
+        with_deadline(give_up, kv.host.clock.admit(header.clock)).await?;
+        let attempt = Attempt {
+            coordinator: kv.cluster.node()?,
+            began: id.id.birth,
+            incarnation: kv.cluster.incarnation(),
+            keys: commit.keys(),
+        };
+        let mut round =
+            Round::new(kv, header, &attempt.keys, &kv.cluster.catalog.current(), &BTreeSet::new());
+        round.check_quorums()?;
+        round.run(Phase::Commit(commit), give_up, |round| !round.has_one_part()).await;
+        if !round.has_one_part() {
+            let _running = Running::new(&kv.transactions, id.id);
+            return self.run_with_locks(&mut round, &attempt).await;
+        }
+        let [Some(Vote::Decided(outcome))] = round.votes()[..] else { return Err(failure(&round)) };
+        self.reply(self.answer(&round, outcome));
+        Ok(())
+    }
+
+    async fn run_with_locks(
+        &mut self,
+        round: &mut Round<'_>,
+        attempt: &Attempt,
+    ) -> Result<(), Error> {
+        let reserve = RESERVE.0 + RESERVE.1 * self.kv.cluster.peers.round_trip_max();
+        let latest = self.give_up - reserve.min((self.give_up - self.started) / 4);
+        let until = latest.min(Instant::now() + PREPARE_MAX);
+        let phase = Phase::Prepare(self.commit, attempt);
+        round.run(phase, until, |round| is_decided(round) || round.error().is_some()).await;
+        // If the client has time left, it gets a conflict and tries again.
+        let cause = round
+            .error()
+            .filter(|error| error.reason != Reason::DeadlineExceeded || until == latest);
+
+        // A failure is no vote: another node may find a yes there, and commit.
+        round.run(Phase::Ask, self.give_up.max(round.deadline()), is_decided).await;
+        let Some(outcome) = round.outcome() else {
+            return Err(Error { outcome: Unknown, ..failure(round) });
+        };
+        if let Outcome::Aborted(abort) = outcome {
+            self.reply(match cause {
+                Some(cause) if abort == Abort::Asked => Err(Error { outcome: NotApplied, ..cause }),
+                _ => self.answer(round, outcome),
+            });
+            round.finish(outcome, round.deadline()).await;
+            return Ok(());
+        }
+
+        // The reply waits for every Finish, because its token must name their entries.
+        round.finish(outcome, self.give_up.max(round.deadline())).await;
+        self.reply(match is_committed_everywhere(&round.votes()) {
+            true => self.answer(round, outcome),
+            false => Err(Error { outcome: Unknown, ..failure(round) }),
+        });
+        round.forget().await;
+        Ok(())
+    }
+
+    fn header(&self, WriteId { id, answered_below }: WriteId) -> Header {
+        let request = &self.commit.request;
+        let context = self.commit.writes.iter().flat_map(|(_, write)| &write.removed_ids);
+        Header {
+            id,
+            answered_below,
+            fingerprint: request.fingerprint,
+            level: request.plan.level,
+            clock: context.fold(id.birth, |latest, named| latest.max(named.birth)),
+            deps: Dependencies::default(),
+            region: meters::region_of(&self.kv.host, &request.region, request.no_forward).into(),
+            ack_replicas: request.ack_replicas,
+        }
+    }
+
+    fn reply(&mut self, reply: Result<v1::Reply, Error>) {
+        if let Some(client) = self.client.take() {
+            drop(client.send(reply));
+        }
+    }
+
+    /// Builds the reply from the last round. The session depends on all its entries.
+    fn answer(&self, round: &Round<'_>, outcome: Outcome) -> Result<v1::Reply, Error> {
+        let (kv, request) = (self.kv, &self.commit.request);
+        let result = result_of(outcome)?;
+        let wants_receipt = request.receipt != v1::ReceiptDetail::None;
+        let receipt = match wants_receipt {
+            true => v1::Receipt { version: result.version.clone(), ..self.receipt(round) },
+            false => v1::Receipt::default(),
+        };
+        let mut session = request
+            .session
+            .clone()
+            .or_else(|| kv.cluster.id().filter(|_| wants_receipt).map(Token::new));
+        if let Some(session) = &mut session {
+            round.voted().for_each(|(_, voted)| {
+                session.observe_entry(voted.range, voted.epoch, voted.commit_ts)
+            });
+            session.observe_deps(&round.deps());
+            kv.forget_stable(session);
+        }
+        Ok(Answer { result: v1::reply::Result::Commit(result), receipt, session, extent: None }
+            .into_reply())
+    }
+
+    /// The receipt describes the range of the first key, if that has replied.
+    fn receipt(&self, round: &Round<'_>) -> v1::Receipt {
+        let (kv, request) = (self.kv, &self.commit.request);
+        let (key, ..) = request.operation.as_write().expect("a transaction is a write");
+        let keyspace = self.commit.first_keyspace().id;
+        let first = round
+            .voted()
+            .max_by_key(|(part, _)| part.keyspace == keyspace && part.keys.contains(key));
+        let (part, voted) = first.expect("an outcome needs a vote");
+        let mut receipt = v1::Receipt {
+            level_asked: request.level_asked.to_wire(),
+            level_given: request.plan.level.to_wire(),
+            node: kv.cluster.node().map_or(0, |node| node.0),
+            region: kv.host.config.region.clone(),
+            range_id: voted.range.0,
+            range_epoch: voted.epoch.0,
+            keyspace_id: part.keyspace.0,
+            ..v1::Receipt::default()
+        };
+        if let Some(handle) = kv.replicas.get(voted.range) {
+            receipt.set_role(handle.role());
+        }
+        if request.receipt == v1::ReceiptDetail::Full {
+            receipt.log = Some(v1::LogPosition { term: voted.term, index: voted.index });
+            receipt.as_of = voted.commit_ts.time.0;
+            receipt.set_proof(v1::Proof::Committed);
+            // Over several ranges, a repeated step may follow that of a settling node.
+            if round.has_one_part() {
+                receipt.set_duplicate(if voted.duplicate {
+                    v1::Duplicate::Yes
+                } else {
+                    v1::Duplicate::No
+                });
+            }
+            receipt.retry_safe = request.id.is_some();
+            receipt.durable_on = voted.durable_on.iter().map(|node| node.0).collect();
+            receipt.covers_session = true;
+            receipt.server_us = self.started.elapsed().as_micros() as u64;
+        }
+        receipt
+    }
+}
+
+fn is_decided(round: &Round<'_>) -> bool {
+    round.outcome().is_some()
+}
+
+/// After a keyspace was dropped, another node may have aborted a transaction that had all its votes.
+fn is_committed_everywhere(finishes: &[Option<Vote>]) -> bool {
+    finishes.iter().all(|vote| matches!(vote, Some(Vote::Decided(Outcome::Committed(_)))))
+}
+
+/// The error of a round that has not reached its goal.
+fn failure(round: &Round<'_>) -> Error {
+    let aborted = || {
+        let mut aborts = round.voted().filter_map(|(_, voted)| match voted.vote {
+            Vote::Decided(outcome) => result_of(outcome).err(),
+            Vote::Yes(_) => None,
+        });
+        aborts.find(Error::may_have_applied)
+    };
+    round.error().or_else(aborted).unwrap_or_else(lost)
+}
+
+fn lost() -> Error {
+    Error::unknown(
+        Reason::IdRetired,
+        "a range no longer has the outcome of the transaction: read its keys",
+    )
+}
+
+/// The client's result for an outcome.
+fn result_of(outcome: Outcome) -> Result<v1::CommitResult, Error> {
+    let failed =
+        |failed| Ok(v1::CommitResult { applied: false, version: None, failed: Some(failed) });
+    let abort = match outcome {
+        Outcome::Committed(version) => {
+            return Ok(v1::CommitResult {
+                applied: true,
+                version: Some(version.to_wire()),
+                failed: None,
+            });
+        }
+        Outcome::Aborted(abort) => abort,
+    };
+    let conflict = |cause: &str| {
+        Error::new(
+            Reason::Conflict,
+            format!("the transaction was aborted, because {cause}: send it with a new id"),
+        )
+    };
+    match abort {
+        Abort::Condition(index) => failed(Failed::FailedCondition(index)),
+        Abort::Bound(index) => failed(Failed::FailedBound(index)),
+        Abort::Asked => {
+            Err(conflict("an older write needed its keys, or a range did not vote in time"))
+        }
+        Abort::TooManyRecords => Err(conflict("a range has too many open transactions")
+            .retry_after(Duration::from_millis(100))),
+        // The dropped keyspace may have applied its writes.
+        Abort::KeyspaceDropped => Err(Error { outcome: Unknown, ..keyspace_dropped() }),
+        Abort::Full(_) => Err(Refusal::Full.into_error()),
+        Abort::InvalidOp => Err(Refusal::InvalidOp.into_error()),
+        Abort::IdReused => Err(Refusal::IdReused.into_error()),
+        Abort::IdExpired => Err(Refusal::IdExpired.into_error()),
+        Abort::IdRetired => Err(Refusal::IdRetired.into_error()),
+        Abort::Lost => Err(lost()),
+    }
+}
+
+impl<'a> Running<'a> {
+    fn new(transactions: &'a Transactions, id: OperationId) -> Self {
+        *transactions.running.lock().entry(id).or_default() += 1;
+        Self(transactions, id)
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        let mut running = self.0.running.lock();
+        if let Some(attempts @ 2..) = running.remove(&self.1) {
+            running.insert(self.1, attempts - 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_types::{CommitTimestamp, WriteTime};
+
+    use super::*;
+
+    #[test]
+    fn success_needs_a_commit_from_every_finish() {
+        let version = WriteTime::of_log_write(CommitTimestamp::default(), 0);
+        let committed = Some(Vote::Decided(Outcome::Committed(version)));
+        let dropped = Some(Vote::Decided(Outcome::Aborted(Abort::KeyspaceDropped)));
+        let succeeds = |other| is_committed_everywhere(&[committed, other]);
+        assert_eq!([committed, dropped, None].map(succeeds), [true, false, false]);
+    }
+
+    #[test]
+    fn a_forgotten_id_leaves_the_outcome_unknown() {
+        for abort in
+            [Abort::IdExpired, Abort::IdRetired, Abort::Lost, Abort::Asked, Abort::IdReused]
+        {
+            let error = result_of(Outcome::Aborted(abort)).unwrap_err();
+            assert_eq!(error.may_have_applied(), abort.may_have_committed(), "{abort:?}");
+        }
+    }
+}

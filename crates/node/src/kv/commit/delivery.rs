@@ -1,0 +1,154 @@
+//! Delivers a step to the leader of its range. Every step is safe to repeat.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use latitude_consensus::AppliedWrite;
+use latitude_directory::RangeRecord;
+use latitude_range::{Extension, Step};
+use latitude_types::{Error, Key, Kind, NodeId, Outcome, Reason};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::message::{self, Call, Message, Served, Voted, keyspace_dropped, replica_of};
+use crate::kv::{Kv, quorum};
+use crate::replica::handle::Replica;
+use crate::replica::proposer::Written;
+
+/// The first and the longest pause after all voters have failed.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+/// How often a call checks whether its receiver can still serve it.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// Tries the voters of the call's lowest key until one serves it, or `until` passes.
+pub(super) fn deliver(
+    kv: &Kv,
+    mut call: Call,
+    lowest: Key,
+    until: Instant,
+) -> BoxFuture<'_, Result<Served, Error>> {
+    Box::pin(async move {
+        let (mut tried, mut hint, mut pause) = (BTreeSet::new(), None, PAUSE.0);
+        let (mut outcome, mut last) = (Outcome::NotApplied, None);
+        let error = loop {
+            let range = kv.cluster.catalog.current().range_of(call.keyspace, &lowest).cloned();
+            let Some(range) = range else { break keyspace_dropped() };
+            call.timeout = until.saturating_duration_since(Instant::now());
+            if call.timeout.is_zero() {
+                let cause =
+                    last.map_or_else(String::new, |error: Error| format!(": {}", error.message));
+                break Error::new(
+                    Reason::DeadlineExceeded,
+                    format!("range {} did not reply in time{cause}", range.id),
+                );
+            }
+            let here = replica_of(kv, call.keyspace, &lowest);
+            let Some(node) = next_node(kv, &range, here.as_ref(), hint.take(), &tried) else {
+                if let Some(error) = quorum::missing_by_record(&kv.cluster, &range) {
+                    break error;
+                }
+                sleep_until(until.min(Instant::now() + pause)).await;
+                pause = PAUSE.1.min(2 * pause);
+                tried.clear();
+                continue;
+            };
+            let error = match timeout_at(until, attempt(kv, node, &call, here.as_ref())).await {
+                Ok(Ok(served)) => {
+                    if here.is_none() {
+                        kv.transactions.leaders.lock().insert(range.id, node);
+                    }
+                    return Ok(served);
+                }
+                Ok(Err(error)) => error,
+                Err(_) => no_reply(node),
+            };
+            if error.may_have_applied() {
+                outcome = Outcome::Unknown;
+            }
+            if matches!(error.reason, Reason::RangeNotHere | Reason::KeyspaceChanged) {
+                kv.cluster.catalog.request_refresh();
+            }
+            if error.reason == Reason::NotFolded
+                || !matches!(error.kind(), Kind::Redirect | Kind::Unavailable)
+            {
+                break error;
+            }
+            tried.insert(node);
+            hint = error.leader.as_ref().map(|leader| leader.node);
+            last = Some(error);
+        };
+        Err(Error { outcome, leader: None, ..error })
+    })
+}
+
+/// The most likely leader that is reachable, and was not tried since the last pause.
+fn next_node(
+    kv: &Kv,
+    range: &RangeRecord,
+    here: Option<&Replica>,
+    hint: Option<NodeId>,
+    tried: &BTreeSet<NodeId>,
+) -> Option<NodeId> {
+    let known = leader_of(here).or_else(|| kv.transactions.leaders.lock().get(&range.id).copied());
+    let voters = range.voters.iter().map(|voter| voter.node);
+    hint.into_iter()
+        .chain(known)
+        .chain(voters)
+        .find(|node| !tried.contains(node) && is_reachable(kv, *node))
+}
+
+async fn attempt(
+    kv: &Kv,
+    node: NodeId,
+    call: &Call,
+    here: Option<&Replica>,
+) -> Result<Served, Error> {
+    if kv.cluster.node()? == node {
+        return message::serve(kv, call).await;
+    }
+    let known = leader_of(here);
+    let has_new_leader =
+        || leader_of(here).is_some_and(|leader| leader != node && Some(leader) != known);
+    let lost = async {
+        while is_reachable(kv, node) && !has_new_leader() {
+            sleep(CHECK_EVERY).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        Some(voted) = applied_here(kv, call, here) => Ok(Served::Voted(Box::new(voted))),
+        served = message::send(kv, node, Message::Step(Box::new(call.clone()))) => served,
+        () = lost => Err(no_reply(node)),
+    }
+}
+
+/// The result of the step at this node's voter, if that completes the quorum of a distant leader.
+async fn applied_here(kv: &Kv, call: &Call, here: Option<&Replica>) -> Option<Voted> {
+    let handle = here
+        .filter(|_| call.header.ack_replicas == 0 && !matches!(call.step, Step::Forget { .. }))?;
+    handle.distant_leader(&kv.cluster)?;
+    let awaited = handle.group.await_write(call.header.id, call.header.fingerprint);
+    handle.group.request_offers();
+    let AppliedWrite { operation, reply, at, commit_ts } = awaited.applied().await?;
+    // All steps of a transaction have its id, also those of other nodes.
+    if !operation.extensions.contains(&Extension::step(&call.step)) {
+        return None;
+    }
+    let durable_on = handle.group.completed_quorum(at)?;
+    Some(Voted {
+        durable_on,
+        ..Voted::new(handle, Written { reply, at, commit_ts, times: None }).ok()?
+    })
+}
+
+fn leader_of(here: Option<&Replica>) -> Option<NodeId> {
+    Some(here?.group.leadership().leader?.node)
+}
+
+pub(super) fn is_reachable(kv: &Kv, node: NodeId) -> bool {
+    kv.cluster.is_live(node) && !kv.cluster.is_suspect(node)
+}
+
+fn no_reply(node: NodeId) -> Error {
+    Error::unknown(Reason::Unreachable, format!("{node} did not reply"))
+}

@@ -1,0 +1,182 @@
+//! The messages of transactions between nodes, and their receiver.
+//!
+//! The order of fields and variants is part of the encoding.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use latitude_range::{Extension, Refusal, Step, Vote, WriteResult};
+use latitude_types::{
+    CommitTimestamp, Dependencies, Epoch, Error, Key, KeyspaceId, Level, NodeId, OperationId,
+    RangeId, Reason, RoutingKey, Timestamp,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::host::clock::with_deadline;
+use crate::kv::Kv;
+use crate::kv::request::Request;
+use crate::kv::serve::Serving;
+use crate::replica::handle::Replica;
+use crate::replica::proposer::Written;
+
+/// The response to each message is a `Result`.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Message {
+    /// To a leader, which returns [`Served`].
+    Step(Box<Call>),
+    /// To a coordinator, which returns whether it still works on the transaction.
+    IsRunning(OperationId),
+}
+
+/// A step for one range.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Call {
+    pub(crate) header: Header,
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) step: Step,
+    /// The encoded session of a step with conditions and writes.
+    pub(crate) token: Option<Vec<u8>>,
+    pub(crate) timeout: Duration,
+}
+
+/// The fields that the calls of a round share.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Header {
+    pub(crate) id: OperationId,
+    pub(crate) answered_below: u64,
+    pub(crate) fingerprint: Option<u64>,
+    pub(crate) level: Level,
+    /// The step's entry must be above this time.
+    pub(crate) clock: Timestamp,
+    /// For a Finish: the dependencies of all votes.
+    pub(crate) deps: Dependencies,
+    /// The client's region, or empty.
+    pub(crate) region: String,
+    pub(crate) ack_replicas: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Served {
+    Voted(Box<Voted>),
+    /// Nothing was proposed, because the keys from this one on are in other ranges.
+    SplitAt(Key),
+}
+
+/// The state of a transaction in a range, and the entry of the step that has returned it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Voted {
+    pub(super) vote: Vote,
+    pub(super) duplicate: bool,
+    pub(super) deps: Dependencies,
+    pub(super) range: RangeId,
+    pub(super) epoch: Epoch,
+    pub(super) term: u64,
+    pub(super) index: u64,
+    pub(super) commit_ts: CommitTimestamp,
+    pub(crate) durable_on: Vec<NodeId>,
+}
+
+impl Voted {
+    /// Reads the result of a step that a replica has applied. A refusal is no vote.
+    pub(crate) fn new(
+        handle: &Replica,
+        Written { reply, at, commit_ts, .. }: Written,
+    ) -> Result<Self, Error> {
+        let vote = match reply.result {
+            Ok(WriteResult::Vote(vote)) => vote,
+            Ok(_) => {
+                return Err(Error::unknown(
+                    Reason::Internal,
+                    "a step of a transaction has returned no vote",
+                ));
+            }
+            Err(Refusal::StaleDirectory) => return Err(keyspace_dropped()),
+            Err(refusal) => return Err(refusal.into_error()),
+        };
+        Ok(Self {
+            vote,
+            duplicate: reply.duplicate,
+            deps: reply.deps,
+            range: handle.id(),
+            epoch: handle.group.epoch(),
+            term: at.term,
+            index: at.index,
+            commit_ts,
+            durable_on: Vec::new(),
+        })
+    }
+}
+
+pub(super) fn keyspace_dropped() -> Error {
+    Error::new(Reason::KeyspaceChanged, "a keyspace of the transaction was dropped")
+}
+
+/// Sends a message to another node, and waits for the response.
+pub(super) async fn send<T: DeserializeOwned>(
+    kv: &Kv,
+    node: NodeId,
+    message: Message,
+) -> Result<T, Error> {
+    let response = kv.cluster.peers.transaction(node, encode(&message)).await?;
+    postcard::from_bytes::<Result<T, Error>>(&response)
+        .map_err(|error| Error::unknown(Reason::Unreachable, format!("{node}: {error}")))?
+}
+
+/// Serves a message from another node.
+pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::Error> {
+    Ok(match postcard::from_bytes(body)? {
+        Message::Step(call) => encode(&serve(kv, &call).await),
+        Message::IsRunning(id) => encode(&Ok::<_, Error>(kv.transactions.is_running(&id))),
+    })
+}
+
+/// Serves a step from the replica of its lowest key.
+pub(super) fn serve<'a>(kv: &'a Kv, call: &'a Call) -> BoxFuture<'a, Result<Served, Error>> {
+    Box::pin(async move {
+        let (started, mut keys) = (Instant::now(), call.step.keys());
+        keys.sort_unstable();
+        let handle = keys.first().and_then(|lowest| replica_of(kv, call.keyspace, lowest));
+        let handle = handle.ok_or_else(|| {
+            Error::new(Reason::RangeNotHere, "the node has no replica of the key")
+        })?;
+        let span = handle.group.span();
+        if let Some(outside) =
+            keys[1..].iter().find(|key| **key != keys[0] && !span.contains(key.as_bytes()))
+        {
+            return Ok(Served::SplitAt(Key::clone(outside)));
+        }
+        let encoded = Extension::step(&call.step);
+        let request = Request::of_step(call, keys[0], &encoded, started)?;
+        let serving = Serving { kv, handle: &handle, request: &request, started };
+        let clock = request.session.as_ref().map_or(Timestamp::ZERO, |session| session.clock());
+        let admitted = kv.host.clock.admit(clock.max(call.header.clock));
+        with_deadline(serving.give_up_at(), admitted).await.map_err(|error| {
+            match error.reason {
+                Reason::IdFromFuture => Error::new(
+                    Reason::ClockUnsynced,
+                    "the clock of a replica is too far behind the transaction",
+                ),
+                _ => error,
+            }
+        })?;
+        Ok(Served::Voted(Box::new(Box::pin(serving.log_step(call, encoded)).await?)))
+    })
+}
+
+/// The replica on this node that has a key. It may have applied a split that the directory lacks.
+pub(super) fn replica_of(kv: &Kv, keyspace: KeyspaceId, key: &Key) -> Option<Replica> {
+    let with_key = |range: RangeId| {
+        kv.replicas.get(range).filter(|handle| handle.group.span().contains(key.as_bytes()))
+    };
+    let listed = kv.cluster.catalog.current().range_of(keyspace, key).map(|range| range.id);
+    listed
+        .and_then(with_key)
+        .or_else(|| with_key(kv.streams.range_at(keyspace, RoutingKey::At(key.as_bytes()))?))
+}
+
+fn encode(message: &impl Serialize) -> Bytes {
+    latitude_range::encode_between(&[], message, 0).into()
+}

@@ -1,0 +1,61 @@
+//! Finds the records on this node that stay too long, settles their transactions, and reports those that are stuck.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_range::Record;
+use latitude_types::OperationId;
+use tokio::time::{Instant, timeout};
+
+use super::coordinator::PREPARE_MAX;
+use super::delivery::is_reachable;
+use super::message::{self, Message};
+use super::settle;
+use crate::kv::Kv;
+
+pub(crate) const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// The age of a record at which the cluster's health reports it.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
+
+/// Returns the job to run every [`CHECK_EVERY`]. A range with a record is never quiet.
+pub(crate) fn job(kv: Arc<Kv>) -> impl FnMut() + Send + 'static {
+    let mut first_seen: BTreeMap<OperationId, Instant> = BTreeMap::new();
+    move || {
+        let (now, earlier) = (Instant::now(), std::mem::take(&mut first_seen));
+        let (mut checked, mut awaited) = (BTreeSet::new(), BTreeSet::new());
+        for handle in kv.replicas.awake() {
+            let locks = Arc::clone(&handle.group.locks().borrow());
+            for record in locks.records() {
+                let seen = earlier.get(&record.id).copied().unwrap_or(now);
+                first_seen.insert(record.id, seen);
+                if now - seen >= PREPARE_MAX {
+                    // A follower may reach a range that the coordinator and the leader do not.
+                    settle::start(&kv, record);
+                } else if seen < now && handle.leads() && checked.insert(record.id) {
+                    let check = settle_if_abandoned(Arc::clone(&kv), Arc::clone(record));
+                    kv.host.tasks.spawn("check coordinator", check);
+                }
+                if now - seen >= STUCK_AFTER {
+                    awaited.extend(kv.transactions.awaited_ranges(&record.id).into_keys());
+                }
+            }
+        }
+        kv.transactions.awaited.lock().retain(|id, _| first_seen.contains_key(id));
+        *kv.replicas.awaited_ranges.lock() = awaited;
+    }
+}
+
+async fn settle_if_abandoned(kv: Arc<Kv>, record: Arc<Record>) {
+    let coordinator = record.attempt.coordinator;
+    let is_running = if kv.cluster.node() == Ok(coordinator) {
+        kv.transactions.is_running(&record.id)
+    } else {
+        let limit = 2 * (CHECK_EVERY + kv.cluster.peers.round_trip_max());
+        let response = message::send::<bool>(&kv, coordinator, Message::IsRunning(record.id));
+        is_reachable(&kv, coordinator) && matches!(timeout(limit, response).await, Ok(Ok(true)))
+    };
+    if !is_running {
+        settle::start(&kv, &record);
+    }
+}

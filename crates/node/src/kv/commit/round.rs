@@ -1,0 +1,259 @@
+//! Sends one step to all ranges of a transaction, and collects their replies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use latitude_consistency::Token;
+use latitude_directory::Directory;
+use latitude_range::{Attempt, Outcome, Record, Step, Vote};
+use latitude_types::{Dependencies, Error, Key, KeySpan, KeyspaceId, RangeId, RoutingKey};
+use tokio::time::Instant;
+
+use super::decision::{Losses, decide};
+use super::delivery::deliver;
+use super::message::{Call, Header, Served, Voted, replica_of};
+use crate::kv::request::commit::Commit;
+use crate::kv::{Kv, quorum};
+
+/// The timeout of a round without a client: a fixed time plus a number of round trips.
+const TIMEOUT: (Duration, u32) = (Duration::from_secs(2), 8);
+
+/// The keys of a transaction in one range: sorted, distinct, and at least one.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Part {
+    pub(super) keyspace: KeyspaceId,
+    pub(super) keys: Vec<Key>,
+}
+
+/// The step of a round.
+#[derive(Clone, Copy)]
+pub(super) enum Phase<'a> {
+    Commit(&'a Commit),
+    Prepare(&'a Commit, &'a Attempt),
+    Ask,
+    Finish(Outcome),
+    Forget,
+}
+
+/// The parts of a transaction, and their replies so far.
+pub(super) struct Round<'a> {
+    kv: &'a Kv,
+    header: Header,
+    /// How many keyspaces of the transaction are dropped. They have no part.
+    dropped: u64,
+    was_recovered: bool,
+    replies: BTreeMap<Part, Option<Result<Box<Voted>, Error>>>,
+}
+
+impl<'a> Round<'a> {
+    /// Divides keys among the ranges of a directory.
+    pub(super) fn new(
+        kv: &'a Kv,
+        header: Header,
+        keys: &[(KeyspaceId, Key)],
+        directory: &Directory,
+        dropped: &BTreeSet<KeyspaceId>,
+    ) -> Self {
+        let mut by_range: BTreeMap<_, BTreeSet<Key>> = BTreeMap::new();
+        for (keyspace, key) in keys.iter().filter(|(keyspace, _)| !dropped.contains(keyspace)) {
+            let range = directory.range_of(*keyspace, key).map(|range| range.id);
+            by_range.entry((*keyspace, range)).or_default().insert(key.clone());
+        }
+        let parts = by_range
+            .into_iter()
+            .map(|((keyspace, _), keys)| Part { keyspace, keys: Vec::from_iter(keys) });
+        // A recovery takes its Unix time as the cluster's incarnation.
+        let was_recovered = header.id.birth.unix_ms() / 1000 <= u64::from(kv.cluster.incarnation());
+        Self {
+            kv,
+            was_recovered,
+            header,
+            dropped: dropped.len() as u64,
+            replies: parts.map(|part| (part, None)).collect(),
+        }
+    }
+
+    /// Continues the transaction of a record. That may know of a drop which a recovery has undone.
+    pub(super) fn resume(&mut self, record: &Record) {
+        self.dropped = self.dropped.max(record.dropped);
+        self.was_recovered |= record.attempt.incarnation != self.kv.cluster.incarnation();
+    }
+
+    /// The deadline of a round that begins now and has no client.
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::now() + TIMEOUT.0 + TIMEOUT.1 * self.kv.cluster.peers.round_trip_max()
+    }
+
+    /// Sends a step to each part that has no vote. Returns when all have replied or failed, or `is_enough` holds.
+    pub(super) async fn run(
+        &mut self,
+        phase: Phase<'_>,
+        until: Instant,
+        is_enough: fn(&Round<'_>) -> bool,
+    ) {
+        let mut unsent = Vec::new();
+        for (part, reply) in &mut self.replies {
+            if !matches!(reply, Some(Ok(_))) {
+                *reply = None;
+                unsent.push(part.clone());
+            }
+        }
+        let mut running = FuturesUnordered::new();
+        while !is_enough(self) {
+            running.extend(unsent.drain(..).map(|part| self.send(phase, part, until)));
+            let Some((mut part, result)) = running.next().await else { return };
+            match result {
+                Ok(Served::Voted(voted)) => _ = self.replies.insert(part, Some(Ok(voted))),
+                Err(error) => _ = self.replies.insert(part, Some(Err(error))),
+                Ok(Served::SplitAt(key)) => {
+                    self.replies.remove(&part);
+                    let keys = part.keys.split_off(part.keys.partition_point(|lower| *lower < key));
+                    unsent = vec![Part { keyspace: part.keyspace, keys }, part];
+                    assert!(
+                        unsent.iter().all(|half| !half.keys.is_empty()),
+                        "a split divides a part"
+                    );
+                    self.replies.extend(unsent.iter().map(|half| (half.clone(), None)));
+                }
+            }
+        }
+    }
+
+    /// Sends the outcome of the votes to all parts that need it.
+    pub(super) async fn finish(&mut self, outcome: Outcome, until: Instant) {
+        if let Outcome::Committed(version) = outcome {
+            (self.header.clock, self.header.deps) = (version.time, self.deps());
+        } else {
+            self.header.ack_replicas = 0;
+        }
+        for reply in self.replies.values_mut() {
+            if !matches!(reply, Some(Ok(voted)) if matches!(voted.vote, Vote::Decided(Outcome::Aborted(_))))
+            {
+                *reply = None;
+            }
+        }
+        self.run(Phase::Finish(outcome), until, |_| false).await;
+    }
+
+    /// Deletes the records after a commit. Until all parts have finished, they are its only lasting proof.
+    pub(super) async fn forget(&mut self) {
+        if self.votes().iter().all(|vote| matches!(vote, Some(Vote::Decided(_)))) {
+            self.header.deps = Dependencies::default();
+            self.replies.values_mut().for_each(|reply| *reply = None);
+            self.run(Phase::Forget, self.deadline(), |_| false).await;
+        }
+    }
+
+    /// The outcome that the votes prove, if any.
+    pub(super) fn outcome(&self) -> Option<Outcome> {
+        decide(
+            &self.votes(),
+            Losses { has_dropped_keyspace: self.dropped > 0, was_recovered: self.was_recovered },
+        )
+    }
+
+    /// The vote of each part. `None`: it has not replied.
+    pub(super) fn votes(&self) -> Vec<Option<Vote>> {
+        self.replies.values().map(|reply| Some(reply.as_ref()?.as_ref().ok()?.vote)).collect()
+    }
+
+    pub(super) fn has_one_part(&self) -> bool {
+        self.replies.len() == 1
+    }
+
+    /// The parts that have replied.
+    pub(super) fn voted(&self) -> impl Iterator<Item = (&Part, &Voted)> {
+        self.replies
+            .iter()
+            .filter_map(|(part, reply)| Some((part, reply.as_ref()?.as_deref().ok()?)))
+    }
+
+    /// The dependencies of all votes.
+    pub(super) fn deps(&self) -> Dependencies {
+        let mut deps = self.header.deps.clone();
+        self.voted().for_each(|(_, voted)| deps.join(&voted.deps));
+        deps
+    }
+
+    /// The error of some part.
+    pub(super) fn error(&self) -> Option<Error> {
+        self.replies.values().find_map(|reply| reply.as_ref()?.as_ref().err().cloned())
+    }
+
+    /// The ranges that have failed, with their errors.
+    pub(super) fn failures(&self) -> BTreeMap<RangeId, String> {
+        let directory = self.kv.cluster.catalog.current();
+        let failures = self.replies.iter().filter_map(|(part, reply)| {
+            let error = reply.as_ref()?.as_ref().err()?;
+            Some((directory.range_of(part.keyspace, &part.keys[0])?.id, error.to_string()))
+        });
+        failures.collect()
+    }
+
+    /// Fails the parts whose ranges are known to have no quorum. Returns the error of one.
+    pub(super) fn check_quorums(&mut self) -> Result<(), Error> {
+        let (cluster, directory) = (&self.kv.cluster, self.kv.cluster.catalog.current());
+        for (Part { keyspace, keys }, reply) in &mut self.replies {
+            let missing = match replica_of(self.kv, *keyspace, &keys[0]) {
+                Some(handle) => quorum::missing(cluster, &handle),
+                None => {
+                    let range = directory.range_of(*keyspace, &keys[0]);
+                    range.and_then(|range| quorum::missing_by_record(cluster, range))
+                }
+            };
+            *reply = missing.map(Err);
+        }
+        self.error().map_or(Ok(()), Err)
+    }
+
+    fn send(
+        &self,
+        phase: Phase<'_>,
+        part: Part,
+        until: Instant,
+    ) -> BoxFuture<'a, (Part, Result<Served, Error>)> {
+        let (keyspace, keys, dropped) = (part.keyspace, part.keys.clone(), self.dropped);
+        let (step, session) = match phase {
+            Phase::Commit(commit) => {
+                assert!(self.has_one_part(), "only one range can commit without locks");
+                (Step::Commit(commit.whole()), self.session(commit, &part))
+            }
+            Phase::Prepare(commit, attempt) => (
+                Step::Prepare(Box::new(commit.prepare(keyspace, &keys, attempt))),
+                self.session(commit, &part),
+            ),
+            Phase::Ask => (Step::Ask { keys, dropped }, None),
+            Phase::Finish(outcome) => (Step::Finish { keys, dropped, outcome }, None),
+            Phase::Forget => (Step::Forget { keys }, None),
+        };
+        let call = Call {
+            header: self.header.clone(),
+            keyspace,
+            step,
+            token: session,
+            timeout: Duration::ZERO,
+        };
+        let delivered = deliver(self.kv, call, part.keys[0].clone(), until);
+        Box::pin(async move { (part, delivered.await) })
+    }
+
+    /// The encoded session for a part. A request without one sees the local writes of the node that received it.
+    fn session(&self, commit: &Commit, part: &Part) -> Option<Vec<u8>> {
+        if let Some(session) = &commit.request.session {
+            return Some(session.encode());
+        }
+        let Kv { cluster, streams, .. } = self.kv;
+        let last_own = |key: &Key| {
+            streams.last_own_unfolded(part.keyspace, RoutingKey::At(key.as_bytes()), || {
+                KeySpan::of_key(key)
+            })
+        };
+        let last = part.keys.iter().filter_map(last_own).max()?;
+        let mut session = Token::new(cluster.id()?);
+        session.require_folded(cluster.node().ok()?, last);
+        Some(session.encode())
+    }
+}

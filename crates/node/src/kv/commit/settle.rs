@@ -1,0 +1,86 @@
+//! Ends a transaction without its coordinator: sends Ask to all its ranges, then Finish and Forget.
+//!
+//! That is safe at any time, and on several nodes at once. It aborts only a transaction that lacks a vote or a keyspace.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use latitude_directory::Directory;
+use latitude_range::{Outcome, Record};
+use latitude_types::{Dependencies, KeyspaceId, Level, RangeId};
+
+use super::message::Header;
+use super::round::{Phase, Round};
+use crate::kv::Kv;
+
+/// Starts one attempt to settle a transaction, unless this node is making one.
+pub(crate) fn start(kv: &Kv, record: &Arc<Record>) {
+    if !kv.transactions.settling.lock().insert(record.id) {
+        return;
+    }
+    let (tasks, kv, record) = (&kv.host.tasks, kv.clone(), Arc::clone(record));
+    tasks.spawn("settle transaction", async move {
+        let awaited = Box::pin(settle(&kv, &record)).await;
+        if awaited.is_empty() {
+            kv.host.metrics.settled_transactions.inc();
+            kv.transactions.awaited.lock().remove(&record.id);
+        } else {
+            tracing::debug!(id = %record.id, ?awaited, "cannot settle a transaction");
+            kv.transactions.awaited.lock().insert(record.id, awaited);
+        }
+        kv.transactions.settling.lock().remove(&record.id);
+    });
+}
+
+/// Returns the ranges that have failed, with their errors.
+async fn settle(kv: &Kv, record: &Record) -> BTreeMap<RangeId, String> {
+    let Some(directory) = directory_for(kv, record).await else {
+        return [(RangeId::META, "cannot check whether a keyspace was dropped".into())].into();
+    };
+    let dropped = missing_keyspaces(&directory, record);
+    let header = Header {
+        id: record.id,
+        answered_below: 0,
+        fingerprint: record.fingerprint,
+        level: Level::Strict,
+        clock: record.id.birth,
+        deps: Dependencies::default(),
+        region: String::new(),
+        ack_replicas: 0,
+    };
+    let mut round = Round::new(kv, header, &record.attempt.keys, &directory, &dropped);
+    round.resume(record);
+    // A long outage of one range must not fill the logs of the others.
+    let has_failed = kv.transactions.awaited.lock().contains_key(&record.id);
+    if has_failed && round.check_quorums().is_err() {
+        return round.failures();
+    }
+    round.run(Phase::Ask, round.deadline(), |_| false).await;
+    if let Some(outcome) = round.outcome() {
+        round.finish(outcome, round.deadline()).await;
+        if matches!(outcome, Outcome::Committed(_)) {
+            round.forget().await;
+        }
+    }
+    round.failures()
+}
+
+/// A directory that lacks a keyspace of the transaction only if it was dropped. This node's may be older than the
+/// keyspace.
+async fn directory_for(kv: &Kv, record: &Record) -> Option<Arc<Directory>> {
+    let directory = kv.cluster.catalog.current();
+    if missing_keyspaces(&directory, record).iter().all(|keyspace| directory.was_dropped(*keyspace))
+    {
+        return Some(directory);
+    }
+    Box::pin(kv.replicas.refresh_catalog()).await.then(|| kv.cluster.catalog.current())
+}
+
+fn missing_keyspaces(directory: &Directory, record: &Record) -> BTreeSet<KeyspaceId> {
+    let mut missing: BTreeSet<_> =
+        record.attempt.keys.iter().map(|(keyspace, _)| *keyspace).collect();
+    for keyspace in directory.keyspaces() {
+        missing.remove(&keyspace.id);
+    }
+    missing
+}

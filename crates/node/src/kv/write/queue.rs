@@ -1,0 +1,202 @@
+//! Proposes a write in its [turn](crate::replica::lock_queue) at the locks of transactions.
+//!
+//! A write that waits for a younger transaction settles it. So the oldest transaction of a cycle always proceeds.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use latitude_range::{Locks, Operation, Refusal, has_folded};
+use latitude_types::{Error, Key, OperationId, OriginTimestamps, Reason};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::host::stages;
+use crate::kv::commit::settle;
+use crate::kv::own_writes::WAIT_MAX;
+use crate::kv::serve::{Serving, internal};
+use crate::replica::lock_queue::{Blocker, Place, Stage};
+use crate::replica::proposer::Written;
+
+/// How often a waiting write checks that its replica still leads a quorum.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// The time that a reply may spend in queues on its way to a client.
+const CLIENT_DELAY: Duration = Duration::from_millis(20);
+/// How long a write waits for a fold before it checks whether a lock has stopped it, and how often it does so.
+const FOLD_WAITS: (Duration, u32) = (Duration::from_millis(100), 8);
+
+impl Serving<'_> {
+    /// Whether a plain write should wait for its turn. If that misses a lock, apply refuses the write.
+    pub(super) fn may_meet_locks(&self, key: &Key, must_fold: &OriginTimestamps) -> bool {
+        let locks = self.handle.group.locks();
+        let locks = locks.borrow();
+        let may_need_others = || {
+            self.request.operation.transaction().is_some()
+                || *must_fold != OriginTimestamps::default()
+        };
+        !locks.is_empty() && (!locks.on(key.as_bytes()).is_empty() || may_need_others())
+    }
+
+    /// Proposes an operation after its folds, once no lock is in its way.
+    pub(super) async fn propose_in_turn(
+        &self,
+        operation: Operation,
+        takes_locks: bool,
+    ) -> Result<Written, Error> {
+        let mut accesses = operation.accesses().map_err(|error| internal(error.into()))?;
+        let until = if takes_locks { self.give_up_at() } else { self.end_of_short_wait() };
+        let mut place = None;
+        loop {
+            let mut entered = self.handle.lock_queue.enter(operation.id, &accesses, takes_locks);
+            // After a refusal, the old place has kept younger writes back until here.
+            drop(place.take());
+            self.wait_for_turn(&mut entered, &operation, until).await?;
+            let mut proposal = pin!(self.propose(operation.clone()));
+            // The first poll queues the proposal, ahead of the writes that wait for this place.
+            let polled = futures::poll!(&mut proposal);
+            if takes_locks && *entered.stage.borrow() == Stage::Waiting {
+                entered.set_stage(Stage::Proposed);
+                place = Some(entered);
+            } else {
+                drop(entered);
+            }
+            let written = match polled {
+                Poll::Ready(written) => written?,
+                Poll::Pending => proposal.await?,
+            };
+            match written.reply.result {
+                Err(Refusal::Locked(_)) if Instant::now() >= until => {
+                    return Err(self.lock_timeout(until));
+                }
+                _ if Instant::now() >= until => return Ok(written),
+                // A condition on a due key must remove it, which a shared lock does not allow.
+                Err(Refusal::Locked(_)) => {
+                    accesses.iter_mut().for_each(|(_, is_exclusive)| *is_exclusive = true)
+                }
+                Err(Refusal::NotFolded | Refusal::FenceInUse) => {}
+                _ => return Ok(written),
+            }
+        }
+    }
+
+    /// Waits until nothing blocks the operation, and its folds are queued.
+    async fn wait_for_turn(
+        &self,
+        place: &mut Place<'_>,
+        operation: &Operation,
+        until: Instant,
+    ) -> Result<(), Error> {
+        let Self { kv, handle, .. } = *self;
+        let Operation { id, must_fold, .. } = operation;
+        let (mut applied, mut finishes) = (handle.group.locks(), handle.lock_queue.finishes());
+        let (mut is_fold_queued, mut fold_waits, mut has_waited) = (false, 0, false);
+        loop {
+            self.attempt(*id)?;
+            if let Some(error) = self.missing_quorum() {
+                return Err(error);
+            }
+            let locks = Arc::clone(&applied.borrow_and_update());
+            if locks.record(id).is_some() {
+                place.set_stage(Stage::Voted);
+            }
+            if *place.stage.borrow_and_update() == Stage::Voted {
+                return Ok(());
+            }
+            let is_folded = has_folded(&handle.group.origins().borrow(), must_fold);
+            let blocker = match place.blocker(&locks) {
+                None if !is_folded => self.blocker_of_fold(&locks, must_fold),
+                blocker => blocker,
+            };
+            let Some(blocker) = blocker else {
+                if is_folded || is_fold_queued {
+                    return Ok(());
+                }
+                if fold_waits == FOLD_WAITS.1 || Instant::now() >= until {
+                    return Err(self.not_folded_error(must_fold));
+                }
+                let fold = kv.streams.propose_fold(handle.id(), must_fold.clone());
+                match timeout_at(until.min(Instant::now() + FOLD_WAITS.0), fold).await {
+                    Ok(Ok(())) => is_fold_queued = true,
+                    Ok(Err(error)) => return Err(error),
+                    Err(_) => fold_waits += 1,
+                }
+                continue;
+            };
+            is_fold_queued = false;
+            if Instant::now() >= until {
+                return Err(self.lock_timeout(until));
+            }
+            if !std::mem::replace(&mut has_waited, true) {
+                kv.host.metrics.lock_waits.inc();
+            }
+            let _waiting = stages::Stage::Dependency.begin();
+            let changed = async {
+                match blocker {
+                    Blocker::Write(mut stage) => _ = stage.changed().await,
+                    Blocker::Holders(holders) => {
+                        self.settle_younger(*id, &holders, &locks);
+                        tokio::select! {
+                            biased;
+                            _ = finishes.changed() => {}
+                            Ok(()) = applied.changed() => {}
+                        }
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                () = changed => {}
+                _ = place.stage.changed() => {}
+                () = sleep_until(until.min(Instant::now() + CHECK_EVERY)) => {}
+            }
+        }
+    }
+
+    /// The transactions whose locks stop a fold up to `needed`. They may be on any key of the range.
+    fn blocker_of_fold(&self, locks: &Locks, needed: &OriginTimestamps) -> Option<Blocker> {
+        let deltas =
+            |key: &Key| self.kv.streams.last_unfolded(self.handle, key, |origin| needed.of(origin));
+        let held = locks
+            .keys()
+            .filter(|key| !deltas(key).is_empty())
+            .flat_map(|key| locks.on(key.as_bytes()));
+        let holders: BTreeSet<_> = held.map(|lock| lock.id).collect();
+        (!holders.is_empty()).then_some(Blocker::Holders(holders))
+    }
+
+    fn settle_younger(&self, waiter: OperationId, holders: &BTreeSet<OperationId>, locks: &Locks) {
+        for record in holders.range(waiter..).filter_map(|younger| locks.record(younger)) {
+            settle::start(self.kv, record);
+        }
+    }
+
+    /// The end of the wait of a write in one range. Its error must arrive before the client takes the outcome for
+    /// unknown, also through a forwarding node.
+    fn end_of_short_wait(&self) -> Instant {
+        let deadline = self.request.deadline;
+        let reserve = (2 * self.client_round_trip()).min((deadline - self.started) / 2);
+        (deadline - reserve).min(self.started + WAIT_MAX)
+    }
+
+    /// The time to allow for a round trip between this node and a client.
+    fn client_round_trip(&self) -> Duration {
+        self.kv.cluster.peers.round_trip_max() + CLIENT_DELAY
+    }
+
+    /// The error of a write that has waited until then. Its client may retry it while time is left.
+    fn lock_timeout(&self, until: Instant) -> Error {
+        let message = format!(
+            "a transaction has locked a key in range {}: retry, and see `latitude admin transactions` if that lasts",
+            self.handle.id()
+        );
+        // A client may pause for half of the time. A retry that is in flight at the deadline has an unknown outcome.
+        let fits_retry = self.request.deadline - until >= 6 * self.client_round_trip();
+        match fits_retry {
+            true => {
+                Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(1))
+            }
+            false => Error::new(Reason::DeadlineExceeded, message),
+        }
+    }
+}

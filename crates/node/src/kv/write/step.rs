@@ -1,0 +1,98 @@
+//! Serves one step of a [transaction](crate::kv::commit) at the leader of its range.
+
+use std::pin::pin;
+use std::task::Poll;
+
+use latitude_range::{Extension, Op, Operation, Step, Vote, WriteResult};
+use latitude_types::{EXACT_RANGES_MAX, Error, OperationKind, OriginTimestamps, Timestamp};
+
+use super::log::check_unanswered;
+use crate::kv::commit::message::{Call, Voted};
+use crate::kv::meters;
+use crate::kv::serve::Serving;
+use crate::replica::proposer::Written;
+
+impl Serving<'_> {
+    /// Proposes the step of a call, which is `encoded`. This node's clock has merged that of the call.
+    pub(crate) async fn log_step(&self, call: &Call, encoded: Extension) -> Result<Voted, Error> {
+        let (handle, header) = (self.handle, &call.header);
+        let (key, ..) = self.request.operation.as_write().expect("a step is a write");
+        let mut operation = Operation {
+            id: header.id,
+            answered_below: header.answered_below,
+            level: header.level,
+            key: key.clone(),
+            op: Op::Transact,
+            removed_ids: Vec::new(),
+            must_fold: OriginTimestamps::default(),
+            deps: header.deps.clone(),
+            extensions: vec![encoded],
+        };
+        operation.extensions.extend(header.fingerprint.map(Extension::fingerprint));
+        self.attempt(header.id)?;
+        if let Some(error) = self.missing_quorum() {
+            return Err(error);
+        }
+        let applies_writes = matches!(call.step, Step::Commit(_) | Step::Finish { .. });
+        if applies_writes && header.ack_replicas > 1 {
+            handle.group.pause_batching();
+        }
+        let written = match &call.step {
+            Step::Commit(_) => Box::pin(self.vote(operation, false)).await?,
+            Step::Prepare(_) => Box::pin(self.vote(operation, true)).await?,
+            // These release locks, so they pass a full disk and the throttle.
+            Step::Finish { .. } => self.finish(operation).await?,
+            Step::Ask { .. } | Step::Forget { .. } => self.propose(operation).await?,
+        };
+        let at = written.at;
+        let mut voted = Voted::new(handle, written)?;
+        handle.lock_queue.on_voted(header.id);
+        if applies_writes {
+            voted.durable_on = self.wait_for_acks(|| handle.group.durable_on(at)).await?;
+        }
+        Ok(voted)
+    }
+
+    /// Proposes a step with conditions and writes.
+    async fn vote(&self, mut operation: Operation, takes_locks: bool) -> Result<Written, Error> {
+        let write = self.accept_write(OperationKind::Log).await?;
+        check_unanswered(write.id)?;
+        (operation.must_fold, operation.deps) = (self.must_fold(write.op), self.session_deps());
+        if takes_locks {
+            self.add_deltas_of_keys(&mut operation.must_fold);
+        }
+        let mut written = self.propose_in_turn(operation, takes_locks).await?;
+        // A stored outcome has no dependencies. The current rows include them, unless they were overwritten.
+        let reply = &mut written.reply;
+        if reply.duplicate && matches!(reply.result, Ok(WriteResult::Vote(Vote::Decided(_)))) {
+            reply.deps.join(&self.row_deps(write.key)?);
+        }
+        meters::count(self.kv, self.handle, self.request);
+        Ok(written)
+    }
+
+    /// Without this, transactions could pass a key to each other forever, and its deltas would never be folded.
+    fn add_deltas_of_keys(&self, must_fold: &mut OriginTimestamps) {
+        let Some(part) = self.request.operation.transaction() else { return };
+        for key in part.keys() {
+            for (origin, last) in
+                self.kv.streams.last_unfolded(self.handle, key, |_| Timestamp::MAX)
+            {
+                must_fold.advance(origin, last);
+            }
+        }
+    }
+
+    /// Proposes a Finish, and lets the writes that wait for its locks follow directly.
+    async fn finish(&self, mut operation: Operation) -> Result<Written, Error> {
+        let (id, directory) = (operation.id, self.kv.cluster.catalog.current());
+        operation.deps.name_keyspaces(|range| directory.floor_id(range));
+        operation.deps.limit(EXACT_RANGES_MAX);
+        let mut proposal = pin!(self.propose(operation));
+        if let Poll::Ready(result) = futures::poll!(&mut proposal) {
+            return result;
+        }
+        let _finishing = self.handle.lock_queue.on_finish_queued(id);
+        proposal.await
+    }
+}
