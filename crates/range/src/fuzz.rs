@@ -231,7 +231,6 @@ fn steps_of_a_transaction() {
         write_indexes: vec![0],
         attempt: Attempt {
             coordinator: ORIGIN,
-            began: commit_ts(5).time,
             incarnation: 1,
             keys: all,
         },

@@ -25,8 +25,6 @@ pub struct KeyLock {
     pub id: OperationId,
     /// The time of its vote in this range. It takes effect later than that.
     pub voted: Timestamp,
-    /// The time at which its attempt began.
-    pub began: Timestamp,
     /// Whether it writes the key. Otherwise it has only a condition on it.
     pub is_exclusive: bool,
 }
@@ -113,12 +111,12 @@ impl Locks {
 
     /// Adds a record, or replaces the one with its id.
     pub(crate) fn insert(&mut self, record: Record) {
-        let (id, voted, began) = (record.id, record.voted.time, record.attempt.began);
+        let (id, voted) = (record.id, record.voted.time);
         self.remove(&id);
         for (key, is_exclusive) in record.locked_keys() {
             let locks = self.by_key.entry(key.clone()).or_default();
             let index = locks.partition_point(|lock| lock.id < id);
-            locks.insert(index, KeyLock { id, voted, began, is_exclusive });
+            locks.insert(index, KeyLock { id, voted, is_exclusive });
         }
         self.bytes += record.size();
         self.records.insert(id, Arc::new(record));

@@ -12,7 +12,7 @@
 //!
 //! Source: Aguilera, Merchant, Shah, Veitch, Karamanolis: *Sinfonia* (SOSP 2007).
 
-use latitude_types::{CommitTimestamp, Key, KeyspaceId, NodeId, Timestamp, WriteTime};
+use latitude_types::{CommitTimestamp, Key, KeyspaceId, NodeId, WriteTime};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Transaction;
@@ -68,8 +68,6 @@ pub struct Prepare {
 pub struct Attempt {
     /// The node that received the request.
     pub coordinator: NodeId,
-    /// The time at which it began. Of two attempts that need a key, the older one has priority.
-    pub began: Timestamp,
     /// The cluster's incarnation. A recovery raises it, and may lose votes.
     pub incarnation: u32,
     /// The keys in all ranges.

@@ -94,7 +94,7 @@ pub(super) fn lock_on(name: &str) -> Arc<Locks> {
     let record = Record {
         id: delta(HERE, range, 1).id,
         fingerprint: None,
-        attempt: Attempt { coordinator: HERE, began: NOW, incarnation: 1, keys: Vec::new() },
+        attempt: Attempt { coordinator: HERE, incarnation: 1, keys: Vec::new() },
         voted: CommitTimestamp::ZERO,
         committed: None,
         dropped: 0,

@@ -95,7 +95,6 @@ impl Coordinator<'_> {
         with_deadline(give_up, kv.host.clock.admit(header.clock)).await?;
         let attempt = Attempt {
             coordinator: kv.cluster.node()?,
-            began: id.id.birth,
             incarnation: kv.cluster.incarnation(),
             keys: commit.keys(),
         };

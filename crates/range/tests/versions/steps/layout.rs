@@ -11,7 +11,7 @@ use super::store::{Store, Txn};
 use crate::versions::{ORIGIN, RANGE, id, time};
 
 const PART: &str = "0101610000 010162010000";
-const ATTEMPT: &str = "03 8080800a 01 02100161100162";
+const ATTEMPT: &str = "03 01 02100161100162";
 const CLIENT: &str = "07070707070707070707070707070707";
 
 fn sample() -> Txn {

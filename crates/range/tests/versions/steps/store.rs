@@ -9,7 +9,7 @@ use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, View};
 use latitude_types::{Key, KeySpan, NodeId, RangeId};
 
-use crate::versions::{KEYSPACE, ORIGIN, RANGE, entry, key, operation, time};
+use crate::versions::{KEYSPACE, ORIGIN, RANGE, entry, key, operation};
 
 /// The ranges of a keyspace.
 pub(super) struct Store {
@@ -174,7 +174,7 @@ impl Txn {
             (0u32..).zip(writes).filter(|(_, write)| named.contains(&write.key)).unzip();
         let keys = self.whole.keys().map(|key| (KEYSPACE, key.clone())).collect();
         let attempt =
-            Attempt { coordinator: NodeId(3), began: time(self.birth), incarnation: 1, keys };
+            Attempt { coordinator: NodeId(3), incarnation: 1, keys };
         let (part, dropped) = (Transaction { conditions, writes }, self.dropped);
         self.step(&Step::Prepare(Box::new(Prepare {
             part,
