@@ -5,7 +5,7 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use latitude_types::{ClientId, Error, Key, NodeId, RangeId, Reason, Timestamp, WriteTime, Writer};
+use latitude_types::{Error, Key, NodeId, RangeId, Reason, Timestamp, WriteTime};
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
@@ -96,14 +96,7 @@ pub(crate) fn parse_date(text: &str) -> Option<u64> {
 
 /// Parses a timestamp: `MILLISECONDS.COUNTER`.
 pub(crate) fn parse_timestamp(text: &str) -> Result<Timestamp, String> {
-    let parse = || {
-        let (ms, counter) = text.split_once('.')?;
-        let (ms, counter) = (ms.parse().ok()?, counter.parse().ok()?);
-        let time = Timestamp(Timestamp::from_ms(ms).0.checked_add(counter)?);
-        // Reject milliseconds or a counter that overflow their bits.
-        (time.ms() == ms && u64::from(time.counter()) == counter).then_some(time)
-    };
-    parse().ok_or_else(|| {
+    Timestamp::parse(text).ok_or_else(|| {
         format!(
             "{text:?} is not a timestamp: copy it from the output of `get --changed`, like 91234567.0"
         )
@@ -112,17 +105,7 @@ pub(crate) fn parse_timestamp(text: &str) -> Result<Timestamp, String> {
 
 /// Parses a version: `TIME@nNODE#PLACE` for a log write, `TIME@CLIENT#SEQUENCE` for a local write.
 pub(crate) fn parse_version(text: &str) -> Result<WriteTime, String> {
-    let parse = || {
-        let (time, rest) = text.split_once('@')?;
-        let (writer, sequence) = rest.split_once('#')?;
-        let time = parse_timestamp(time).ok()?;
-        let writer = match writer.strip_prefix('n') {
-            Some(node) => Writer::Node(NodeId(node.parse().ok()?)),
-            None => Writer::Client(writer.parse::<ClientId>().ok()?),
-        };
-        Some(WriteTime { time, writer, sequence: sequence.parse().ok()? })
-    };
-    parse().ok_or_else(|| {
+    WriteTime::parse(text).ok_or_else(|| {
         format!("{text:?} is not a version: copy it from the output of `put`, like 91234567.0@n1#0")
     })
 }
@@ -146,6 +129,7 @@ pub(crate) fn parse_node(text: &str) -> Result<NodeId, String> {
 
 #[cfg(test)]
 mod tests {
+    use latitude_types::{ClientId, Writer};
     use proptest::prelude::*;
 
     use super::*;

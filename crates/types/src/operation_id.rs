@@ -93,6 +93,17 @@ pub struct WriteTime {
 }
 
 impl WriteTime {
+    /// Parses the printed form: `TIME@nNODE#PLACE` for a log write, `TIME@CLIENT#SEQUENCE` for a local write.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (time, rest) = text.split_once('@')?;
+        let (writer, sequence) = rest.split_once('#')?;
+        let writer = match writer.strip_prefix('n') {
+            Some(node) => Writer::Node(NodeId(node.parse().ok()?)),
+            None => Writer::Client(writer.parse().ok()?),
+        };
+        Some(Self { time: Timestamp::parse(time)?, writer, sequence: sequence.parse().ok()? })
+    }
+
     /// Returns the version of a log write, from the commit timestamp of its entry and its index in that
     /// entry.
     pub fn of_log_write(commit_ts: CommitTimestamp, ordinal: u32) -> Self {

@@ -72,6 +72,15 @@ impl Timestamp {
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
+
+    /// Parses the printed form, `MILLISECONDS.COUNTER`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (ms, counter) = text.split_once('.')?;
+        let (ms, counter) = (ms.parse().ok()?, counter.parse().ok()?);
+        let time = Self(Self::from_ms(ms).0.checked_add(counter)?);
+        // Reject milliseconds or a counter that overflow their bits.
+        (time.ms() == ms && u64::from(time.counter()) == counter).then_some(time)
+    }
 }
 
 impl fmt::Display for Timestamp {
