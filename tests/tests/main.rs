@@ -17,6 +17,7 @@ mod groups;
 mod grpc;
 mod guide;
 mod histories;
+mod http_api;
 mod import;
 mod levels;
 mod load;

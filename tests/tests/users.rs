@@ -2,6 +2,7 @@
 
 mod features;
 mod hot_keys;
+mod http_api;
 mod limits;
 mod logins;
 mod restored;

@@ -109,8 +109,11 @@ export function playground() {
   });
 }
 
+/** One node without TLS. */
+export const oneNode = (settings) => threeNodes({ settings, regions: ["eu"] });
+
 /** Three nodes of `latitude start`, with or without TLS. Its `add` starts another. */
-export function threeNodes({ tls = false, settings = [] } = {}) {
+export function threeNodes({ tls = false, settings = [], regions = ["eu", "us", "ap"] } = {}) {
   return start(async (cluster) => {
     if (tls) {
       for (const line of ["init", "node 127.0.0.1 --out node", "client root"])
@@ -135,13 +138,13 @@ export function threeNodes({ tls = false, settings = [] } = {}) {
       await cluster.run("admin status --wait 2m", { node: cluster.nodes.at(-1) });
       return cluster.nodes.at(-1);
     };
-    for (const region of ["eu", "us", "ap"]) await cluster.add(region);
+    for (const region of regions) await cluster.add(region);
   });
 }
 
-/** Chromium resolves only one name, `other.test`, and that to this machine. */
+/** Chromium resolves only names in `.test`, and those to this machine. */
 export function launch() {
-  const rules = "--host-resolver-rules=MAP other.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
+  const rules = "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
   return chromium.launch({
     executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
     args: [rules, "--no-proxy-server"],

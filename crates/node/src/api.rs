@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   listener ─▶ connections ─▶ middleware ─┬─▶ data ──────▶ gateway ─▶ kv
+//!                                          ├─▶ HTTP API ──▶ gateway ─▶ kv
 //!                                          ├─▶ operators ─▶ admin
 //!                                          ├─▶ peers ─────▶ Raft, streams, control
 //!                                          ├─▶ probes and metrics

@@ -83,6 +83,13 @@ impl Connection {
         Self { watchdog: Some(Watchdog::new()), ..self }
     }
 
+    /// Counts the [`SILENCE_TIMEOUT`] from now, for a protocol in which the other end has no pings to answer.
+    pub fn excuse_silence(&mut self) {
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.on_read(Instant::now());
+        }
+    }
+
     /// Sets the identity of the side that opened the connection.
     #[must_use]
     pub fn opened_by(self, opener: Identity) -> Self {

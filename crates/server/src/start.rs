@@ -223,6 +223,8 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         },
         rebalance: settings.rebalance,
         auto_split: settings.auto_split,
+        http_api: settings.http_api,
+        http_hosts: settings.http_host.clone(),
         thresholds: options.thresholds(),
         replace_after: settings.replace_after.0,
         adversary: options.adversary,

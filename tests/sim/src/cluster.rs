@@ -393,6 +393,8 @@ impl Cluster {
                 snapshots: self.layout.snapshots,
                 rebalance: self.layout.rebalance,
                 auto_split: true,
+                http_api: false,
+                http_hosts: Vec::new(),
                 thresholds: self.layout.thresholds,
                 replace_after: self.layout.replace_after,
                 adversary: self.layout.adversary,

@@ -85,6 +85,8 @@ struct State {
     activity: Activity,
     /// Whether the connection must end.
     closed: AtomicBool,
+    /// Whether the client uses HTTP/1, and so is silent while it waits for a response.
+    has_no_pings: AtomicBool,
     reader: AtomicWaker,
 }
 
@@ -97,6 +99,7 @@ impl Connection {
             unsent: Arc::new(Unsent::new(Arc::clone(budget))),
             activity: Activity::default(),
             closed: AtomicBool::new(false),
+            has_no_pings: AtomicBool::new(false),
             reader: AtomicWaker::new(),
         }))
     }
@@ -120,6 +123,11 @@ impl Connection {
         &self.0.remote
     }
 
+    /// Keeps a silent connection open for as long as it accepts bytes. The HTTP library still closes an idle one.
+    pub(super) fn expect_no_pings(&self) {
+        self.0.has_no_pings.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.0.closed.load(Ordering::Acquire)
     }
@@ -141,6 +149,10 @@ impl Connections {
             budget,
             open: Mutex::default(),
         }
+    }
+
+    pub(super) fn budget(&self) -> &Arc<ReplyBudget> {
+        &self.budget
     }
 
     /// The unsent bytes of all connections.
@@ -275,6 +287,13 @@ impl GuardedIo {
         if std::mem::replace(&mut self.is_full, must_wait) && !must_wait {
             self.connection.activity().on_drained();
         }
+        self.excuse_silence();
+    }
+
+    fn excuse_silence(&mut self) {
+        if !self.is_full && self.connection.0.has_no_pings.load(Ordering::Relaxed) {
+            self.io.excuse_silence();
+        }
     }
 
     /// Returns `polled` if it is ready. Otherwise checks whether the connection must close.
@@ -301,6 +320,7 @@ impl AsyncRead for GuardedIo {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.excuse_silence();
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.io).poll_read(cx, buf);
         self.connection.activity().on_received((buf.filled().len() - before) as u64);
@@ -358,6 +378,17 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_http1_client_is_closed_only_when_it_stops_reading() {
+        let connections = Arc::new(Connections::new(8, 1 << 10));
+        let (_client, socket) = duplex(64);
+        let mut io = connections.admit(net::Connection::new(socket)).unwrap();
+        io.connection.expect_no_pings();
+        let read = tokio::time::timeout(4 * net::SILENCE_TIMEOUT, io.read_u8()).await;
+        assert!(read.is_err(), "{read:?}");
+        assert_eq!(io.write_all(&[0; 128]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_reader_is_not_closed_as_stuck() {

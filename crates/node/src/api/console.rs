@@ -25,6 +25,6 @@ async fn check_host(State(names): State<HostNames>, request: Request, next: Next
         return next.run(Request::from_parts(head, body)).await;
     }
     let message = "without TLS, the console refuses this host name: use an IP address, localhost, or the name in the \
-                   node's --advertise or --listen\n";
+                   node's --advertise, --listen or --http-host\n";
     (StatusCode::MISDIRECTED_REQUEST, message).into_response()
 }

@@ -21,6 +21,7 @@ impl HostNames {
     pub(super) fn new(host: &Host) -> Self {
         let by_region = host.address.from_region.iter().map(|(_, address)| address);
         let addresses = by_region.chain([&host.address.default, &host.config.listen]);
+        let addresses = addresses.chain(&host.config.http_hosts);
         let names =
             addresses.filter_map(|address| name_of(address)).chain(["localhost".to_owned()]);
         Self(names.collect())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::http::request::Parts;
@@ -10,6 +11,7 @@ use axum::http::{HeaderValue, StatusCode, Uri, Version};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use latitude_http::{ROOT, Refusal};
 use latitude_rpc::status_from_error;
 use latitude_types::{Error, Kind, Reason};
 use tokio::time::timeout;
@@ -34,8 +36,11 @@ pub(crate) fn routes(grpc: axum::Router, services: &Arc<Services>) -> axum::Rout
         .layer(from_fn(reject_unknown))
 }
 
-/// The response to a denied request: a status for gRPC, otherwise a line of text.
+/// The response to a denied request: a status for gRPC, JSON for the HTTP API, otherwise a line of text.
 pub(crate) fn refusal(request: &Request, error: Error) -> Response {
+    if latitude_http::owns(request.uri().path()) {
+        return Refusal::from(error).into_response().map(Body::from);
+    }
     if is_grpc(request) {
         return status_from_error(&error).into_http();
     }
@@ -69,7 +74,8 @@ async fn reject_unknown(request: Request, next: Next) -> Response {
         // Browsers speak HTTP/1.1 without TLS, so a web page could reach the node by DNS rebinding.
         return (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC requires HTTP/2\n").into_response();
     }
-    let message = format!("{path} not found: the paths are {}, {CONSOLE}\n", PATHS.join(", "));
+    let message =
+        format!("{path} not found: the paths are {}, {CONSOLE}, {ROOT}\n", PATHS.join(", "));
     (StatusCode::NOT_FOUND, message).into_response()
 }
 

@@ -3,6 +3,7 @@
 mod data;
 mod exchange;
 mod forwarded;
+mod http_api;
 mod limits;
 mod middleware;
 mod operators;
@@ -86,6 +87,8 @@ impl Services {
             .max_frame_size(256 << 10)
             .initial_stream_window_size(16 << 20)
             .initial_connection_window_size(32 << 20)
+            // Above the limit of the HTTP API, which explains its refusal.
+            .http2_max_header_list_size(2 * latitude_http::HEAD_LEN_MAX as u32)
             .http2_max_pending_accept_reset_streams(Some(64))
             .http2_keepalive_interval(Some(net::KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(net::KEEPALIVE_TIMEOUT))
@@ -142,7 +145,7 @@ impl Services {
         if let Some(build) = console {
             routes = console::add(routes.clone(), build(guarded(routes)), &self.host);
         }
-        Ok(guarded(routes).into())
+        Ok(guarded(http_api::add(routes, self)).into())
     }
 }
 

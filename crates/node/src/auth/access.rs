@@ -52,6 +52,8 @@ const CALLS: &[(&str, Access)] = &[
     ("/metrics", Access::Monitor),
     // The console gets its data through the other calls, with the credentials of its own request.
     (CONSOLE, Access::Probe),
+    (latitude_http::OPENAPI_PATH, Access::Probe),
+    (latitude_http::ROOT, Access::Data),
     ("/latitude.v1.Latitude/Hello", Access::Known),
     ("/latitude.v1.Latitude/Execute", Access::Data),
     ("/latitude.v1.Latitude/Batch", Access::Data),
@@ -150,6 +152,12 @@ pub(crate) async fn check(
     .await;
     allowed.inspect_err(|error| access_log::call(auth, &principal, path, Some(error)))?;
     Ok(principal)
+}
+
+/// The name of the call at a path. All routes on data of the HTTP API are one call, because their paths contain keys.
+pub(crate) fn call_of(path: &str) -> &str {
+    let is_data = latitude_http::owns(path) && path != latitude_http::OPENAPI_PATH;
+    if is_data { latitude_http::ROOT } else { path }
 }
 
 /// Whether a path belongs to a call of this version. Only nodes learn which calls between nodes exist.

@@ -22,6 +22,10 @@ pub struct NodeConfig {
     pub advertise: Option<Address>,
     /// The addresses of nodes to join. If empty, the node forms its own cluster.
     pub join: Vec<String>,
+    /// Whether the HTTP API serves other machines and proxies without TLS.
+    pub http_api: bool,
+    /// Further host names that HTTP requests may use without TLS.
+    pub http_hosts: Vec<String>,
     /// Raft timing. Must be the same on every node.
     pub settings: Settings,
     /// How leaders confirm strict reads.

@@ -8,6 +8,7 @@
 //!
 //! With a shorter interval no heartbeat would be answered in time, and an idle leader would hold no lease.
 
+use latitude_cli::address::Address;
 use latitude_cli::units::Millis;
 
 use super::file::ConfigError;
@@ -59,6 +60,11 @@ fn check_addresses(settings: &Settings, sources: &Sources<'_>) -> Result<(), Con
 }
 
 fn check_security(settings: &Settings, sources: &Sources<'_>) -> Result<(), ConfigError> {
+    let is_name = |name: &str| format!("{name}:1").parse::<Address>().is_ok();
+    if let Some(name) = settings.http_host.iter().find(|name| !is_name(name)) {
+        let message = format!("{name:?} is not a host name: omit the scheme and the port");
+        return Err(sources.error("http_host", message));
+    }
     if settings.allow_plaintext && settings.certs.is_none() {
         let message = "has no effect without certs: without them no connection is encrypted";
         return Err(sources.error("allow_plaintext", message));

@@ -29,7 +29,7 @@ settings! {
         /// The data directory, created if it does not exist
         store: PathBuf { value: "DIR", default: "./latitude-data" => "latitude-data".into() }
 
-        /// The address to listen on, for gRPC and for HTTP /metrics
+        /// The address to listen on, for gRPC and HTTP
         ///
         /// Port 0 picks a free port. Without --certs, any client that reaches the address can read and change all
         /// data: listen beyond this machine only with certificates, or in a trusted network.
@@ -88,6 +88,12 @@ settings! {
 
         /// With --certs: also accept connections without TLS, while you enable TLS node by node
         allow_plaintext: bool { value: "BOOL", default: "false" }
+
+        /// Without TLS: serve the HTTP API also to other machines, and through proxies
+        http_api: bool { value: "BOOL", default: "false" }
+
+        /// Without TLS: further host names for the HTTP API and the console; comma-separated or repeated
+        http_host: Vec<String> { value: "NAME", default: "" => Vec::new() }
 
         /// With --certs: how long a partitioned node keeps serving users with its cached permissions
         ///

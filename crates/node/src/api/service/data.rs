@@ -205,7 +205,7 @@ fn unary((reply, held): HeldReply) -> Result<Response<v1::Reply>, Status> {
 
 /// Reserves memory for a command's reply. Waits for at most half of the timeout, and leaves the other half
 /// for execution.
-async fn reserve_reply(
+pub(super) async fn reserve_reply(
     host: &Host,
     unsent: &Arc<Unsent>,
     command: &mut v1::Command,

@@ -58,7 +58,7 @@ pub(super) async fn check_and_run(
     let Some(connection) = request.extensions().get::<Connection>().cloned() else {
         return status(Error::new(Reason::Internal, "the request has no connection")).into_http();
     };
-    let path = request.uri().path();
+    let path = access::call_of(request.uri().path());
     let credentials = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let format = request.headers().get(CONTENT_TYPE);
     let is_grpc = format.is_some_and(|format| format.as_bytes().starts_with(b"application/grpc"));
@@ -74,7 +74,7 @@ pub(super) async fn check_and_run(
     // An anonymous client gets no slot, so it is evicted when the node is full.
     let caller = if principal.is_anonymous() { Caller::Other } else { caller(path) };
     if let Err(error) = services.connections.assign_slot(&connection, caller) {
-        return status(error).into_http();
+        return http::refusal(&request, error);
     }
     let quota = Quota::of(&services.cluster, &principal);
     request.extensions_mut().insert(principal.clone());
@@ -116,6 +116,7 @@ fn caller(path: &str) -> Caller {
         Caller::Peer
     } else if service == Some(LatitudeServer::<Services>::NAME)
         || service == Some(LimiterServer::<Services>::NAME)
+        || path == latitude_http::ROOT
     {
         Caller::Client
     } else {

@@ -1,5 +1,5 @@
-//! The response of a `Watch` call. It reads the next frame only after the connection has sent the previous one.
-//! So a slow client costs one frame and its position.
+//! The response of a watch, in gRPC or as server-sent events. It reads the next frame only after the connection has
+//! sent the previous one. So a slow client costs one frame and its position.
 //!
 //! This module encodes the gRPC messages itself. The library's encoder keeps a buffer as large as the largest
 //! message until the call ends, and thousands of idle watches would each keep one.
@@ -16,6 +16,7 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use http_body::Frame;
+use latitude_http::EventStream;
 use latitude_rpc::pb::v1;
 use latitude_types::Error;
 use parking_lot::Mutex;
@@ -25,8 +26,10 @@ use tonic::{Request, Response, Status};
 
 use super::parts::{self, PART_LEN};
 use super::{Services, connection, principal, status};
+use crate::api::connections::Connection;
 use crate::api::gateway::GuardedWatch;
 use crate::api::watches::{SMALL_FRAME_LEN, Slot};
+use crate::auth::access::Principal;
 
 /// The longest time between two frames, and between two checks of the client's rights.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,6 +46,10 @@ pub(super) type NoFrames = stream::Empty<Result<v1::WatchFrame, Status>>;
 pub(super) struct WatchBody(Arc<Mutex<Option<Body>>>);
 
 impl WatchBody {
+    fn new(frames: impl Stream<Item = Frame<Bytes>> + Send + 'static) -> Self {
+        Self(Arc::new(Mutex::new(Some(Body::new(Frames(frames.fuse().boxed()))))))
+    }
+
     pub(super) fn take(self) -> Option<Body> {
         self.0.lock().take()
     }
@@ -55,14 +62,47 @@ pub(super) async fn open(
 ) -> Result<Response<NoFrames>, Status> {
     let (connection, principal) = (connection(&request)?.clone(), principal(&request)?);
     let request = request.into_inner();
+    let encoding = Encoding::Grpc { in_parts: request.report_progress };
+    let frames = frames(services, &connection, &principal, request, encoding).await;
+    let frames = frames
+        .map_err(status)?
+        .map(|next| next.map_or_else(|error| Frame::trailers(trailers(error)), Frame::data));
+    let mut response = Response::new(stream::empty());
+    response.extensions_mut().insert(WatchBody::new(frames.flat_map(one_per_message)));
+    Ok(response)
+}
+
+/// Opens a watch of the HTTP API.
+pub(super) async fn open_events(
+    services: &Services,
+    connection: &Connection,
+    principal: &Principal,
+    request: v1::WatchRequest,
+) -> Result<axum::response::Response, Error> {
+    let encoding = Encoding::Events(EventStream::new(&request));
+    let messages = frames(services, connection, principal, request, encoding)
+        .await?
+        .map(|next| Frame::data(next.unwrap_or_else(|error| EventStream::last_message(&error))));
+    // The placeholder has no known length, or the router would announce that of an empty body.
+    let mut response = EventStream::head().map(|_| Body::new(Frames(stream::empty().boxed())));
+    response.extensions_mut().insert(WatchBody::new(messages));
+    Ok(response)
+}
+
+/// The encoded frames of a new watch. The first error ends them.
+async fn frames(
+    services: &Services,
+    connection: &Connection,
+    principal: &Principal,
+    request: v1::WatchRequest,
+    encoding: Encoding,
+) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
     let is_busy = request.initial || !request.position.is_empty();
-    let sends_parts = request.report_progress;
-    let watch = services.gateway.watch(principal.clone(), request).await.map_err(status)?;
+    let watch = services.gateway.watch(principal.clone(), request).await?;
     let watches = &services.connections.watches;
-    let slot = watches.assign_slot(&connection, principal.user(), watch.range_count());
-    let slot = slot.map_err(status)?;
+    let slot = watches.assign_slot(connection, principal.user(), watch.range_count())?;
     let drained = services.gateway.drained();
-    let sender = Sender { watch, slot, is_busy, sends_parts, heartbeat: None };
+    let sender = Sender { watch, slot, is_busy, encoding, heartbeat: None };
     let frames = stream::unfold(Some((sender, Box::pin(drained))), |state| async move {
         let (mut sender, mut drained) = state?;
         let next = tokio::select! {
@@ -70,15 +110,10 @@ pub(super) async fn open(
             error = &mut drained => Err(error),
             next = sender.next() => next,
         };
-        Some(match next {
-            Ok(bytes) => (Frame::data(bytes), Some((sender, drained))),
-            Err(error) => (Frame::trailers(trailers(error)), None),
-        })
+        let state = next.is_ok().then_some((sender, drained));
+        Some((next, state))
     });
-    let body = Body::new(Frames(frames.flat_map(one_per_message).fuse().boxed()));
-    let mut response = Response::new(stream::empty());
-    response.extensions_mut().insert(WatchBody(Arc::new(Mutex::new(Some(body)))));
-    Ok(response)
+    Ok(frames.boxed())
 }
 
 /// Paces the frames of one watch.
@@ -87,8 +122,7 @@ struct Sender {
     slot: Arc<Slot>,
     /// Whether the next frame is likely to be large.
     is_busy: bool,
-    /// Whether the client has requested large frames in parts.
-    sends_parts: bool,
+    encoding: Encoding,
     /// A frame that repeats the state of the last one. `None` until the client has a position.
     heartbeat: Option<v1::WatchFrame>,
 }
@@ -104,11 +138,11 @@ impl Sender {
             self.watch.confirm()?;
             if let Some(frame) = self.heartbeat.as_ref().filter(|_| Instant::now() >= heartbeat_at)
             {
-                return self.slot.hold(self.encode(frame));
+                return self.slot.hold(self.encoding.encode(frame));
             }
         }
         let frame = self.watch.next().await?;
-        let bytes = self.slot.hold(self.encode(&frame))?;
+        let bytes = self.slot.hold(self.encoding.encode(&frame))?;
         self.watch.count_sent(&frame);
         self.is_busy = bytes.len() > SMALL_FRAME_LEN;
         self.heartbeat = Some(v1::WatchFrame {
@@ -119,11 +153,24 @@ impl Sender {
         });
         Ok(bytes)
     }
+}
 
-    /// A frame as one gRPC message, or as one for each part.
-    fn encode(&self, frame: &v1::WatchFrame) -> Vec<u8> {
+enum Encoding {
+    /// A frame is one message. With `in_parts`, a large frame has one for each part.
+    Grpc {
+        in_parts: bool,
+    },
+    Events(EventStream),
+}
+
+impl Encoding {
+    fn encode(&mut self, frame: &v1::WatchFrame) -> Vec<u8> {
+        let in_parts = match self {
+            Self::Grpc { in_parts } => *in_parts,
+            Self::Events(events) => return events.message(frame),
+        };
         let len = frame.encoded_len();
-        if !self.sends_parts || len <= PART_LEN {
+        if !in_parts || len <= PART_LEN {
             return message(frame, len);
         }
         let messages = parts::split(frame).map(|(part, last_part)| {

@@ -1,0 +1,161 @@
+//! Turns an `Idempotency-Key` into the ids of writes.
+//!
+//! ```text
+//!   key                 birth of the id           levels
+//!   SECONDS-RANDOM      its time less a minute    strict, sequential
+//!   a UUIDv7            its time less a minute    strict, sequential
+//!   id-BIRTH-RANDOM     a node's clock            all
+//! ```
+//!
+//! A range forgets an id ten minutes after its birth, and refuses it from then on. So a key must contain a time.
+//! The birth of a local write is also its version: with the time of a slow clock, the write would lose to older ones.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use latitude_rpc::OperationClass;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, OPERATION_ID_LIFETIME, Reason, Result, Timestamp};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use crate::{Response, invalid, response};
+
+/// How far a client's clock may be ahead.
+const CLOCK_LEAD_MS: u64 = 60_000;
+const RANDOM_LEN_MIN: usize = 16;
+const LIFETIME_MS: u64 = OPERATION_ID_LIFETIME.as_millis() as u64;
+
+/// The response with a new key. `joined` is the reply to a `Join` of the client's session.
+pub fn issue_key(joined: &v1::Reply, random: u128) -> Response {
+    if let Some(v1::reply::Result::Error(error)) = &joined.result {
+        return response::failed(error);
+    }
+    let key = format!("id-{}-{random:032x}", joined.clock);
+    response::with_json(StatusCode::OK, &json!({ "id": key }))
+}
+
+/// Gives each write an id.
+///
+/// HAZARD: a retry may reach a node of another release, so every release must derive the same ids.
+pub(crate) fn assign(commands: &mut [v1::Command], key: &str, user: &str) -> Result<()> {
+    let issued = key.strip_prefix("id-").and_then(leading_number).map(Timestamp);
+    let chosen = || Some(Timestamp::from_unix_ms(unix_ms(key)?.saturating_sub(CLOCK_LEAD_MS)));
+    let client = Bytes::copy_from_slice(&Sha256::digest(format!("{user}\0{key}"))[..16]);
+    for (command, sequence) in commands.iter_mut().filter(|command| is_write(command)).zip(1..) {
+        let birth = issued.or_else(chosen).ok_or_else(|| {
+            invalid(
+                "`Idempotency-Key` must contain its time: use UNIX_SECONDS-RANDOM with at least 16 \
+                 random characters, a UUIDv7, or the result of POST /v1/ids",
+            )
+        })?;
+        if issued.is_none() && is_local(command) {
+            return Err(invalid(
+                "a causal or eventual write needs an `Idempotency-Key` from POST /v1/ids",
+            ));
+        }
+        if issued.is_none() && command.level() == v1::Level::Unspecified {
+            // The keyspace's default could be a local level.
+            command.set_level(v1::Level::Strict);
+        }
+        let client = client.clone();
+        command.id = Some(v1::OperationId { birth: birth.0, client, sequence, answered_below: 1 });
+    }
+    Ok(())
+}
+
+/// The time in a key that the client has chosen.
+fn unix_ms(key: &str) -> Option<u64> {
+    match key.trim_matches('"').split('-').collect::<Vec<_>>()[..] {
+        [high, low, version, _, _] if (high.len(), low.len()) == (8, 4) => {
+            let time = u64::from_str_radix(&format!("{high}{low}"), 16).ok();
+            time.filter(|_| version.starts_with('7'))
+        }
+        [seconds, ..] if seconds.len() == 10 => Some(leading_number(key.trim_matches('"'))? * 1000),
+        _ => None,
+    }
+}
+
+/// The number in `NUMBER-REST`. With a short rest, such as a process id, two writes could share a key.
+fn leading_number(text: &str) -> Option<u64> {
+    text.split_once('-').filter(|(_, rest)| rest.len() >= RANDOM_LEN_MIN)?.0.parse().ok()
+}
+
+fn is_write(command: &v1::Command) -> bool {
+    let class = command.operation.as_ref().map(|operation| operation.traits().class);
+    matches!(class, Some(OperationClass::Write))
+}
+
+fn is_local(command: &v1::Command) -> bool {
+    matches!(command.level(), v1::Level::Causal | v1::Level::Eventual)
+}
+
+/// The unexpired keys of the log writes that a node has received. Each replica keeps their results in memory.
+#[derive(Debug)]
+pub struct RecentKeys {
+    /// The number of writes, by birth and client id.
+    by_key: BTreeMap<(u64, Bytes), usize>,
+    writes: usize,
+    writes_max: usize,
+}
+
+impl RecentKeys {
+    /// Allows about `writes_max` writes within the lifetime of an id.
+    pub fn new(writes_max: usize) -> Self {
+        Self { by_key: BTreeMap::new(), writes: 0, writes_max }
+    }
+
+    /// Counts the writes of one request. Returns one of their ids if the key is new.
+    ///
+    /// # Errors
+    /// If the key is new and the limit is reached. A retry always passes.
+    pub fn admit(
+        &mut self,
+        commands: &[v1::Command],
+        now: Timestamp,
+    ) -> Result<Option<v1::OperationId>> {
+        while let Some(oldest) = self.by_key.first_entry()
+            && Timestamp(oldest.key().0).plus_ms(LIFETIME_MS) < now
+        {
+            self.writes -= oldest.remove();
+        }
+        let log_writes = commands.iter().filter(|command| !is_local(command));
+        let last = log_writes.rev().find_map(|command| command.id.as_ref());
+        // The node refuses an id from the far future, which would never expire here.
+        let Some(id) = last.filter(|id| Timestamp(id.birth) < now.plus_ms(LIFETIME_MS)) else {
+            return Ok(None);
+        };
+        let (key, writes) = ((id.birth, id.client.clone()), id.sequence as usize);
+        let counted = self.by_key.get(&key).copied().unwrap_or(0);
+        if writes <= counted {
+            return Ok(None);
+        }
+        if self.writes >= self.writes_max {
+            let message = format!(
+                "the node has reached its limit of {} writes with an `Idempotency-Key` in ten \
+                 minutes: retry later, or use an SDK",
+                self.writes_max
+            );
+            let error = Error::new(Reason::TooManyRequests, message);
+            return Err(error.retry_after(Duration::from_secs(1)));
+        }
+        self.by_key.insert(key, writes);
+        self.writes += writes - counted;
+        Ok((counted == 0).then(|| id.clone()))
+    }
+
+    /// Stops counting a new key if all its commands were refused, so that a user without rights uses no room.
+    pub fn settle(&mut self, id: v1::OperationId, replies: &[v1::Reply]) {
+        let stores_nothing = |reply: &v1::Reply| match &reply.result {
+            Some(v1::reply::Result::Error(error)) => error.outcome() == v1::Outcome::NotApplied,
+            result => {
+                matches!(result, Some(v1::reply::Result::Get(_) | v1::reply::Result::GetPart(_)))
+            }
+        };
+        if replies.iter().all(stores_nothing) {
+            self.writes -= self.by_key.remove(&(id.birth, id.client)).unwrap_or(0);
+        }
+    }
+}

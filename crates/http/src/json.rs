@@ -1,0 +1,172 @@
+//! Values, pages and receipts as JSON, in the notation of `latitude export`. Timestamps and fences are strings,
+//! because JavaScript rounds large numbers.
+
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use latitude_rpc::FromWire;
+use latitude_rpc::pb::v1::{self, number, typed_value::Value};
+use latitude_types::{Timestamp, WriteTime};
+use serde_json::{Value as Json, json};
+use time::{Duration, OffsetDateTime};
+
+/// An object of byte strings. One that is not UTF-8 gets the suffix `_base64`.
+pub(crate) fn object(fields: &[(&str, Option<&Bytes>)]) -> Json {
+    let mut object = json!({});
+    for (name, bytes) in fields.iter().filter_map(|(name, bytes)| Some((*name, (*bytes)?))) {
+        match str::from_utf8(bytes) {
+            Ok(text) => object[name] = text.into(),
+            Err(_) => object[format!("{name}_base64")] = STANDARD.encode(bytes).into(),
+        }
+    }
+    object
+}
+
+/// Adds a field, if it has a value.
+pub(crate) fn with(mut object: Json, name: &str, value: Option<impl Into<Json>>) -> Json {
+    if let Some(value) = value {
+        object[name] = value.into();
+    }
+    object
+}
+
+pub(crate) fn with_version(object: Json, wire: Option<&v1::Version>) -> Json {
+    with(object, "version", version(wire))
+}
+
+pub(crate) fn version(wire: Option<&v1::Version>) -> Option<String> {
+    Some(WriteTime::from_wire(wire?).ok()?.to_string())
+}
+
+pub(crate) fn timestamp(time: u64) -> String {
+    Timestamp(time).to_string()
+}
+
+/// A key with its value. `typed` replaces `value`.
+pub(crate) fn entry(
+    key: Option<&Bytes>,
+    value: Option<&Bytes>,
+    typed: Option<&v1::TypedValue>,
+    version: Option<&v1::Version>,
+    expiry: Option<&v1::Expiry>,
+) -> Json {
+    let mut entry = object(&[("key", key), ("value", value.filter(|_| typed.is_none()))]);
+    if let Some(typed) = typed.and_then(|typed| typed.value.as_ref()) {
+        let (name, value) = typed_value(typed);
+        entry["type"] = name.into();
+        entry["value"] = value;
+        if let Value::Siblings(siblings) = typed {
+            entry["context"] = STANDARD.encode(&siblings.context).into();
+        }
+    }
+    if let Some(expiry) = expiry {
+        entry["expires_at"] = date(expiry.at_unix_ms).into();
+        entry["ttl_ms"] = expiry.remaining_ms.into();
+    }
+    with_version(entry, version)
+}
+
+fn typed_value(value: &Value) -> (&'static str, Json) {
+    let element = |bytes: &Bytes| match str::from_utf8(bytes) {
+        Ok(text) => json!(text),
+        Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
+    };
+    let field =
+        |pair: &v1::Field| object(&[("field", Some(&pair.field)), ("value", Some(&pair.value))]);
+    let sibling = |sibling: &v1::Sibling| {
+        with_version(object(&[("value", Some(&sibling.value))]), sibling.version.as_ref())
+    };
+    match value {
+        Value::Counter(sum) => ("counter", json!(sum)),
+        Value::Flag(is_on) => ("flag", json!(is_on)),
+        Value::Set(set) => ("set", set.elements.iter().map(element).collect()),
+        Value::Map(map) => ("map", map.fields.iter().map(field).collect()),
+        Value::Siblings(all) => ("siblings", all.siblings.iter().map(sibling).collect()),
+    }
+}
+
+pub(crate) fn got(key: Option<&Bytes>, got: &v1::GetResult) -> Json {
+    let v1::GetResult { value, typed, version, expiry, .. } = got;
+    let entry = entry(key, value.as_ref(), typed.as_ref(), version.as_ref(), expiry.as_ref());
+    with(entry, "found", Some(version.is_some()))
+}
+
+pub(crate) fn page(page: &v1::ScanResult, keys_only: bool) -> Json {
+    let row = |v1::Row { key, value, typed, version, expiry }: &v1::Row| {
+        let value = (!keys_only).then_some(value);
+        entry(Some(key), value, typed.as_ref(), version.as_ref(), expiry.as_ref())
+    };
+    let json = match &page.aggregate {
+        Some(totals) => aggregate(totals),
+        None => with(json!({}), "rows", Some(page.rows.iter().map(row).collect::<Json>())),
+    };
+    let json = with(json, "skipped", (page.skipped > 0).then_some(page.skipped));
+    let json = with(json, "incomparable", (page.incomparable > 0).then_some(page.incomparable));
+    let json = with(json, "warnings", (!page.warnings.is_empty()).then(|| page.warnings.clone()));
+    with(json, "next", page.resume.as_ref().map(|key| URL_SAFE_NO_PAD.encode(key)))
+}
+
+fn aggregate(totals: &v1::Aggregate) -> Json {
+    let ranked = |ranked: &v1::Ranked| {
+        with(object(&[("key", Some(&ranked.key))]), "value", number(ranked.number.as_ref()))
+    };
+    let mut json = json!({ "count": totals.count });
+    for (name, figure) in [("sum", &totals.sum), ("min", &totals.min), ("max", &totals.max)] {
+        json = with(json, name, number(figure.as_ref()));
+    }
+    let top: Vec<_> = totals.top.iter().map(ranked).collect();
+    with(json, "top", (!top.is_empty()).then_some(top))
+}
+
+/// An integer beyond 64 bits becomes a string.
+fn number(wire: Option<&v1::Number>) -> Option<Json> {
+    Some(match wire?.kind.as_ref()? {
+        number::Kind::Integer(text) => text.parse::<i64>().map_or_else(|_| json!(text), Json::from),
+        number::Kind::Real(real) => json!(real),
+    })
+}
+
+pub(crate) fn receipt(receipt: &v1::Receipt) -> Json {
+    let mut json = json!({
+        "level_asked": word(receipt.level_asked().as_str_name()),
+        "level_given": word(receipt.level_given().as_str_name()),
+        "node": receipt.node,
+        "region": receipt.region,
+        "role": word(receipt.role().as_str_name()),
+        "range": receipt.range_id,
+        "epoch": receipt.range_epoch,
+    });
+    if !receipt.fallback_reason.is_empty() {
+        json["fallback"] = json!(receipt.fallback_reason);
+    }
+    if receipt.duplicate() != v1::Duplicate::Unspecified {
+        json["duplicate"] = word(receipt.duplicate().as_str_name()).into();
+        json["retry_safe"] = receipt.retry_safe.into();
+        json["durable_on"] = json!(receipt.durable_on);
+        json["superseded"] = receipt.superseded.into();
+    }
+    // Only a full receipt has a proof.
+    if receipt.proof() != v1::Proof::Unspecified {
+        json["proof"] = word(receipt.proof().as_str_name()).into();
+        json["as_of"] = timestamp(receipt.as_of).into();
+        json["covers_session"] = receipt.covers_session.into();
+        json["not_closed"] = receipt.not_closed.into();
+        json["server_us"] = receipt.server_us.into();
+    }
+    let log = receipt.log.as_ref().map(|log| json!({ "term": log.term, "index": log.index }));
+    let json = with(with(json, "log", log), "staleness_ms", receipt.staleness_ms);
+    with_version(json, receipt.version.as_ref())
+}
+
+/// `PROOF_READ_INDEX` becomes `read index`.
+fn word(constant: &str) -> String {
+    constant.split_once('_').map_or(constant, |(_, rest)| rest).to_lowercase().replace('_', " ")
+}
+
+/// RFC 3339 in UTC.
+pub(crate) fn date(unix_ms: u64) -> String {
+    let since_epoch = Duration::milliseconds(unix_ms.try_into().unwrap_or(i64::MAX));
+    let utc = OffsetDateTime::UNIX_EPOCH.saturating_add(since_epoch);
+    let (hour, minute, second, ms) = utc.to_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", utc.date())
+}

@@ -1,0 +1,179 @@
+//! Builds operations from JSON objects and queries. The node validates them, as it does for gRPC.
+
+use bytes::Bytes;
+use latitude_rpc::ToWire;
+use latitude_rpc::pb::v1::command::Operation;
+use latitude_rpc::pb::v1::{self, compare_and_set, condition, transact_write};
+use latitude_types::{KeySpan, Result, Timestamp, WriteTime};
+
+use crate::fields::{Fields, from_base64, into_text};
+use crate::invalid;
+
+const AMOUNT: &str = "a 64-bit integer: for a set, use `insert`";
+
+/// Reads an operation on one key, such as `{"add": 1}`. All other fields of the object must have been read.
+pub(crate) fn on_key(fields: &mut Fields, key: Bytes, ttl_ms: Option<u64>) -> Result<Operation> {
+    let lock_ttl_ms = || ttl_ms.ok_or_else(|| invalid("a lock needs a `ttl`"));
+    let value = fields.bytes("put")?;
+    let operation = if value.is_some() || fields.is_set("delete")? {
+        let expected = fields.take("if", "an object", Fields::of_object)?;
+        let expected = expected.map(|mut object| expectation(&mut object)).transpose()?;
+        put_or_delete(fields, key, value, expected)?
+    } else if let Some(amount) = fields.take("add", AMOUNT, |json| json.as_i64())? {
+        let (least, most) = (fields.integer("least")?, fields.integer("most")?);
+        Operation::CounterAdd(v1::CounterAdd { key, amount, least, most })
+    } else if fields.is_set("reset")? {
+        Operation::CounterReset(v1::CounterReset { key })
+    } else if let Some(is_on) = fields.boolean("flag")? {
+        match is_on {
+            true => Operation::FlagEnable(v1::FlagEnable { key }),
+            false => Operation::FlagDisable(v1::FlagDisable { key }),
+        }
+    } else if let Some(ttl_ms) = fields.duration_ms("touch")? {
+        Operation::Touch(v1::Touch { key, ttl_ms })
+    } else if fields.is_set("persist")? {
+        Operation::Persist(v1::Persist { key })
+    } else if let Some(value) = fields.bytes("lock")? {
+        Operation::Lock(v1::Lock { key, value, ttl_ms: lock_ttl_ms()? })
+    } else if let Some(fence) = fence(fields, "renew")? {
+        Operation::RenewLock(v1::RenewLock { key, fence, ttl_ms: lock_ttl_ms()? })
+    } else if let Some(fence) = fence(fields, "unlock")? {
+        Operation::Unlock(v1::Unlock { key, fence })
+    } else if fields.is_set("get")? {
+        Operation::Get(v1::Get { key })
+    } else if let Some(edit) = edit(fields, key.clone())? {
+        Operation::Edit(edit)
+    } else if let Some(names) = fields.names("part")? {
+        Operation::GetPart(v1::GetPart { key, names })
+    } else {
+        fields.finish()?;
+        return Err(invalid(r#"the object has no operation: give one, such as {"add": 1}"#));
+    };
+    fields
+        .finish()
+        .map_err(|error| invalid(format!("{} (one operation in each object)", error.message)))?;
+    Ok(operation)
+}
+
+fn fence(fields: &mut Fields, name: &'static str) -> Result<Option<u64>> {
+    fields.parsed(name, "the lock's fence, as a string", |text| text.parse().ok())
+}
+
+fn edit(fields: &mut Fields, key: Bytes) -> Result<Option<v1::Edit>> {
+    let edit = v1::Edit {
+        key,
+        add: fields.names("insert")?.unwrap_or_default(),
+        put: fields.objects("fields", |item| {
+            let (field, value) = (item.required_bytes("field")?, item.required_bytes("value")?);
+            Ok(v1::Field { field, value })
+        })?,
+        remove: fields.names("remove")?.unwrap_or_default(),
+        report: fields.is_set("report")?,
+        ..v1::Edit::default()
+    };
+    Ok((edit.changes() > 0).then_some(edit))
+}
+
+/// A put, or a delete if there is no value. With `expected`, it is a compare-and-set.
+pub(crate) fn put_or_delete(
+    fields: &mut Fields,
+    key: Bytes,
+    value: Option<Bytes>,
+    expected: Option<condition::Expected>,
+) -> Result<Operation> {
+    let Some(expected) = expected else {
+        let context = fields.parsed("context", "base64", from_base64)?.unwrap_or_default();
+        return Ok(match value {
+            Some(value) => Operation::Put(v1::Put { key, value, context }),
+            None => Operation::Delete(v1::Delete { key, context }),
+        });
+    };
+    let expected = Some(match expected {
+        condition::Expected::Exists(false) => compare_and_set::Expected::Absent(true),
+        condition::Expected::Value(value) => compare_and_set::Expected::Value(value),
+        condition::Expected::Version(version) => compare_and_set::Expected::Version(version),
+        _ => return Err(invalid("only a transaction can have this condition: use /v1/commit")),
+    });
+    Ok(Operation::CompareAndSet(v1::CompareAndSet { key, expected, new_value: value }))
+}
+
+fn expectation(fields: &mut Fields) -> Result<condition::Expected> {
+    use condition::Expected::{Changed, Exists, Value, Version};
+    let version = fields.parsed("version", "a version, such as 7.0@n1#0", WriteTime::parse)?;
+    let changed = fields.parsed("changed", "a timestamp, such as \"7.0\"", Timestamp::parse)?;
+    let given = [
+        fields.boolean("exists")?.map(Exists),
+        fields.bytes("value")?.map(Value),
+        version.map(|version| Version(version.to_wire())),
+        changed.map(|time| Changed(time.0)),
+    ];
+    fields.finish()?;
+    let mut given = given.into_iter().flatten();
+    match (given.next(), given.next()) {
+        (Some(expected), None) => Ok(expected),
+        _ => Err(invalid("a condition has one of `exists`, `value`, `version` and `changed`")),
+    }
+}
+
+pub(crate) fn commit(body: &mut Fields) -> Result<Operation> {
+    let conditions = body.objects("conditions", |item| {
+        let keyspace = item.text("keyspace")?.unwrap_or_default();
+        let key = item.required_bytes("key")?;
+        let condition = Some(v1::Condition { key, expected: Some(expectation(item)?) });
+        Ok(v1::CommitCondition { keyspace, condition, keyspace_id: 0 })
+    })?;
+    Ok(Operation::Commit(v1::Commit { conditions, writes: body.objects("writes", commit_write)? }))
+}
+
+fn commit_write(item: &mut Fields) -> Result<v1::CommitWrite> {
+    use transact_write::Operation as Write;
+    let keyspace = item.text("keyspace")?.unwrap_or_default();
+    let (key, ttl_ms) = (item.required_bytes("key")?, item.duration_ms("ttl")?);
+    let operation = Some(match on_key(item, key, ttl_ms)? {
+        Operation::Put(put) => Write::Put(put),
+        Operation::Delete(delete) => Write::Delete(delete),
+        Operation::CounterAdd(add) => Write::CounterAdd(add),
+        Operation::CounterReset(reset) => Write::CounterReset(reset),
+        Operation::FlagEnable(enable) => Write::FlagEnable(enable),
+        Operation::FlagDisable(disable) => Write::FlagDisable(disable),
+        Operation::Edit(edit) => Write::Edit(edit),
+        _ => return Err(invalid("a transaction's write cannot read, lock, touch or have `if`")),
+    });
+    let write = Some(v1::TransactWrite { ttl_ms, operation });
+    Ok(v1::CommitWrite { keyspace, write, keyspace_id: 0 })
+}
+
+/// The start and the end of the keys that match `prefix`, `start` and `end`.
+pub(crate) fn span(query: &mut Fields) -> Result<(Bytes, Option<Bytes>)> {
+    let prefix = query.bytes("prefix")?.unwrap_or_default();
+    let prefix_end = KeySpan::prefix(&prefix).end().map(Bytes::copy_from_slice);
+    let start = query.bytes("start")?.unwrap_or_default().max(prefix);
+    Ok((start, query.bytes("end")?.into_iter().chain(prefix_end).min()))
+}
+
+/// One page of a scan or an aggregate.
+pub(crate) fn scan(query: &mut Fields, keys_only: bool) -> Result<Operation> {
+    let (mut start, mut end) = span(query)?;
+    let (limit, reverse) = (query.count("limit")?, query.is_set("reverse")?);
+    let next = query.parsed("next", "the `next` of the previous page", from_base64)?;
+    match next.filter(|next| !next.is_empty()) {
+        Some(next) if reverse => end = end.into_iter().chain([next]).min(),
+        Some(next) => start = start.max(next),
+        None => {}
+    }
+    let scan = v1::Scan { start, end, limit, reverse, keys_only, ..v1::Scan::default() };
+    let filter = query.list("where", "a comparison", into_text)?.unwrap_or_default();
+    let reduction = v1::Reduction {
+        sum: query.text("sum")?,
+        min: query.text("min")?,
+        max: query.text("max")?,
+        top: query.count("top")?,
+        top_by: query.text("by")?.unwrap_or_default(),
+    };
+    let reduces = query.is_set("count")? || reduction != v1::Reduction::default();
+    if filter.is_empty() && !reduces {
+        return Ok(Operation::Scan(scan));
+    }
+    let reduce = reduces.then_some(reduction);
+    Ok(Operation::Query(v1::Query { scan: Some(scan), filter, reduce }))
+}

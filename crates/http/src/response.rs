@@ -1,0 +1,326 @@
+//! Translates replies and errors into responses.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{HeaderValue, StatusCode};
+use latitude_rpc::error_to_pb;
+use latitude_rpc::pb::v1::{self, command::Operation, commit_result::Failed, reply};
+use latitude_types::{Error, Kind, Reason};
+use serde_json::{Value as Json, json};
+
+use crate::json::{self, with, with_version};
+use crate::{SESSION, invalid};
+
+const JSON: &str = "application/json";
+const CONDITION_FAILED: &str = "CONDITION_FAILED";
+/// With these, a browser neither renders nor stores a response, and passes it to no page.
+const BROWSER_HEADERS: [(&str, &str); 4] = [
+    ("x-content-type-options", "nosniff"),
+    ("cache-control", "no-store"),
+    ("content-security-policy", "sandbox; default-src 'none'; frame-ancestors 'none'"),
+    ("cross-origin-resource-policy", "same-origin"),
+];
+
+/// A complete response.
+pub type Response = http::Response<Bytes>;
+
+/// The response with the description of the API.
+pub fn openapi() -> Response {
+    new(StatusCode::OK, JSON, Bytes::from_static(include_bytes!("../openapi.json")))
+}
+
+/// The response to a request that has failed.
+#[derive(Debug)]
+pub struct Refusal(Box<Response>);
+
+impl Refusal {
+    /// Reports an error of HTTP itself, which has a status of its own.
+    pub fn new(status: StatusCode, error: &Error) -> Self {
+        Self(Box::new(with_json(status, &failure(&error_to_pb(error)).1)))
+    }
+
+    /// Returns the response.
+    pub fn into_response(self) -> Response {
+        *self.0
+    }
+
+    pub(crate) fn wrong_method(allowed: &str) -> Self {
+        let error = invalid(format!("this path allows only {allowed}"));
+        let mut refusal = Self::new(StatusCode::METHOD_NOT_ALLOWED, &error);
+        set(&mut refusal.0, "allow", allowed);
+        refusal
+    }
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Self(Box::new(failed(&error_to_pb(&error))))
+    }
+}
+
+/// The parts of a request that its response depends on.
+#[derive(Debug)]
+pub struct Format {
+    shape: Shape,
+    /// The key of each command, or all keys of a `GetMany`.
+    keys: Vec<Bytes>,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Shape {
+    /// The `GET` of a key, with its `If-None-Match`.
+    Value {
+        cached: Option<String>,
+    },
+    /// The `PUT` of a key.
+    Stored,
+    Page {
+        keys_only: bool,
+    },
+    Batch,
+    Object,
+}
+
+impl Format {
+    pub(crate) fn new(shape: Shape, commands: &[v1::Command]) -> Self {
+        let mut keys = Vec::new();
+        for operation in commands.iter().filter_map(|command| command.operation.as_ref()) {
+            match operation {
+                Operation::GetMany(many) => keys.clone_from(&many.keys),
+                other => keys.push(other.first_key().cloned().unwrap_or_default()),
+            }
+        }
+        Self { shape, keys }
+    }
+
+    /// Builds the response from one reply for each command. `token` covers all replies, and `has_registers` tells
+    /// the type of the first command's keyspace.
+    pub fn response(&self, replies: &[v1::Reply], token: &[u8], has_registers: bool) -> Response {
+        let mut response = match replies {
+            [reply] if self.shape != Shape::Batch => self.single(reply, has_registers),
+            _ => {
+                let results = replies.iter().enumerate().map(|(index, reply)| {
+                    let (status, body) = self.result(reply, index);
+                    let body = with(body, "status", Some(status.as_u16()));
+                    with(body, "receipt", reply.receipt.as_ref().map(json::receipt))
+                });
+                listed(results)
+            }
+        };
+        if !token.is_empty() {
+            set(&mut response, SESSION, &STANDARD.encode(token));
+        }
+        response
+    }
+
+    fn single(&self, reply: &v1::Reply, has_registers: bool) -> Response {
+        let mut response = match (&self.shape, &reply.result) {
+            (Shape::Value { cached }, Some(reply::Result::Get(got))) if got.value.is_some() => {
+                register(got, cached.as_deref())
+            }
+            (_, Some(reply::Result::GetMany(many))) => {
+                let results = self.keys.iter().zip(&many.results).map(|(key, got)| {
+                    // A causal or eventual read has no `changed`, and 0 would mean an absent key.
+                    let is_known = got.changed != 0 || got.version.is_none();
+                    let changed = is_known.then(|| json::timestamp(got.changed));
+                    with(json::got(Some(key), got), "changed", changed)
+                });
+                listed(results)
+            }
+            _ => {
+                let (status, body) = self.result(reply, 0);
+                let mut response = with_json(status, &body);
+                // In other types, a late write can change the value and keep the version.
+                if let Some(version) = body["version"].as_str()
+                    && has_registers
+                    && self.shape == Shape::Stored
+                {
+                    set(&mut response, "etag", &format!("\"{version}\""));
+                }
+                response
+            }
+        };
+        if let Some(receipt) = &reply.receipt {
+            set(&mut response, "latitude-receipt", &json::receipt(receipt).to_string());
+        }
+        response
+    }
+
+    /// The status and the body for the reply to the command at `index`.
+    fn result(&self, reply: &v1::Reply, index: usize) -> (StatusCode, Json) {
+        use reply::Result as Wire;
+        let key = self.keys.get(index);
+        let written = |version: &Option<v1::Version>| with_version(json!({}), version.as_ref());
+        let body = match &reply.result {
+            Some(Wire::Error(error)) => return failure(error),
+            Some(Wire::Get(got)) => json::got(key, got),
+            Some(Wire::GetPart(v1::GetPartResult { found, size, version, expiry })) => {
+                let entry =
+                    json::entry(key, None, found.as_ref(), version.as_ref(), expiry.as_ref());
+                with(entry, "size", Some(*size))
+            }
+            Some(Wire::Scan(page)) => {
+                json::page(page, matches!(self.shape, Shape::Page { keys_only: true }))
+            }
+            Some(Wire::Write(write)) => written(&write.version),
+            Some(Wire::CompareAndSet(cas)) => written(&cas.version),
+            Some(Wire::CounterAdd(add)) => with(written(&add.version), "sum", add.sum),
+            Some(Wire::Edit(v1::EditResult { version, existed })) => {
+                with(written(version), "existed", (!existed.is_empty()).then(|| existed.clone()))
+            }
+            // Under another name, so that a script which ignores the status cannot release the holder's lock.
+            Some(Wire::Lock(lock)) if !lock.applied => {
+                json!({ "holder_fence": lock.fence.to_string() })
+            }
+            Some(Wire::Lock(lock)) => {
+                json!({ "fence": lock.fence.to_string(), "valid_ms": lock.valid_ms })
+            }
+            Some(Wire::Commit(commit)) => match commit.failed {
+                Some(Failed::FailedCondition(index)) => json!({ "failed_condition": index }),
+                Some(Failed::FailedBound(index)) => json!({ "failed_bound": index }),
+                None => written(&commit.version),
+            },
+            Some(Wire::Touch(_)) => json!({}),
+            Some(Wire::GetMany(_) | Wire::Transact(_) | Wire::Join(_)) | None => {
+                let error = Error::unknown(Reason::Internal, "the reply does not fit the request");
+                return failure(&error_to_pb(&error));
+            }
+        };
+        match reply.result.as_ref().and_then(unmet) {
+            Some((status, reason, message)) => {
+                (status, with_error(body, reason, "NOT_APPLIED", message))
+            }
+            None => (StatusCode::OK, body),
+        }
+    }
+}
+
+/// The status, reason and message for a result that gRPC reports without an error.
+fn unmet(result: &reply::Result) -> Option<(StatusCode, &'static str, &'static str)> {
+    use reply::Result as Wire;
+    let failed = StatusCode::PRECONDITION_FAILED;
+    match result {
+        Wire::Get(v1::GetResult { version: None, .. })
+        | Wire::Touch(v1::TouchResult { exists: false }) => {
+            Some((StatusCode::NOT_FOUND, "KEY_ABSENT", "the key does not exist"))
+        }
+        Wire::CounterAdd(v1::CounterAddResult { applied: false, .. })
+        | Wire::Commit(v1::CommitResult { failed: Some(Failed::FailedBound(_)), .. }) => {
+            Some((failed, Reason::OutOfBounds.name(), "the sum would be out of bounds"))
+        }
+        Wire::CompareAndSet(v1::CompareAndSetResult { applied: false, .. })
+        | Wire::Commit(v1::CommitResult { applied: false, .. }) => {
+            Some((failed, CONDITION_FAILED, "the condition does not hold"))
+        }
+        Wire::Lock(v1::LockResult { applied: false, .. }) => {
+            Some((failed, CONDITION_FAILED, "the lock has another holder, or has expired"))
+        }
+        _ => None,
+    }
+}
+
+/// The bytes of a register, unless `cached` lists their version.
+fn register(got: &v1::GetResult, cached: Option<&str>) -> Response {
+    let version = json::version(got.version.as_ref()).unwrap_or_default();
+    let mut tags = cached.into_iter().flat_map(|list| list.split(',')).map(str::trim);
+    let is_cached =
+        tags.any(|tag| tag == "*" || tag.trim_start_matches("W/").trim_matches('"') == version);
+    let (status, body) = match is_cached {
+        true => (StatusCode::NOT_MODIFIED, Bytes::new()),
+        false => (StatusCode::OK, got.value.clone().unwrap_or_default()),
+    };
+    let mut response = new(status, "application/octet-stream", body);
+    // Without a name, the key would choose the extension of a downloaded file.
+    set(&mut response, "content-disposition", "attachment; filename=\"value.bin\"");
+    set(&mut response, "etag", &format!("\"{version}\""));
+    if let Some(expiry) = &got.expiry {
+        set(&mut response, "latitude-expires-at", &json::date(expiry.at_unix_ms));
+    }
+    response
+}
+
+pub(crate) fn failed(error: &v1::Error) -> Response {
+    let (status, body) = failure(error);
+    with_json(status, &body)
+}
+
+/// The status and the body for an error. Only 504 leaves the outcome of a write unknown.
+pub(crate) fn failure(error: &v1::Error) -> (StatusCode, Json) {
+    let is_known = error.outcome() == v1::Outcome::NotApplied;
+    let reason = Reason::from_name(&error.reason).unwrap_or(Reason::Internal);
+    let status = match (reason, reason.kind()) {
+        _ if !is_known => StatusCode::GATEWAY_TIMEOUT,
+        (Reason::ValueTooLarge | Reason::BatchTooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
+        (Reason::IdReused | Reason::IdExpired | Reason::IdFromFuture, _) => {
+            StatusCode::UNPROCESSABLE_ENTITY
+        }
+        (Reason::Conflict, _) => StatusCode::CONFLICT,
+        (Reason::NotInitialized, _) | (_, Kind::Redirect | Kind::Unavailable | Kind::Deadline) => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
+        (_, Kind::Invalid | Kind::NotFound | Kind::Precondition | Kind::Unimplemented) => {
+            StatusCode::BAD_REQUEST
+        }
+        (_, Kind::Unauthenticated) => StatusCode::UNAUTHORIZED,
+        (_, Kind::Forbidden) => StatusCode::FORBIDDEN,
+        (_, Kind::Exhausted) => StatusCode::TOO_MANY_REQUESTS,
+        (_, Kind::Internal) => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    let outcome = if is_known { "NOT_APPLIED" } else { "UNKNOWN" };
+    let body = with_error(json!({}), &error.reason, outcome, &error.message);
+    (status, with(body, "retry_after_ms", Some(error.retry_after_ms).filter(|ms| *ms > 0)))
+}
+
+fn with_error(mut body: Json, reason: &str, outcome: &str, message: &str) -> Json {
+    body["reason"] = reason.into();
+    body["outcome"] = outcome.into();
+    body["message"] = message.into();
+    body
+}
+
+/// Encodes one result at a time, because a tree of values is many times larger than its text.
+fn listed(results: impl Iterator<Item = Json>) -> Response {
+    let mut body = String::from("{\"results\":[");
+    for (index, result) in results.enumerate() {
+        body += if index == 0 { "" } else { "," };
+        body += &result.to_string();
+    }
+    new(StatusCode::OK, JSON, (body + "]}\n").into())
+}
+
+/// A JSON response. An error also gets its headers.
+pub(crate) fn with_json(status: StatusCode, body: &Json) -> Response {
+    let mut response = new(status, JSON, format!("{body}\n").into());
+    if let Some(outcome) = body["outcome"].as_str() {
+        set(&mut response, "latitude-outcome", outcome);
+    }
+    match status {
+        // After a Basic challenge, a browser would keep the password and send it on its own.
+        StatusCode::UNAUTHORIZED => {
+            set(&mut response, "www-authenticate", "Bearer realm=\"latitude\"");
+        }
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
+            let seconds = body["retry_after_ms"].as_u64().map_or(1, |ms| ms.div_ceil(1000));
+            set(&mut response, "retry-after", &seconds.to_string());
+        }
+        _ => {}
+    }
+    response
+}
+
+/// Every response begins here.
+pub(crate) fn new(status: StatusCode, media_type: &'static str, body: Bytes) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    for (name, value) in BROWSER_HEADERS.into_iter().chain([("content-type", media_type)]) {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+pub(crate) fn set(response: &mut Response, name: &'static str, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
+}
