@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   backup, expiry, idle_watch, large, overload ──▶ Latitude
-//!   watch, locks, transactions ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
+//!   http, watch, locks, transactions ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
 //! ```
 //!
 //! Each returns one JSON object per measurement, and names the figures that its table shows.
@@ -10,6 +10,7 @@
 mod backup;
 mod connection;
 mod expiry;
+mod http;
 mod idle_watch;
 mod large;
 mod locks;
@@ -48,6 +49,9 @@ pub enum Scenario {
     /// Measure transfers without and with contention, and orders on one counter
     #[command(after_help = transactions::HELP)]
     Transactions(transactions::TransactionsArgs),
+    /// Measure puts and gets over HTTP
+    #[command(after_help = http::HELP)]
+    Http(http::HttpArgs),
     /// Compare a backup with export, and a restore with import
     #[command(after_help = backup::HELP)]
     Backup(backup::BackupArgs),
@@ -81,6 +85,7 @@ impl Scenario {
             Self::Overload(args) => Box::pin(overload::measure(args, &this, progress)).await,
             Self::Large(args) => Box::pin(large::measure(args, &this, progress)).await,
             Self::Transactions(args) => Box::pin(transactions::measure(args, this, progress)).await,
+            Self::Http(args) => Box::pin(http::measure(args, this, progress)).await,
             Self::Locks(args) => Box::pin(locks::measure(args, this, progress)).await,
         }
     }

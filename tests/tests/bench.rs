@@ -153,7 +153,7 @@ fn large_data_that_exceeds_the_disk_is_refused() -> Result<()> {
 /// One test runs all scenarios at once, because they spend most of their time waiting for stable leaders.
 #[test]
 fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()> {
-    let [backup, expiry, watch, idle, locks, transactions] = thread::scope(|scope| {
+    let [backup, expiry, watch, idle, locks, transactions, http] = thread::scope(|scope| {
         let running = [
             "backup --megabytes 1 --seconds 1",
             "expiry --keys 50 --seconds 2 --rate 10",
@@ -161,6 +161,7 @@ fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()>
             "idle-watch --ranges 3 --seconds 1",
             "locks --clients 2 --seconds 1 --rounds 1",
             "transactions --clients 2 --seconds 1 --rounds 1",
+            "http --clients 2 --seconds 1 --rounds 1",
         ]
         .map(|line| scope.spawn(move || json_lines(&format!("bench {line} --output json"))));
         running.map(|thread| thread.join().unwrap())
@@ -184,6 +185,8 @@ fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()>
     );
     let transactions = transactions?;
     ensure!(counts(&transactions, "/ranges") == [1, 2, 1, 2, 2], "{transactions:?}");
+    let http = http?;
+    ensure!(matches!(counts(&http, "/operations")[..], [(1..), (1..)]), "{http:?}");
     // Two clients take turns.
     let [all, least, most] =
         ["/operations", "/by_client/min", "/by_client/max"].map(|name| counts(&locks, name)[0]);

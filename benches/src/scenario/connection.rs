@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The address of a node, and its region if it is a node of Latitude.
 #[derive(PartialEq, Eq)]
 pub(super) struct Node {
-    address: String,
+    pub(super) address: String,
     region: Option<String>,
 }
 
