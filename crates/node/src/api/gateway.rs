@@ -12,6 +12,7 @@ mod rights;
 mod slow_log;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -224,7 +225,10 @@ impl Gateway {
         let commit = kv.parse_commit(command, wire, started).await?;
         labels.set_level(commit.request.level_asked);
         authorize_commit(&self.auth, principal, &commit)?;
-        kv.commit(commit, started).await
+        let written: BTreeSet<_> = commit.writes.iter().map(|(keyspace, _)| keyspace.id).collect();
+        let reply = kv.commit(commit, started).await?;
+        written.into_iter().for_each(|keyspace| self.host.metrics.keyspaces.count(keyspace, true));
+        Ok(reply)
     }
 
     /// Creates the keyspace of a lock that is valid and allowed, and parses the command again. Returns `unknown`
