@@ -100,6 +100,7 @@ func (c *Client) runWith(ctx context.Context, command *pb.Command, o *options) (
 	command.Keyspace, command.Region = c.keyspace, c.nodes.target.region
 	command.Level, command.Accept, command.TtlMs = o.level, o.accept, o.ttl
 	command.MaxStalenessMs, command.AckReplicas, command.Receipt = o.maxStaleness, o.ackReplicas, o.receipt
+	command.Traceparent = o.traceparent
 	o.warnOfUnused(command)
 	if isConditional(command) {
 		// Conditions need the log, so they ignore a weaker default of the handle.

@@ -8,7 +8,7 @@ import (
 )
 
 // The options of a transaction on any keys.
-const commitOptions = timeoutOption | ackOption | receiptOption
+const commitOptions = timeoutOption | ackOption | receiptOption | traceOption
 
 // Changes are the conditions and writes of a [Client.Commit] in one keyspace.
 type Changes struct {
@@ -32,7 +32,7 @@ type Committed struct {
 }
 
 // Commit applies all writes atomically if all conditions and bounds hold. The keys can be in any
-// keyspaces. It takes [Timeout], [AckReplicas] and [FullReceipt].
+// keyspaces. It takes [Timeout], [AckReplicas], [FullReceipt] and [Traceparent].
 func (c *Client) Commit(ctx context.Context, changes []Changes, opts ...Option) (Committed, error) {
 	o, err := c.options(opts, commitOptions)
 	if err != nil {

@@ -3,6 +3,7 @@ package latitude
 import (
 	"slices"
 	"time"
+	"unicode/utf8"
 
 	pb "latitude.invalid/sdk/latitudepb"
 )
@@ -10,9 +11,10 @@ import (
 // An Option modifies a call. A call fails with the reason ARGUMENT_INVALID if it gets an option
 // that it does not take.
 //
-// All reads and writes take a [Level], [Accept], [Timeout], [MaxStaleness], [AckReplicas] and
-// [FullReceipt]. [Connect] and [Client.Keyspace] take these and [TTL] as defaults. One of these
-// that cannot affect its call, such as MaxStaleness on a write, is logged once with [log/slog].
+// All reads and writes take a [Level], [Accept], [Timeout], [MaxStaleness], [AckReplicas],
+// [FullReceipt] and [Traceparent]. [Connect] and [Client.Keyspace] take these and [TTL] as
+// defaults. One of these that cannot affect its call, such as MaxStaleness on a write, is logged
+// once with [log/slog].
 type Option interface {
 	describe() (name string, kind optionKind)
 	apply(*options) error
@@ -28,6 +30,7 @@ const (
 	stalenessOption
 	ackOption
 	receiptOption
+	traceOption
 	connectOptions
 	ttlOption
 	// No option has this kind. It marks the calls that only warn of a TTL.
@@ -43,7 +46,7 @@ const (
 	lockKeyspaceOption
 	takeOptions
 
-	callOptions = levelOption | timeoutOption | acceptOption | stalenessOption | ackOption | receiptOption
+	callOptions = levelOption | timeoutOption | acceptOption | stalenessOption | ackOption | receiptOption | traceOption
 )
 
 type options struct {
@@ -56,6 +59,7 @@ type options struct {
 	maxStaleness *uint32
 	ackReplicas  uint32
 	receipt      pb.ReceiptDetail
+	traceparent  string
 	loginToken   string
 	inFlightMax  int
 
@@ -194,6 +198,16 @@ func MaxStaleness(bound time.Duration) Option {
 // AckReplicas sets the number of replicas that must persist a write before it returns.
 func AckReplicas(count uint32) Option {
 	return option{"AckReplicas", ackOption, func(o *options) { o.ackReplicas = count }, nil}
+}
+
+// Traceparent sets the W3C trace context that a node logs if the call is slow. An invalid one is
+// ignored.
+func Traceparent(header string) Option {
+	// It often comes from an HTTP request, and Protobuf cannot encode invalid UTF-8.
+	if !utf8.ValidString(header) {
+		header = ""
+	}
+	return option{"Traceparent", traceOption, func(o *options) { o.traceparent = header }, nil}
 }
 
 // FullReceipt requests all fields of [Receipt.Raw].

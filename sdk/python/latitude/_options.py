@@ -26,6 +26,8 @@ class Options(TypedDict, total=False):
     ack_replicas: int
     """For writes: the number of replicas that must persist one before it returns."""
     full_receipt: bool
+    traceparent: str | None
+    """The W3C trace context that a node logs if the call is slow. An invalid one is ignored."""
 
 
 class Defaults(Options, total=False):
@@ -103,6 +105,8 @@ def apply(command: pb.Command, defaults: Defaults, given: Defaults) -> None:
         command.ack_replicas = options["ack_replicas"]
     if options.get("full_receipt"):
         command.receipt = types.RECEIPT_DETAIL_FULL
+    if (traceparent := options.get("traceparent")) and traceparent.isascii():
+        command.traceparent = traceparent
     ttl = options.get("ttl")
     if ttl is not None and not command.HasField("ttl_ms") and command.WhichOneof("operation") not in _WITHOUT_TTL:
         command.ttl_ms = milliseconds(ttl, "ttl")

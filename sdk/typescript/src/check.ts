@@ -4,11 +4,11 @@ import { invalid } from "./errors.js";
 import { warn } from "./warn.js";
 
 const LIMITS = ["timeoutMs", "signal"];
-const READ = [...LIMITS, "level", "accept", "maxStalenessMs", "fullReceipt"];
-const CONDITIONAL = [...LIMITS, "level", "ackReplicas", "fullReceipt", "ttlMs"];
-const WRITE = [...LIMITS, "level", "accept", "ackReplicas", "fullReceipt"];
+const READ = [...LIMITS, "level", "accept", "maxStalenessMs", "fullReceipt", "traceparent"];
+const CONDITIONAL = [...LIMITS, "level", "ackReplicas", "fullReceipt", "traceparent", "ttlMs"];
+const WRITE = [...LIMITS, "level", "accept", "ackReplicas", "fullReceipt", "traceparent"];
 const EXPIRING = [...WRITE, "ttlMs"];
-const DEFAULTS = ["timeoutMs", "level", "accept", "maxStalenessMs", "ackReplicas", "fullReceipt", "ttlMs"];
+const DEFAULTS = ["timeoutMs", "level", "accept", "maxStalenessMs", "ackReplicas", "fullReceipt", "traceparent", "ttlMs"];
 const QUERY = [...READ, "start", "end", "where"];
 const AGGREGATE = [...QUERY, "sum", "min", "max", "top", "topBy"];
 const WATCH = [...LIMITS, "level", "initial", "position"];

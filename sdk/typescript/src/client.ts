@@ -503,6 +503,7 @@ export class Client {
         stalenessMs === undefined ? undefined : Math.min(milliseconds(stalenessMs, "maxStalenessMs"), 2 ** 32 - 1),
       ackReplicas: options.ackReplicas ?? defaults.ackReplicas,
       receipt: (options.fullReceipt ?? defaults.fullReceipt) ? ReceiptDetail.FULL : undefined,
+      traceparent: options.traceparent ?? defaults.traceparent,
     };
   }
 }

@@ -14,6 +14,8 @@ export interface Defaults {
   maxStalenessMs?: number;
   ackReplicas?: number;
   fullReceipt?: boolean;
+  /** The W3C trace context that a node logs if the call is slow. An invalid one is ignored. */
+  traceparent?: string;
 }
 
 /** The options of any read or write. */

@@ -315,9 +315,10 @@ async fn a_session_carries_its_token_and_its_clock(mut scene: Scene) -> Result<(
     second_put.await?;
     first.succeed("ba");
     first_put.await?;
-    let put = scene.put(None);
+    let put = scene.adapter.call(json!({"op": "put", "args": ["k", "v"], "traceparent": "00-ab"}));
     let third = scene.next().await?;
     ensure!(third.command.token == "ba", "the token is dropped");
+    ensure!(third.command.traceparent == "00-ab", "the traceparent is dropped");
     ensure!(
         third.id()?.birth > CLOCK + 3_600 * SECOND
             && third.id()?.answered_below == third.id()?.sequence

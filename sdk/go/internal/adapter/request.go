@@ -78,6 +78,8 @@ func option(name string, value any) latitude.Option {
 		return latitude.AckReplicas(uint32(integer(value)))
 	case "full_receipt":
 		return latitude.FullReceipt()
+	case "traceparent":
+		return latitude.Traceparent(value.(string))
 	case "token":
 		return latitude.LoginToken(value.(string))
 	case "ttl":
