@@ -242,6 +242,26 @@ fn a_page_with_a_later_row_gets_the_writes_of_the_transaction() {
 }
 
 #[test]
+fn a_page_is_read_again_if_its_keys_change_by_megabytes_during_its_wait() {
+    on_five_nodes(13, async |script| {
+        half_finished(script, 3, TRANSFER, async || {
+            script.send(4, Level::Strict, put("y", "later")).await?;
+            let write = |_| async {
+                sleep(DELAY / 10).await;
+                let value = vec![0; 60 << 10].into();
+                let large = wire::Put { key: "z".into(), value, ..Default::default() };
+                anyhow::Ok(script.send(4, Level::Strict, Operation::Put(large)).await?)
+            };
+            let keys =
+                sequential(Operation::Scan(wire::Scan { keys_only: true, ..scan_from("m") }));
+            let writes = futures::future::try_join_all((0..40).map(write));
+            try_join!(expect(script, 4, keys, "x= y= z="), writes).map(drop)
+        })
+        .await
+    });
+}
+
+#[test]
 fn a_scan_ends_although_its_span_always_has_a_lock() {
     on_five_nodes(6, async |script| {
         let writer = |writes: &'static Writes, offset: Duration| {

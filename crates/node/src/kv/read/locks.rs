@@ -12,12 +12,13 @@
 //! A page keeps its rows in the second case. A new read would have a later moment, and could find locks forever.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_range::{Budget, Change, Locks, RangeMeta};
 use latitude_rpc::pb::v1;
 use latitude_types::{CommitTimestamp, Epoch, Error, KeySpan, Level, Reason, Timestamp};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::host::stages::Stage;
 use crate::kv::request::{Operation, Scan};
@@ -28,6 +29,8 @@ use crate::replica::handle::Replica;
 
 /// A page is read again if its keys have changed by more than this during its wait. It must still fit in a message.
 const CHANGED_BYTES_MAX: usize = 2 << 20;
+/// The pause between reads while the locks stay unknown, as during the installation of a snapshot.
+const UNKNOWN_PAUSE: Duration = Duration::from_millis(1);
 
 /// The keys that a read of one snapshot covers, and the times at which its result holds.
 pub(crate) struct Extent {
@@ -172,7 +175,7 @@ impl Serving<'_> {
         let Some(mut extent) = answer.extent.take() else { return Ok(Some(answer)) };
         let wait = |span: KeySpan, time: Timestamp| async move {
             let spans = [&span];
-            // The locks may be about to change, and the caller must not spin until then.
+            // Apply may be about to publish the locks.
             tokio::task::yield_now().await;
             tokio::select! {
                 biased;
@@ -182,6 +185,9 @@ impl Serving<'_> {
                 }
             }
         };
+        if extent.unlocked_to.is_none() && first_read.is_some() {
+            sleep(UNKNOWN_PAUSE).await;
+        }
         let first_read = *first_read.get_or_insert(extent.applied);
         let Some(locked_at) = extent.unlocked_to else {
             return wait(extent.span, Timestamp::ZERO).await.map(|()| None);
