@@ -229,11 +229,7 @@ fn steps_of_a_transaction() {
         part: transaction(),
         condition_indexes: vec![1, 2, 3, 4],
         write_indexes: vec![0],
-        attempt: Attempt {
-            coordinator: ORIGIN,
-            incarnation: 1,
-            keys: all,
-        },
+        attempt: Attempt { coordinator: ORIGIN, incarnation: 1, keys: all },
         dropped: 1,
     }));
     let outcome = Outcome::Committed(WriteTime::of_log_write(commit_ts(21), 0));

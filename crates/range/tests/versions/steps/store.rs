@@ -173,8 +173,7 @@ impl Txn {
         let (write_indexes, writes) =
             (0u32..).zip(writes).filter(|(_, write)| named.contains(&write.key)).unzip();
         let keys = self.whole.keys().map(|key| (KEYSPACE, key.clone())).collect();
-        let attempt =
-            Attempt { coordinator: NodeId(3), incarnation: 1, keys };
+        let attempt = Attempt { coordinator: NodeId(3), incarnation: 1, keys };
         let (part, dropped) = (Transaction { conditions, writes }, self.dropped);
         self.step(&Step::Prepare(Box::new(Prepare {
             part,
