@@ -564,7 +564,7 @@ func (x SetUserRequest_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetUserRequest_Change.Descriptor instead.
 func (SetUserRequest_Change) EnumDescriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{83, 0}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84, 0}
 }
 
 type InitRequest struct {
@@ -752,7 +752,11 @@ type StatusReply struct {
 	Health *ClusterHealth `protobuf:"bytes,22,opt,name=health,proto3" json:"health,omitempty"`
 	// Security warnings for the operator, for example that the node is open to everyone or that its certificate
 	// expires soon.
-	Warnings      []string `protobuf:"bytes,23,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,23,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The recorded backups, by place.
+	Backups []*BackupStatus `protobuf:"bytes,30,rep,name=backups,proto3" json:"backups,omitempty"`
+	// The consumers as of a few seconds ago: at most 1,000, the failing ones first and then by lag.
+	Consumers     []*ConsumerLag `protobuf:"bytes,31,rep,name=consumers,proto3" json:"consumers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -944,6 +948,20 @@ func (x *StatusReply) GetHealth() *ClusterHealth {
 func (x *StatusReply) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *StatusReply) GetBackups() []*BackupStatus {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+func (x *StatusReply) GetConsumers() []*ConsumerLag {
+	if x != nil {
+		return x.Consumers
 	}
 	return nil
 }
@@ -1719,7 +1737,9 @@ type ListDeltasReply struct {
 	Node   uint32            `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	Deltas []*UnfoldedDeltas `protobuf:"bytes,2,rep,name=deltas,proto3" json:"deltas,omitempty"`
 	// With `all_nodes`: the replies of the other nodes that responded.
-	Others        []*ListDeltasReply `protobuf:"bytes,3,rep,name=others,proto3" json:"others,omitempty"`
+	Others []*ListDeltasReply `protobuf:"bytes,3,rep,name=others,proto3" json:"others,omitempty"`
+	// The node's clock. Every write that it has acknowledged has an origin timestamp up to this. 0 below feature level 6.
+	Clock         uint64 `protobuf:"fixed64,4,opt,name=clock,proto3" json:"clock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1773,6 +1793,13 @@ func (x *ListDeltasReply) GetOthers() []*ListDeltasReply {
 		return x.Others
 	}
 	return nil
+}
+
+func (x *ListDeltasReply) GetClock() uint64 {
+	if x != nil {
+		return x.Clock
+	}
+	return 0
 }
 
 // The local writes of one origin in one range that are not in the Raft log yet.
@@ -3973,7 +4000,9 @@ type LoadRequest struct {
 	// Only this keyspace's ranges and keys; empty: all.
 	Keyspace string `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
 	// The maximum number of ranges and of keys. 0: 10.
-	Limit         uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Only these ranges; empty: all.
+	RangeIds      []uint64 `protobuf:"varint,3,rep,packed,name=range_ids,json=rangeIds,proto3" json:"range_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4022,6 +4051,13 @@ func (x *LoadRequest) GetLimit() uint32 {
 	return 0
 }
 
+func (x *LoadRequest) GetRangeIds() []uint64 {
+	if x != nil {
+		return x.RangeIds
+	}
+	return nil
+}
+
 type LoadReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Nodes []*NodeLoad            `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
@@ -4032,8 +4068,9 @@ type LoadReply struct {
 	// The hottest first.
 	Keys []*HotKey `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
 	// The total number of ranges, including those that are not listed.
-	RangeCount    uint64       `protobuf:"varint,5,opt,name=range_count,json=rangeCount,proto3" json:"range_count,omitempty"`
-	RoundTrips    []*RoundTrip `protobuf:"bytes,6,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"`
+	RangeCount    uint64          `protobuf:"varint,5,opt,name=range_count,json=rangeCount,proto3" json:"range_count,omitempty"`
+	RoundTrips    []*RoundTrip    `protobuf:"bytes,6,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"`
+	Keyspaces     []*KeyspaceLoad `protobuf:"bytes,7,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4110,6 +4147,74 @@ func (x *LoadReply) GetRoundTrips() []*RoundTrip {
 	return nil
 }
 
+func (x *LoadReply) GetKeyspaces() []*KeyspaceLoad {
+	if x != nil {
+		return x.Keyspaces
+	}
+	return nil
+}
+
+type KeyspaceLoad struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace string                 `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// The approximate size on disk of one replica of each range.
+	Bytes         uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Served        *Rates `protobuf:"bytes,3,opt,name=served,proto3" json:"served,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyspaceLoad) Reset() {
+	*x = KeyspaceLoad{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyspaceLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyspaceLoad) ProtoMessage() {}
+
+func (x *KeyspaceLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyspaceLoad.ProtoReflect.Descriptor instead.
+func (*KeyspaceLoad) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *KeyspaceLoad) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *KeyspaceLoad) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *KeyspaceLoad) GetServed() *Rates {
+	if x != nil {
+		return x.Served
+	}
+	return nil
+}
+
 // The shortest measured round trip between the nodes of two regions. A list has each pair once.
 type RoundTrip struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4122,7 +4227,7 @@ type RoundTrip struct {
 
 func (x *RoundTrip) Reset() {
 	*x = RoundTrip{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[49]
+	mi := &file_latitude_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4134,7 +4239,7 @@ func (x *RoundTrip) String() string {
 func (*RoundTrip) ProtoMessage() {}
 
 func (x *RoundTrip) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[49]
+	mi := &file_latitude_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4147,7 +4252,7 @@ func (x *RoundTrip) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoundTrip.ProtoReflect.Descriptor instead.
 func (*RoundTrip) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RoundTrip) GetFromRegion() string {
@@ -4186,7 +4291,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[50]
+	mi := &file_latitude_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4198,7 +4303,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[50]
+	mi := &file_latitude_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4211,7 +4316,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Rates) GetLogWrites() float64 {
@@ -4269,7 +4374,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[51]
+	mi := &file_latitude_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4281,7 +4386,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[51]
+	mi := &file_latitude_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4294,7 +4399,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *NodeLoad) GetNode() uint32 {
@@ -4403,7 +4508,7 @@ type Latencies struct {
 
 func (x *Latencies) Reset() {
 	*x = Latencies{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[52]
+	mi := &file_latitude_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4415,7 +4520,7 @@ func (x *Latencies) String() string {
 func (*Latencies) ProtoMessage() {}
 
 func (x *Latencies) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[52]
+	mi := &file_latitude_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4428,7 +4533,7 @@ func (x *Latencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Latencies.ProtoReflect.Descriptor instead.
 func (*Latencies) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Latencies) GetLevel() Level {
@@ -4463,7 +4568,7 @@ type RegionLoad struct {
 
 func (x *RegionLoad) Reset() {
 	*x = RegionLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[53]
+	mi := &file_latitude_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4475,7 +4580,7 @@ func (x *RegionLoad) String() string {
 func (*RegionLoad) ProtoMessage() {}
 
 func (x *RegionLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[53]
+	mi := &file_latitude_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4488,7 +4593,7 @@ func (x *RegionLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionLoad.ProtoReflect.Descriptor instead.
 func (*RegionLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RegionLoad) GetRegion() string {
@@ -4514,16 +4619,18 @@ type RangeLoad struct {
 	// The leader's node. 0: unknown.
 	Leader uint32 `protobuf:"varint,5,opt,name=leader,proto3" json:"leader,omitempty"`
 	// The approximate size of one replica on disk.
-	Bytes         uint64        `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Regions       []*RegionLoad `protobuf:"bytes,7,rep,name=regions,proto3" json:"regions,omitempty"`
-	Heat          Heat          `protobuf:"varint,8,opt,name=heat,proto3,enum=latitude.v1.Heat" json:"heat,omitempty"`
+	Bytes   uint64        `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Regions []*RegionLoad `protobuf:"bytes,7,rep,name=regions,proto3" json:"regions,omitempty"`
+	Heat    Heat          `protobuf:"varint,8,opt,name=heat,proto3,enum=latitude.v1.Heat" json:"heat,omitempty"`
+	// The log entries by which the slowest reachable replica is behind the fastest. Approximate, as in NodeLoad.
+	LagEntries    uint64 `protobuf:"varint,9,opt,name=lag_entries,json=lagEntries,proto3" json:"lag_entries,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RangeLoad) Reset() {
 	*x = RangeLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[54]
+	mi := &file_latitude_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4535,7 +4642,7 @@ func (x *RangeLoad) String() string {
 func (*RangeLoad) ProtoMessage() {}
 
 func (x *RangeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[54]
+	mi := &file_latitude_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4548,7 +4655,7 @@ func (x *RangeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLoad.ProtoReflect.Descriptor instead.
 func (*RangeLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RangeLoad) GetRangeId() uint64 {
@@ -4607,6 +4714,13 @@ func (x *RangeLoad) GetHeat() Heat {
 	return Heat_HEAT_UNSPECIFIED
 }
 
+func (x *RangeLoad) GetLagEntries() uint64 {
+	if x != nil {
+		return x.LagEntries
+	}
+	return 0
+}
+
 type HotKey struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	RangeId  uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
@@ -4621,7 +4735,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[55]
+	mi := &file_latitude_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4633,7 +4747,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[55]
+	mi := &file_latitude_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4646,7 +4760,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *HotKey) GetRangeId() uint64 {
@@ -4685,7 +4799,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[56]
+	mi := &file_latitude_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4697,7 +4811,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[56]
+	mi := &file_latitude_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4710,7 +4824,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 type FinishUpgradeReply struct {
@@ -4723,7 +4837,7 @@ type FinishUpgradeReply struct {
 
 func (x *FinishUpgradeReply) Reset() {
 	*x = FinishUpgradeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[57]
+	mi := &file_latitude_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4735,7 +4849,7 @@ func (x *FinishUpgradeReply) String() string {
 func (*FinishUpgradeReply) ProtoMessage() {}
 
 func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[57]
+	mi := &file_latitude_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4748,7 +4862,7 @@ func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeReply.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FinishUpgradeReply) GetFeatureLevel() uint32 {
@@ -4767,7 +4881,7 @@ type ExplainRangeRequest struct {
 
 func (x *ExplainRangeRequest) Reset() {
 	*x = ExplainRangeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[58]
+	mi := &file_latitude_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4779,7 +4893,7 @@ func (x *ExplainRangeRequest) String() string {
 func (*ExplainRangeRequest) ProtoMessage() {}
 
 func (x *ExplainRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[58]
+	mi := &file_latitude_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4792,7 +4906,7 @@ func (x *ExplainRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRangeRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRangeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ExplainRangeRequest) GetRangeId() uint64 {
@@ -4816,7 +4930,7 @@ type ExplainRangeReply struct {
 
 func (x *ExplainRangeReply) Reset() {
 	*x = ExplainRangeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[59]
+	mi := &file_latitude_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4828,7 +4942,7 @@ func (x *ExplainRangeReply) String() string {
 func (*ExplainRangeReply) ProtoMessage() {}
 
 func (x *ExplainRangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[59]
+	mi := &file_latitude_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4841,7 +4955,7 @@ func (x *ExplainRangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRangeReply.ProtoReflect.Descriptor instead.
 func (*ExplainRangeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ExplainRangeReply) GetRange() *RangeLoad {
@@ -4884,7 +4998,7 @@ type ReplicaPlace struct {
 
 func (x *ReplicaPlace) Reset() {
 	*x = ReplicaPlace{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[60]
+	mi := &file_latitude_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4896,7 +5010,7 @@ func (x *ReplicaPlace) String() string {
 func (*ReplicaPlace) ProtoMessage() {}
 
 func (x *ReplicaPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[60]
+	mi := &file_latitude_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4909,7 +5023,7 @@ func (x *ReplicaPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaPlace.ProtoReflect.Descriptor instead.
 func (*ReplicaPlace) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReplicaPlace) GetNode() uint32 {
@@ -4959,7 +5073,7 @@ type ExplainKeyRequest struct {
 
 func (x *ExplainKeyRequest) Reset() {
 	*x = ExplainKeyRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[61]
+	mi := &file_latitude_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4971,7 +5085,7 @@ func (x *ExplainKeyRequest) String() string {
 func (*ExplainKeyRequest) ProtoMessage() {}
 
 func (x *ExplainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[61]
+	mi := &file_latitude_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4984,7 +5098,7 @@ func (x *ExplainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExplainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ExplainKeyRequest) GetKeyspace() string {
@@ -5055,7 +5169,7 @@ type ExplainKeyReply struct {
 
 func (x *ExplainKeyReply) Reset() {
 	*x = ExplainKeyReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[62]
+	mi := &file_latitude_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5067,7 +5181,7 @@ func (x *ExplainKeyReply) String() string {
 func (*ExplainKeyReply) ProtoMessage() {}
 
 func (x *ExplainKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[62]
+	mi := &file_latitude_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5080,7 +5194,7 @@ func (x *ExplainKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainKeyReply.ProtoReflect.Descriptor instead.
 func (*ExplainKeyReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ExplainKeyReply) GetRangeId() uint64 {
@@ -5147,7 +5261,7 @@ type LevelPrediction struct {
 
 func (x *LevelPrediction) Reset() {
 	*x = LevelPrediction{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[63]
+	mi := &file_latitude_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5159,7 +5273,7 @@ func (x *LevelPrediction) String() string {
 func (*LevelPrediction) ProtoMessage() {}
 
 func (x *LevelPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[63]
+	mi := &file_latitude_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5172,7 +5286,7 @@ func (x *LevelPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelPrediction.ProtoReflect.Descriptor instead.
 func (*LevelPrediction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LevelPrediction) GetLevel() Level {
@@ -5228,7 +5342,7 @@ type RegionPrediction struct {
 
 func (x *RegionPrediction) Reset() {
 	*x = RegionPrediction{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[64]
+	mi := &file_latitude_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5240,7 +5354,7 @@ func (x *RegionPrediction) String() string {
 func (*RegionPrediction) ProtoMessage() {}
 
 func (x *RegionPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[64]
+	mi := &file_latitude_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5253,7 +5367,7 @@ func (x *RegionPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionPrediction.ProtoReflect.Descriptor instead.
 func (*RegionPrediction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RegionPrediction) GetRegion() string {
@@ -5307,7 +5421,7 @@ type SetRebalancerRequest struct {
 
 func (x *SetRebalancerRequest) Reset() {
 	*x = SetRebalancerRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[65]
+	mi := &file_latitude_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5319,7 +5433,7 @@ func (x *SetRebalancerRequest) String() string {
 func (*SetRebalancerRequest) ProtoMessage() {}
 
 func (x *SetRebalancerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[65]
+	mi := &file_latitude_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5332,7 +5446,7 @@ func (x *SetRebalancerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRebalancerRequest.ProtoReflect.Descriptor instead.
 func (*SetRebalancerRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetRebalancerRequest) GetPaused() bool {
@@ -5350,7 +5464,7 @@ type SetRebalancerReply struct {
 
 func (x *SetRebalancerReply) Reset() {
 	*x = SetRebalancerReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[66]
+	mi := &file_latitude_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5362,7 +5476,7 @@ func (x *SetRebalancerReply) String() string {
 func (*SetRebalancerReply) ProtoMessage() {}
 
 func (x *SetRebalancerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[66]
+	mi := &file_latitude_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5375,7 +5489,7 @@ func (x *SetRebalancerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRebalancerReply.ProtoReflect.Descriptor instead.
 func (*SetRebalancerReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 type SetNodeRequest struct {
@@ -5390,7 +5504,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[67]
+	mi := &file_latitude_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5402,7 +5516,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[67]
+	mi := &file_latitude_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5415,7 +5529,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SetNodeRequest) GetNode() uint32 {
@@ -5441,7 +5555,7 @@ type SetNodeReply struct {
 
 func (x *SetNodeReply) Reset() {
 	*x = SetNodeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[68]
+	mi := &file_latitude_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5453,7 +5567,7 @@ func (x *SetNodeReply) String() string {
 func (*SetNodeReply) ProtoMessage() {}
 
 func (x *SetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[68]
+	mi := &file_latitude_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5466,7 +5580,7 @@ func (x *SetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeReply.ProtoReflect.Descriptor instead.
 func (*SetNodeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SetNodeReply) GetNode() *NodeStatus {
@@ -5498,7 +5612,7 @@ type AlterKeyspaceRequest struct {
 
 func (x *AlterKeyspaceRequest) Reset() {
 	*x = AlterKeyspaceRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[69]
+	mi := &file_latitude_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5510,7 +5624,7 @@ func (x *AlterKeyspaceRequest) String() string {
 func (*AlterKeyspaceRequest) ProtoMessage() {}
 
 func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[69]
+	mi := &file_latitude_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5523,7 +5637,7 @@ func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *AlterKeyspaceRequest) GetName() string {
@@ -5606,7 +5720,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[70]
+	mi := &file_latitude_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5618,7 +5732,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[70]
+	mi := &file_latitude_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5631,7 +5745,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Placement) GetRegions() []*RegionReplicas {
@@ -5650,7 +5764,7 @@ type AlterKeyspaceReply struct {
 
 func (x *AlterKeyspaceReply) Reset() {
 	*x = AlterKeyspaceReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[71]
+	mi := &file_latitude_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5662,7 +5776,7 @@ func (x *AlterKeyspaceReply) String() string {
 func (*AlterKeyspaceReply) ProtoMessage() {}
 
 func (x *AlterKeyspaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[71]
+	mi := &file_latitude_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5675,7 +5789,7 @@ func (x *AlterKeyspaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceReply.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AlterKeyspaceReply) GetKeyspace() *KeyspaceStatus {
@@ -5698,7 +5812,7 @@ type Home struct {
 
 func (x *Home) Reset() {
 	*x = Home{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[72]
+	mi := &file_latitude_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5710,7 +5824,7 @@ func (x *Home) String() string {
 func (*Home) ProtoMessage() {}
 
 func (x *Home) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[72]
+	mi := &file_latitude_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5723,7 +5837,7 @@ func (x *Home) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Home.ProtoReflect.Descriptor instead.
 func (*Home) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Home) GetPrefix() []byte {
@@ -5759,7 +5873,7 @@ type SetHomeRequest struct {
 
 func (x *SetHomeRequest) Reset() {
 	*x = SetHomeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[73]
+	mi := &file_latitude_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5771,7 +5885,7 @@ func (x *SetHomeRequest) String() string {
 func (*SetHomeRequest) ProtoMessage() {}
 
 func (x *SetHomeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[73]
+	mi := &file_latitude_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5784,7 +5898,7 @@ func (x *SetHomeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHomeRequest.ProtoReflect.Descriptor instead.
 func (*SetHomeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetHomeRequest) GetKeyspace() string {
@@ -5818,7 +5932,7 @@ type SetHomeReply struct {
 
 func (x *SetHomeReply) Reset() {
 	*x = SetHomeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[74]
+	mi := &file_latitude_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5830,7 +5944,7 @@ func (x *SetHomeReply) String() string {
 func (*SetHomeReply) ProtoMessage() {}
 
 func (x *SetHomeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[74]
+	mi := &file_latitude_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5843,7 +5957,7 @@ func (x *SetHomeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHomeReply.ProtoReflect.Descriptor instead.
 func (*SetHomeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetHomeReply) GetChanged() bool {
@@ -5862,7 +5976,7 @@ type ListHomesRequest struct {
 
 func (x *ListHomesRequest) Reset() {
 	*x = ListHomesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[75]
+	mi := &file_latitude_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5874,7 +5988,7 @@ func (x *ListHomesRequest) String() string {
 func (*ListHomesRequest) ProtoMessage() {}
 
 func (x *ListHomesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[75]
+	mi := &file_latitude_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5887,7 +6001,7 @@ func (x *ListHomesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHomesRequest.ProtoReflect.Descriptor instead.
 func (*ListHomesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListHomesRequest) GetKeyspace() string {
@@ -5907,7 +6021,7 @@ type ListHomesReply struct {
 
 func (x *ListHomesReply) Reset() {
 	*x = ListHomesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[76]
+	mi := &file_latitude_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5919,7 +6033,7 @@ func (x *ListHomesReply) String() string {
 func (*ListHomesReply) ProtoMessage() {}
 
 func (x *ListHomesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[76]
+	mi := &file_latitude_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5932,7 +6046,7 @@ func (x *ListHomesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHomesReply.ProtoReflect.Descriptor instead.
 func (*ListHomesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListHomesReply) GetHomes() []*HomeStatus {
@@ -5955,7 +6069,7 @@ type HomeStatus struct {
 
 func (x *HomeStatus) Reset() {
 	*x = HomeStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[77]
+	mi := &file_latitude_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5967,7 +6081,7 @@ func (x *HomeStatus) String() string {
 func (*HomeStatus) ProtoMessage() {}
 
 func (x *HomeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[77]
+	mi := &file_latitude_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5980,7 +6094,7 @@ func (x *HomeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HomeStatus.ProtoReflect.Descriptor instead.
 func (*HomeStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *HomeStatus) GetHome() *Home {
@@ -6015,7 +6129,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[78]
+	mi := &file_latitude_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6027,7 +6141,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[78]
+	mi := &file_latitude_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6040,7 +6154,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *AuditRequest) GetRangeId() uint64 {
@@ -6072,7 +6186,7 @@ type AuditReply struct {
 
 func (x *AuditReply) Reset() {
 	*x = AuditReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[79]
+	mi := &file_latitude_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6084,7 +6198,7 @@ func (x *AuditReply) String() string {
 func (*AuditReply) ProtoMessage() {}
 
 func (x *AuditReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[79]
+	mi := &file_latitude_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6097,7 +6211,7 @@ func (x *AuditReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditReply.ProtoReflect.Descriptor instead.
 func (*AuditReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AuditReply) GetRangeId() uint64 {
@@ -6166,7 +6280,7 @@ type ReplicaAudit struct {
 
 func (x *ReplicaAudit) Reset() {
 	*x = ReplicaAudit{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[80]
+	mi := &file_latitude_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6178,7 +6292,7 @@ func (x *ReplicaAudit) String() string {
 func (*ReplicaAudit) ProtoMessage() {}
 
 func (x *ReplicaAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[80]
+	mi := &file_latitude_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6191,7 +6305,7 @@ func (x *ReplicaAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaAudit.ProtoReflect.Descriptor instead.
 func (*ReplicaAudit) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ReplicaAudit) GetNode() uint32 {
@@ -6276,7 +6390,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[81]
+	mi := &file_latitude_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6288,7 +6402,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[81]
+	mi := &file_latitude_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6301,7 +6415,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *User) GetName() string {
@@ -6371,7 +6485,7 @@ type RoleGrant struct {
 
 func (x *RoleGrant) Reset() {
 	*x = RoleGrant{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[82]
+	mi := &file_latitude_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6383,7 +6497,7 @@ func (x *RoleGrant) String() string {
 func (*RoleGrant) ProtoMessage() {}
 
 func (x *RoleGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[82]
+	mi := &file_latitude_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6396,7 +6510,7 @@ func (x *RoleGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleGrant.ProtoReflect.Descriptor instead.
 func (*RoleGrant) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RoleGrant) GetName() string {
@@ -6456,7 +6570,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[83]
+	mi := &file_latitude_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6468,7 +6582,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[83]
+	mi := &file_latitude_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6481,7 +6595,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -6559,7 +6673,7 @@ type SetUserReply struct {
 
 func (x *SetUserReply) Reset() {
 	*x = SetUserReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	mi := &file_latitude_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6571,7 +6685,7 @@ func (x *SetUserReply) String() string {
 func (*SetUserReply) ProtoMessage() {}
 
 func (x *SetUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	mi := &file_latitude_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6584,7 +6698,7 @@ func (x *SetUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserReply.ProtoReflect.Descriptor instead.
 func (*SetUserReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SetUserReply) GetUser() *User {
@@ -6614,7 +6728,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[85]
+	mi := &file_latitude_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6626,7 +6740,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[85]
+	mi := &file_latitude_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6639,7 +6753,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SetRoleRequest) GetRole() *RoleGrant {
@@ -6671,7 +6785,7 @@ type SetRoleReply struct {
 
 func (x *SetRoleReply) Reset() {
 	*x = SetRoleReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[86]
+	mi := &file_latitude_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6683,7 +6797,7 @@ func (x *SetRoleReply) String() string {
 func (*SetRoleReply) ProtoMessage() {}
 
 func (x *SetRoleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[86]
+	mi := &file_latitude_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6696,7 +6810,7 @@ func (x *SetRoleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleReply.ProtoReflect.Descriptor instead.
 func (*SetRoleReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 type ListUsersRequest struct {
@@ -6707,7 +6821,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[87]
+	mi := &file_latitude_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6719,7 +6833,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[87]
+	mi := &file_latitude_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6732,7 +6846,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 type ListUsersReply struct {
@@ -6745,7 +6859,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[88]
+	mi := &file_latitude_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6757,7 +6871,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[88]
+	mi := &file_latitude_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6770,7 +6884,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -6788,14 +6902,17 @@ func (x *ListUsersReply) GetRoles() []*RoleGrant {
 }
 
 type ExportKeyspacesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For restores: the call fails as CreateKeyspace would with these settings, except that the name may be in use.
+	// Nodes below feature level 6 ignore it.
+	Check         *CreateKeyspaceRequest `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExportKeyspacesRequest) Reset() {
 	*x = ExportKeyspacesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[89]
+	mi := &file_latitude_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6807,7 +6924,7 @@ func (x *ExportKeyspacesRequest) String() string {
 func (*ExportKeyspacesRequest) ProtoMessage() {}
 
 func (x *ExportKeyspacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[89]
+	mi := &file_latitude_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6820,7 +6937,14 @@ func (x *ExportKeyspacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyspacesRequest.ProtoReflect.Descriptor instead.
 func (*ExportKeyspacesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *ExportKeyspacesRequest) GetCheck() *CreateKeyspaceRequest {
+	if x != nil {
+		return x.Check
+	}
+	return nil
 }
 
 type ExportKeyspacesReply struct {
@@ -6832,7 +6956,7 @@ type ExportKeyspacesReply struct {
 
 func (x *ExportKeyspacesReply) Reset() {
 	*x = ExportKeyspacesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[90]
+	mi := &file_latitude_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6844,7 +6968,7 @@ func (x *ExportKeyspacesReply) String() string {
 func (*ExportKeyspacesReply) ProtoMessage() {}
 
 func (x *ExportKeyspacesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[90]
+	mi := &file_latitude_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6857,7 +6981,7 @@ func (x *ExportKeyspacesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyspacesReply.ProtoReflect.Descriptor instead.
 func (*ExportKeyspacesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ExportKeyspacesReply) GetKeyspaces() []*ExportedKeyspace {
@@ -6879,7 +7003,7 @@ type ExportedKeyspace struct {
 
 func (x *ExportedKeyspace) Reset() {
 	*x = ExportedKeyspace{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[91]
+	mi := &file_latitude_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6891,7 +7015,7 @@ func (x *ExportedKeyspace) String() string {
 func (*ExportedKeyspace) ProtoMessage() {}
 
 func (x *ExportedKeyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[91]
+	mi := &file_latitude_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6904,7 +7028,7 @@ func (x *ExportedKeyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportedKeyspace.ProtoReflect.Descriptor instead.
 func (*ExportedKeyspace) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ExportedKeyspace) GetKeyspaceId() uint32 {
@@ -6929,7 +7053,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[92]
+	mi := &file_latitude_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6941,7 +7065,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[92]
+	mi := &file_latitude_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6954,7 +7078,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 // Roles, and users with their credentials.
@@ -6968,7 +7092,7 @@ type Accounts struct {
 
 func (x *Accounts) Reset() {
 	*x = Accounts{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[93]
+	mi := &file_latitude_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6980,7 +7104,7 @@ func (x *Accounts) String() string {
 func (*Accounts) ProtoMessage() {}
 
 func (x *Accounts) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[93]
+	mi := &file_latitude_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6993,7 +7117,7 @@ func (x *Accounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Accounts.ProtoReflect.Descriptor instead.
 func (*Accounts) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Accounts) GetRoles() []*RoleGrant {
@@ -7024,7 +7148,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[94]
+	mi := &file_latitude_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7036,7 +7160,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[94]
+	mi := &file_latitude_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7049,7 +7173,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Account) GetUser() *User {
@@ -7083,7 +7207,7 @@ type ImportUsersReply struct {
 
 func (x *ImportUsersReply) Reset() {
 	*x = ImportUsersReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[95]
+	mi := &file_latitude_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7095,7 +7219,7 @@ func (x *ImportUsersReply) String() string {
 func (*ImportUsersReply) ProtoMessage() {}
 
 func (x *ImportUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[95]
+	mi := &file_latitude_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7108,7 +7232,7 @@ func (x *ImportUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUsersReply.ProtoReflect.Descriptor instead.
 func (*ImportUsersReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ImportUsersReply) GetKept() []string {
@@ -7126,7 +7250,7 @@ type SurveyStoreRequest struct {
 
 func (x *SurveyStoreRequest) Reset() {
 	*x = SurveyStoreRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[96]
+	mi := &file_latitude_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7138,7 +7262,7 @@ func (x *SurveyStoreRequest) String() string {
 func (*SurveyStoreRequest) ProtoMessage() {}
 
 func (x *SurveyStoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[96]
+	mi := &file_latitude_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7151,7 +7275,7 @@ func (x *SurveyStoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStoreRequest.ProtoReflect.Descriptor instead.
 func (*SurveyStoreRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 type SurveyStoreReply struct {
@@ -7164,7 +7288,7 @@ type SurveyStoreReply struct {
 
 func (x *SurveyStoreReply) Reset() {
 	*x = SurveyStoreReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[97]
+	mi := &file_latitude_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7176,7 +7300,7 @@ func (x *SurveyStoreReply) String() string {
 func (*SurveyStoreReply) ProtoMessage() {}
 
 func (x *SurveyStoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[97]
+	mi := &file_latitude_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7189,7 +7313,7 @@ func (x *SurveyStoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStoreReply.ProtoReflect.Descriptor instead.
 func (*SurveyStoreReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SurveyStoreReply) GetSurvey() []byte {
@@ -7211,7 +7335,7 @@ type ApplyRecoveryRequest struct {
 
 func (x *ApplyRecoveryRequest) Reset() {
 	*x = ApplyRecoveryRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	mi := &file_latitude_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7223,7 +7347,7 @@ func (x *ApplyRecoveryRequest) String() string {
 func (*ApplyRecoveryRequest) ProtoMessage() {}
 
 func (x *ApplyRecoveryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	mi := &file_latitude_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7236,7 +7360,7 @@ func (x *ApplyRecoveryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRecoveryRequest.ProtoReflect.Descriptor instead.
 func (*ApplyRecoveryRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ApplyRecoveryRequest) GetPlan() []byte {
@@ -7261,7 +7385,7 @@ type ApplyRecoveryReply struct {
 
 func (x *ApplyRecoveryReply) Reset() {
 	*x = ApplyRecoveryReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[99]
+	mi := &file_latitude_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7273,7 +7397,7 @@ func (x *ApplyRecoveryReply) String() string {
 func (*ApplyRecoveryReply) ProtoMessage() {}
 
 func (x *ApplyRecoveryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[99]
+	mi := &file_latitude_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7286,7 +7410,1557 @@ func (x *ApplyRecoveryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRecoveryReply.ProtoReflect.Descriptor instead.
 func (*ApplyRecoveryReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{100}
+}
+
+type ListTransactionsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTransactionsRequest) Reset() {
+	*x = ListTransactionsRequest{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[101]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTransactionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTransactionsRequest) ProtoMessage() {}
+
+func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[101]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
+func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{101}
+}
+
+type ListTransactionsReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The oldest first. At most 50.
+	Transactions []*OpenTransaction `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
+	// Whether more transactions are open.
+	HasMore       bool `protobuf:"varint,2,opt,name=has_more,json=hasMore,proto3" json:"has_more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTransactionsReply) Reset() {
+	*x = ListTransactionsReply{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[102]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTransactionsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTransactionsReply) ProtoMessage() {}
+
+func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[102]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
+func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{102}
+}
+
+func (x *ListTransactionsReply) GetTransactions() []*OpenTransaction {
+	if x != nil {
+		return x.Transactions
+	}
+	return nil
+}
+
+func (x *ListTransactionsReply) GetHasMore() bool {
+	if x != nil {
+		return x.HasMore
+	}
+	return false
+}
+
+// A transaction that has a record in some range.
+type OpenTransaction struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its operation id, for display.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The node that received the request.
+	Coordinator uint32 `protobuf:"varint,2,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
+	// The time since its first vote.
+	AgeMs uint64 `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// Whether some range has applied its writes.
+	Committed bool              `protobuf:"varint,4,opt,name=committed,proto3" json:"committed,omitempty"`
+	Keys      []*TransactionKey `protobuf:"bytes,5,rep,name=keys,proto3" json:"keys,omitempty"`
+	// The ranges that did not reply to the last attempt to settle it.
+	WaitsFor      []*AwaitedRange `protobuf:"bytes,6,rep,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	StoppedFolds  []*StoppedFold  `protobuf:"bytes,7,rep,name=stopped_folds,json=stoppedFolds,proto3" json:"stopped_folds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenTransaction) Reset() {
+	*x = OpenTransaction{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[103]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenTransaction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenTransaction) ProtoMessage() {}
+
+func (x *OpenTransaction) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[103]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenTransaction.ProtoReflect.Descriptor instead.
+func (*OpenTransaction) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{103}
+}
+
+func (x *OpenTransaction) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *OpenTransaction) GetCoordinator() uint32 {
+	if x != nil {
+		return x.Coordinator
+	}
+	return 0
+}
+
+func (x *OpenTransaction) GetAgeMs() uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *OpenTransaction) GetCommitted() bool {
+	if x != nil {
+		return x.Committed
+	}
+	return false
+}
+
+func (x *OpenTransaction) GetKeys() []*TransactionKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *OpenTransaction) GetWaitsFor() []*AwaitedRange {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return nil
+}
+
+func (x *OpenTransaction) GetStoppedFolds() []*StoppedFold {
+	if x != nil {
+		return x.StoppedFolds
+	}
+	return nil
+}
+
+type TransactionKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty if the keyspace was dropped.
+	Keyspace string `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// Absent unless the caller may read the key.
+	Key     []byte `protobuf:"bytes,2,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	RangeId uint64 `protobuf:"varint,3,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	// Whether a reachable replica has a lock on it.
+	Locked        bool `protobuf:"varint,4,opt,name=locked,proto3" json:"locked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TransactionKey) Reset() {
+	*x = TransactionKey{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[104]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TransactionKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TransactionKey) ProtoMessage() {}
+
+func (x *TransactionKey) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[104]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TransactionKey.ProtoReflect.Descriptor instead.
+func (*TransactionKey) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{104}
+}
+
+func (x *TransactionKey) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *TransactionKey) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *TransactionKey) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *TransactionKey) GetLocked() bool {
+	if x != nil {
+		return x.Locked
+	}
+	return false
+}
+
+type AwaitedRange struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	RangeId uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	// The last error.
+	Error         string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AwaitedRange) Reset() {
+	*x = AwaitedRange{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AwaitedRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AwaitedRange) ProtoMessage() {}
+
+func (x *AwaitedRange) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AwaitedRange.ProtoReflect.Descriptor instead.
+func (*AwaitedRange) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{105}
+}
+
+func (x *AwaitedRange) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *AwaitedRange) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+// The local writes of an origin stay out of a range's Raft log, because one of them has a locked key.
+type StoppedFold struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Origin        uint32                 `protobuf:"varint,2,opt,name=origin,proto3" json:"origin,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoppedFold) Reset() {
+	*x = StoppedFold{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoppedFold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoppedFold) ProtoMessage() {}
+
+func (x *StoppedFold) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoppedFold.ProtoReflect.Descriptor instead.
+func (*StoppedFold) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{106}
+}
+
+func (x *StoppedFold) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *StoppedFold) GetOrigin() uint32 {
+	if x != nil {
+		return x.Origin
+	}
+	return 0
+}
+
+type ListEventsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The maximum age in milliseconds. 0: any.
+	AgeMaxMs uint64 `protobuf:"varint,1,opt,name=age_max_ms,json=ageMaxMs,proto3" json:"age_max_ms,omitempty"`
+	// Empty: all kinds but `slow`.
+	Kinds []string `protobuf:"bytes,2,rep,name=kinds,proto3" json:"kinds,omitempty"`
+	// Only this many of the newest events. 0, and at most: 10,000.
+	Limit         uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListEventsRequest) Reset() {
+	*x = ListEventsRequest{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[107]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListEventsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListEventsRequest) ProtoMessage() {}
+
+func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[107]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
+func (*ListEventsRequest) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{107}
+}
+
+func (x *ListEventsRequest) GetAgeMaxMs() uint64 {
+	if x != nil {
+		return x.AgeMaxMs
+	}
+	return 0
+}
+
+func (x *ListEventsRequest) GetKinds() []string {
+	if x != nil {
+		return x.Kinds
+	}
+	return nil
+}
+
+func (x *ListEventsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type ListEventsReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The oldest first.
+	Events        []*ClusterEvent `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	Missing       []*MissingNode  `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListEventsReply) Reset() {
+	*x = ListEventsReply{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[108]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListEventsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListEventsReply) ProtoMessage() {}
+
+func (x *ListEventsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[108]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListEventsReply.ProtoReflect.Descriptor instead.
+func (*ListEventsReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{108}
+}
+
+func (x *ListEventsReply) GetEvents() []*ClusterEvent {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+func (x *ListEventsReply) GetMissing() []*MissingNode {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+type ClusterEvent struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node that recorded the event, and the time on its clock.
+	Node   uint32 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	UnixMs uint64 `protobuf:"varint,2,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	// `election`, `move`, `split`, `health`, `setting` or `slow`.
+	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
+	// A human-readable description.
+	Message       string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterEvent) Reset() {
+	*x = ClusterEvent{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[109]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterEvent) ProtoMessage() {}
+
+func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[109]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
+func (*ClusterEvent) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{109}
+}
+
+func (x *ClusterEvent) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *ClusterEvent) GetUnixMs() uint64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
+}
+
+func (x *ClusterEvent) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+// A node whose part of a reply is missing.
+type MissingNode struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Why           string                 `protobuf:"bytes,2,opt,name=why,proto3" json:"why,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MissingNode) Reset() {
+	*x = MissingNode{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[110]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MissingNode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MissingNode) ProtoMessage() {}
+
+func (x *MissingNode) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[110]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
+func (*MissingNode) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{110}
+}
+
+func (x *MissingNode) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *MissingNode) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+type HistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the samples include histograms. If not, samples without errors are omitted.
+	Latencies     bool `protobuf:"varint,1,opt,name=latencies,proto3" json:"latencies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryRequest) Reset() {
+	*x = HistoryRequest{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[111]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryRequest) ProtoMessage() {}
+
+func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[111]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
+func (*HistoryRequest) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{111}
+}
+
+func (x *HistoryRequest) GetLatencies() bool {
+	if x != nil {
+		return x.Latencies
+	}
+	return false
+}
+
+type HistoryReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The oldest first. The last one is not complete yet.
+	Samples []*HistorySample `protobuf:"bytes,1,rep,name=samples,proto3" json:"samples,omitempty"`
+	Missing []*MissingNode   `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
+	// The serving node's clock, in Unix milliseconds.
+	NowUnixMs     uint64 `protobuf:"varint,3,opt,name=now_unix_ms,json=nowUnixMs,proto3" json:"now_unix_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryReply) Reset() {
+	*x = HistoryReply{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[112]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryReply) ProtoMessage() {}
+
+func (x *HistoryReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[112]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryReply.ProtoReflect.Descriptor instead.
+func (*HistoryReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{112}
+}
+
+func (x *HistoryReply) GetSamples() []*HistorySample {
+	if x != nil {
+		return x.Samples
+	}
+	return nil
+}
+
+func (x *HistoryReply) GetMissing() []*MissingNode {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+func (x *HistoryReply) GetNowUnixMs() uint64 {
+	if x != nil {
+		return x.NowUnixMs
+	}
+	return 0
+}
+
+// The requests of clients that ended in one interval.
+type HistorySample struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	FromUnixMs uint64                 `protobuf:"varint,1,opt,name=from_unix_ms,json=fromUnixMs,proto3" json:"from_unix_ms,omitempty"`
+	ToUnixMs   uint64                 `protobuf:"varint,2,opt,name=to_unix_ms,json=toUnixMs,proto3" json:"to_unix_ms,omitempty"`
+	// The successful requests of this interval only.
+	Latencies []*Latencies `protobuf:"bytes,3,rep,name=latencies,proto3" json:"latencies,omitempty"`
+	// The failed ones, without redirects.
+	Errors        []*ErrorCount `protobuf:"bytes,4,rep,name=errors,proto3" json:"errors,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistorySample) Reset() {
+	*x = HistorySample{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[113]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistorySample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistorySample) ProtoMessage() {}
+
+func (x *HistorySample) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[113]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
+func (*HistorySample) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{113}
+}
+
+func (x *HistorySample) GetFromUnixMs() uint64 {
+	if x != nil {
+		return x.FromUnixMs
+	}
+	return 0
+}
+
+func (x *HistorySample) GetToUnixMs() uint64 {
+	if x != nil {
+		return x.ToUnixMs
+	}
+	return 0
+}
+
+func (x *HistorySample) GetLatencies() []*Latencies {
+	if x != nil {
+		return x.Latencies
+	}
+	return nil
+}
+
+func (x *HistorySample) GetErrors() []*ErrorCount {
+	if x != nil {
+		return x.Errors
+	}
+	return nil
+}
+
+type ErrorCount struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Reason        string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	Count         uint64                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ErrorCount) Reset() {
+	*x = ErrorCount{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[114]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ErrorCount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ErrorCount) ProtoMessage() {}
+
+func (x *ErrorCount) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[114]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ErrorCount.ProtoReflect.Descriptor instead.
+func (*ErrorCount) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{114}
+}
+
+func (x *ErrorCount) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ErrorCount) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+type DiagnoseRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 0: the serving node.
+	Node          uint32 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiagnoseRequest) Reset() {
+	*x = DiagnoseRequest{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[115]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiagnoseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiagnoseRequest) ProtoMessage() {}
+
+func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[115]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiagnoseRequest.ProtoReflect.Descriptor instead.
+func (*DiagnoseRequest) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{115}
+}
+
+func (x *DiagnoseRequest) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+type DiagnoseReply struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Status *StatusReply           `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	// As OpenMetrics text, with hot keys hidden.
+	Metrics string `protobuf:"bytes,2,opt,name=metrics,proto3" json:"metrics,omitempty"`
+	// The settings at the node's start, as TOML.
+	Config        string           `protobuf:"bytes,3,opt,name=config,proto3" json:"config,omitempty"`
+	Settings      *RuntimeSettings `protobuf:"bytes,4,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiagnoseReply) Reset() {
+	*x = DiagnoseReply{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[116]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiagnoseReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiagnoseReply) ProtoMessage() {}
+
+func (x *DiagnoseReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[116]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiagnoseReply.ProtoReflect.Descriptor instead.
+func (*DiagnoseReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{116}
+}
+
+func (x *DiagnoseReply) GetStatus() *StatusReply {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+func (x *DiagnoseReply) GetMetrics() string {
+	if x != nil {
+		return x.Metrics
+	}
+	return ""
+}
+
+func (x *DiagnoseReply) GetConfig() string {
+	if x != nil {
+		return x.Config
+	}
+	return ""
+}
+
+func (x *DiagnoseReply) GetSettings() *RuntimeSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+type ConfigureRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 0: all nodes.
+	Node uint32 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	// A field that is absent keeps its value.
+	Settings      *RuntimeSettings `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfigureRequest) Reset() {
+	*x = ConfigureRequest{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[117]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfigureRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfigureRequest) ProtoMessage() {}
+
+func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[117]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfigureRequest.ProtoReflect.Descriptor instead.
+func (*ConfigureRequest) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{117}
+}
+
+func (x *ConfigureRequest) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *ConfigureRequest) GetSettings() *RuntimeSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+type ConfigureReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Nodes []*NodeSettings        `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// These nodes may still have the old values.
+	Missing       []*MissingNode `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfigureReply) Reset() {
+	*x = ConfigureReply{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[118]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfigureReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfigureReply) ProtoMessage() {}
+
+func (x *ConfigureReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[118]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfigureReply.ProtoReflect.Descriptor instead.
+func (*ConfigureReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{118}
+}
+
+func (x *ConfigureReply) GetNodes() []*NodeSettings {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *ConfigureReply) GetMissing() []*MissingNode {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+type NodeSettings struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Settings      *RuntimeSettings       `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeSettings) Reset() {
+	*x = NodeSettings{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[119]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeSettings) ProtoMessage() {}
+
+func (x *NodeSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[119]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeSettings.ProtoReflect.Descriptor instead.
+func (*NodeSettings) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{119}
+}
+
+func (x *NodeSettings) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *NodeSettings) GetSettings() *RuntimeSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+// The settings that change without a restart. Each has a flag of `latitude start` with the same name.
+type RuntimeSettings struct {
+	state                    protoimpl.MessageState `protogen:"open.v1"`
+	LogLevel                 *string                `protobuf:"bytes,1,opt,name=log_level,json=logLevel,proto3,oneof" json:"log_level,omitempty"`
+	SlowRequestMs            *uint64                `protobuf:"varint,2,opt,name=slow_request_ms,json=slowRequestMs,proto3,oneof" json:"slow_request_ms,omitempty"`
+	SnapshotBytesPerSecond   *uint64                `protobuf:"varint,3,opt,name=snapshot_bytes_per_second,json=snapshotBytesPerSecond,proto3,oneof" json:"snapshot_bytes_per_second,omitempty"`
+	BackgroundBytesPerSecond *uint64                `protobuf:"varint,4,opt,name=background_bytes_per_second,json=backgroundBytesPerSecond,proto3,oneof" json:"background_bytes_per_second,omitempty"`
+	ReplaceAfterMs           *uint64                `protobuf:"varint,5,opt,name=replace_after_ms,json=replaceAfterMs,proto3,oneof" json:"replace_after_ms,omitempty"`
+	unknownFields            protoimpl.UnknownFields
+	sizeCache                protoimpl.SizeCache
+}
+
+func (x *RuntimeSettings) Reset() {
+	*x = RuntimeSettings{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[120]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RuntimeSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RuntimeSettings) ProtoMessage() {}
+
+func (x *RuntimeSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[120]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RuntimeSettings.ProtoReflect.Descriptor instead.
+func (*RuntimeSettings) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{120}
+}
+
+func (x *RuntimeSettings) GetLogLevel() string {
+	if x != nil && x.LogLevel != nil {
+		return *x.LogLevel
+	}
+	return ""
+}
+
+func (x *RuntimeSettings) GetSlowRequestMs() uint64 {
+	if x != nil && x.SlowRequestMs != nil {
+		return *x.SlowRequestMs
+	}
+	return 0
+}
+
+func (x *RuntimeSettings) GetSnapshotBytesPerSecond() uint64 {
+	if x != nil && x.SnapshotBytesPerSecond != nil {
+		return *x.SnapshotBytesPerSecond
+	}
+	return 0
+}
+
+func (x *RuntimeSettings) GetBackgroundBytesPerSecond() uint64 {
+	if x != nil && x.BackgroundBytesPerSecond != nil {
+		return *x.BackgroundBytesPerSecond
+	}
+	return 0
+}
+
+func (x *RuntimeSettings) GetReplaceAfterMs() uint64 {
+	if x != nil && x.ReplaceAfterMs != nil {
+		return *x.ReplaceAfterMs
+	}
+	return 0
+}
+
+type RecordBackupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The backup's directory or bucket: 1 to 1024 bytes, without control characters.
+	Place       string   `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
+	KeyspaceIds []uint32 `protobuf:"varint,2,rep,packed,name=keyspace_ids,json=keyspaceIds,proto3" json:"keyspace_ids,omitempty"`
+	// The backup has all changes up to this commit timestamp. 0: a full backup begins.
+	Moment uint64 `protobuf:"fixed64,3,opt,name=moment,proto3" json:"moment,omitempty"`
+	// The planned time between two saves, or 0 if it is unknown.
+	EveryMs       uint64 `protobuf:"varint,4,opt,name=every_ms,json=everyMs,proto3" json:"every_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordBackupRequest) Reset() {
+	*x = RecordBackupRequest{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[121]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordBackupRequest) ProtoMessage() {}
+
+func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[121]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
+func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{121}
+}
+
+func (x *RecordBackupRequest) GetPlace() string {
+	if x != nil {
+		return x.Place
+	}
+	return ""
+}
+
+func (x *RecordBackupRequest) GetKeyspaceIds() []uint32 {
+	if x != nil {
+		return x.KeyspaceIds
+	}
+	return nil
+}
+
+func (x *RecordBackupRequest) GetMoment() uint64 {
+	if x != nil {
+		return x.Moment
+	}
+	return 0
+}
+
+func (x *RecordBackupRequest) GetEveryMs() uint64 {
+	if x != nil {
+		return x.EveryMs
+	}
+	return 0
+}
+
+type RecordBackupReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordBackupReply) Reset() {
+	*x = RecordBackupReply{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[122]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordBackupReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordBackupReply) ProtoMessage() {}
+
+func (x *RecordBackupReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[122]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordBackupReply.ProtoReflect.Descriptor instead.
+func (*RecordBackupReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{122}
+}
+
+type ForgetBackupRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Place         string                 `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetBackupRequest) Reset() {
+	*x = ForgetBackupRequest{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[123]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetBackupRequest) ProtoMessage() {}
+
+func (x *ForgetBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[123]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetBackupRequest.ProtoReflect.Descriptor instead.
+func (*ForgetBackupRequest) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{123}
+}
+
+func (x *ForgetBackupRequest) GetPlace() string {
+	if x != nil {
+		return x.Place
+	}
+	return ""
+}
+
+type ForgetBackupReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if the place had no record.
+	Found         bool `protobuf:"varint,1,opt,name=found,proto3" json:"found,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetBackupReply) Reset() {
+	*x = ForgetBackupReply{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[124]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetBackupReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetBackupReply) ProtoMessage() {}
+
+func (x *ForgetBackupReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[124]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetBackupReply.ProtoReflect.Descriptor instead.
+func (*ForgetBackupReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{124}
+}
+
+func (x *ForgetBackupReply) GetFound() bool {
+	if x != nil {
+		return x.Found
+	}
+	return false
+}
+
+type BackupStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Place string                 `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
+	// Its newest moment, or 0 before its first save is complete.
+	Moment uint64 `protobuf:"fixed64,2,opt,name=moment,proto3" json:"moment,omitempty"`
+	// The time since that moment, or since the first save began.
+	AgeMs uint64 `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// Whether its next save is late.
+	Overdue bool `protobuf:"varint,4,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	// How much longer the cluster keeps the deletions that its next save needs.
+	HoldLeftMs    uint64 `protobuf:"varint,5,opt,name=hold_left_ms,json=holdLeftMs,proto3" json:"hold_left_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupStatus) Reset() {
+	*x = BackupStatus{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[125]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupStatus) ProtoMessage() {}
+
+func (x *BackupStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[125]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
+func (*BackupStatus) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{125}
+}
+
+func (x *BackupStatus) GetPlace() string {
+	if x != nil {
+		return x.Place
+	}
+	return ""
+}
+
+func (x *BackupStatus) GetMoment() uint64 {
+	if x != nil {
+		return x.Moment
+	}
+	return 0
+}
+
+func (x *BackupStatus) GetAgeMs() uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *BackupStatus) GetOverdue() bool {
+	if x != nil {
+		return x.Overdue
+	}
+	return false
+}
+
+func (x *BackupStatus) GetHoldLeftMs() uint64 {
+	if x != nil {
+		return x.HoldLeftMs
+	}
+	return 0
+}
+
+type ConsumerLag struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Keyspace string                 `protobuf:"bytes,2,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// The age of the events that it is handling. Without a runner, at least the time since it last ran.
+	LagMs uint64 `protobuf:"varint,3,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
+	// Whether a runner holds its lock.
+	Running bool `protobuf:"varint,4,opt,name=running,proto3" json:"running,omitempty"`
+	// Whether its handler fails, or an error has stopped it.
+	Failing bool `protobuf:"varint,5,opt,name=failing,proto3" json:"failing,omitempty"`
+	// How much longer the cluster keeps the deletions that it needs.
+	HoldLeftMs    uint64 `protobuf:"varint,6,opt,name=hold_left_ms,json=holdLeftMs,proto3" json:"hold_left_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConsumerLag) Reset() {
+	*x = ConsumerLag{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[126]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConsumerLag) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConsumerLag) ProtoMessage() {}
+
+func (x *ConsumerLag) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[126]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConsumerLag.ProtoReflect.Descriptor instead.
+func (*ConsumerLag) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{126}
+}
+
+func (x *ConsumerLag) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ConsumerLag) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *ConsumerLag) GetLagMs() uint64 {
+	if x != nil {
+		return x.LagMs
+	}
+	return 0
+}
+
+func (x *ConsumerLag) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
+func (x *ConsumerLag) GetFailing() bool {
+	if x != nil {
+		return x.Failing
+	}
+	return false
+}
+
+func (x *ConsumerLag) GetHoldLeftMs() uint64 {
+	if x != nil {
+		return x.HoldLeftMs
+	}
+	return 0
 }
 
 var File_latitude_v1_admin_proto protoreflect.FileDescriptor
@@ -7302,7 +8976,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\fR\tclusterId\x12-\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x17.latitude.v1.NodeStatusR\x05nodes\x12\x18\n" +
 	"\acreated\x18\x03 \x01(\bR\acreated\"\x0f\n" +
-	"\rStatusRequest\"\x83\x06\n" +
+	"\rStatusRequest\"\xf0\x06\n" +
 	"\vStatusReply\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\fR\tclusterId\x12/\n" +
@@ -7332,7 +9006,9 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\vnot_serving\x18\x15 \x01(\tR\n" +
 	"notServing\x122\n" +
 	"\x06health\x18\x16 \x01(\v2\x1a.latitude.v1.ClusterHealthR\x06health\x12\x1a\n" +
-	"\bwarnings\x18\x17 \x03(\tR\bwarnings\"\xf3\x03\n" +
+	"\bwarnings\x18\x17 \x03(\tR\bwarnings\x123\n" +
+	"\abackups\x18\x1e \x03(\v2\x19.latitude.v1.BackupStatusR\abackups\x126\n" +
+	"\tconsumers\x18\x1f \x03(\v2\x18.latitude.v1.ConsumerLagR\tconsumers\"\xf3\x03\n" +
 	"\rClusterHealth\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\rR\x06ranges\x12!\n" +
@@ -7399,11 +9075,12 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x06ranges\x18\x01 \x03(\v2\x18.latitude.v1.RangeStatusR\x06ranges\"L\n" +
 	"\x11ListDeltasRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x1b\n" +
-	"\tall_nodes\x18\x02 \x01(\bR\ballNodes\"\x90\x01\n" +
+	"\tall_nodes\x18\x02 \x01(\bR\ballNodes\"\xa6\x01\n" +
 	"\x0fListDeltasReply\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x123\n" +
 	"\x06deltas\x18\x02 \x03(\v2\x1b.latitude.v1.UnfoldedDeltasR\x06deltas\x124\n" +
-	"\x06others\x18\x03 \x03(\v2\x1c.latitude.v1.ListDeltasReplyR\x06others\"\x96\x02\n" +
+	"\x06others\x18\x03 \x03(\v2\x1c.latitude.v1.ListDeltasReplyR\x06others\x12\x14\n" +
+	"\x05clock\x18\x04 \x01(\x06R\x05clock\"\x96\x02\n" +
 	"\x0eUnfoldedDeltas\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x16\n" +
@@ -7572,10 +9249,11 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x10\n" +
-	"\x03why\x18\x04 \x01(\tR\x03why\"?\n" +
+	"\x03why\x18\x04 \x01(\tR\x03why\"\\\n" +
 	"\vLoadRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\rR\x05limit\"\x9e\x02\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x1b\n" +
+	"\trange_ids\x18\x03 \x03(\x04R\brangeIds\"\xd7\x02\n" +
 	"\tLoadReply\x12+\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x15.latitude.v1.NodeLoadR\x05nodes\x121\n" +
 	"\aregions\x18\x02 \x03(\v2\x17.latitude.v1.RegionLoadR\aregions\x12.\n" +
@@ -7584,7 +9262,12 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\vrange_count\x18\x05 \x01(\x04R\n" +
 	"rangeCount\x127\n" +
 	"\vround_trips\x18\x06 \x03(\v2\x16.latitude.v1.RoundTripR\n" +
-	"roundTrips\"m\n" +
+	"roundTrips\x127\n" +
+	"\tkeyspaces\x18\a \x03(\v2\x19.latitude.v1.KeyspaceLoadR\tkeyspaces\"l\n" +
+	"\fKeyspaceLoad\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12*\n" +
+	"\x06served\x18\x03 \x01(\v2\x12.latitude.v1.RatesR\x06served\"m\n" +
 	"\tRoundTrip\x12\x1f\n" +
 	"\vfrom_region\x18\x01 \x01(\tR\n" +
 	"fromRegion\x12\x1b\n" +
@@ -7621,7 +9304,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"RegionLoad\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12&\n" +
-	"\x04sent\x18\x02 \x01(\v2\x12.latitude.v1.RatesR\x04sent\"\xff\x01\n" +
+	"\x04sent\x18\x02 \x01(\v2\x12.latitude.v1.RatesR\x04sent\"\xa0\x02\n" +
 	"\tRangeLoad\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x14\n" +
@@ -7630,7 +9313,9 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x06leader\x18\x05 \x01(\rR\x06leader\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x04R\x05bytes\x121\n" +
 	"\aregions\x18\a \x03(\v2\x17.latitude.v1.RegionLoadR\aregions\x12%\n" +
-	"\x04heat\x18\b \x01(\x0e2\x11.latitude.v1.HeatR\x04heatB\x06\n" +
+	"\x04heat\x18\b \x01(\x0e2\x11.latitude.v1.HeatR\x04heat\x12\x1f\n" +
+	"\vlag_entries\x18\t \x01(\x04R\n" +
+	"lagEntriesB\x06\n" +
 	"\x04_end\"r\n" +
 	"\x06HotKey\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1a\n" +
@@ -7810,8 +9495,9 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x10ListUsersRequest\"g\n" +
 	"\x0eListUsersReply\x12'\n" +
 	"\x05users\x18\x01 \x03(\v2\x11.latitude.v1.UserR\x05users\x12,\n" +
-	"\x05roles\x18\x02 \x03(\v2\x16.latitude.v1.RoleGrantR\x05roles\"\x18\n" +
-	"\x16ExportKeyspacesRequest\"S\n" +
+	"\x05roles\x18\x02 \x03(\v2\x16.latitude.v1.RoleGrantR\x05roles\"R\n" +
+	"\x16ExportKeyspacesRequest\x128\n" +
+	"\x05check\x18\x01 \x01(\v2\".latitude.v1.CreateKeyspaceRequestR\x05check\"S\n" +
 	"\x14ExportKeyspacesReply\x12;\n" +
 	"\tkeyspaces\x18\x01 \x03(\v2\x1d.latitude.v1.ExportedKeyspaceR\tkeyspaces\"s\n" +
 	"\x10ExportedKeyspace\x12\x1f\n" +
@@ -7834,7 +9520,117 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x14ApplyRecoveryRequest\x12\x12\n" +
 	"\x04plan\x18\x01 \x01(\fR\x04plan\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\bR\x05check\"\x14\n" +
-	"\x12ApplyRecoveryReply*g\n" +
+	"\x12ApplyRecoveryReply\"\x19\n" +
+	"\x17ListTransactionsRequest\"t\n" +
+	"\x15ListTransactionsReply\x12@\n" +
+	"\ftransactions\x18\x01 \x03(\v2\x1c.latitude.v1.OpenTransactionR\ftransactions\x12\x19\n" +
+	"\bhas_more\x18\x02 \x01(\bR\ahasMore\"\xa0\x02\n" +
+	"\x0fOpenTransaction\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12 \n" +
+	"\vcoordinator\x18\x02 \x01(\rR\vcoordinator\x12\x15\n" +
+	"\x06age_ms\x18\x03 \x01(\x04R\x05ageMs\x12\x1c\n" +
+	"\tcommitted\x18\x04 \x01(\bR\tcommitted\x12/\n" +
+	"\x04keys\x18\x05 \x03(\v2\x1b.latitude.v1.TransactionKeyR\x04keys\x126\n" +
+	"\twaits_for\x18\x06 \x03(\v2\x19.latitude.v1.AwaitedRangeR\bwaitsFor\x12=\n" +
+	"\rstopped_folds\x18\a \x03(\v2\x18.latitude.v1.StoppedFoldR\fstoppedFolds\"~\n" +
+	"\x0eTransactionKey\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x15\n" +
+	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x88\x01\x01\x12\x19\n" +
+	"\brange_id\x18\x03 \x01(\x04R\arangeId\x12\x16\n" +
+	"\x06locked\x18\x04 \x01(\bR\x06lockedB\x06\n" +
+	"\x04_key\"?\n" +
+	"\fAwaitedRange\x12\x19\n" +
+	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"@\n" +
+	"\vStoppedFold\x12\x19\n" +
+	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x16\n" +
+	"\x06origin\x18\x02 \x01(\rR\x06origin\"]\n" +
+	"\x11ListEventsRequest\x12\x1c\n" +
+	"\n" +
+	"age_max_ms\x18\x01 \x01(\x04R\bageMaxMs\x12\x14\n" +
+	"\x05kinds\x18\x02 \x03(\tR\x05kinds\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\"x\n" +
+	"\x0fListEventsReply\x121\n" +
+	"\x06events\x18\x01 \x03(\v2\x19.latitude.v1.ClusterEventR\x06events\x122\n" +
+	"\amissing\x18\x02 \x03(\v2\x18.latitude.v1.MissingNodeR\amissing\"i\n" +
+	"\fClusterEvent\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\rR\x04node\x12\x17\n" +
+	"\aunix_ms\x18\x02 \x01(\x04R\x06unixMs\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x18\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\"3\n" +
+	"\vMissingNode\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\rR\x04node\x12\x10\n" +
+	"\x03why\x18\x02 \x01(\tR\x03why\".\n" +
+	"\x0eHistoryRequest\x12\x1c\n" +
+	"\tlatencies\x18\x01 \x01(\bR\tlatencies\"\x98\x01\n" +
+	"\fHistoryReply\x124\n" +
+	"\asamples\x18\x01 \x03(\v2\x1a.latitude.v1.HistorySampleR\asamples\x122\n" +
+	"\amissing\x18\x02 \x03(\v2\x18.latitude.v1.MissingNodeR\amissing\x12\x1e\n" +
+	"\vnow_unix_ms\x18\x03 \x01(\x04R\tnowUnixMs\"\xb6\x01\n" +
+	"\rHistorySample\x12 \n" +
+	"\ffrom_unix_ms\x18\x01 \x01(\x04R\n" +
+	"fromUnixMs\x12\x1c\n" +
+	"\n" +
+	"to_unix_ms\x18\x02 \x01(\x04R\btoUnixMs\x124\n" +
+	"\tlatencies\x18\x03 \x03(\v2\x16.latitude.v1.LatenciesR\tlatencies\x12/\n" +
+	"\x06errors\x18\x04 \x03(\v2\x17.latitude.v1.ErrorCountR\x06errors\":\n" +
+	"\n" +
+	"ErrorCount\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\"%\n" +
+	"\x0fDiagnoseRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\rR\x04node\"\xad\x01\n" +
+	"\rDiagnoseReply\x120\n" +
+	"\x06status\x18\x01 \x01(\v2\x18.latitude.v1.StatusReplyR\x06status\x12\x18\n" +
+	"\ametrics\x18\x02 \x01(\tR\ametrics\x12\x16\n" +
+	"\x06config\x18\x03 \x01(\tR\x06config\x128\n" +
+	"\bsettings\x18\x04 \x01(\v2\x1c.latitude.v1.RuntimeSettingsR\bsettings\"`\n" +
+	"\x10ConfigureRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\rR\x04node\x128\n" +
+	"\bsettings\x18\x02 \x01(\v2\x1c.latitude.v1.RuntimeSettingsR\bsettings\"u\n" +
+	"\x0eConfigureReply\x12/\n" +
+	"\x05nodes\x18\x01 \x03(\v2\x19.latitude.v1.NodeSettingsR\x05nodes\x122\n" +
+	"\amissing\x18\x02 \x03(\v2\x18.latitude.v1.MissingNodeR\amissing\"\\\n" +
+	"\fNodeSettings\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\rR\x04node\x128\n" +
+	"\bsettings\x18\x02 \x01(\v2\x1c.latitude.v1.RuntimeSettingsR\bsettings\"\x88\x03\n" +
+	"\x0fRuntimeSettings\x12 \n" +
+	"\tlog_level\x18\x01 \x01(\tH\x00R\blogLevel\x88\x01\x01\x12+\n" +
+	"\x0fslow_request_ms\x18\x02 \x01(\x04H\x01R\rslowRequestMs\x88\x01\x01\x12>\n" +
+	"\x19snapshot_bytes_per_second\x18\x03 \x01(\x04H\x02R\x16snapshotBytesPerSecond\x88\x01\x01\x12B\n" +
+	"\x1bbackground_bytes_per_second\x18\x04 \x01(\x04H\x03R\x18backgroundBytesPerSecond\x88\x01\x01\x12-\n" +
+	"\x10replace_after_ms\x18\x05 \x01(\x04H\x04R\x0ereplaceAfterMs\x88\x01\x01B\f\n" +
+	"\n" +
+	"_log_levelB\x12\n" +
+	"\x10_slow_request_msB\x1c\n" +
+	"\x1a_snapshot_bytes_per_secondB\x1e\n" +
+	"\x1c_background_bytes_per_secondB\x13\n" +
+	"\x11_replace_after_ms\"\x81\x01\n" +
+	"\x13RecordBackupRequest\x12\x14\n" +
+	"\x05place\x18\x01 \x01(\tR\x05place\x12!\n" +
+	"\fkeyspace_ids\x18\x02 \x03(\rR\vkeyspaceIds\x12\x16\n" +
+	"\x06moment\x18\x03 \x01(\x06R\x06moment\x12\x19\n" +
+	"\bevery_ms\x18\x04 \x01(\x04R\aeveryMs\"\x13\n" +
+	"\x11RecordBackupReply\"+\n" +
+	"\x13ForgetBackupRequest\x12\x14\n" +
+	"\x05place\x18\x01 \x01(\tR\x05place\")\n" +
+	"\x11ForgetBackupReply\x12\x14\n" +
+	"\x05found\x18\x01 \x01(\bR\x05found\"\x8f\x01\n" +
+	"\fBackupStatus\x12\x14\n" +
+	"\x05place\x18\x01 \x01(\tR\x05place\x12\x16\n" +
+	"\x06moment\x18\x02 \x01(\x06R\x06moment\x12\x15\n" +
+	"\x06age_ms\x18\x03 \x01(\x04R\x05ageMs\x12\x18\n" +
+	"\aoverdue\x18\x04 \x01(\bR\aoverdue\x12 \n" +
+	"\fhold_left_ms\x18\x05 \x01(\x04R\n" +
+	"holdLeftMs\"\xaa\x01\n" +
+	"\vConsumerLag\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x15\n" +
+	"\x06lag_ms\x18\x03 \x01(\x04R\x05lagMs\x12\x18\n" +
+	"\arunning\x18\x04 \x01(\bR\arunning\x12\x18\n" +
+	"\afailing\x18\x05 \x01(\bR\afailing\x12 \n" +
+	"\fhold_left_ms\x18\x06 \x01(\x04R\n" +
+	"holdLeftMs*g\n" +
 	"\tNodeState\x12\x1a\n" +
 	"\x16NODE_STATE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rNODE_STATE_UP\x10\x01\x12\x16\n" +
@@ -7883,7 +9679,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x19AUDIT_VERDICT_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13AUDIT_VERDICT_EQUAL\x10\x01\x12\x1c\n" +
 	"\x18AUDIT_VERDICT_INCOMPLETE\x10\x02\x12\x19\n" +
-	"\x15AUDIT_VERDICT_DIFFERS\x10\x032\xf8\x13\n" +
+	"\x15AUDIT_VERDICT_DIFFERS\x10\x032\x98\x18\n" +
 	"\x05Admin\x128\n" +
 	"\x04Init\x12\x18.latitude.v1.InitRequest\x1a\x16.latitude.v1.InitReply\x12>\n" +
 	"\x06Status\x12\x1a.latitude.v1.StatusRequest\x1a\x18.latitude.v1.StatusReply\x12G\n" +
@@ -7891,7 +9687,8 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"ListRanges\x12\x1e.latitude.v1.ListRangesRequest\x1a\x1c.latitude.v1.ListRangesReply\x12J\n" +
 	"\n" +
-	"ListDeltas\x12\x1e.latitude.v1.ListDeltasRequest\x1a\x1c.latitude.v1.ListDeltasReply\x12M\n" +
+	"ListDeltas\x12\x1e.latitude.v1.ListDeltasRequest\x1a\x1c.latitude.v1.ListDeltasReply\x12\\\n" +
+	"\x10ListTransactions\x12$.latitude.v1.ListTransactionsRequest\x1a\".latitude.v1.ListTransactionsReply\x12M\n" +
 	"\vListOrigins\x12\x1f.latitude.v1.ListOriginsRequest\x1a\x1d.latitude.v1.ListOriginsReply\x12G\n" +
 	"\tSetOrigin\x12\x1d.latitude.v1.SetOriginRequest\x1a\x1b.latitude.v1.SetOriginReply\x12V\n" +
 	"\x0eCreateKeyspace\x12\".latitude.v1.CreateKeyspaceRequest\x1a .latitude.v1.CreateKeyspaceReply\x12S\n" +
@@ -7918,10 +9715,17 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\aSetUser\x12\x1b.latitude.v1.SetUserRequest\x1a\x19.latitude.v1.SetUserReply\x12A\n" +
 	"\aSetRole\x12\x1b.latitude.v1.SetRoleRequest\x1a\x19.latitude.v1.SetRoleReply\x12G\n" +
 	"\tListUsers\x12\x1d.latitude.v1.ListUsersRequest\x1a\x1b.latitude.v1.ListUsersReply\x12Y\n" +
-	"\x0fExportKeyspaces\x12#.latitude.v1.ExportKeyspacesRequest\x1a!.latitude.v1.ExportKeyspacesReply\x12E\n" +
+	"\x0fExportKeyspaces\x12#.latitude.v1.ExportKeyspacesRequest\x1a!.latitude.v1.ExportKeyspacesReply\x12P\n" +
+	"\fRecordBackup\x12 .latitude.v1.RecordBackupRequest\x1a\x1e.latitude.v1.RecordBackupReply\x12P\n" +
+	"\fForgetBackup\x12 .latitude.v1.ForgetBackupRequest\x1a\x1e.latitude.v1.ForgetBackupReply\x12E\n" +
 	"\vExportUsers\x12\x1f.latitude.v1.ExportUsersRequest\x1a\x15.latitude.v1.Accounts\x12C\n" +
 	"\vImportUsers\x12\x15.latitude.v1.Accounts\x1a\x1d.latitude.v1.ImportUsersReply\x12;\n" +
-	"\x05Audit\x12\x19.latitude.v1.AuditRequest\x1a\x17.latitude.v1.AuditReply\x12M\n" +
+	"\x05Audit\x12\x19.latitude.v1.AuditRequest\x1a\x17.latitude.v1.AuditReply\x12J\n" +
+	"\n" +
+	"ListEvents\x12\x1e.latitude.v1.ListEventsRequest\x1a\x1c.latitude.v1.ListEventsReply\x12A\n" +
+	"\aHistory\x12\x1b.latitude.v1.HistoryRequest\x1a\x19.latitude.v1.HistoryReply\x12D\n" +
+	"\bDiagnose\x12\x1c.latitude.v1.DiagnoseRequest\x1a\x1a.latitude.v1.DiagnoseReply\x12G\n" +
+	"\tConfigure\x12\x1d.latitude.v1.ConfigureRequest\x1a\x1b.latitude.v1.ConfigureReply\x12M\n" +
 	"\vSurveyStore\x12\x1f.latitude.v1.SurveyStoreRequest\x1a\x1d.latitude.v1.SurveyStoreReply\x12S\n" +
 	"\rApplyRecovery\x12!.latitude.v1.ApplyRecoveryRequest\x1a\x1f.latitude.v1.ApplyRecoveryReplyb\x06proto3"
 
@@ -7938,278 +9742,340 @@ func file_latitude_v1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_latitude_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
+var file_latitude_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 127)
 var file_latitude_v1_admin_proto_goTypes = []any{
-	(NodeState)(0),                 // 0: latitude.v1.NodeState
-	(HeldBack)(0),                  // 1: latitude.v1.HeldBack
-	(OriginState)(0),               // 2: latitude.v1.OriginState
-	(ValueType)(0),                 // 3: latitude.v1.ValueType
-	(MoveState)(0),                 // 4: latitude.v1.MoveState
-	(Heat)(0),                      // 5: latitude.v1.Heat
-	(Survive)(0),                   // 6: latitude.v1.Survive
-	(AuditVerdict)(0),              // 7: latitude.v1.AuditVerdict
-	(SetUserRequest_Change)(0),     // 8: latitude.v1.SetUserRequest.Change
-	(*InitRequest)(nil),            // 9: latitude.v1.InitRequest
-	(*InitReply)(nil),              // 10: latitude.v1.InitReply
-	(*StatusRequest)(nil),          // 11: latitude.v1.StatusRequest
-	(*StatusReply)(nil),            // 12: latitude.v1.StatusReply
-	(*ClusterHealth)(nil),          // 13: latitude.v1.ClusterHealth
-	(*SnapshotStatus)(nil),         // 14: latitude.v1.SnapshotStatus
-	(*Shedding)(nil),               // 15: latitude.v1.Shedding
-	(*NeededNode)(nil),             // 16: latitude.v1.NeededNode
-	(*ListNodesRequest)(nil),       // 17: latitude.v1.ListNodesRequest
-	(*ListNodesReply)(nil),         // 18: latitude.v1.ListNodesReply
-	(*NodeStatus)(nil),             // 19: latitude.v1.NodeStatus
-	(*ListRangesRequest)(nil),      // 20: latitude.v1.ListRangesRequest
-	(*ListRangesReply)(nil),        // 21: latitude.v1.ListRangesReply
-	(*ListDeltasRequest)(nil),      // 22: latitude.v1.ListDeltasRequest
-	(*ListDeltasReply)(nil),        // 23: latitude.v1.ListDeltasReply
-	(*UnfoldedDeltas)(nil),         // 24: latitude.v1.UnfoldedDeltas
-	(*ListOriginsRequest)(nil),     // 25: latitude.v1.ListOriginsRequest
-	(*ListOriginsReply)(nil),       // 26: latitude.v1.ListOriginsReply
-	(*OriginStatus)(nil),           // 27: latitude.v1.OriginStatus
-	(*SetOriginRequest)(nil),       // 28: latitude.v1.SetOriginRequest
-	(*SetOriginReply)(nil),         // 29: latitude.v1.SetOriginReply
-	(*RangeStatus)(nil),            // 30: latitude.v1.RangeStatus
-	(*ReplicaStatus)(nil),          // 31: latitude.v1.ReplicaStatus
-	(*RegionReplicas)(nil),         // 32: latitude.v1.RegionReplicas
-	(*CreateKeyspaceRequest)(nil),  // 33: latitude.v1.CreateKeyspaceRequest
-	(*CreateKeyspaceReply)(nil),    // 34: latitude.v1.CreateKeyspaceReply
-	(*ListKeyspacesRequest)(nil),   // 35: latitude.v1.ListKeyspacesRequest
-	(*ListKeyspacesReply)(nil),     // 36: latitude.v1.ListKeyspacesReply
-	(*KeyspaceStatus)(nil),         // 37: latitude.v1.KeyspaceStatus
-	(*DropKeyspaceRequest)(nil),    // 38: latitude.v1.DropKeyspaceRequest
-	(*DropKeyspaceReply)(nil),      // 39: latitude.v1.DropKeyspaceReply
-	(*TransferLeaderRequest)(nil),  // 40: latitude.v1.TransferLeaderRequest
-	(*TransferLeaderReply)(nil),    // 41: latitude.v1.TransferLeaderReply
-	(*MoveReplicaRequest)(nil),     // 42: latitude.v1.MoveReplicaRequest
-	(*MoveReplicaReply)(nil),       // 43: latitude.v1.MoveReplicaReply
-	(*ListMovesRequest)(nil),       // 44: latitude.v1.ListMovesRequest
-	(*ListMovesReply)(nil),         // 45: latitude.v1.ListMovesReply
-	(*MoveStatus)(nil),             // 46: latitude.v1.MoveStatus
-	(*CancelMoveRequest)(nil),      // 47: latitude.v1.CancelMoveRequest
-	(*CancelMoveReply)(nil),        // 48: latitude.v1.CancelMoveReply
-	(*SplitRangeRequest)(nil),      // 49: latitude.v1.SplitRangeRequest
-	(*SplitRangeReply)(nil),        // 50: latitude.v1.SplitRangeReply
-	(*PlanRequest)(nil),            // 51: latitude.v1.PlanRequest
-	(*PlanReply)(nil),              // 52: latitude.v1.PlanReply
-	(*NewNode)(nil),                // 53: latitude.v1.NewNode
-	(*PlannedMove)(nil),            // 54: latitude.v1.PlannedMove
-	(*BlockedMove)(nil),            // 55: latitude.v1.BlockedMove
-	(*LoadRequest)(nil),            // 56: latitude.v1.LoadRequest
-	(*LoadReply)(nil),              // 57: latitude.v1.LoadReply
-	(*RoundTrip)(nil),              // 58: latitude.v1.RoundTrip
-	(*Rates)(nil),                  // 59: latitude.v1.Rates
-	(*NodeLoad)(nil),               // 60: latitude.v1.NodeLoad
-	(*Latencies)(nil),              // 61: latitude.v1.Latencies
-	(*RegionLoad)(nil),             // 62: latitude.v1.RegionLoad
-	(*RangeLoad)(nil),              // 63: latitude.v1.RangeLoad
-	(*HotKey)(nil),                 // 64: latitude.v1.HotKey
-	(*FinishUpgradeRequest)(nil),   // 65: latitude.v1.FinishUpgradeRequest
-	(*FinishUpgradeReply)(nil),     // 66: latitude.v1.FinishUpgradeReply
-	(*ExplainRangeRequest)(nil),    // 67: latitude.v1.ExplainRangeRequest
-	(*ExplainRangeReply)(nil),      // 68: latitude.v1.ExplainRangeReply
-	(*ReplicaPlace)(nil),           // 69: latitude.v1.ReplicaPlace
-	(*ExplainKeyRequest)(nil),      // 70: latitude.v1.ExplainKeyRequest
-	(*ExplainKeyReply)(nil),        // 71: latitude.v1.ExplainKeyReply
-	(*LevelPrediction)(nil),        // 72: latitude.v1.LevelPrediction
-	(*RegionPrediction)(nil),       // 73: latitude.v1.RegionPrediction
-	(*SetRebalancerRequest)(nil),   // 74: latitude.v1.SetRebalancerRequest
-	(*SetRebalancerReply)(nil),     // 75: latitude.v1.SetRebalancerReply
-	(*SetNodeRequest)(nil),         // 76: latitude.v1.SetNodeRequest
-	(*SetNodeReply)(nil),           // 77: latitude.v1.SetNodeReply
-	(*AlterKeyspaceRequest)(nil),   // 78: latitude.v1.AlterKeyspaceRequest
-	(*Placement)(nil),              // 79: latitude.v1.Placement
-	(*AlterKeyspaceReply)(nil),     // 80: latitude.v1.AlterKeyspaceReply
-	(*Home)(nil),                   // 81: latitude.v1.Home
-	(*SetHomeRequest)(nil),         // 82: latitude.v1.SetHomeRequest
-	(*SetHomeReply)(nil),           // 83: latitude.v1.SetHomeReply
-	(*ListHomesRequest)(nil),       // 84: latitude.v1.ListHomesRequest
-	(*ListHomesReply)(nil),         // 85: latitude.v1.ListHomesReply
-	(*HomeStatus)(nil),             // 86: latitude.v1.HomeStatus
-	(*AuditRequest)(nil),           // 87: latitude.v1.AuditRequest
-	(*AuditReply)(nil),             // 88: latitude.v1.AuditReply
-	(*ReplicaAudit)(nil),           // 89: latitude.v1.ReplicaAudit
-	(*User)(nil),                   // 90: latitude.v1.User
-	(*RoleGrant)(nil),              // 91: latitude.v1.RoleGrant
-	(*SetUserRequest)(nil),         // 92: latitude.v1.SetUserRequest
-	(*SetUserReply)(nil),           // 93: latitude.v1.SetUserReply
-	(*SetRoleRequest)(nil),         // 94: latitude.v1.SetRoleRequest
-	(*SetRoleReply)(nil),           // 95: latitude.v1.SetRoleReply
-	(*ListUsersRequest)(nil),       // 96: latitude.v1.ListUsersRequest
-	(*ListUsersReply)(nil),         // 97: latitude.v1.ListUsersReply
-	(*ExportKeyspacesRequest)(nil), // 98: latitude.v1.ExportKeyspacesRequest
-	(*ExportKeyspacesReply)(nil),   // 99: latitude.v1.ExportKeyspacesReply
-	(*ExportedKeyspace)(nil),       // 100: latitude.v1.ExportedKeyspace
-	(*ExportUsersRequest)(nil),     // 101: latitude.v1.ExportUsersRequest
-	(*Accounts)(nil),               // 102: latitude.v1.Accounts
-	(*Account)(nil),                // 103: latitude.v1.Account
-	(*ImportUsersReply)(nil),       // 104: latitude.v1.ImportUsersReply
-	(*SurveyStoreRequest)(nil),     // 105: latitude.v1.SurveyStoreRequest
-	(*SurveyStoreReply)(nil),       // 106: latitude.v1.SurveyStoreReply
-	(*ApplyRecoveryRequest)(nil),   // 107: latitude.v1.ApplyRecoveryRequest
-	(*ApplyRecoveryReply)(nil),     // 108: latitude.v1.ApplyRecoveryReply
-	(Level)(0),                     // 109: latitude.v1.Level
-	(Role)(0),                      // 110: latitude.v1.Role
-	(*Rate)(nil),                   // 111: latitude.v1.Rate
+	(NodeState)(0),                  // 0: latitude.v1.NodeState
+	(HeldBack)(0),                   // 1: latitude.v1.HeldBack
+	(OriginState)(0),                // 2: latitude.v1.OriginState
+	(ValueType)(0),                  // 3: latitude.v1.ValueType
+	(MoveState)(0),                  // 4: latitude.v1.MoveState
+	(Heat)(0),                       // 5: latitude.v1.Heat
+	(Survive)(0),                    // 6: latitude.v1.Survive
+	(AuditVerdict)(0),               // 7: latitude.v1.AuditVerdict
+	(SetUserRequest_Change)(0),      // 8: latitude.v1.SetUserRequest.Change
+	(*InitRequest)(nil),             // 9: latitude.v1.InitRequest
+	(*InitReply)(nil),               // 10: latitude.v1.InitReply
+	(*StatusRequest)(nil),           // 11: latitude.v1.StatusRequest
+	(*StatusReply)(nil),             // 12: latitude.v1.StatusReply
+	(*ClusterHealth)(nil),           // 13: latitude.v1.ClusterHealth
+	(*SnapshotStatus)(nil),          // 14: latitude.v1.SnapshotStatus
+	(*Shedding)(nil),                // 15: latitude.v1.Shedding
+	(*NeededNode)(nil),              // 16: latitude.v1.NeededNode
+	(*ListNodesRequest)(nil),        // 17: latitude.v1.ListNodesRequest
+	(*ListNodesReply)(nil),          // 18: latitude.v1.ListNodesReply
+	(*NodeStatus)(nil),              // 19: latitude.v1.NodeStatus
+	(*ListRangesRequest)(nil),       // 20: latitude.v1.ListRangesRequest
+	(*ListRangesReply)(nil),         // 21: latitude.v1.ListRangesReply
+	(*ListDeltasRequest)(nil),       // 22: latitude.v1.ListDeltasRequest
+	(*ListDeltasReply)(nil),         // 23: latitude.v1.ListDeltasReply
+	(*UnfoldedDeltas)(nil),          // 24: latitude.v1.UnfoldedDeltas
+	(*ListOriginsRequest)(nil),      // 25: latitude.v1.ListOriginsRequest
+	(*ListOriginsReply)(nil),        // 26: latitude.v1.ListOriginsReply
+	(*OriginStatus)(nil),            // 27: latitude.v1.OriginStatus
+	(*SetOriginRequest)(nil),        // 28: latitude.v1.SetOriginRequest
+	(*SetOriginReply)(nil),          // 29: latitude.v1.SetOriginReply
+	(*RangeStatus)(nil),             // 30: latitude.v1.RangeStatus
+	(*ReplicaStatus)(nil),           // 31: latitude.v1.ReplicaStatus
+	(*RegionReplicas)(nil),          // 32: latitude.v1.RegionReplicas
+	(*CreateKeyspaceRequest)(nil),   // 33: latitude.v1.CreateKeyspaceRequest
+	(*CreateKeyspaceReply)(nil),     // 34: latitude.v1.CreateKeyspaceReply
+	(*ListKeyspacesRequest)(nil),    // 35: latitude.v1.ListKeyspacesRequest
+	(*ListKeyspacesReply)(nil),      // 36: latitude.v1.ListKeyspacesReply
+	(*KeyspaceStatus)(nil),          // 37: latitude.v1.KeyspaceStatus
+	(*DropKeyspaceRequest)(nil),     // 38: latitude.v1.DropKeyspaceRequest
+	(*DropKeyspaceReply)(nil),       // 39: latitude.v1.DropKeyspaceReply
+	(*TransferLeaderRequest)(nil),   // 40: latitude.v1.TransferLeaderRequest
+	(*TransferLeaderReply)(nil),     // 41: latitude.v1.TransferLeaderReply
+	(*MoveReplicaRequest)(nil),      // 42: latitude.v1.MoveReplicaRequest
+	(*MoveReplicaReply)(nil),        // 43: latitude.v1.MoveReplicaReply
+	(*ListMovesRequest)(nil),        // 44: latitude.v1.ListMovesRequest
+	(*ListMovesReply)(nil),          // 45: latitude.v1.ListMovesReply
+	(*MoveStatus)(nil),              // 46: latitude.v1.MoveStatus
+	(*CancelMoveRequest)(nil),       // 47: latitude.v1.CancelMoveRequest
+	(*CancelMoveReply)(nil),         // 48: latitude.v1.CancelMoveReply
+	(*SplitRangeRequest)(nil),       // 49: latitude.v1.SplitRangeRequest
+	(*SplitRangeReply)(nil),         // 50: latitude.v1.SplitRangeReply
+	(*PlanRequest)(nil),             // 51: latitude.v1.PlanRequest
+	(*PlanReply)(nil),               // 52: latitude.v1.PlanReply
+	(*NewNode)(nil),                 // 53: latitude.v1.NewNode
+	(*PlannedMove)(nil),             // 54: latitude.v1.PlannedMove
+	(*BlockedMove)(nil),             // 55: latitude.v1.BlockedMove
+	(*LoadRequest)(nil),             // 56: latitude.v1.LoadRequest
+	(*LoadReply)(nil),               // 57: latitude.v1.LoadReply
+	(*KeyspaceLoad)(nil),            // 58: latitude.v1.KeyspaceLoad
+	(*RoundTrip)(nil),               // 59: latitude.v1.RoundTrip
+	(*Rates)(nil),                   // 60: latitude.v1.Rates
+	(*NodeLoad)(nil),                // 61: latitude.v1.NodeLoad
+	(*Latencies)(nil),               // 62: latitude.v1.Latencies
+	(*RegionLoad)(nil),              // 63: latitude.v1.RegionLoad
+	(*RangeLoad)(nil),               // 64: latitude.v1.RangeLoad
+	(*HotKey)(nil),                  // 65: latitude.v1.HotKey
+	(*FinishUpgradeRequest)(nil),    // 66: latitude.v1.FinishUpgradeRequest
+	(*FinishUpgradeReply)(nil),      // 67: latitude.v1.FinishUpgradeReply
+	(*ExplainRangeRequest)(nil),     // 68: latitude.v1.ExplainRangeRequest
+	(*ExplainRangeReply)(nil),       // 69: latitude.v1.ExplainRangeReply
+	(*ReplicaPlace)(nil),            // 70: latitude.v1.ReplicaPlace
+	(*ExplainKeyRequest)(nil),       // 71: latitude.v1.ExplainKeyRequest
+	(*ExplainKeyReply)(nil),         // 72: latitude.v1.ExplainKeyReply
+	(*LevelPrediction)(nil),         // 73: latitude.v1.LevelPrediction
+	(*RegionPrediction)(nil),        // 74: latitude.v1.RegionPrediction
+	(*SetRebalancerRequest)(nil),    // 75: latitude.v1.SetRebalancerRequest
+	(*SetRebalancerReply)(nil),      // 76: latitude.v1.SetRebalancerReply
+	(*SetNodeRequest)(nil),          // 77: latitude.v1.SetNodeRequest
+	(*SetNodeReply)(nil),            // 78: latitude.v1.SetNodeReply
+	(*AlterKeyspaceRequest)(nil),    // 79: latitude.v1.AlterKeyspaceRequest
+	(*Placement)(nil),               // 80: latitude.v1.Placement
+	(*AlterKeyspaceReply)(nil),      // 81: latitude.v1.AlterKeyspaceReply
+	(*Home)(nil),                    // 82: latitude.v1.Home
+	(*SetHomeRequest)(nil),          // 83: latitude.v1.SetHomeRequest
+	(*SetHomeReply)(nil),            // 84: latitude.v1.SetHomeReply
+	(*ListHomesRequest)(nil),        // 85: latitude.v1.ListHomesRequest
+	(*ListHomesReply)(nil),          // 86: latitude.v1.ListHomesReply
+	(*HomeStatus)(nil),              // 87: latitude.v1.HomeStatus
+	(*AuditRequest)(nil),            // 88: latitude.v1.AuditRequest
+	(*AuditReply)(nil),              // 89: latitude.v1.AuditReply
+	(*ReplicaAudit)(nil),            // 90: latitude.v1.ReplicaAudit
+	(*User)(nil),                    // 91: latitude.v1.User
+	(*RoleGrant)(nil),               // 92: latitude.v1.RoleGrant
+	(*SetUserRequest)(nil),          // 93: latitude.v1.SetUserRequest
+	(*SetUserReply)(nil),            // 94: latitude.v1.SetUserReply
+	(*SetRoleRequest)(nil),          // 95: latitude.v1.SetRoleRequest
+	(*SetRoleReply)(nil),            // 96: latitude.v1.SetRoleReply
+	(*ListUsersRequest)(nil),        // 97: latitude.v1.ListUsersRequest
+	(*ListUsersReply)(nil),          // 98: latitude.v1.ListUsersReply
+	(*ExportKeyspacesRequest)(nil),  // 99: latitude.v1.ExportKeyspacesRequest
+	(*ExportKeyspacesReply)(nil),    // 100: latitude.v1.ExportKeyspacesReply
+	(*ExportedKeyspace)(nil),        // 101: latitude.v1.ExportedKeyspace
+	(*ExportUsersRequest)(nil),      // 102: latitude.v1.ExportUsersRequest
+	(*Accounts)(nil),                // 103: latitude.v1.Accounts
+	(*Account)(nil),                 // 104: latitude.v1.Account
+	(*ImportUsersReply)(nil),        // 105: latitude.v1.ImportUsersReply
+	(*SurveyStoreRequest)(nil),      // 106: latitude.v1.SurveyStoreRequest
+	(*SurveyStoreReply)(nil),        // 107: latitude.v1.SurveyStoreReply
+	(*ApplyRecoveryRequest)(nil),    // 108: latitude.v1.ApplyRecoveryRequest
+	(*ApplyRecoveryReply)(nil),      // 109: latitude.v1.ApplyRecoveryReply
+	(*ListTransactionsRequest)(nil), // 110: latitude.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),   // 111: latitude.v1.ListTransactionsReply
+	(*OpenTransaction)(nil),         // 112: latitude.v1.OpenTransaction
+	(*TransactionKey)(nil),          // 113: latitude.v1.TransactionKey
+	(*AwaitedRange)(nil),            // 114: latitude.v1.AwaitedRange
+	(*StoppedFold)(nil),             // 115: latitude.v1.StoppedFold
+	(*ListEventsRequest)(nil),       // 116: latitude.v1.ListEventsRequest
+	(*ListEventsReply)(nil),         // 117: latitude.v1.ListEventsReply
+	(*ClusterEvent)(nil),            // 118: latitude.v1.ClusterEvent
+	(*MissingNode)(nil),             // 119: latitude.v1.MissingNode
+	(*HistoryRequest)(nil),          // 120: latitude.v1.HistoryRequest
+	(*HistoryReply)(nil),            // 121: latitude.v1.HistoryReply
+	(*HistorySample)(nil),           // 122: latitude.v1.HistorySample
+	(*ErrorCount)(nil),              // 123: latitude.v1.ErrorCount
+	(*DiagnoseRequest)(nil),         // 124: latitude.v1.DiagnoseRequest
+	(*DiagnoseReply)(nil),           // 125: latitude.v1.DiagnoseReply
+	(*ConfigureRequest)(nil),        // 126: latitude.v1.ConfigureRequest
+	(*ConfigureReply)(nil),          // 127: latitude.v1.ConfigureReply
+	(*NodeSettings)(nil),            // 128: latitude.v1.NodeSettings
+	(*RuntimeSettings)(nil),         // 129: latitude.v1.RuntimeSettings
+	(*RecordBackupRequest)(nil),     // 130: latitude.v1.RecordBackupRequest
+	(*RecordBackupReply)(nil),       // 131: latitude.v1.RecordBackupReply
+	(*ForgetBackupRequest)(nil),     // 132: latitude.v1.ForgetBackupRequest
+	(*ForgetBackupReply)(nil),       // 133: latitude.v1.ForgetBackupReply
+	(*BackupStatus)(nil),            // 134: latitude.v1.BackupStatus
+	(*ConsumerLag)(nil),             // 135: latitude.v1.ConsumerLag
+	(Level)(0),                      // 136: latitude.v1.Level
+	(Role)(0),                       // 137: latitude.v1.Role
+	(*Rate)(nil),                    // 138: latitude.v1.Rate
 }
 var file_latitude_v1_admin_proto_depIdxs = []int32{
 	19,  // 0: latitude.v1.InitReply.nodes:type_name -> latitude.v1.NodeStatus
 	19,  // 1: latitude.v1.StatusReply.nodes:type_name -> latitude.v1.NodeStatus
 	13,  // 2: latitude.v1.StatusReply.health:type_name -> latitude.v1.ClusterHealth
-	16,  // 3: latitude.v1.ClusterHealth.needed:type_name -> latitude.v1.NeededNode
-	15,  // 4: latitude.v1.ClusterHealth.shedding:type_name -> latitude.v1.Shedding
-	14,  // 5: latitude.v1.ClusterHealth.snapshots:type_name -> latitude.v1.SnapshotStatus
-	19,  // 6: latitude.v1.ListNodesReply.nodes:type_name -> latitude.v1.NodeStatus
-	0,   // 7: latitude.v1.NodeStatus.state:type_name -> latitude.v1.NodeState
-	30,  // 8: latitude.v1.ListRangesReply.ranges:type_name -> latitude.v1.RangeStatus
-	24,  // 9: latitude.v1.ListDeltasReply.deltas:type_name -> latitude.v1.UnfoldedDeltas
-	23,  // 10: latitude.v1.ListDeltasReply.others:type_name -> latitude.v1.ListDeltasReply
-	1,   // 11: latitude.v1.UnfoldedDeltas.held_back:type_name -> latitude.v1.HeldBack
-	27,  // 12: latitude.v1.ListOriginsReply.origins:type_name -> latitude.v1.OriginStatus
-	2,   // 13: latitude.v1.OriginStatus.state:type_name -> latitude.v1.OriginState
-	2,   // 14: latitude.v1.SetOriginRequest.wanted:type_name -> latitude.v1.OriginState
-	27,  // 15: latitude.v1.SetOriginReply.origin:type_name -> latitude.v1.OriginStatus
-	31,  // 16: latitude.v1.RangeStatus.replicas:type_name -> latitude.v1.ReplicaStatus
-	3,   // 17: latitude.v1.CreateKeyspaceRequest.type:type_name -> latitude.v1.ValueType
-	32,  // 18: latitude.v1.CreateKeyspaceRequest.place:type_name -> latitude.v1.RegionReplicas
-	109, // 19: latitude.v1.CreateKeyspaceRequest.default_level:type_name -> latitude.v1.Level
-	32,  // 20: latitude.v1.CreateKeyspaceRequest.learners:type_name -> latitude.v1.RegionReplicas
-	81,  // 21: latitude.v1.CreateKeyspaceRequest.homes:type_name -> latitude.v1.Home
-	37,  // 22: latitude.v1.CreateKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
-	37,  // 23: latitude.v1.ListKeyspacesReply.keyspaces:type_name -> latitude.v1.KeyspaceStatus
-	3,   // 24: latitude.v1.KeyspaceStatus.type:type_name -> latitude.v1.ValueType
-	32,  // 25: latitude.v1.KeyspaceStatus.place:type_name -> latitude.v1.RegionReplicas
-	109, // 26: latitude.v1.KeyspaceStatus.default_level:type_name -> latitude.v1.Level
-	32,  // 27: latitude.v1.KeyspaceStatus.learners:type_name -> latitude.v1.RegionReplicas
-	46,  // 28: latitude.v1.ListMovesReply.moves:type_name -> latitude.v1.MoveStatus
-	4,   // 29: latitude.v1.MoveStatus.state:type_name -> latitude.v1.MoveState
-	32,  // 30: latitude.v1.PlanRequest.join:type_name -> latitude.v1.RegionReplicas
-	54,  // 31: latitude.v1.PlanReply.moves:type_name -> latitude.v1.PlannedMove
-	55,  // 32: latitude.v1.PlanReply.blocked:type_name -> latitude.v1.BlockedMove
-	53,  // 33: latitude.v1.PlanReply.new_nodes:type_name -> latitude.v1.NewNode
-	60,  // 34: latitude.v1.LoadReply.nodes:type_name -> latitude.v1.NodeLoad
-	62,  // 35: latitude.v1.LoadReply.regions:type_name -> latitude.v1.RegionLoad
-	63,  // 36: latitude.v1.LoadReply.ranges:type_name -> latitude.v1.RangeLoad
-	64,  // 37: latitude.v1.LoadReply.keys:type_name -> latitude.v1.HotKey
-	58,  // 38: latitude.v1.LoadReply.round_trips:type_name -> latitude.v1.RoundTrip
-	59,  // 39: latitude.v1.NodeLoad.served:type_name -> latitude.v1.Rates
-	61,  // 40: latitude.v1.NodeLoad.latencies:type_name -> latitude.v1.Latencies
-	109, // 41: latitude.v1.Latencies.level:type_name -> latitude.v1.Level
-	59,  // 42: latitude.v1.RegionLoad.sent:type_name -> latitude.v1.Rates
-	62,  // 43: latitude.v1.RangeLoad.regions:type_name -> latitude.v1.RegionLoad
-	5,   // 44: latitude.v1.RangeLoad.heat:type_name -> latitude.v1.Heat
-	63,  // 45: latitude.v1.ExplainRangeReply.range:type_name -> latitude.v1.RangeLoad
-	69,  // 46: latitude.v1.ExplainRangeReply.replicas:type_name -> latitude.v1.ReplicaPlace
-	79,  // 47: latitude.v1.ExplainKeyRequest.place:type_name -> latitude.v1.Placement
-	79,  // 48: latitude.v1.ExplainKeyRequest.learners:type_name -> latitude.v1.Placement
-	69,  // 49: latitude.v1.ExplainKeyReply.replicas:type_name -> latitude.v1.ReplicaPlace
-	72,  // 50: latitude.v1.ExplainKeyReply.levels:type_name -> latitude.v1.LevelPrediction
-	58,  // 51: latitude.v1.ExplainKeyReply.round_trips:type_name -> latitude.v1.RoundTrip
-	109, // 52: latitude.v1.LevelPrediction.level:type_name -> latitude.v1.Level
-	73,  // 53: latitude.v1.LevelPrediction.regions:type_name -> latitude.v1.RegionPrediction
-	0,   // 54: latitude.v1.SetNodeRequest.wanted:type_name -> latitude.v1.NodeState
-	19,  // 55: latitude.v1.SetNodeReply.node:type_name -> latitude.v1.NodeStatus
-	79,  // 56: latitude.v1.AlterKeyspaceRequest.place:type_name -> latitude.v1.Placement
-	79,  // 57: latitude.v1.AlterKeyspaceRequest.learners:type_name -> latitude.v1.Placement
-	109, // 58: latitude.v1.AlterKeyspaceRequest.default_level:type_name -> latitude.v1.Level
-	32,  // 59: latitude.v1.Placement.regions:type_name -> latitude.v1.RegionReplicas
-	37,  // 60: latitude.v1.AlterKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
-	6,   // 61: latitude.v1.Home.survive:type_name -> latitude.v1.Survive
-	81,  // 62: latitude.v1.SetHomeRequest.home:type_name -> latitude.v1.Home
-	86,  // 63: latitude.v1.ListHomesReply.homes:type_name -> latitude.v1.HomeStatus
-	81,  // 64: latitude.v1.HomeStatus.home:type_name -> latitude.v1.Home
-	89,  // 65: latitude.v1.AuditReply.replicas:type_name -> latitude.v1.ReplicaAudit
-	7,   // 66: latitude.v1.AuditReply.verdict:type_name -> latitude.v1.AuditVerdict
-	110, // 67: latitude.v1.ReplicaAudit.role:type_name -> latitude.v1.Role
-	111, // 68: latitude.v1.User.operations:type_name -> latitude.v1.Rate
-	111, // 69: latitude.v1.User.bytes:type_name -> latitude.v1.Rate
-	109, // 70: latitude.v1.RoleGrant.max_level:type_name -> latitude.v1.Level
-	8,   // 71: latitude.v1.SetUserRequest.change:type_name -> latitude.v1.SetUserRequest.Change
-	111, // 72: latitude.v1.SetUserRequest.operations:type_name -> latitude.v1.Rate
-	111, // 73: latitude.v1.SetUserRequest.bytes:type_name -> latitude.v1.Rate
-	90,  // 74: latitude.v1.SetUserReply.user:type_name -> latitude.v1.User
-	91,  // 75: latitude.v1.SetRoleRequest.role:type_name -> latitude.v1.RoleGrant
-	90,  // 76: latitude.v1.ListUsersReply.users:type_name -> latitude.v1.User
-	91,  // 77: latitude.v1.ListUsersReply.roles:type_name -> latitude.v1.RoleGrant
-	100, // 78: latitude.v1.ExportKeyspacesReply.keyspaces:type_name -> latitude.v1.ExportedKeyspace
-	33,  // 79: latitude.v1.ExportedKeyspace.settings:type_name -> latitude.v1.CreateKeyspaceRequest
-	91,  // 80: latitude.v1.Accounts.roles:type_name -> latitude.v1.RoleGrant
-	103, // 81: latitude.v1.Accounts.users:type_name -> latitude.v1.Account
-	90,  // 82: latitude.v1.Account.user:type_name -> latitude.v1.User
-	9,   // 83: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
-	11,  // 84: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
-	17,  // 85: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
-	20,  // 86: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
-	22,  // 87: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
-	25,  // 88: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
-	28,  // 89: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
-	33,  // 90: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
-	35,  // 91: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
-	38,  // 92: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
-	40,  // 93: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
-	42,  // 94: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
-	44,  // 95: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
-	47,  // 96: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
-	49,  // 97: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
-	51,  // 98: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
-	56,  // 99: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
-	67,  // 100: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
-	70,  // 101: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
-	74,  // 102: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
-	65,  // 103: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
-	76,  // 104: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
-	78,  // 105: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
-	82,  // 106: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
-	84,  // 107: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
-	92,  // 108: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
-	94,  // 109: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
-	96,  // 110: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
-	98,  // 111: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
-	101, // 112: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
-	102, // 113: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
-	87,  // 114: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
-	105, // 115: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
-	107, // 116: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
-	10,  // 117: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
-	12,  // 118: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
-	18,  // 119: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
-	21,  // 120: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
-	23,  // 121: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
-	26,  // 122: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
-	29,  // 123: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
-	34,  // 124: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
-	36,  // 125: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
-	39,  // 126: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
-	41,  // 127: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
-	43,  // 128: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
-	45,  // 129: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
-	48,  // 130: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
-	50,  // 131: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
-	52,  // 132: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
-	57,  // 133: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
-	68,  // 134: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
-	71,  // 135: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
-	75,  // 136: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
-	66,  // 137: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
-	77,  // 138: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
-	80,  // 139: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
-	83,  // 140: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
-	85,  // 141: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
-	93,  // 142: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
-	95,  // 143: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
-	97,  // 144: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
-	99,  // 145: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
-	102, // 146: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
-	104, // 147: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
-	88,  // 148: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
-	106, // 149: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
-	108, // 150: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
-	117, // [117:151] is the sub-list for method output_type
-	83,  // [83:117] is the sub-list for method input_type
-	83,  // [83:83] is the sub-list for extension type_name
-	83,  // [83:83] is the sub-list for extension extendee
-	0,   // [0:83] is the sub-list for field type_name
+	134, // 3: latitude.v1.StatusReply.backups:type_name -> latitude.v1.BackupStatus
+	135, // 4: latitude.v1.StatusReply.consumers:type_name -> latitude.v1.ConsumerLag
+	16,  // 5: latitude.v1.ClusterHealth.needed:type_name -> latitude.v1.NeededNode
+	15,  // 6: latitude.v1.ClusterHealth.shedding:type_name -> latitude.v1.Shedding
+	14,  // 7: latitude.v1.ClusterHealth.snapshots:type_name -> latitude.v1.SnapshotStatus
+	19,  // 8: latitude.v1.ListNodesReply.nodes:type_name -> latitude.v1.NodeStatus
+	0,   // 9: latitude.v1.NodeStatus.state:type_name -> latitude.v1.NodeState
+	30,  // 10: latitude.v1.ListRangesReply.ranges:type_name -> latitude.v1.RangeStatus
+	24,  // 11: latitude.v1.ListDeltasReply.deltas:type_name -> latitude.v1.UnfoldedDeltas
+	23,  // 12: latitude.v1.ListDeltasReply.others:type_name -> latitude.v1.ListDeltasReply
+	1,   // 13: latitude.v1.UnfoldedDeltas.held_back:type_name -> latitude.v1.HeldBack
+	27,  // 14: latitude.v1.ListOriginsReply.origins:type_name -> latitude.v1.OriginStatus
+	2,   // 15: latitude.v1.OriginStatus.state:type_name -> latitude.v1.OriginState
+	2,   // 16: latitude.v1.SetOriginRequest.wanted:type_name -> latitude.v1.OriginState
+	27,  // 17: latitude.v1.SetOriginReply.origin:type_name -> latitude.v1.OriginStatus
+	31,  // 18: latitude.v1.RangeStatus.replicas:type_name -> latitude.v1.ReplicaStatus
+	3,   // 19: latitude.v1.CreateKeyspaceRequest.type:type_name -> latitude.v1.ValueType
+	32,  // 20: latitude.v1.CreateKeyspaceRequest.place:type_name -> latitude.v1.RegionReplicas
+	136, // 21: latitude.v1.CreateKeyspaceRequest.default_level:type_name -> latitude.v1.Level
+	32,  // 22: latitude.v1.CreateKeyspaceRequest.learners:type_name -> latitude.v1.RegionReplicas
+	82,  // 23: latitude.v1.CreateKeyspaceRequest.homes:type_name -> latitude.v1.Home
+	37,  // 24: latitude.v1.CreateKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
+	37,  // 25: latitude.v1.ListKeyspacesReply.keyspaces:type_name -> latitude.v1.KeyspaceStatus
+	3,   // 26: latitude.v1.KeyspaceStatus.type:type_name -> latitude.v1.ValueType
+	32,  // 27: latitude.v1.KeyspaceStatus.place:type_name -> latitude.v1.RegionReplicas
+	136, // 28: latitude.v1.KeyspaceStatus.default_level:type_name -> latitude.v1.Level
+	32,  // 29: latitude.v1.KeyspaceStatus.learners:type_name -> latitude.v1.RegionReplicas
+	46,  // 30: latitude.v1.ListMovesReply.moves:type_name -> latitude.v1.MoveStatus
+	4,   // 31: latitude.v1.MoveStatus.state:type_name -> latitude.v1.MoveState
+	32,  // 32: latitude.v1.PlanRequest.join:type_name -> latitude.v1.RegionReplicas
+	54,  // 33: latitude.v1.PlanReply.moves:type_name -> latitude.v1.PlannedMove
+	55,  // 34: latitude.v1.PlanReply.blocked:type_name -> latitude.v1.BlockedMove
+	53,  // 35: latitude.v1.PlanReply.new_nodes:type_name -> latitude.v1.NewNode
+	61,  // 36: latitude.v1.LoadReply.nodes:type_name -> latitude.v1.NodeLoad
+	63,  // 37: latitude.v1.LoadReply.regions:type_name -> latitude.v1.RegionLoad
+	64,  // 38: latitude.v1.LoadReply.ranges:type_name -> latitude.v1.RangeLoad
+	65,  // 39: latitude.v1.LoadReply.keys:type_name -> latitude.v1.HotKey
+	59,  // 40: latitude.v1.LoadReply.round_trips:type_name -> latitude.v1.RoundTrip
+	58,  // 41: latitude.v1.LoadReply.keyspaces:type_name -> latitude.v1.KeyspaceLoad
+	60,  // 42: latitude.v1.KeyspaceLoad.served:type_name -> latitude.v1.Rates
+	60,  // 43: latitude.v1.NodeLoad.served:type_name -> latitude.v1.Rates
+	62,  // 44: latitude.v1.NodeLoad.latencies:type_name -> latitude.v1.Latencies
+	136, // 45: latitude.v1.Latencies.level:type_name -> latitude.v1.Level
+	60,  // 46: latitude.v1.RegionLoad.sent:type_name -> latitude.v1.Rates
+	63,  // 47: latitude.v1.RangeLoad.regions:type_name -> latitude.v1.RegionLoad
+	5,   // 48: latitude.v1.RangeLoad.heat:type_name -> latitude.v1.Heat
+	64,  // 49: latitude.v1.ExplainRangeReply.range:type_name -> latitude.v1.RangeLoad
+	70,  // 50: latitude.v1.ExplainRangeReply.replicas:type_name -> latitude.v1.ReplicaPlace
+	80,  // 51: latitude.v1.ExplainKeyRequest.place:type_name -> latitude.v1.Placement
+	80,  // 52: latitude.v1.ExplainKeyRequest.learners:type_name -> latitude.v1.Placement
+	70,  // 53: latitude.v1.ExplainKeyReply.replicas:type_name -> latitude.v1.ReplicaPlace
+	73,  // 54: latitude.v1.ExplainKeyReply.levels:type_name -> latitude.v1.LevelPrediction
+	59,  // 55: latitude.v1.ExplainKeyReply.round_trips:type_name -> latitude.v1.RoundTrip
+	136, // 56: latitude.v1.LevelPrediction.level:type_name -> latitude.v1.Level
+	74,  // 57: latitude.v1.LevelPrediction.regions:type_name -> latitude.v1.RegionPrediction
+	0,   // 58: latitude.v1.SetNodeRequest.wanted:type_name -> latitude.v1.NodeState
+	19,  // 59: latitude.v1.SetNodeReply.node:type_name -> latitude.v1.NodeStatus
+	80,  // 60: latitude.v1.AlterKeyspaceRequest.place:type_name -> latitude.v1.Placement
+	80,  // 61: latitude.v1.AlterKeyspaceRequest.learners:type_name -> latitude.v1.Placement
+	136, // 62: latitude.v1.AlterKeyspaceRequest.default_level:type_name -> latitude.v1.Level
+	32,  // 63: latitude.v1.Placement.regions:type_name -> latitude.v1.RegionReplicas
+	37,  // 64: latitude.v1.AlterKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
+	6,   // 65: latitude.v1.Home.survive:type_name -> latitude.v1.Survive
+	82,  // 66: latitude.v1.SetHomeRequest.home:type_name -> latitude.v1.Home
+	87,  // 67: latitude.v1.ListHomesReply.homes:type_name -> latitude.v1.HomeStatus
+	82,  // 68: latitude.v1.HomeStatus.home:type_name -> latitude.v1.Home
+	90,  // 69: latitude.v1.AuditReply.replicas:type_name -> latitude.v1.ReplicaAudit
+	7,   // 70: latitude.v1.AuditReply.verdict:type_name -> latitude.v1.AuditVerdict
+	137, // 71: latitude.v1.ReplicaAudit.role:type_name -> latitude.v1.Role
+	138, // 72: latitude.v1.User.operations:type_name -> latitude.v1.Rate
+	138, // 73: latitude.v1.User.bytes:type_name -> latitude.v1.Rate
+	136, // 74: latitude.v1.RoleGrant.max_level:type_name -> latitude.v1.Level
+	8,   // 75: latitude.v1.SetUserRequest.change:type_name -> latitude.v1.SetUserRequest.Change
+	138, // 76: latitude.v1.SetUserRequest.operations:type_name -> latitude.v1.Rate
+	138, // 77: latitude.v1.SetUserRequest.bytes:type_name -> latitude.v1.Rate
+	91,  // 78: latitude.v1.SetUserReply.user:type_name -> latitude.v1.User
+	92,  // 79: latitude.v1.SetRoleRequest.role:type_name -> latitude.v1.RoleGrant
+	91,  // 80: latitude.v1.ListUsersReply.users:type_name -> latitude.v1.User
+	92,  // 81: latitude.v1.ListUsersReply.roles:type_name -> latitude.v1.RoleGrant
+	33,  // 82: latitude.v1.ExportKeyspacesRequest.check:type_name -> latitude.v1.CreateKeyspaceRequest
+	101, // 83: latitude.v1.ExportKeyspacesReply.keyspaces:type_name -> latitude.v1.ExportedKeyspace
+	33,  // 84: latitude.v1.ExportedKeyspace.settings:type_name -> latitude.v1.CreateKeyspaceRequest
+	92,  // 85: latitude.v1.Accounts.roles:type_name -> latitude.v1.RoleGrant
+	104, // 86: latitude.v1.Accounts.users:type_name -> latitude.v1.Account
+	91,  // 87: latitude.v1.Account.user:type_name -> latitude.v1.User
+	112, // 88: latitude.v1.ListTransactionsReply.transactions:type_name -> latitude.v1.OpenTransaction
+	113, // 89: latitude.v1.OpenTransaction.keys:type_name -> latitude.v1.TransactionKey
+	114, // 90: latitude.v1.OpenTransaction.waits_for:type_name -> latitude.v1.AwaitedRange
+	115, // 91: latitude.v1.OpenTransaction.stopped_folds:type_name -> latitude.v1.StoppedFold
+	118, // 92: latitude.v1.ListEventsReply.events:type_name -> latitude.v1.ClusterEvent
+	119, // 93: latitude.v1.ListEventsReply.missing:type_name -> latitude.v1.MissingNode
+	122, // 94: latitude.v1.HistoryReply.samples:type_name -> latitude.v1.HistorySample
+	119, // 95: latitude.v1.HistoryReply.missing:type_name -> latitude.v1.MissingNode
+	62,  // 96: latitude.v1.HistorySample.latencies:type_name -> latitude.v1.Latencies
+	123, // 97: latitude.v1.HistorySample.errors:type_name -> latitude.v1.ErrorCount
+	12,  // 98: latitude.v1.DiagnoseReply.status:type_name -> latitude.v1.StatusReply
+	129, // 99: latitude.v1.DiagnoseReply.settings:type_name -> latitude.v1.RuntimeSettings
+	129, // 100: latitude.v1.ConfigureRequest.settings:type_name -> latitude.v1.RuntimeSettings
+	128, // 101: latitude.v1.ConfigureReply.nodes:type_name -> latitude.v1.NodeSettings
+	119, // 102: latitude.v1.ConfigureReply.missing:type_name -> latitude.v1.MissingNode
+	129, // 103: latitude.v1.NodeSettings.settings:type_name -> latitude.v1.RuntimeSettings
+	9,   // 104: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
+	11,  // 105: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
+	17,  // 106: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
+	20,  // 107: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
+	22,  // 108: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
+	110, // 109: latitude.v1.Admin.ListTransactions:input_type -> latitude.v1.ListTransactionsRequest
+	25,  // 110: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
+	28,  // 111: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
+	33,  // 112: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
+	35,  // 113: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
+	38,  // 114: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
+	40,  // 115: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
+	42,  // 116: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
+	44,  // 117: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
+	47,  // 118: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
+	49,  // 119: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
+	51,  // 120: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
+	56,  // 121: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
+	68,  // 122: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
+	71,  // 123: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
+	75,  // 124: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
+	66,  // 125: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
+	77,  // 126: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
+	79,  // 127: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
+	83,  // 128: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
+	85,  // 129: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
+	93,  // 130: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
+	95,  // 131: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
+	97,  // 132: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
+	99,  // 133: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
+	130, // 134: latitude.v1.Admin.RecordBackup:input_type -> latitude.v1.RecordBackupRequest
+	132, // 135: latitude.v1.Admin.ForgetBackup:input_type -> latitude.v1.ForgetBackupRequest
+	102, // 136: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
+	103, // 137: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
+	88,  // 138: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
+	116, // 139: latitude.v1.Admin.ListEvents:input_type -> latitude.v1.ListEventsRequest
+	120, // 140: latitude.v1.Admin.History:input_type -> latitude.v1.HistoryRequest
+	124, // 141: latitude.v1.Admin.Diagnose:input_type -> latitude.v1.DiagnoseRequest
+	126, // 142: latitude.v1.Admin.Configure:input_type -> latitude.v1.ConfigureRequest
+	106, // 143: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
+	108, // 144: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
+	10,  // 145: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
+	12,  // 146: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
+	18,  // 147: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
+	21,  // 148: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
+	23,  // 149: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
+	111, // 150: latitude.v1.Admin.ListTransactions:output_type -> latitude.v1.ListTransactionsReply
+	26,  // 151: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
+	29,  // 152: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
+	34,  // 153: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
+	36,  // 154: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
+	39,  // 155: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
+	41,  // 156: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
+	43,  // 157: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
+	45,  // 158: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
+	48,  // 159: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
+	50,  // 160: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
+	52,  // 161: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
+	57,  // 162: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
+	69,  // 163: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
+	72,  // 164: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
+	76,  // 165: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
+	67,  // 166: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
+	78,  // 167: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
+	81,  // 168: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
+	84,  // 169: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
+	86,  // 170: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
+	94,  // 171: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
+	96,  // 172: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
+	98,  // 173: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
+	100, // 174: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
+	131, // 175: latitude.v1.Admin.RecordBackup:output_type -> latitude.v1.RecordBackupReply
+	133, // 176: latitude.v1.Admin.ForgetBackup:output_type -> latitude.v1.ForgetBackupReply
+	103, // 177: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
+	105, // 178: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
+	89,  // 179: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
+	117, // 180: latitude.v1.Admin.ListEvents:output_type -> latitude.v1.ListEventsReply
+	121, // 181: latitude.v1.Admin.History:output_type -> latitude.v1.HistoryReply
+	125, // 182: latitude.v1.Admin.Diagnose:output_type -> latitude.v1.DiagnoseReply
+	127, // 183: latitude.v1.Admin.Configure:output_type -> latitude.v1.ConfigureReply
+	107, // 184: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
+	109, // 185: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
+	145, // [145:186] is the sub-list for method output_type
+	104, // [104:145] is the sub-list for method input_type
+	104, // [104:104] is the sub-list for extension type_name
+	104, // [104:104] is the sub-list for extension extendee
+	0,   // [0:104] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_admin_proto_init() }
@@ -8224,20 +10090,22 @@ func file_latitude_v1_admin_proto_init() {
 	file_latitude_v1_admin_proto_msgTypes[21].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[24].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[28].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[54].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[55].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[61].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[64].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[69].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[80].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[83].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[56].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[62].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[65].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[70].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[81].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[84].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[104].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[120].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_admin_proto_rawDesc), len(file_latitude_v1_admin_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   100,
+			NumMessages:   127,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

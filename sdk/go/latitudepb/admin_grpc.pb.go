@@ -21,40 +21,47 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Admin_Init_FullMethodName            = "/latitude.v1.Admin/Init"
-	Admin_Status_FullMethodName          = "/latitude.v1.Admin/Status"
-	Admin_ListNodes_FullMethodName       = "/latitude.v1.Admin/ListNodes"
-	Admin_ListRanges_FullMethodName      = "/latitude.v1.Admin/ListRanges"
-	Admin_ListDeltas_FullMethodName      = "/latitude.v1.Admin/ListDeltas"
-	Admin_ListOrigins_FullMethodName     = "/latitude.v1.Admin/ListOrigins"
-	Admin_SetOrigin_FullMethodName       = "/latitude.v1.Admin/SetOrigin"
-	Admin_CreateKeyspace_FullMethodName  = "/latitude.v1.Admin/CreateKeyspace"
-	Admin_ListKeyspaces_FullMethodName   = "/latitude.v1.Admin/ListKeyspaces"
-	Admin_DropKeyspace_FullMethodName    = "/latitude.v1.Admin/DropKeyspace"
-	Admin_TransferLeader_FullMethodName  = "/latitude.v1.Admin/TransferLeader"
-	Admin_MoveReplica_FullMethodName     = "/latitude.v1.Admin/MoveReplica"
-	Admin_ListMoves_FullMethodName       = "/latitude.v1.Admin/ListMoves"
-	Admin_CancelMove_FullMethodName      = "/latitude.v1.Admin/CancelMove"
-	Admin_SplitRange_FullMethodName      = "/latitude.v1.Admin/SplitRange"
-	Admin_Plan_FullMethodName            = "/latitude.v1.Admin/Plan"
-	Admin_Load_FullMethodName            = "/latitude.v1.Admin/Load"
-	Admin_ExplainRange_FullMethodName    = "/latitude.v1.Admin/ExplainRange"
-	Admin_ExplainKey_FullMethodName      = "/latitude.v1.Admin/ExplainKey"
-	Admin_SetRebalancer_FullMethodName   = "/latitude.v1.Admin/SetRebalancer"
-	Admin_FinishUpgrade_FullMethodName   = "/latitude.v1.Admin/FinishUpgrade"
-	Admin_SetNode_FullMethodName         = "/latitude.v1.Admin/SetNode"
-	Admin_AlterKeyspace_FullMethodName   = "/latitude.v1.Admin/AlterKeyspace"
-	Admin_SetHome_FullMethodName         = "/latitude.v1.Admin/SetHome"
-	Admin_ListHomes_FullMethodName       = "/latitude.v1.Admin/ListHomes"
-	Admin_SetUser_FullMethodName         = "/latitude.v1.Admin/SetUser"
-	Admin_SetRole_FullMethodName         = "/latitude.v1.Admin/SetRole"
-	Admin_ListUsers_FullMethodName       = "/latitude.v1.Admin/ListUsers"
-	Admin_ExportKeyspaces_FullMethodName = "/latitude.v1.Admin/ExportKeyspaces"
-	Admin_ExportUsers_FullMethodName     = "/latitude.v1.Admin/ExportUsers"
-	Admin_ImportUsers_FullMethodName     = "/latitude.v1.Admin/ImportUsers"
-	Admin_Audit_FullMethodName           = "/latitude.v1.Admin/Audit"
-	Admin_SurveyStore_FullMethodName     = "/latitude.v1.Admin/SurveyStore"
-	Admin_ApplyRecovery_FullMethodName   = "/latitude.v1.Admin/ApplyRecovery"
+	Admin_Init_FullMethodName             = "/latitude.v1.Admin/Init"
+	Admin_Status_FullMethodName           = "/latitude.v1.Admin/Status"
+	Admin_ListNodes_FullMethodName        = "/latitude.v1.Admin/ListNodes"
+	Admin_ListRanges_FullMethodName       = "/latitude.v1.Admin/ListRanges"
+	Admin_ListDeltas_FullMethodName       = "/latitude.v1.Admin/ListDeltas"
+	Admin_ListTransactions_FullMethodName = "/latitude.v1.Admin/ListTransactions"
+	Admin_ListOrigins_FullMethodName      = "/latitude.v1.Admin/ListOrigins"
+	Admin_SetOrigin_FullMethodName        = "/latitude.v1.Admin/SetOrigin"
+	Admin_CreateKeyspace_FullMethodName   = "/latitude.v1.Admin/CreateKeyspace"
+	Admin_ListKeyspaces_FullMethodName    = "/latitude.v1.Admin/ListKeyspaces"
+	Admin_DropKeyspace_FullMethodName     = "/latitude.v1.Admin/DropKeyspace"
+	Admin_TransferLeader_FullMethodName   = "/latitude.v1.Admin/TransferLeader"
+	Admin_MoveReplica_FullMethodName      = "/latitude.v1.Admin/MoveReplica"
+	Admin_ListMoves_FullMethodName        = "/latitude.v1.Admin/ListMoves"
+	Admin_CancelMove_FullMethodName       = "/latitude.v1.Admin/CancelMove"
+	Admin_SplitRange_FullMethodName       = "/latitude.v1.Admin/SplitRange"
+	Admin_Plan_FullMethodName             = "/latitude.v1.Admin/Plan"
+	Admin_Load_FullMethodName             = "/latitude.v1.Admin/Load"
+	Admin_ExplainRange_FullMethodName     = "/latitude.v1.Admin/ExplainRange"
+	Admin_ExplainKey_FullMethodName       = "/latitude.v1.Admin/ExplainKey"
+	Admin_SetRebalancer_FullMethodName    = "/latitude.v1.Admin/SetRebalancer"
+	Admin_FinishUpgrade_FullMethodName    = "/latitude.v1.Admin/FinishUpgrade"
+	Admin_SetNode_FullMethodName          = "/latitude.v1.Admin/SetNode"
+	Admin_AlterKeyspace_FullMethodName    = "/latitude.v1.Admin/AlterKeyspace"
+	Admin_SetHome_FullMethodName          = "/latitude.v1.Admin/SetHome"
+	Admin_ListHomes_FullMethodName        = "/latitude.v1.Admin/ListHomes"
+	Admin_SetUser_FullMethodName          = "/latitude.v1.Admin/SetUser"
+	Admin_SetRole_FullMethodName          = "/latitude.v1.Admin/SetRole"
+	Admin_ListUsers_FullMethodName        = "/latitude.v1.Admin/ListUsers"
+	Admin_ExportKeyspaces_FullMethodName  = "/latitude.v1.Admin/ExportKeyspaces"
+	Admin_RecordBackup_FullMethodName     = "/latitude.v1.Admin/RecordBackup"
+	Admin_ForgetBackup_FullMethodName     = "/latitude.v1.Admin/ForgetBackup"
+	Admin_ExportUsers_FullMethodName      = "/latitude.v1.Admin/ExportUsers"
+	Admin_ImportUsers_FullMethodName      = "/latitude.v1.Admin/ImportUsers"
+	Admin_Audit_FullMethodName            = "/latitude.v1.Admin/Audit"
+	Admin_ListEvents_FullMethodName       = "/latitude.v1.Admin/ListEvents"
+	Admin_History_FullMethodName          = "/latitude.v1.Admin/History"
+	Admin_Diagnose_FullMethodName         = "/latitude.v1.Admin/Diagnose"
+	Admin_Configure_FullMethodName        = "/latitude.v1.Admin/Configure"
+	Admin_SurveyStore_FullMethodName      = "/latitude.v1.Admin/SurveyStore"
+	Admin_ApplyRecovery_FullMethodName    = "/latitude.v1.Admin/ApplyRecovery"
 )
 
 // AdminClient is the client API for Admin service.
@@ -74,6 +81,8 @@ type AdminClient interface {
 	ListRanges(ctx context.Context, in *ListRangesRequest, opts ...grpc.CallOption) (*ListRangesReply, error)
 	// Lists the local (causal and eventual) writes that this node holds and that are not in its Raft logs yet.
 	ListDeltas(ctx context.Context, in *ListDeltasRequest, opts ...grpc.CallOption) (*ListDeltasReply, error)
+	// Lists the open transactions over several ranges, from the replicas on all reachable nodes.
+	ListTransactions(ctx context.Context, in *ListTransactionsRequest, opts ...grpc.CallOption) (*ListTransactionsReply, error)
 	// Lists the origins, which are the nodes that accept local writes. Covers the ranges with a replica on this
 	// node, as of its applied state.
 	ListOrigins(ctx context.Context, in *ListOriginsRequest, opts ...grpc.CallOption) (*ListOriginsReply, error)
@@ -121,12 +130,25 @@ type AdminClient interface {
 	ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersReply, error)
 	// Returns the current settings and range bounds of all keyspaces, for a backup. Needs a quorum of the meta range.
 	ExportKeyspaces(ctx context.Context, in *ExportKeyspacesRequest, opts ...grpc.CallOption) (*ExportKeyspacesReply, error)
+	// Records the progress of a backup, so that the cluster reports its age and keeps the deletions that it needs next.
+	// Needs feature level 6, and the right to read its keyspaces. Safe to repeat.
+	RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupReply, error)
+	// Removes the record of a backup. Its files stay.
+	ForgetBackup(ctx context.Context, in *ForgetBackupRequest, opts ...grpc.CallOption) (*ForgetBackupReply, error)
 	// Returns all roles and users with the hashes of their credentials. Needs a quorum of the meta range.
 	ExportUsers(ctx context.Context, in *ExportUsersRequest, opts ...grpc.CallOption) (*Accounts, error)
 	// Creates exported roles and users. It changes none that exists, and is safe to repeat.
 	ImportUsers(ctx context.Context, in *Accounts, opts ...grpc.CallOption) (*ImportUsersReply, error)
 	// Compares the data of a range's replicas at the same log index. Changes no data.
 	Audit(ctx context.Context, in *AuditRequest, opts ...grpc.CallOption) (*AuditReply, error)
+	// Lists the recent events that the reachable nodes have in memory. Needs no quorum.
+	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsReply, error)
+	// Returns the requests and errors of the last hour, summed over the reachable nodes. Needs no quorum.
+	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryReply, error)
+	// Returns the status, metrics and settings of one node, without values or secrets. Needs no quorum.
+	Diagnose(ctx context.Context, in *DiagnoseRequest, opts ...grpc.CallOption) (*DiagnoseReply, error)
+	// Changes settings of running nodes until their next start, and returns the current values. Needs no quorum.
+	Configure(ctx context.Context, in *ConfigureRequest, opts ...grpc.CallOption) (*ConfigureReply, error)
 	// Describes the store of a node that was started with `--recover`, for `latitude recover plan`.
 	SurveyStore(ctx context.Context, in *SurveyStoreRequest, opts ...grpc.CallOption) (*SurveyStoreReply, error)
 	// Applies a recovery plan to the store of such a node, which then serves. Safe to repeat.
@@ -185,6 +207,16 @@ func (c *adminClient) ListDeltas(ctx context.Context, in *ListDeltasRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListDeltasReply)
 	err := c.cc.Invoke(ctx, Admin_ListDeltas_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ListTransactions(ctx context.Context, in *ListTransactionsRequest, opts ...grpc.CallOption) (*ListTransactionsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListTransactionsReply)
+	err := c.cc.Invoke(ctx, Admin_ListTransactions_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -431,6 +463,26 @@ func (c *adminClient) ExportKeyspaces(ctx context.Context, in *ExportKeyspacesRe
 	return out, nil
 }
 
+func (c *adminClient) RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RecordBackupReply)
+	err := c.cc.Invoke(ctx, Admin_RecordBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ForgetBackup(ctx context.Context, in *ForgetBackupRequest, opts ...grpc.CallOption) (*ForgetBackupReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ForgetBackupReply)
+	err := c.cc.Invoke(ctx, Admin_ForgetBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) ExportUsers(ctx context.Context, in *ExportUsersRequest, opts ...grpc.CallOption) (*Accounts, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Accounts)
@@ -455,6 +507,46 @@ func (c *adminClient) Audit(ctx context.Context, in *AuditRequest, opts ...grpc.
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AuditReply)
 	err := c.cc.Invoke(ctx, Admin_Audit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListEventsReply)
+	err := c.cc.Invoke(ctx, Admin_ListEvents_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HistoryReply)
+	err := c.cc.Invoke(ctx, Admin_History_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Diagnose(ctx context.Context, in *DiagnoseRequest, opts ...grpc.CallOption) (*DiagnoseReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DiagnoseReply)
+	err := c.cc.Invoke(ctx, Admin_Diagnose_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Configure(ctx context.Context, in *ConfigureRequest, opts ...grpc.CallOption) (*ConfigureReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ConfigureReply)
+	err := c.cc.Invoke(ctx, Admin_Configure_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -498,6 +590,8 @@ type AdminServer interface {
 	ListRanges(context.Context, *ListRangesRequest) (*ListRangesReply, error)
 	// Lists the local (causal and eventual) writes that this node holds and that are not in its Raft logs yet.
 	ListDeltas(context.Context, *ListDeltasRequest) (*ListDeltasReply, error)
+	// Lists the open transactions over several ranges, from the replicas on all reachable nodes.
+	ListTransactions(context.Context, *ListTransactionsRequest) (*ListTransactionsReply, error)
 	// Lists the origins, which are the nodes that accept local writes. Covers the ranges with a replica on this
 	// node, as of its applied state.
 	ListOrigins(context.Context, *ListOriginsRequest) (*ListOriginsReply, error)
@@ -545,12 +639,25 @@ type AdminServer interface {
 	ListUsers(context.Context, *ListUsersRequest) (*ListUsersReply, error)
 	// Returns the current settings and range bounds of all keyspaces, for a backup. Needs a quorum of the meta range.
 	ExportKeyspaces(context.Context, *ExportKeyspacesRequest) (*ExportKeyspacesReply, error)
+	// Records the progress of a backup, so that the cluster reports its age and keeps the deletions that it needs next.
+	// Needs feature level 6, and the right to read its keyspaces. Safe to repeat.
+	RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupReply, error)
+	// Removes the record of a backup. Its files stay.
+	ForgetBackup(context.Context, *ForgetBackupRequest) (*ForgetBackupReply, error)
 	// Returns all roles and users with the hashes of their credentials. Needs a quorum of the meta range.
 	ExportUsers(context.Context, *ExportUsersRequest) (*Accounts, error)
 	// Creates exported roles and users. It changes none that exists, and is safe to repeat.
 	ImportUsers(context.Context, *Accounts) (*ImportUsersReply, error)
 	// Compares the data of a range's replicas at the same log index. Changes no data.
 	Audit(context.Context, *AuditRequest) (*AuditReply, error)
+	// Lists the recent events that the reachable nodes have in memory. Needs no quorum.
+	ListEvents(context.Context, *ListEventsRequest) (*ListEventsReply, error)
+	// Returns the requests and errors of the last hour, summed over the reachable nodes. Needs no quorum.
+	History(context.Context, *HistoryRequest) (*HistoryReply, error)
+	// Returns the status, metrics and settings of one node, without values or secrets. Needs no quorum.
+	Diagnose(context.Context, *DiagnoseRequest) (*DiagnoseReply, error)
+	// Changes settings of running nodes until their next start, and returns the current values. Needs no quorum.
+	Configure(context.Context, *ConfigureRequest) (*ConfigureReply, error)
 	// Describes the store of a node that was started with `--recover`, for `latitude recover plan`.
 	SurveyStore(context.Context, *SurveyStoreRequest) (*SurveyStoreReply, error)
 	// Applies a recovery plan to the store of such a node, which then serves. Safe to repeat.
@@ -579,6 +686,9 @@ func (UnimplementedAdminServer) ListRanges(context.Context, *ListRangesRequest) 
 }
 func (UnimplementedAdminServer) ListDeltas(context.Context, *ListDeltasRequest) (*ListDeltasReply, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ListDeltas not implemented")
+}
+func (UnimplementedAdminServer) ListTransactions(context.Context, *ListTransactionsRequest) (*ListTransactionsReply, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListTransactions not implemented")
 }
 func (UnimplementedAdminServer) ListOrigins(context.Context, *ListOriginsRequest) (*ListOriginsReply, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ListOrigins not implemented")
@@ -652,6 +762,12 @@ func (UnimplementedAdminServer) ListUsers(context.Context, *ListUsersRequest) (*
 func (UnimplementedAdminServer) ExportKeyspaces(context.Context, *ExportKeyspacesRequest) (*ExportKeyspacesReply, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ExportKeyspaces not implemented")
 }
+func (UnimplementedAdminServer) RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupReply, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method RecordBackup not implemented")
+}
+func (UnimplementedAdminServer) ForgetBackup(context.Context, *ForgetBackupRequest) (*ForgetBackupReply, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ForgetBackup not implemented")
+}
 func (UnimplementedAdminServer) ExportUsers(context.Context, *ExportUsersRequest) (*Accounts, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ExportUsers not implemented")
 }
@@ -660,6 +776,18 @@ func (UnimplementedAdminServer) ImportUsers(context.Context, *Accounts) (*Import
 }
 func (UnimplementedAdminServer) Audit(context.Context, *AuditRequest) (*AuditReply, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Audit not implemented")
+}
+func (UnimplementedAdminServer) ListEvents(context.Context, *ListEventsRequest) (*ListEventsReply, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListEvents not implemented")
+}
+func (UnimplementedAdminServer) History(context.Context, *HistoryRequest) (*HistoryReply, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method History not implemented")
+}
+func (UnimplementedAdminServer) Diagnose(context.Context, *DiagnoseRequest) (*DiagnoseReply, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Diagnose not implemented")
+}
+func (UnimplementedAdminServer) Configure(context.Context, *ConfigureRequest) (*ConfigureReply, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Configure not implemented")
 }
 func (UnimplementedAdminServer) SurveyStore(context.Context, *SurveyStoreRequest) (*SurveyStoreReply, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method SurveyStore not implemented")
@@ -774,6 +902,24 @@ func _Admin_ListDeltas_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).ListDeltas(ctx, req.(*ListDeltasRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ListTransactions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListTransactionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListTransactions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListTransactions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListTransactions(ctx, req.(*ListTransactionsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1210,6 +1356,42 @@ func _Admin_ExportKeyspaces_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_RecordBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecordBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RecordBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RecordBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RecordBackup(ctx, req.(*RecordBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ForgetBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ForgetBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ForgetBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ForgetBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ForgetBackup(ctx, req.(*ForgetBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_ExportUsers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExportUsersRequest)
 	if err := dec(in); err != nil {
@@ -1260,6 +1442,78 @@ func _Admin_Audit_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).Audit(ctx, req.(*AuditRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ListEvents_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListEventsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListEvents(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListEvents_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListEvents(ctx, req.(*ListEventsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_History_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).History(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_History_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).History(ctx, req.(*HistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Diagnose_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DiagnoseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Diagnose(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Diagnose_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Diagnose(ctx, req.(*DiagnoseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Configure_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfigureRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Configure(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Configure_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Configure(ctx, req.(*ConfigureRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1326,6 +1580,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListDeltas",
 			Handler:    _Admin_ListDeltas_Handler,
+		},
+		{
+			MethodName: "ListTransactions",
+			Handler:    _Admin_ListTransactions_Handler,
 		},
 		{
 			MethodName: "ListOrigins",
@@ -1424,6 +1682,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Admin_ExportKeyspaces_Handler,
 		},
 		{
+			MethodName: "RecordBackup",
+			Handler:    _Admin_RecordBackup_Handler,
+		},
+		{
+			MethodName: "ForgetBackup",
+			Handler:    _Admin_ForgetBackup_Handler,
+		},
+		{
 			MethodName: "ExportUsers",
 			Handler:    _Admin_ExportUsers_Handler,
 		},
@@ -1434,6 +1700,22 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Audit",
 			Handler:    _Admin_Audit_Handler,
+		},
+		{
+			MethodName: "ListEvents",
+			Handler:    _Admin_ListEvents_Handler,
+		},
+		{
+			MethodName: "History",
+			Handler:    _Admin_History_Handler,
+		},
+		{
+			MethodName: "Diagnose",
+			Handler:    _Admin_Diagnose_Handler,
+		},
+		{
+			MethodName: "Configure",
+			Handler:    _Admin_Configure_Handler,
 		},
 		{
 			MethodName: "SurveyStore",

@@ -285,6 +285,9 @@ type Command struct {
 	// With `no_forward`: a voter whose leader is in a distant region makes one attempt with that leader, instead of
 	// returning NOT_LEADER. See RangeLocation.relays.
 	Relay bool `protobuf:"varint,45,opt,name=relay,proto3" json:"relay,omitempty"`
+	// The caller's W3C trace context, for the slow log. An invalid one is ignored. In Execute and Batch, the default is
+	// the call's `traceparent` header.
+	Traceparent string `protobuf:"bytes,60,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	// Types that are valid to be assigned to Operation:
 	//
 	//	*Command_Get
@@ -311,6 +314,7 @@ type Command struct {
 	//	*Command_Persist
 	//	*Command_Edit
 	//	*Command_GetPart
+	//	*Command_Commit
 	Operation     isCommand_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -484,6 +488,13 @@ func (x *Command) GetRelay() bool {
 		return x.Relay
 	}
 	return false
+}
+
+func (x *Command) GetTraceparent() string {
+	if x != nil {
+		return x.Traceparent
+	}
+	return ""
 }
 
 func (x *Command) GetOperation() isCommand_Operation {
@@ -709,6 +720,15 @@ func (x *Command) GetGetPart() *GetPart {
 	return nil
 }
 
+func (x *Command) GetCommit() *Commit {
+	if x != nil {
+		if x, ok := x.Operation.(*Command_Commit); ok {
+			return x.Commit
+		}
+	}
+	return nil
+}
+
 type isCommand_Operation interface {
 	isCommand_Operation()
 }
@@ -809,6 +829,10 @@ type Command_GetPart struct {
 	GetPart *GetPart `protobuf:"bytes,51,opt,name=get_part,json=getPart,proto3,oneof"`
 }
 
+type Command_Commit struct {
+	Commit *Commit `protobuf:"bytes,56,opt,name=commit,proto3,oneof"`
+}
+
 func (*Command_Get) isCommand_Operation() {}
 
 func (*Command_Put) isCommand_Operation() {}
@@ -856,6 +880,8 @@ func (*Command_Persist) isCommand_Operation() {}
 func (*Command_Edit) isCommand_Operation() {}
 
 func (*Command_GetPart) isCommand_Operation() {}
+
+func (*Command_Commit) isCommand_Operation() {}
 
 // Merges session tokens with that of the command, such as the tokens of two cookies. The reply has the merged
 // token, and a `clock` above all that those sessions have seen. It reads no key, and needs no permission.
@@ -2029,8 +2055,14 @@ type Edit struct {
 	// Sets `existed` in the result. It needs the right to read.
 	Report bool `protobuf:"varint,5,opt,name=report,proto3" json:"report,omitempty"`
 	// An edit that only removes fits both types. With one of these, it fails with TYPE_MISMATCH for the other type.
-	SetOnly       bool `protobuf:"varint,6,opt,name=set_only,json=setOnly,proto3" json:"set_only,omitempty"`
-	MapOnly       bool `protobuf:"varint,7,opt,name=map_only,json=mapOnly,proto3" json:"map_only,omitempty"`
+	SetOnly bool `protobuf:"varint,6,opt,name=set_only,json=setOnly,proto3" json:"set_only,omitempty"`
+	MapOnly bool `protobuf:"varint,7,opt,name=map_only,json=mapOnly,proto3" json:"map_only,omitempty"`
+	// For restores: replaces a whole set, map or list of siblings, without the size limit of a key. It has up to 65,536
+	// Field messages, each after its length as a varint. An element has only `field`, and a sibling only `value`.
+	// Several may have 4 MiB together. It needs the right `admin` and the Raft log, and excludes other changes.
+	Load []byte `protobuf:"bytes,8,opt,name=load,proto3" json:"load,omitempty"`
+	// `load` adds to the value instead of replacing it.
+	LoadAppends   bool `protobuf:"varint,9,opt,name=load_appends,json=loadAppends,proto3" json:"load_appends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2110,6 +2142,20 @@ func (x *Edit) GetSetOnly() bool {
 func (x *Edit) GetMapOnly() bool {
 	if x != nil {
 		return x.MapOnly
+	}
+	return false
+}
+
+func (x *Edit) GetLoad() []byte {
+	if x != nil {
+		return x.Load
+	}
+	return nil
+}
+
+func (x *Edit) GetLoadAppends() bool {
+	if x != nil {
+		return x.LoadAppends
 	}
 	return false
 }
@@ -2351,7 +2397,7 @@ func (*Condition_Version) isCondition_Expected() {}
 
 func (*Condition_Changed) isCondition_Expected() {}
 
-// One write of a transaction. A CounterAdd must have no bounds: use a condition instead.
+// One write of a transaction. A CounterAdd may have bounds in a Commit, but not in a Transact.
 type TransactWrite struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As `ttl_ms` in Command.
@@ -2587,6 +2633,190 @@ func (*TransactWrite_FlagDisable) isTransactWrite_Operation() {}
 
 func (*TransactWrite_Edit) isTransactWrite_Operation() {}
 
+// A transaction on any keys in any keyspaces. If all conditions and bounds hold, it applies all writes atomically.
+// It is strictly serializable, and its level is strict unless the command sets one. The limits are 128 conditions
+// and writes together, 1 MiB, and 64 KiB of keys. The receiving node coordinates it, even with `no_forward`.
+//
+// After CONFLICT, no attempt with this id has taken effect or ever will: send the command again with a new id. It
+// fails with NOT_ENABLED until the cluster has enabled feature level 6. A node whose HelloReply has a lower
+// `feature_level` replies MALFORMED.
+type Commit struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Conditions []*CommitCondition     `protobuf:"bytes,1,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// At most one for each key of a keyspace. An Edit must not set `report`.
+	Writes        []*CommitWrite `protobuf:"bytes,2,rep,name=writes,proto3" json:"writes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Commit) Reset() {
+	*x = Commit{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Commit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Commit) ProtoMessage() {}
+
+func (x *Commit) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Commit.ProtoReflect.Descriptor instead.
+func (*Commit) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Commit) GetConditions() []*CommitCondition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
+}
+
+func (x *Commit) GetWrites() []*CommitWrite {
+	if x != nil {
+		return x.Writes
+	}
+	return nil
+}
+
+type CommitCondition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty means the keyspace of the Command.
+	Keyspace  string     `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	Condition *Condition `protobuf:"bytes,2,opt,name=condition,proto3" json:"condition,omitempty"`
+	// As in Command. 0: not checked.
+	KeyspaceId    uint32 `protobuf:"varint,3,opt,name=keyspace_id,json=keyspaceId,proto3" json:"keyspace_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitCondition) Reset() {
+	*x = CommitCondition{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitCondition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitCondition) ProtoMessage() {}
+
+func (x *CommitCondition) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitCondition.ProtoReflect.Descriptor instead.
+func (*CommitCondition) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *CommitCondition) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *CommitCondition) GetCondition() *Condition {
+	if x != nil {
+		return x.Condition
+	}
+	return nil
+}
+
+func (x *CommitCondition) GetKeyspaceId() uint32 {
+	if x != nil {
+		return x.KeyspaceId
+	}
+	return 0
+}
+
+type CommitWrite struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty means the keyspace of the Command.
+	Keyspace string         `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	Write    *TransactWrite `protobuf:"bytes,2,opt,name=write,proto3" json:"write,omitempty"`
+	// As in Command. 0: not checked.
+	KeyspaceId    uint32 `protobuf:"varint,3,opt,name=keyspace_id,json=keyspaceId,proto3" json:"keyspace_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitWrite) Reset() {
+	*x = CommitWrite{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitWrite) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitWrite) ProtoMessage() {}
+
+func (x *CommitWrite) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitWrite.ProtoReflect.Descriptor instead.
+func (*CommitWrite) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *CommitWrite) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *CommitWrite) GetWrite() *TransactWrite {
+	if x != nil {
+		return x.Write
+	}
+	return nil
+}
+
+func (x *CommitWrite) GetKeyspaceId() uint32 {
+	if x != nil {
+		return x.KeyspaceId
+	}
+	return 0
+}
+
 // Takes a lock if it is free, and does not wait. A lock is a register with a TTL in a `log_only` keyspace. The
 // keyspaces `locks` and `consumers` are created at their first lock.
 type Lock struct {
@@ -2602,7 +2832,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2614,7 +2844,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2627,7 +2857,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{27}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Lock) GetKey() []byte {
@@ -2664,7 +2894,7 @@ type RenewLock struct {
 
 func (x *RenewLock) Reset() {
 	*x = RenewLock{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +2906,7 @@ func (x *RenewLock) String() string {
 func (*RenewLock) ProtoMessage() {}
 
 func (x *RenewLock) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +2919,7 @@ func (x *RenewLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLock.ProtoReflect.Descriptor instead.
 func (*RenewLock) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{28}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RenewLock) GetKey() []byte {
@@ -2724,7 +2954,7 @@ type Unlock struct {
 
 func (x *Unlock) Reset() {
 	*x = Unlock{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2736,7 +2966,7 @@ func (x *Unlock) String() string {
 func (*Unlock) ProtoMessage() {}
 
 func (x *Unlock) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2749,7 +2979,7 @@ func (x *Unlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unlock.ProtoReflect.Descriptor instead.
 func (*Unlock) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{29}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Unlock) GetKey() []byte {
@@ -2792,6 +3022,7 @@ type Reply struct {
 	//	*Reply_Touch
 	//	*Reply_Edit
 	//	*Reply_GetPart
+	//	*Reply_Commit
 	//	*Reply_Error
 	Result        isReply_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
@@ -2800,7 +3031,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2812,7 +3043,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2825,7 +3056,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{30}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Reply) GetTag() uint64 {
@@ -2971,6 +3202,15 @@ func (x *Reply) GetGetPart() *GetPartResult {
 	return nil
 }
 
+func (x *Reply) GetCommit() *CommitResult {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_Commit); ok {
+			return x.Commit
+		}
+	}
+	return nil
+}
+
 func (x *Reply) GetError() *Error {
 	if x != nil {
 		if x, ok := x.Result.(*Reply_Error); ok {
@@ -3035,6 +3275,10 @@ type Reply_GetPart struct {
 	GetPart *GetPartResult `protobuf:"bytes,27,opt,name=get_part,json=getPart,proto3,oneof"`
 }
 
+type Reply_Commit struct {
+	Commit *CommitResult `protobuf:"bytes,28,opt,name=commit,proto3,oneof"`
+}
+
 type Reply_Error struct {
 	// In a Stream or a batch only; a unary call fails with a gRPC status instead.
 	Error *Error `protobuf:"bytes,31,opt,name=error,proto3,oneof"`
@@ -3064,6 +3308,8 @@ func (*Reply_Edit) isReply_Result() {}
 
 func (*Reply_GetPart) isReply_Result() {}
 
+func (*Reply_Commit) isReply_Result() {}
+
 func (*Reply_Error) isReply_Result() {}
 
 type JoinResult struct {
@@ -3074,7 +3320,7 @@ type JoinResult struct {
 
 func (x *JoinResult) Reset() {
 	*x = JoinResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3086,7 +3332,7 @@ func (x *JoinResult) String() string {
 func (*JoinResult) ProtoMessage() {}
 
 func (x *JoinResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3099,7 +3345,7 @@ func (x *JoinResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResult.ProtoReflect.Descriptor instead.
 func (*JoinResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{31}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{34}
 }
 
 type TouchResult struct {
@@ -3112,7 +3358,7 @@ type TouchResult struct {
 
 func (x *TouchResult) Reset() {
 	*x = TouchResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3124,7 +3370,7 @@ func (x *TouchResult) String() string {
 func (*TouchResult) ProtoMessage() {}
 
 func (x *TouchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3137,7 +3383,7 @@ func (x *TouchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchResult.ProtoReflect.Descriptor instead.
 func (*TouchResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{32}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TouchResult) GetExists() bool {
@@ -3160,7 +3406,7 @@ type EditResult struct {
 
 func (x *EditResult) Reset() {
 	*x = EditResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3172,7 +3418,7 @@ func (x *EditResult) String() string {
 func (*EditResult) ProtoMessage() {}
 
 func (x *EditResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3185,7 +3431,7 @@ func (x *EditResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EditResult.ProtoReflect.Descriptor instead.
 func (*EditResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{33}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *EditResult) GetVersion() *Version {
@@ -3217,7 +3463,7 @@ type GetPartResult struct {
 
 func (x *GetPartResult) Reset() {
 	*x = GetPartResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3229,7 +3475,7 @@ func (x *GetPartResult) String() string {
 func (*GetPartResult) ProtoMessage() {}
 
 func (x *GetPartResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3242,7 +3488,7 @@ func (x *GetPartResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPartResult.ProtoReflect.Descriptor instead.
 func (*GetPartResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{34}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetPartResult) GetFound() *TypedValue {
@@ -3293,7 +3539,7 @@ type GetResult struct {
 
 func (x *GetResult) Reset() {
 	*x = GetResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3305,7 +3551,7 @@ func (x *GetResult) String() string {
 func (*GetResult) ProtoMessage() {}
 
 func (x *GetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3318,7 +3564,7 @@ func (x *GetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResult.ProtoReflect.Descriptor instead.
 func (*GetResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{35}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetResult) GetValue() []byte {
@@ -3369,7 +3615,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3381,7 +3627,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3394,7 +3640,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{36}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Expiry) GetAtUnixMs() uint64 {
@@ -3421,7 +3667,7 @@ type GetManyResult struct {
 
 func (x *GetManyResult) Reset() {
 	*x = GetManyResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3433,7 +3679,7 @@ func (x *GetManyResult) String() string {
 func (*GetManyResult) ProtoMessage() {}
 
 func (x *GetManyResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3446,7 +3692,7 @@ func (x *GetManyResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetManyResult.ProtoReflect.Descriptor instead.
 func (*GetManyResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{37}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetManyResult) GetResults() []*GetResult {
@@ -3472,7 +3718,7 @@ type TransactResult struct {
 
 func (x *TransactResult) Reset() {
 	*x = TransactResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3484,7 +3730,7 @@ func (x *TransactResult) String() string {
 func (*TransactResult) ProtoMessage() {}
 
 func (x *TransactResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3497,7 +3743,7 @@ func (x *TransactResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactResult.ProtoReflect.Descriptor instead.
 func (*TransactResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{38}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *TransactResult) GetApplied() bool {
@@ -3528,6 +3774,111 @@ func (x *TransactResult) GetExisted() []bool {
 	return nil
 }
 
+type CommitResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if all conditions and bounds held and the writes were applied.
+	Applied bool `protobuf:"varint,1,opt,name=applied,proto3" json:"applied,omitempty"`
+	// The version of all written keys. Its time is that of the transaction, also if it has no writes. Absent if
+	// nothing was applied.
+	Version *Version `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
+	// If nothing was applied, one of the causes. Other conditions and bounds may not have been checked.
+	//
+	// Types that are valid to be assigned to Failed:
+	//
+	//	*CommitResult_FailedCondition
+	//	*CommitResult_FailedBound
+	Failed        isCommitResult_Failed `protobuf_oneof:"failed"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitResult) Reset() {
+	*x = CommitResult{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitResult) ProtoMessage() {}
+
+func (x *CommitResult) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitResult.ProtoReflect.Descriptor instead.
+func (*CommitResult) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *CommitResult) GetApplied() bool {
+	if x != nil {
+		return x.Applied
+	}
+	return false
+}
+
+func (x *CommitResult) GetVersion() *Version {
+	if x != nil {
+		return x.Version
+	}
+	return nil
+}
+
+func (x *CommitResult) GetFailed() isCommitResult_Failed {
+	if x != nil {
+		return x.Failed
+	}
+	return nil
+}
+
+func (x *CommitResult) GetFailedCondition() uint32 {
+	if x != nil {
+		if x, ok := x.Failed.(*CommitResult_FailedCondition); ok {
+			return x.FailedCondition
+		}
+	}
+	return 0
+}
+
+func (x *CommitResult) GetFailedBound() uint32 {
+	if x != nil {
+		if x, ok := x.Failed.(*CommitResult_FailedBound); ok {
+			return x.FailedBound
+		}
+	}
+	return 0
+}
+
+type isCommitResult_Failed interface {
+	isCommitResult_Failed()
+}
+
+type CommitResult_FailedCondition struct {
+	// The index of a condition that did not hold.
+	FailedCondition uint32 `protobuf:"varint,3,opt,name=failed_condition,json=failedCondition,proto3,oneof"`
+}
+
+type CommitResult_FailedBound struct {
+	// The index among the writes of a CounterAdd whose sum would have been out of bounds.
+	FailedBound uint32 `protobuf:"varint,4,opt,name=failed_bound,json=failedBound,proto3,oneof"`
+}
+
+func (*CommitResult_FailedCondition) isCommitResult_Failed() {}
+
+func (*CommitResult_FailedBound) isCommitResult_Failed() {}
+
 type LockResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// True if the lock was taken, renewed or released.
@@ -3544,7 +3895,7 @@ type LockResult struct {
 
 func (x *LockResult) Reset() {
 	*x = LockResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3556,7 +3907,7 @@ func (x *LockResult) String() string {
 func (*LockResult) ProtoMessage() {}
 
 func (x *LockResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3569,7 +3920,7 @@ func (x *LockResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResult.ProtoReflect.Descriptor instead.
 func (*LockResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{39}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LockResult) GetApplied() bool {
@@ -3610,7 +3961,7 @@ type TypedValue struct {
 
 func (x *TypedValue) Reset() {
 	*x = TypedValue{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3973,7 @@ func (x *TypedValue) String() string {
 func (*TypedValue) ProtoMessage() {}
 
 func (x *TypedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3986,7 @@ func (x *TypedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypedValue.ProtoReflect.Descriptor instead.
 func (*TypedValue) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{40}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *TypedValue) GetValue() isTypedValue_Value {
@@ -3736,7 +4087,7 @@ type Elements struct {
 
 func (x *Elements) Reset() {
 	*x = Elements{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3748,7 +4099,7 @@ func (x *Elements) String() string {
 func (*Elements) ProtoMessage() {}
 
 func (x *Elements) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3761,7 +4112,7 @@ func (x *Elements) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Elements.ProtoReflect.Descriptor instead.
 func (*Elements) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{41}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Elements) GetElements() [][]byte {
@@ -3781,7 +4132,7 @@ type Fields struct {
 
 func (x *Fields) Reset() {
 	*x = Fields{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +4144,7 @@ func (x *Fields) String() string {
 func (*Fields) ProtoMessage() {}
 
 func (x *Fields) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +4157,7 @@ func (x *Fields) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fields.ProtoReflect.Descriptor instead.
 func (*Fields) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{42}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Fields) GetFields() []*Field {
@@ -3826,7 +4177,7 @@ type Field struct {
 
 func (x *Field) Reset() {
 	*x = Field{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3838,7 +4189,7 @@ func (x *Field) String() string {
 func (*Field) ProtoMessage() {}
 
 func (x *Field) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3851,7 +4202,7 @@ func (x *Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Field.ProtoReflect.Descriptor instead.
 func (*Field) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{43}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Field) GetField() []byte {
@@ -3881,7 +4232,7 @@ type Siblings struct {
 
 func (x *Siblings) Reset() {
 	*x = Siblings{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3893,7 +4244,7 @@ func (x *Siblings) String() string {
 func (*Siblings) ProtoMessage() {}
 
 func (x *Siblings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3906,7 +4257,7 @@ func (x *Siblings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Siblings.ProtoReflect.Descriptor instead.
 func (*Siblings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{44}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Siblings) GetSiblings() []*Sibling {
@@ -3934,7 +4285,7 @@ type Sibling struct {
 
 func (x *Sibling) Reset() {
 	*x = Sibling{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3946,7 +4297,7 @@ func (x *Sibling) String() string {
 func (*Sibling) ProtoMessage() {}
 
 func (x *Sibling) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3959,7 +4310,7 @@ func (x *Sibling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sibling.ProtoReflect.Descriptor instead.
 func (*Sibling) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{45}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Sibling) GetValue() []byte {
@@ -3986,7 +4337,7 @@ type WriteResult struct {
 
 func (x *WriteResult) Reset() {
 	*x = WriteResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3998,7 +4349,7 @@ func (x *WriteResult) String() string {
 func (*WriteResult) ProtoMessage() {}
 
 func (x *WriteResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4011,7 +4362,7 @@ func (x *WriteResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResult.ProtoReflect.Descriptor instead.
 func (*WriteResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{46}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WriteResult) GetVersion() *Version {
@@ -4036,7 +4387,7 @@ type CounterAddResult struct {
 
 func (x *CounterAddResult) Reset() {
 	*x = CounterAddResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4048,7 +4399,7 @@ func (x *CounterAddResult) String() string {
 func (*CounterAddResult) ProtoMessage() {}
 
 func (x *CounterAddResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4061,7 +4412,7 @@ func (x *CounterAddResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CounterAddResult.ProtoReflect.Descriptor instead.
 func (*CounterAddResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{47}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CounterAddResult) GetApplied() bool {
@@ -4098,7 +4449,7 @@ type CompareAndSetResult struct {
 
 func (x *CompareAndSetResult) Reset() {
 	*x = CompareAndSetResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4110,7 +4461,7 @@ func (x *CompareAndSetResult) String() string {
 func (*CompareAndSetResult) ProtoMessage() {}
 
 func (x *CompareAndSetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4123,7 +4474,7 @@ func (x *CompareAndSetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndSetResult.ProtoReflect.Descriptor instead.
 func (*CompareAndSetResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{48}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CompareAndSetResult) GetApplied() bool {
@@ -4166,7 +4517,7 @@ type ScanResult struct {
 
 func (x *ScanResult) Reset() {
 	*x = ScanResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +4529,7 @@ func (x *ScanResult) String() string {
 func (*ScanResult) ProtoMessage() {}
 
 func (x *ScanResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +4542,7 @@ func (x *ScanResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResult.ProtoReflect.Descriptor instead.
 func (*ScanResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{49}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ScanResult) GetRows() []*Row {
@@ -4267,7 +4618,7 @@ type Aggregate struct {
 
 func (x *Aggregate) Reset() {
 	*x = Aggregate{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4279,7 +4630,7 @@ func (x *Aggregate) String() string {
 func (*Aggregate) ProtoMessage() {}
 
 func (x *Aggregate) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4292,7 +4643,7 @@ func (x *Aggregate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Aggregate.ProtoReflect.Descriptor instead.
 func (*Aggregate) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{50}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Aggregate) GetCount() uint64 {
@@ -4343,7 +4694,7 @@ type Number struct {
 
 func (x *Number) Reset() {
 	*x = Number{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4355,7 +4706,7 @@ func (x *Number) String() string {
 func (*Number) ProtoMessage() {}
 
 func (x *Number) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4368,7 +4719,7 @@ func (x *Number) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Number.ProtoReflect.Descriptor instead.
 func (*Number) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{51}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Number) GetKind() isNumber_Kind {
@@ -4423,7 +4774,7 @@ type Ranked struct {
 
 func (x *Ranked) Reset() {
 	*x = Ranked{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4435,7 +4786,7 @@ func (x *Ranked) String() string {
 func (*Ranked) ProtoMessage() {}
 
 func (x *Ranked) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4448,7 +4799,7 @@ func (x *Ranked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ranked.ProtoReflect.Descriptor instead.
 func (*Ranked) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{52}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Ranked) GetKey() []byte {
@@ -4481,7 +4832,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4493,7 +4844,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4506,7 +4857,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{53}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Row) GetKey() []byte {
@@ -4571,7 +4922,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4583,7 +4934,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4596,7 +4947,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{54}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WatchRequest) GetKeyspace() string {
@@ -4692,7 +5043,7 @@ type WatchFrame struct {
 
 func (x *WatchFrame) Reset() {
 	*x = WatchFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4704,7 +5055,7 @@ func (x *WatchFrame) String() string {
 func (*WatchFrame) ProtoMessage() {}
 
 func (x *WatchFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4717,7 +5068,7 @@ func (x *WatchFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchFrame.ProtoReflect.Descriptor instead.
 func (*WatchFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{55}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WatchFrame) GetEvents() []*Event {
@@ -4801,7 +5152,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4813,7 +5164,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4826,7 +5177,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{56}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Span) GetStart() []byte {
@@ -4867,7 +5218,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4879,7 +5230,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4892,7 +5243,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{57}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Event) GetKind() EventKind {
@@ -4968,7 +5319,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4980,7 +5331,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4993,7 +5344,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{58}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *BatchRequest) GetCommands() []*Command {
@@ -5014,7 +5365,7 @@ type BatchReply struct {
 
 func (x *BatchReply) Reset() {
 	*x = BatchReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5026,7 +5377,7 @@ func (x *BatchReply) String() string {
 func (*BatchReply) ProtoMessage() {}
 
 func (x *BatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5039,7 +5390,7 @@ func (x *BatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReply.ProtoReflect.Descriptor instead.
 func (*BatchReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{59}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *BatchReply) GetReplies() []*Reply {
@@ -5063,7 +5414,7 @@ type CommandFrame struct {
 
 func (x *CommandFrame) Reset() {
 	*x = CommandFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5075,7 +5426,7 @@ func (x *CommandFrame) String() string {
 func (*CommandFrame) ProtoMessage() {}
 
 func (x *CommandFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5088,7 +5439,7 @@ func (x *CommandFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandFrame.ProtoReflect.Descriptor instead.
 func (*CommandFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CommandFrame) GetCommands() []*Command {
@@ -5124,7 +5475,7 @@ type ReplyFrame struct {
 
 func (x *ReplyFrame) Reset() {
 	*x = ReplyFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5136,7 +5487,7 @@ func (x *ReplyFrame) String() string {
 func (*ReplyFrame) ProtoMessage() {}
 
 func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5149,7 +5500,7 @@ func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyFrame.ProtoReflect.Descriptor instead.
 func (*ReplyFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReplyFrame) GetReplies() []*Reply {
@@ -5190,7 +5541,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5202,7 +5553,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5215,7 +5566,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *HelloRequest) GetRegion() string {
@@ -5251,7 +5602,7 @@ type HelloReply struct {
 
 func (x *HelloReply) Reset() {
 	*x = HelloReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5263,7 +5614,7 @@ func (x *HelloReply) String() string {
 func (*HelloReply) ProtoMessage() {}
 
 func (x *HelloReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5276,7 +5627,7 @@ func (x *HelloReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloReply.ProtoReflect.Descriptor instead.
 func (*HelloReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *HelloReply) GetClusterId() []byte {
@@ -5367,7 +5718,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5379,7 +5730,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5392,7 +5743,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *LocateRequest) GetKeyspace() string {
@@ -5449,7 +5800,7 @@ type LocateReply struct {
 
 func (x *LocateReply) Reset() {
 	*x = LocateReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5461,7 +5812,7 @@ func (x *LocateReply) String() string {
 func (*LocateReply) ProtoMessage() {}
 
 func (x *LocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5474,7 +5825,7 @@ func (x *LocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateReply.ProtoReflect.Descriptor instead.
 func (*LocateReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *LocateReply) GetKeyspaceId() uint32 {
@@ -5533,7 +5884,7 @@ type RangeLocation struct {
 
 func (x *RangeLocation) Reset() {
 	*x = RangeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5545,7 +5896,7 @@ func (x *RangeLocation) String() string {
 func (*RangeLocation) ProtoMessage() {}
 
 func (x *RangeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5558,7 +5909,7 @@ func (x *RangeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLocation.ProtoReflect.Descriptor instead.
 func (*RangeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RangeLocation) GetRangeId() uint64 {
@@ -5623,7 +5974,7 @@ type NodeLocation struct {
 
 func (x *NodeLocation) Reset() {
 	*x = NodeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5635,7 +5986,7 @@ func (x *NodeLocation) String() string {
 func (*NodeLocation) ProtoMessage() {}
 
 func (x *NodeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5648,7 +5999,7 @@ func (x *NodeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLocation.ProtoReflect.Descriptor instead.
 func (*NodeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *NodeLocation) GetNode() uint32 {
@@ -5693,7 +6044,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12$\n" +
 	"\x0eretry_after_ms\x18\x02 \x01(\x04R\fretryAfterMs\x12\x1c\n" +
 	"\tremaining\x18\x03 \x01(\x04R\tremaining\x12$\n" +
-	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\x85\x0f\n" +
+	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xd6\x0f\n" +
 	"\aCommand\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x1f\n" +
@@ -5721,7 +6072,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\fsession_slot\x18% \x01(\rR\vsessionSlot\x12\x1d\n" +
 	"\n" +
 	"slot_reset\x18& \x01(\bR\tslotReset\x12\x14\n" +
-	"\x05relay\x18- \x01(\bR\x05relay\x12$\n" +
+	"\x05relay\x18- \x01(\bR\x05relay\x12 \n" +
+	"\vtraceparent\x18< \x01(\tR\vtraceparent\x12$\n" +
 	"\x03get\x18\x10 \x01(\v2\x10.latitude.v1.GetH\x00R\x03get\x12$\n" +
 	"\x03put\x18\x11 \x01(\v2\x10.latitude.v1.PutH\x00R\x03put\x12-\n" +
 	"\x06delete\x18\x12 \x01(\v2\x13.latitude.v1.DeleteH\x00R\x06delete\x12D\n" +
@@ -5750,7 +6102,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x05touch\x180 \x01(\v2\x12.latitude.v1.TouchH\x00R\x05touch\x120\n" +
 	"\apersist\x181 \x01(\v2\x14.latitude.v1.PersistH\x00R\apersist\x12'\n" +
 	"\x04edit\x182 \x01(\v2\x11.latitude.v1.EditH\x00R\x04edit\x121\n" +
-	"\bget_part\x183 \x01(\v2\x14.latitude.v1.GetPartH\x00R\agetPartB\v\n" +
+	"\bget_part\x183 \x01(\v2\x14.latitude.v1.GetPartH\x00R\agetPart\x12-\n" +
+	"\x06commit\x188 \x01(\v2\x13.latitude.v1.CommitH\x00R\x06commitB\v\n" +
 	"\toperationB\x13\n" +
 	"\x11_max_staleness_msB\t\n" +
 	"\a_ttl_ms\"\x1e\n" +
@@ -5831,7 +6184,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"\x1b\n" +
 	"\aPersist\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\"\xb6\x01\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\"\xed\x01\n" +
 	"\x04Edit\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03add\x18\x02 \x03(\fR\x03add\x12$\n" +
@@ -5839,7 +6192,9 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x06remove\x18\x04 \x03(\fR\x06remove\x12\x16\n" +
 	"\x06report\x18\x05 \x01(\bR\x06report\x12\x19\n" +
 	"\bset_only\x18\x06 \x01(\bR\asetOnly\x12\x19\n" +
-	"\bmap_only\x18\a \x01(\bR\amapOnly\"1\n" +
+	"\bmap_only\x18\a \x01(\bR\amapOnly\x12\x12\n" +
+	"\x04load\x18\b \x01(\fR\x04load\x12!\n" +
+	"\fload_appends\x18\t \x01(\bR\vloadAppends\"1\n" +
 	"\aGetPart\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\fR\x05names\"v\n" +
@@ -5875,7 +6230,22 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\fflag_disable\x18\v \x01(\v2\x18.latitude.v1.FlagDisableH\x00R\vflagDisable\x12'\n" +
 	"\x04edit\x18\f \x01(\v2\x11.latitude.v1.EditH\x00R\x04editB\v\n" +
 	"\toperationB\t\n" +
-	"\a_ttl_ms\"E\n" +
+	"\a_ttl_ms\"x\n" +
+	"\x06Commit\x12<\n" +
+	"\n" +
+	"conditions\x18\x01 \x03(\v2\x1c.latitude.v1.CommitConditionR\n" +
+	"conditions\x120\n" +
+	"\x06writes\x18\x02 \x03(\v2\x18.latitude.v1.CommitWriteR\x06writes\"\x84\x01\n" +
+	"\x0fCommitCondition\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x124\n" +
+	"\tcondition\x18\x02 \x01(\v2\x16.latitude.v1.ConditionR\tcondition\x12\x1f\n" +
+	"\vkeyspace_id\x18\x03 \x01(\rR\n" +
+	"keyspaceId\"|\n" +
+	"\vCommitWrite\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x120\n" +
+	"\x05write\x18\x02 \x01(\v2\x1a.latitude.v1.TransactWriteR\x05write\x12\x1f\n" +
+	"\vkeyspace_id\x18\x03 \x01(\rR\n" +
+	"keyspaceId\"E\n" +
 	"\x04Lock\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x15\n" +
@@ -5886,7 +6256,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\"0\n" +
 	"\x06Unlock\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05fence\x18\x02 \x01(\x04R\x05fence\"\xb2\x06\n" +
+	"\x05fence\x18\x02 \x01(\x04R\x05fence\"\xe7\x06\n" +
 	"\x05Reply\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x14\n" +
 	"\x05clock\x18\x02 \x01(\x06R\x05clock\x12\x14\n" +
@@ -5904,7 +6274,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x04join\x18\x18 \x01(\v2\x17.latitude.v1.JoinResultH\x00R\x04join\x120\n" +
 	"\x05touch\x18\x19 \x01(\v2\x18.latitude.v1.TouchResultH\x00R\x05touch\x12-\n" +
 	"\x04edit\x18\x1a \x01(\v2\x17.latitude.v1.EditResultH\x00R\x04edit\x127\n" +
-	"\bget_part\x18\x1b \x01(\v2\x1a.latitude.v1.GetPartResultH\x00R\agetPart\x12*\n" +
+	"\bget_part\x18\x1b \x01(\v2\x1a.latitude.v1.GetPartResultH\x00R\agetPart\x123\n" +
+	"\x06commit\x18\x1c \x01(\v2\x19.latitude.v1.CommitResultH\x00R\x06commit\x12*\n" +
 	"\x05error\x18\x1f \x01(\v2\x12.latitude.v1.ErrorH\x00R\x05errorB\b\n" +
 	"\x06result\"\f\n" +
 	"\n" +
@@ -5937,7 +6308,13 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aapplied\x18\x01 \x01(\bR\aapplied\x12.\n" +
 	"\aversion\x18\x02 \x01(\v2\x14.latitude.v1.VersionR\aversion\x12)\n" +
 	"\x10failed_condition\x18\x03 \x01(\rR\x0ffailedCondition\x12\x18\n" +
-	"\aexisted\x18\x04 \x03(\bR\aexisted\"W\n" +
+	"\aexisted\x18\x04 \x03(\bR\aexisted\"\xb4\x01\n" +
+	"\fCommitResult\x12\x18\n" +
+	"\aapplied\x18\x01 \x01(\bR\aapplied\x12.\n" +
+	"\aversion\x18\x02 \x01(\v2\x14.latitude.v1.VersionR\aversion\x12+\n" +
+	"\x10failed_condition\x18\x03 \x01(\rH\x00R\x0ffailedCondition\x12#\n" +
+	"\ffailed_bound\x18\x04 \x01(\rH\x00R\vfailedBoundB\b\n" +
+	"\x06failed\"W\n" +
 	"\n" +
 	"LockResult\x12\x18\n" +
 	"\aapplied\x18\x01 \x01(\bR\aapplied\x12\x14\n" +
@@ -6134,7 +6511,7 @@ func file_latitude_v1_latitude_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_latitude_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_latitude_v1_latitude_proto_goTypes = []any{
 	(EventKind)(0),              // 0: latitude.v1.EventKind
 	(*TakeRequest)(nil),         // 1: latitude.v1.TakeRequest
@@ -6164,61 +6541,65 @@ var file_latitude_v1_latitude_proto_goTypes = []any{
 	(*Transact)(nil),            // 25: latitude.v1.Transact
 	(*Condition)(nil),           // 26: latitude.v1.Condition
 	(*TransactWrite)(nil),       // 27: latitude.v1.TransactWrite
-	(*Lock)(nil),                // 28: latitude.v1.Lock
-	(*RenewLock)(nil),           // 29: latitude.v1.RenewLock
-	(*Unlock)(nil),              // 30: latitude.v1.Unlock
-	(*Reply)(nil),               // 31: latitude.v1.Reply
-	(*JoinResult)(nil),          // 32: latitude.v1.JoinResult
-	(*TouchResult)(nil),         // 33: latitude.v1.TouchResult
-	(*EditResult)(nil),          // 34: latitude.v1.EditResult
-	(*GetPartResult)(nil),       // 35: latitude.v1.GetPartResult
-	(*GetResult)(nil),           // 36: latitude.v1.GetResult
-	(*Expiry)(nil),              // 37: latitude.v1.Expiry
-	(*GetManyResult)(nil),       // 38: latitude.v1.GetManyResult
-	(*TransactResult)(nil),      // 39: latitude.v1.TransactResult
-	(*LockResult)(nil),          // 40: latitude.v1.LockResult
-	(*TypedValue)(nil),          // 41: latitude.v1.TypedValue
-	(*Elements)(nil),            // 42: latitude.v1.Elements
-	(*Fields)(nil),              // 43: latitude.v1.Fields
-	(*Field)(nil),               // 44: latitude.v1.Field
-	(*Siblings)(nil),            // 45: latitude.v1.Siblings
-	(*Sibling)(nil),             // 46: latitude.v1.Sibling
-	(*WriteResult)(nil),         // 47: latitude.v1.WriteResult
-	(*CounterAddResult)(nil),    // 48: latitude.v1.CounterAddResult
-	(*CompareAndSetResult)(nil), // 49: latitude.v1.CompareAndSetResult
-	(*ScanResult)(nil),          // 50: latitude.v1.ScanResult
-	(*Aggregate)(nil),           // 51: latitude.v1.Aggregate
-	(*Number)(nil),              // 52: latitude.v1.Number
-	(*Ranked)(nil),              // 53: latitude.v1.Ranked
-	(*Row)(nil),                 // 54: latitude.v1.Row
-	(*WatchRequest)(nil),        // 55: latitude.v1.WatchRequest
-	(*WatchFrame)(nil),          // 56: latitude.v1.WatchFrame
-	(*Span)(nil),                // 57: latitude.v1.Span
-	(*Event)(nil),               // 58: latitude.v1.Event
-	(*BatchRequest)(nil),        // 59: latitude.v1.BatchRequest
-	(*BatchReply)(nil),          // 60: latitude.v1.BatchReply
-	(*CommandFrame)(nil),        // 61: latitude.v1.CommandFrame
-	(*ReplyFrame)(nil),          // 62: latitude.v1.ReplyFrame
-	(*HelloRequest)(nil),        // 63: latitude.v1.HelloRequest
-	(*HelloReply)(nil),          // 64: latitude.v1.HelloReply
-	(*LocateRequest)(nil),       // 65: latitude.v1.LocateRequest
-	(*LocateReply)(nil),         // 66: latitude.v1.LocateReply
-	(*RangeLocation)(nil),       // 67: latitude.v1.RangeLocation
-	(*NodeLocation)(nil),        // 68: latitude.v1.NodeLocation
-	(*Rate)(nil),                // 69: latitude.v1.Rate
-	(Level)(0),                  // 70: latitude.v1.Level
-	(*OperationId)(nil),         // 71: latitude.v1.OperationId
-	(ReceiptDetail)(0),          // 72: latitude.v1.ReceiptDetail
-	(*Version)(nil),             // 73: latitude.v1.Version
-	(*Receipt)(nil),             // 74: latitude.v1.Receipt
-	(*Error)(nil),               // 75: latitude.v1.Error
+	(*Commit)(nil),              // 28: latitude.v1.Commit
+	(*CommitCondition)(nil),     // 29: latitude.v1.CommitCondition
+	(*CommitWrite)(nil),         // 30: latitude.v1.CommitWrite
+	(*Lock)(nil),                // 31: latitude.v1.Lock
+	(*RenewLock)(nil),           // 32: latitude.v1.RenewLock
+	(*Unlock)(nil),              // 33: latitude.v1.Unlock
+	(*Reply)(nil),               // 34: latitude.v1.Reply
+	(*JoinResult)(nil),          // 35: latitude.v1.JoinResult
+	(*TouchResult)(nil),         // 36: latitude.v1.TouchResult
+	(*EditResult)(nil),          // 37: latitude.v1.EditResult
+	(*GetPartResult)(nil),       // 38: latitude.v1.GetPartResult
+	(*GetResult)(nil),           // 39: latitude.v1.GetResult
+	(*Expiry)(nil),              // 40: latitude.v1.Expiry
+	(*GetManyResult)(nil),       // 41: latitude.v1.GetManyResult
+	(*TransactResult)(nil),      // 42: latitude.v1.TransactResult
+	(*CommitResult)(nil),        // 43: latitude.v1.CommitResult
+	(*LockResult)(nil),          // 44: latitude.v1.LockResult
+	(*TypedValue)(nil),          // 45: latitude.v1.TypedValue
+	(*Elements)(nil),            // 46: latitude.v1.Elements
+	(*Fields)(nil),              // 47: latitude.v1.Fields
+	(*Field)(nil),               // 48: latitude.v1.Field
+	(*Siblings)(nil),            // 49: latitude.v1.Siblings
+	(*Sibling)(nil),             // 50: latitude.v1.Sibling
+	(*WriteResult)(nil),         // 51: latitude.v1.WriteResult
+	(*CounterAddResult)(nil),    // 52: latitude.v1.CounterAddResult
+	(*CompareAndSetResult)(nil), // 53: latitude.v1.CompareAndSetResult
+	(*ScanResult)(nil),          // 54: latitude.v1.ScanResult
+	(*Aggregate)(nil),           // 55: latitude.v1.Aggregate
+	(*Number)(nil),              // 56: latitude.v1.Number
+	(*Ranked)(nil),              // 57: latitude.v1.Ranked
+	(*Row)(nil),                 // 58: latitude.v1.Row
+	(*WatchRequest)(nil),        // 59: latitude.v1.WatchRequest
+	(*WatchFrame)(nil),          // 60: latitude.v1.WatchFrame
+	(*Span)(nil),                // 61: latitude.v1.Span
+	(*Event)(nil),               // 62: latitude.v1.Event
+	(*BatchRequest)(nil),        // 63: latitude.v1.BatchRequest
+	(*BatchReply)(nil),          // 64: latitude.v1.BatchReply
+	(*CommandFrame)(nil),        // 65: latitude.v1.CommandFrame
+	(*ReplyFrame)(nil),          // 66: latitude.v1.ReplyFrame
+	(*HelloRequest)(nil),        // 67: latitude.v1.HelloRequest
+	(*HelloReply)(nil),          // 68: latitude.v1.HelloReply
+	(*LocateRequest)(nil),       // 69: latitude.v1.LocateRequest
+	(*LocateReply)(nil),         // 70: latitude.v1.LocateReply
+	(*RangeLocation)(nil),       // 71: latitude.v1.RangeLocation
+	(*NodeLocation)(nil),        // 72: latitude.v1.NodeLocation
+	(*Rate)(nil),                // 73: latitude.v1.Rate
+	(Level)(0),                  // 74: latitude.v1.Level
+	(*OperationId)(nil),         // 75: latitude.v1.OperationId
+	(ReceiptDetail)(0),          // 76: latitude.v1.ReceiptDetail
+	(*Version)(nil),             // 77: latitude.v1.Version
+	(*Receipt)(nil),             // 78: latitude.v1.Receipt
+	(*Error)(nil),               // 79: latitude.v1.Error
 }
 var file_latitude_v1_latitude_proto_depIdxs = []int32{
-	69,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
-	70,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
-	70,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
-	71,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
-	72,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
+	73,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
+	74,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
+	74,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
+	75,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
+	76,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
 	5,   // 5: latitude.v1.Command.get:type_name -> latitude.v1.Get
 	7,   // 6: latitude.v1.Command.put:type_name -> latitude.v1.Put
 	8,   // 7: latitude.v1.Command.delete:type_name -> latitude.v1.Delete
@@ -6234,108 +6615,115 @@ var file_latitude_v1_latitude_proto_depIdxs = []int32{
 	20,  // 17: latitude.v1.Command.flag_disable:type_name -> latitude.v1.FlagDisable
 	6,   // 18: latitude.v1.Command.get_many:type_name -> latitude.v1.GetMany
 	25,  // 19: latitude.v1.Command.transact:type_name -> latitude.v1.Transact
-	28,  // 20: latitude.v1.Command.lock:type_name -> latitude.v1.Lock
-	29,  // 21: latitude.v1.Command.renew_lock:type_name -> latitude.v1.RenewLock
-	30,  // 22: latitude.v1.Command.unlock:type_name -> latitude.v1.Unlock
+	31,  // 20: latitude.v1.Command.lock:type_name -> latitude.v1.Lock
+	32,  // 21: latitude.v1.Command.renew_lock:type_name -> latitude.v1.RenewLock
+	33,  // 22: latitude.v1.Command.unlock:type_name -> latitude.v1.Unlock
 	4,   // 23: latitude.v1.Command.join:type_name -> latitude.v1.Join
 	11,  // 24: latitude.v1.Command.query:type_name -> latitude.v1.Query
 	21,  // 25: latitude.v1.Command.touch:type_name -> latitude.v1.Touch
 	22,  // 26: latitude.v1.Command.persist:type_name -> latitude.v1.Persist
 	23,  // 27: latitude.v1.Command.edit:type_name -> latitude.v1.Edit
 	24,  // 28: latitude.v1.Command.get_part:type_name -> latitude.v1.GetPart
-	73,  // 29: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
-	10,  // 30: latitude.v1.Query.scan:type_name -> latitude.v1.Scan
-	12,  // 31: latitude.v1.Query.reduce:type_name -> latitude.v1.Reduction
-	44,  // 32: latitude.v1.Edit.put:type_name -> latitude.v1.Field
-	26,  // 33: latitude.v1.Transact.conditions:type_name -> latitude.v1.Condition
-	27,  // 34: latitude.v1.Transact.writes:type_name -> latitude.v1.TransactWrite
-	73,  // 35: latitude.v1.Condition.version:type_name -> latitude.v1.Version
-	7,   // 36: latitude.v1.TransactWrite.put:type_name -> latitude.v1.Put
-	8,   // 37: latitude.v1.TransactWrite.delete:type_name -> latitude.v1.Delete
-	13,  // 38: latitude.v1.TransactWrite.counter_add:type_name -> latitude.v1.CounterAdd
-	14,  // 39: latitude.v1.TransactWrite.counter_reset:type_name -> latitude.v1.CounterReset
-	15,  // 40: latitude.v1.TransactWrite.set_add:type_name -> latitude.v1.SetAdd
-	16,  // 41: latitude.v1.TransactWrite.set_remove:type_name -> latitude.v1.SetRemove
-	17,  // 42: latitude.v1.TransactWrite.map_put:type_name -> latitude.v1.MapPut
-	18,  // 43: latitude.v1.TransactWrite.map_remove:type_name -> latitude.v1.MapRemove
-	19,  // 44: latitude.v1.TransactWrite.flag_enable:type_name -> latitude.v1.FlagEnable
-	20,  // 45: latitude.v1.TransactWrite.flag_disable:type_name -> latitude.v1.FlagDisable
-	23,  // 46: latitude.v1.TransactWrite.edit:type_name -> latitude.v1.Edit
-	74,  // 47: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
-	36,  // 48: latitude.v1.Reply.get:type_name -> latitude.v1.GetResult
-	47,  // 49: latitude.v1.Reply.write:type_name -> latitude.v1.WriteResult
-	49,  // 50: latitude.v1.Reply.compare_and_set:type_name -> latitude.v1.CompareAndSetResult
-	50,  // 51: latitude.v1.Reply.scan:type_name -> latitude.v1.ScanResult
-	48,  // 52: latitude.v1.Reply.counter_add:type_name -> latitude.v1.CounterAddResult
-	38,  // 53: latitude.v1.Reply.get_many:type_name -> latitude.v1.GetManyResult
-	39,  // 54: latitude.v1.Reply.transact:type_name -> latitude.v1.TransactResult
-	40,  // 55: latitude.v1.Reply.lock:type_name -> latitude.v1.LockResult
-	32,  // 56: latitude.v1.Reply.join:type_name -> latitude.v1.JoinResult
-	33,  // 57: latitude.v1.Reply.touch:type_name -> latitude.v1.TouchResult
-	34,  // 58: latitude.v1.Reply.edit:type_name -> latitude.v1.EditResult
-	35,  // 59: latitude.v1.Reply.get_part:type_name -> latitude.v1.GetPartResult
-	75,  // 60: latitude.v1.Reply.error:type_name -> latitude.v1.Error
-	73,  // 61: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
-	41,  // 62: latitude.v1.GetPartResult.found:type_name -> latitude.v1.TypedValue
-	73,  // 63: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
-	37,  // 64: latitude.v1.GetPartResult.expiry:type_name -> latitude.v1.Expiry
-	73,  // 65: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
-	41,  // 66: latitude.v1.GetResult.typed:type_name -> latitude.v1.TypedValue
-	37,  // 67: latitude.v1.GetResult.expiry:type_name -> latitude.v1.Expiry
-	36,  // 68: latitude.v1.GetManyResult.results:type_name -> latitude.v1.GetResult
-	73,  // 69: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
-	42,  // 70: latitude.v1.TypedValue.set:type_name -> latitude.v1.Elements
-	43,  // 71: latitude.v1.TypedValue.map:type_name -> latitude.v1.Fields
-	45,  // 72: latitude.v1.TypedValue.siblings:type_name -> latitude.v1.Siblings
-	44,  // 73: latitude.v1.Fields.fields:type_name -> latitude.v1.Field
-	46,  // 74: latitude.v1.Siblings.siblings:type_name -> latitude.v1.Sibling
-	73,  // 75: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
-	73,  // 76: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
-	73,  // 77: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
-	73,  // 78: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
-	54,  // 79: latitude.v1.ScanResult.rows:type_name -> latitude.v1.Row
-	51,  // 80: latitude.v1.ScanResult.aggregate:type_name -> latitude.v1.Aggregate
-	52,  // 81: latitude.v1.Aggregate.sum:type_name -> latitude.v1.Number
-	52,  // 82: latitude.v1.Aggregate.min:type_name -> latitude.v1.Number
-	52,  // 83: latitude.v1.Aggregate.max:type_name -> latitude.v1.Number
-	53,  // 84: latitude.v1.Aggregate.top:type_name -> latitude.v1.Ranked
-	52,  // 85: latitude.v1.Ranked.number:type_name -> latitude.v1.Number
-	73,  // 86: latitude.v1.Row.version:type_name -> latitude.v1.Version
-	41,  // 87: latitude.v1.Row.typed:type_name -> latitude.v1.TypedValue
-	37,  // 88: latitude.v1.Row.expiry:type_name -> latitude.v1.Expiry
-	70,  // 89: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
-	58,  // 90: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
-	57,  // 91: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
-	0,   // 92: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
-	41,  // 93: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
-	73,  // 94: latitude.v1.Event.version:type_name -> latitude.v1.Version
-	37,  // 95: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
-	3,   // 96: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
-	31,  // 97: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
-	3,   // 98: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
-	31,  // 99: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
-	70,  // 100: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
-	67,  // 101: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
-	68,  // 102: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
-	3,   // 103: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
-	59,  // 104: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
-	61,  // 105: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
-	55,  // 106: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
-	63,  // 107: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
-	65,  // 108: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
-	1,   // 109: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
-	31,  // 110: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
-	60,  // 111: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
-	62,  // 112: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
-	56,  // 113: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
-	64,  // 114: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
-	66,  // 115: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
-	2,   // 116: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
-	110, // [110:117] is the sub-list for method output_type
-	103, // [103:110] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	28,  // 29: latitude.v1.Command.commit:type_name -> latitude.v1.Commit
+	77,  // 30: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
+	10,  // 31: latitude.v1.Query.scan:type_name -> latitude.v1.Scan
+	12,  // 32: latitude.v1.Query.reduce:type_name -> latitude.v1.Reduction
+	48,  // 33: latitude.v1.Edit.put:type_name -> latitude.v1.Field
+	26,  // 34: latitude.v1.Transact.conditions:type_name -> latitude.v1.Condition
+	27,  // 35: latitude.v1.Transact.writes:type_name -> latitude.v1.TransactWrite
+	77,  // 36: latitude.v1.Condition.version:type_name -> latitude.v1.Version
+	7,   // 37: latitude.v1.TransactWrite.put:type_name -> latitude.v1.Put
+	8,   // 38: latitude.v1.TransactWrite.delete:type_name -> latitude.v1.Delete
+	13,  // 39: latitude.v1.TransactWrite.counter_add:type_name -> latitude.v1.CounterAdd
+	14,  // 40: latitude.v1.TransactWrite.counter_reset:type_name -> latitude.v1.CounterReset
+	15,  // 41: latitude.v1.TransactWrite.set_add:type_name -> latitude.v1.SetAdd
+	16,  // 42: latitude.v1.TransactWrite.set_remove:type_name -> latitude.v1.SetRemove
+	17,  // 43: latitude.v1.TransactWrite.map_put:type_name -> latitude.v1.MapPut
+	18,  // 44: latitude.v1.TransactWrite.map_remove:type_name -> latitude.v1.MapRemove
+	19,  // 45: latitude.v1.TransactWrite.flag_enable:type_name -> latitude.v1.FlagEnable
+	20,  // 46: latitude.v1.TransactWrite.flag_disable:type_name -> latitude.v1.FlagDisable
+	23,  // 47: latitude.v1.TransactWrite.edit:type_name -> latitude.v1.Edit
+	29,  // 48: latitude.v1.Commit.conditions:type_name -> latitude.v1.CommitCondition
+	30,  // 49: latitude.v1.Commit.writes:type_name -> latitude.v1.CommitWrite
+	26,  // 50: latitude.v1.CommitCondition.condition:type_name -> latitude.v1.Condition
+	27,  // 51: latitude.v1.CommitWrite.write:type_name -> latitude.v1.TransactWrite
+	78,  // 52: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
+	39,  // 53: latitude.v1.Reply.get:type_name -> latitude.v1.GetResult
+	51,  // 54: latitude.v1.Reply.write:type_name -> latitude.v1.WriteResult
+	53,  // 55: latitude.v1.Reply.compare_and_set:type_name -> latitude.v1.CompareAndSetResult
+	54,  // 56: latitude.v1.Reply.scan:type_name -> latitude.v1.ScanResult
+	52,  // 57: latitude.v1.Reply.counter_add:type_name -> latitude.v1.CounterAddResult
+	41,  // 58: latitude.v1.Reply.get_many:type_name -> latitude.v1.GetManyResult
+	42,  // 59: latitude.v1.Reply.transact:type_name -> latitude.v1.TransactResult
+	44,  // 60: latitude.v1.Reply.lock:type_name -> latitude.v1.LockResult
+	35,  // 61: latitude.v1.Reply.join:type_name -> latitude.v1.JoinResult
+	36,  // 62: latitude.v1.Reply.touch:type_name -> latitude.v1.TouchResult
+	37,  // 63: latitude.v1.Reply.edit:type_name -> latitude.v1.EditResult
+	38,  // 64: latitude.v1.Reply.get_part:type_name -> latitude.v1.GetPartResult
+	43,  // 65: latitude.v1.Reply.commit:type_name -> latitude.v1.CommitResult
+	79,  // 66: latitude.v1.Reply.error:type_name -> latitude.v1.Error
+	77,  // 67: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
+	45,  // 68: latitude.v1.GetPartResult.found:type_name -> latitude.v1.TypedValue
+	77,  // 69: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
+	40,  // 70: latitude.v1.GetPartResult.expiry:type_name -> latitude.v1.Expiry
+	77,  // 71: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
+	45,  // 72: latitude.v1.GetResult.typed:type_name -> latitude.v1.TypedValue
+	40,  // 73: latitude.v1.GetResult.expiry:type_name -> latitude.v1.Expiry
+	39,  // 74: latitude.v1.GetManyResult.results:type_name -> latitude.v1.GetResult
+	77,  // 75: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
+	77,  // 76: latitude.v1.CommitResult.version:type_name -> latitude.v1.Version
+	46,  // 77: latitude.v1.TypedValue.set:type_name -> latitude.v1.Elements
+	47,  // 78: latitude.v1.TypedValue.map:type_name -> latitude.v1.Fields
+	49,  // 79: latitude.v1.TypedValue.siblings:type_name -> latitude.v1.Siblings
+	48,  // 80: latitude.v1.Fields.fields:type_name -> latitude.v1.Field
+	50,  // 81: latitude.v1.Siblings.siblings:type_name -> latitude.v1.Sibling
+	77,  // 82: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
+	77,  // 83: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
+	77,  // 84: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
+	77,  // 85: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
+	58,  // 86: latitude.v1.ScanResult.rows:type_name -> latitude.v1.Row
+	55,  // 87: latitude.v1.ScanResult.aggregate:type_name -> latitude.v1.Aggregate
+	56,  // 88: latitude.v1.Aggregate.sum:type_name -> latitude.v1.Number
+	56,  // 89: latitude.v1.Aggregate.min:type_name -> latitude.v1.Number
+	56,  // 90: latitude.v1.Aggregate.max:type_name -> latitude.v1.Number
+	57,  // 91: latitude.v1.Aggregate.top:type_name -> latitude.v1.Ranked
+	56,  // 92: latitude.v1.Ranked.number:type_name -> latitude.v1.Number
+	77,  // 93: latitude.v1.Row.version:type_name -> latitude.v1.Version
+	45,  // 94: latitude.v1.Row.typed:type_name -> latitude.v1.TypedValue
+	40,  // 95: latitude.v1.Row.expiry:type_name -> latitude.v1.Expiry
+	74,  // 96: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
+	62,  // 97: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
+	61,  // 98: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
+	0,   // 99: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
+	45,  // 100: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
+	77,  // 101: latitude.v1.Event.version:type_name -> latitude.v1.Version
+	40,  // 102: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
+	3,   // 103: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
+	34,  // 104: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
+	3,   // 105: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
+	34,  // 106: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
+	74,  // 107: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
+	71,  // 108: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
+	72,  // 109: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
+	3,   // 110: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
+	63,  // 111: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
+	65,  // 112: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
+	59,  // 113: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
+	67,  // 114: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
+	69,  // 115: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
+	1,   // 116: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
+	34,  // 117: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
+	64,  // 118: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
+	66,  // 119: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
+	60,  // 120: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
+	68,  // 121: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
+	70,  // 122: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
+	2,   // 123: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
+	117, // [117:124] is the sub-list for method output_type
+	110, // [110:117] is the sub-list for method input_type
+	110, // [110:110] is the sub-list for extension type_name
+	110, // [110:110] is the sub-list for extension extendee
+	0,   // [0:110] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_latitude_proto_init() }
@@ -6369,6 +6757,7 @@ func file_latitude_v1_latitude_proto_init() {
 		(*Command_Persist)(nil),
 		(*Command_Edit)(nil),
 		(*Command_GetPart)(nil),
+		(*Command_Commit)(nil),
 	}
 	file_latitude_v1_latitude_proto_msgTypes[8].OneofWrappers = []any{
 		(*CompareAndSet_Absent)(nil),
@@ -6397,7 +6786,7 @@ func file_latitude_v1_latitude_proto_init() {
 		(*TransactWrite_FlagDisable)(nil),
 		(*TransactWrite_Edit)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[30].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[33].OneofWrappers = []any{
 		(*Reply_Get)(nil),
 		(*Reply_Write)(nil),
 		(*Reply_CompareAndSet)(nil),
@@ -6410,34 +6799,39 @@ func file_latitude_v1_latitude_proto_init() {
 		(*Reply_Touch)(nil),
 		(*Reply_Edit)(nil),
 		(*Reply_GetPart)(nil),
+		(*Reply_Commit)(nil),
 		(*Reply_Error)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[35].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[40].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[38].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[42].OneofWrappers = []any{
+		(*CommitResult_FailedCondition)(nil),
+		(*CommitResult_FailedBound)(nil),
+	}
+	file_latitude_v1_latitude_proto_msgTypes[44].OneofWrappers = []any{
 		(*TypedValue_Counter)(nil),
 		(*TypedValue_Set)(nil),
 		(*TypedValue_Map)(nil),
 		(*TypedValue_Flag)(nil),
 		(*TypedValue_Siblings)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[47].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[49].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[51].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[51].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[53].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[55].OneofWrappers = []any{
 		(*Number_Integer)(nil),
 		(*Number_Real)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[54].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[56].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[57].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[64].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[66].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[58].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[60].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[61].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[68].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[70].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_latitude_proto_rawDesc), len(file_latitude_v1_latitude_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   68,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

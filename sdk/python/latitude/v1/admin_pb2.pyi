@@ -132,6 +132,28 @@ class AuditRequest(_message.Message):
     timeout_ms: int
     def __init__(self, range_id: _Optional[int] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
+class AwaitedRange(_message.Message):
+    __slots__ = ["error", "range_id"]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    RANGE_ID_FIELD_NUMBER: _ClassVar[int]
+    error: str
+    range_id: int
+    def __init__(self, range_id: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+
+class BackupStatus(_message.Message):
+    __slots__ = ["age_ms", "hold_left_ms", "moment", "overdue", "place"]
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    HOLD_LEFT_MS_FIELD_NUMBER: _ClassVar[int]
+    MOMENT_FIELD_NUMBER: _ClassVar[int]
+    OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    PLACE_FIELD_NUMBER: _ClassVar[int]
+    age_ms: int
+    hold_left_ms: int
+    moment: int
+    overdue: bool
+    place: str
+    def __init__(self, place: _Optional[str] = ..., moment: _Optional[int] = ..., age_ms: _Optional[int] = ..., overdue: bool = ..., hold_left_ms: _Optional[int] = ...) -> None: ...
+
 class BlockedMove(_message.Message):
     __slots__ = ["keyspace", "range_id", "reason", "why"]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -153,6 +175,18 @@ class CancelMoveRequest(_message.Message):
     RANGE_ID_FIELD_NUMBER: _ClassVar[int]
     range_id: int
     def __init__(self, range_id: _Optional[int] = ...) -> None: ...
+
+class ClusterEvent(_message.Message):
+    __slots__ = ["kind", "message", "node", "unix_ms"]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    message: str
+    node: int
+    unix_ms: int
+    def __init__(self, node: _Optional[int] = ..., unix_ms: _Optional[int] = ..., kind: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class ClusterHealth(_message.Message):
     __slots__ = ["advice", "healthy", "needed", "nodes", "problems", "ranges", "shedding", "silent_nodes", "snapshots", "under_replicated", "unstable", "without_leader", "without_quorum"]
@@ -183,6 +217,38 @@ class ClusterHealth(_message.Message):
     without_leader: _containers.RepeatedScalarFieldContainer[int]
     without_quorum: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, nodes: _Optional[int] = ..., ranges: _Optional[int] = ..., silent_nodes: _Optional[_Iterable[int]] = ..., under_replicated: _Optional[_Iterable[int]] = ..., without_quorum: _Optional[_Iterable[int]] = ..., healthy: bool = ..., problems: _Optional[_Iterable[str]] = ..., advice: _Optional[_Iterable[str]] = ..., without_leader: _Optional[_Iterable[int]] = ..., unstable: _Optional[_Iterable[int]] = ..., needed: _Optional[_Iterable[_Union[NeededNode, _Mapping]]] = ..., shedding: _Optional[_Iterable[_Union[Shedding, _Mapping]]] = ..., snapshots: _Optional[_Iterable[_Union[SnapshotStatus, _Mapping]]] = ...) -> None: ...
+
+class ConfigureReply(_message.Message):
+    __slots__ = ["missing", "nodes"]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    missing: _containers.RepeatedCompositeFieldContainer[MissingNode]
+    nodes: _containers.RepeatedCompositeFieldContainer[NodeSettings]
+    def __init__(self, nodes: _Optional[_Iterable[_Union[NodeSettings, _Mapping]]] = ..., missing: _Optional[_Iterable[_Union[MissingNode, _Mapping]]] = ...) -> None: ...
+
+class ConfigureRequest(_message.Message):
+    __slots__ = ["node", "settings"]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    settings: RuntimeSettings
+    def __init__(self, node: _Optional[int] = ..., settings: _Optional[_Union[RuntimeSettings, _Mapping]] = ...) -> None: ...
+
+class ConsumerLag(_message.Message):
+    __slots__ = ["failing", "hold_left_ms", "keyspace", "lag_ms", "name", "running"]
+    FAILING_FIELD_NUMBER: _ClassVar[int]
+    HOLD_LEFT_MS_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    LAG_MS_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
+    failing: bool
+    hold_left_ms: int
+    keyspace: str
+    lag_ms: int
+    name: str
+    running: bool
+    def __init__(self, name: _Optional[str] = ..., keyspace: _Optional[str] = ..., lag_ms: _Optional[int] = ..., running: bool = ..., failing: bool = ..., hold_left_ms: _Optional[int] = ...) -> None: ...
 
 class CreateKeyspaceReply(_message.Message):
     __slots__ = ["keyspace"]
@@ -226,6 +292,24 @@ class CreateKeyspaceRequest(_message.Message):
     value_len_max: int
     def __init__(self, name: _Optional[str] = ..., type: _Optional[_Union[ValueType, str]] = ..., ranges: _Optional[int] = ..., split_at: _Optional[_Iterable[bytes]] = ..., place: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., log_only: bool = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., learners: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., prefer: _Optional[str] = ..., follow_readers: bool = ..., default_ttl_ms: _Optional[int] = ..., group_separator: _Optional[bytes] = ..., keep_deletes_ms: _Optional[int] = ..., compress: bool = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ...) -> None: ...
 
+class DiagnoseReply(_message.Message):
+    __slots__ = ["config", "metrics", "settings", "status"]
+    CONFIG_FIELD_NUMBER: _ClassVar[int]
+    METRICS_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    config: str
+    metrics: str
+    settings: RuntimeSettings
+    status: StatusReply
+    def __init__(self, status: _Optional[_Union[StatusReply, _Mapping]] = ..., metrics: _Optional[str] = ..., config: _Optional[str] = ..., settings: _Optional[_Union[RuntimeSettings, _Mapping]] = ...) -> None: ...
+
+class DiagnoseRequest(_message.Message):
+    __slots__ = ["node"]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    def __init__(self, node: _Optional[int] = ...) -> None: ...
+
 class DropKeyspaceReply(_message.Message):
     __slots__ = ["keyspace_id"]
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -237,6 +321,14 @@ class DropKeyspaceRequest(_message.Message):
     NAME_FIELD_NUMBER: _ClassVar[int]
     name: str
     def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class ErrorCount(_message.Message):
+    __slots__ = ["count", "reason"]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    reason: str
+    def __init__(self, reason: _Optional[str] = ..., count: _Optional[int] = ...) -> None: ...
 
 class ExplainKeyReply(_message.Message):
     __slots__ = ["keyspace", "levels", "notes", "preview", "range_id", "replicas", "round_trips"]
@@ -299,8 +391,10 @@ class ExportKeyspacesReply(_message.Message):
     def __init__(self, keyspaces: _Optional[_Iterable[_Union[ExportedKeyspace, _Mapping]]] = ...) -> None: ...
 
 class ExportKeyspacesRequest(_message.Message):
-    __slots__ = []
-    def __init__(self) -> None: ...
+    __slots__ = ["check"]
+    CHECK_FIELD_NUMBER: _ClassVar[int]
+    check: CreateKeyspaceRequest
+    def __init__(self, check: _Optional[_Union[CreateKeyspaceRequest, _Mapping]] = ...) -> None: ...
 
 class ExportUsersRequest(_message.Message):
     __slots__ = []
@@ -323,6 +417,46 @@ class FinishUpgradeReply(_message.Message):
 class FinishUpgradeRequest(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
+
+class ForgetBackupReply(_message.Message):
+    __slots__ = ["found"]
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    found: bool
+    def __init__(self, found: bool = ...) -> None: ...
+
+class ForgetBackupRequest(_message.Message):
+    __slots__ = ["place"]
+    PLACE_FIELD_NUMBER: _ClassVar[int]
+    place: str
+    def __init__(self, place: _Optional[str] = ...) -> None: ...
+
+class HistoryReply(_message.Message):
+    __slots__ = ["missing", "now_unix_ms", "samples"]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    NOW_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    SAMPLES_FIELD_NUMBER: _ClassVar[int]
+    missing: _containers.RepeatedCompositeFieldContainer[MissingNode]
+    now_unix_ms: int
+    samples: _containers.RepeatedCompositeFieldContainer[HistorySample]
+    def __init__(self, samples: _Optional[_Iterable[_Union[HistorySample, _Mapping]]] = ..., missing: _Optional[_Iterable[_Union[MissingNode, _Mapping]]] = ..., now_unix_ms: _Optional[int] = ...) -> None: ...
+
+class HistoryRequest(_message.Message):
+    __slots__ = ["latencies"]
+    LATENCIES_FIELD_NUMBER: _ClassVar[int]
+    latencies: bool
+    def __init__(self, latencies: bool = ...) -> None: ...
+
+class HistorySample(_message.Message):
+    __slots__ = ["errors", "from_unix_ms", "latencies", "to_unix_ms"]
+    ERRORS_FIELD_NUMBER: _ClassVar[int]
+    FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    LATENCIES_FIELD_NUMBER: _ClassVar[int]
+    TO_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    errors: _containers.RepeatedCompositeFieldContainer[ErrorCount]
+    from_unix_ms: int
+    latencies: _containers.RepeatedCompositeFieldContainer[Latencies]
+    to_unix_ms: int
+    def __init__(self, from_unix_ms: _Optional[int] = ..., to_unix_ms: _Optional[int] = ..., latencies: _Optional[_Iterable[_Union[Latencies, _Mapping]]] = ..., errors: _Optional[_Iterable[_Union[ErrorCount, _Mapping]]] = ...) -> None: ...
 
 class Home(_message.Message):
     __slots__ = ["prefix", "region", "survive"]
@@ -377,6 +511,16 @@ class InitRequest(_message.Message):
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     timeout_ms: int
     def __init__(self, timeout_ms: _Optional[int] = ...) -> None: ...
+
+class KeyspaceLoad(_message.Message):
+    __slots__ = ["bytes", "keyspace", "served"]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    SERVED_FIELD_NUMBER: _ClassVar[int]
+    bytes: int
+    keyspace: str
+    served: Rates
+    def __init__(self, keyspace: _Optional[str] = ..., bytes: _Optional[int] = ..., served: _Optional[_Union[Rates, _Mapping]] = ...) -> None: ...
 
 class KeyspaceStatus(_message.Message):
     __slots__ = ["compress", "default_level", "default_ttl_ms", "follow_readers", "group_separator", "keep_deletes_ms", "keyspace_id", "learners", "log_only", "name", "place", "prefer", "ranges", "type", "value_len_max"]
@@ -437,14 +581,16 @@ class LevelPrediction(_message.Message):
     def __init__(self, level: _Optional[_Union[_types_pb2.Level, str]] = ..., regions: _Optional[_Iterable[_Union[RegionPrediction, _Mapping]]] = ..., reads_stopped_by: _Optional[_Iterable[str]] = ..., writes_stopped_by: _Optional[_Iterable[str]] = ..., writes_refused: bool = ...) -> None: ...
 
 class ListDeltasReply(_message.Message):
-    __slots__ = ["deltas", "node", "others"]
+    __slots__ = ["clock", "deltas", "node", "others"]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     DELTAS_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
+    clock: int
     deltas: _containers.RepeatedCompositeFieldContainer[UnfoldedDeltas]
     node: int
     others: _containers.RepeatedCompositeFieldContainer[ListDeltasReply]
-    def __init__(self, node: _Optional[int] = ..., deltas: _Optional[_Iterable[_Union[UnfoldedDeltas, _Mapping]]] = ..., others: _Optional[_Iterable[_Union[ListDeltasReply, _Mapping]]] = ...) -> None: ...
+    def __init__(self, node: _Optional[int] = ..., deltas: _Optional[_Iterable[_Union[UnfoldedDeltas, _Mapping]]] = ..., others: _Optional[_Iterable[_Union[ListDeltasReply, _Mapping]]] = ..., clock: _Optional[int] = ...) -> None: ...
 
 class ListDeltasRequest(_message.Message):
     __slots__ = ["all_nodes", "keyspace"]
@@ -453,6 +599,24 @@ class ListDeltasRequest(_message.Message):
     all_nodes: bool
     keyspace: str
     def __init__(self, keyspace: _Optional[str] = ..., all_nodes: bool = ...) -> None: ...
+
+class ListEventsReply(_message.Message):
+    __slots__ = ["events", "missing"]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    events: _containers.RepeatedCompositeFieldContainer[ClusterEvent]
+    missing: _containers.RepeatedCompositeFieldContainer[MissingNode]
+    def __init__(self, events: _Optional[_Iterable[_Union[ClusterEvent, _Mapping]]] = ..., missing: _Optional[_Iterable[_Union[MissingNode, _Mapping]]] = ...) -> None: ...
+
+class ListEventsRequest(_message.Message):
+    __slots__ = ["age_max_ms", "kinds", "limit"]
+    AGE_MAX_MS_FIELD_NUMBER: _ClassVar[int]
+    KINDS_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    age_max_ms: int
+    kinds: _containers.RepeatedScalarFieldContainer[str]
+    limit: int
+    def __init__(self, age_max_ms: _Optional[int] = ..., kinds: _Optional[_Iterable[str]] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class ListHomesReply(_message.Message):
     __slots__ = ["homes"]
@@ -526,6 +690,18 @@ class ListRangesRequest(_message.Message):
     keyspace: str
     def __init__(self, keyspace: _Optional[str] = ...) -> None: ...
 
+class ListTransactionsReply(_message.Message):
+    __slots__ = ["has_more", "transactions"]
+    HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    has_more: bool
+    transactions: _containers.RepeatedCompositeFieldContainer[OpenTransaction]
+    def __init__(self, transactions: _Optional[_Iterable[_Union[OpenTransaction, _Mapping]]] = ..., has_more: bool = ...) -> None: ...
+
+class ListTransactionsRequest(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
 class ListUsersReply(_message.Message):
     __slots__ = ["roles", "users"]
     ROLES_FIELD_NUMBER: _ClassVar[int]
@@ -539,7 +715,8 @@ class ListUsersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class LoadReply(_message.Message):
-    __slots__ = ["keys", "nodes", "range_count", "ranges", "regions", "round_trips"]
+    __slots__ = ["keys", "keyspaces", "nodes", "range_count", "ranges", "regions", "round_trips"]
+    KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
@@ -547,20 +724,31 @@ class LoadReply(_message.Message):
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     ROUND_TRIPS_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedCompositeFieldContainer[HotKey]
+    keyspaces: _containers.RepeatedCompositeFieldContainer[KeyspaceLoad]
     nodes: _containers.RepeatedCompositeFieldContainer[NodeLoad]
     range_count: int
     ranges: _containers.RepeatedCompositeFieldContainer[RangeLoad]
     regions: _containers.RepeatedCompositeFieldContainer[RegionLoad]
     round_trips: _containers.RepeatedCompositeFieldContainer[RoundTrip]
-    def __init__(self, nodes: _Optional[_Iterable[_Union[NodeLoad, _Mapping]]] = ..., regions: _Optional[_Iterable[_Union[RegionLoad, _Mapping]]] = ..., ranges: _Optional[_Iterable[_Union[RangeLoad, _Mapping]]] = ..., keys: _Optional[_Iterable[_Union[HotKey, _Mapping]]] = ..., range_count: _Optional[int] = ..., round_trips: _Optional[_Iterable[_Union[RoundTrip, _Mapping]]] = ...) -> None: ...
+    def __init__(self, nodes: _Optional[_Iterable[_Union[NodeLoad, _Mapping]]] = ..., regions: _Optional[_Iterable[_Union[RegionLoad, _Mapping]]] = ..., ranges: _Optional[_Iterable[_Union[RangeLoad, _Mapping]]] = ..., keys: _Optional[_Iterable[_Union[HotKey, _Mapping]]] = ..., range_count: _Optional[int] = ..., round_trips: _Optional[_Iterable[_Union[RoundTrip, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceLoad, _Mapping]]] = ...) -> None: ...
 
 class LoadRequest(_message.Message):
-    __slots__ = ["keyspace", "limit"]
+    __slots__ = ["keyspace", "limit", "range_ids"]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    RANGE_IDS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     limit: int
-    def __init__(self, keyspace: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+    range_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, keyspace: _Optional[str] = ..., limit: _Optional[int] = ..., range_ids: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class MissingNode(_message.Message):
+    __slots__ = ["node", "why"]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    WHY_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    why: str
+    def __init__(self, node: _Optional[int] = ..., why: _Optional[str] = ...) -> None: ...
 
 class MoveReplicaReply(_message.Message):
     __slots__ = ["done", "waits_for"]
@@ -652,6 +840,14 @@ class NodeLoad(_message.Message):
     unfolded_writes: int
     def __init__(self, node: _Optional[int] = ..., region: _Optional[str] = ..., answered: bool = ..., replicas: _Optional[int] = ..., leaders: _Optional[int] = ..., bytes: _Optional[int] = ..., served: _Optional[_Union[Rates, _Mapping]] = ..., lag_entries: _Optional[int] = ..., unfolded_writes: _Optional[int] = ..., unfolded_age_ms: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., latencies: _Optional[_Iterable[_Union[Latencies, _Mapping]]] = ...) -> None: ...
 
+class NodeSettings(_message.Message):
+    __slots__ = ["node", "settings"]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    settings: RuntimeSettings
+    def __init__(self, node: _Optional[int] = ..., settings: _Optional[_Union[RuntimeSettings, _Mapping]] = ...) -> None: ...
+
 class NodeStatus(_message.Message):
     __slots__ = ["address", "clock_offset_ms", "live", "node", "region", "replicas", "round_trip_us", "silent_ms", "state", "store_id", "version", "zone"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -679,6 +875,24 @@ class NodeStatus(_message.Message):
     version: str
     zone: str
     def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., live: bool = ..., round_trip_us: _Optional[int] = ..., clock_offset_ms: _Optional[int] = ..., store_id: _Optional[bytes] = ..., state: _Optional[_Union[NodeState, str]] = ..., replicas: _Optional[int] = ..., version: _Optional[str] = ..., silent_ms: _Optional[int] = ...) -> None: ...
+
+class OpenTransaction(_message.Message):
+    __slots__ = ["age_ms", "committed", "coordinator", "id", "keys", "stopped_folds", "waits_for"]
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    COMMITTED_FIELD_NUMBER: _ClassVar[int]
+    COORDINATOR_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    STOPPED_FOLDS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    age_ms: int
+    committed: bool
+    coordinator: int
+    id: str
+    keys: _containers.RepeatedCompositeFieldContainer[TransactionKey]
+    stopped_folds: _containers.RepeatedCompositeFieldContainer[StoppedFold]
+    waits_for: _containers.RepeatedCompositeFieldContainer[AwaitedRange]
+    def __init__(self, id: _Optional[str] = ..., coordinator: _Optional[int] = ..., age_ms: _Optional[int] = ..., committed: bool = ..., keys: _Optional[_Iterable[_Union[TransactionKey, _Mapping]]] = ..., waits_for: _Optional[_Iterable[_Union[AwaitedRange, _Mapping]]] = ..., stopped_folds: _Optional[_Iterable[_Union[StoppedFold, _Mapping]]] = ...) -> None: ...
 
 class OriginStatus(_message.Message):
     __slots__ = ["applied_index", "folded", "folded_age_ms", "keyspace", "last", "live", "node", "range_id", "state"]
@@ -747,11 +961,12 @@ class PlannedMove(_message.Message):
     def __init__(self, range_id: _Optional[int] = ..., keyspace: _Optional[str] = ..., reason: _Optional[str] = ..., from_node: _Optional[int] = ..., to_node: _Optional[int] = ..., bytes: _Optional[int] = ..., leader: bool = ...) -> None: ...
 
 class RangeLoad(_message.Message):
-    __slots__ = ["bytes", "end", "heat", "keyspace", "leader", "range_id", "regions", "start"]
+    __slots__ = ["bytes", "end", "heat", "keyspace", "lag_entries", "leader", "range_id", "regions", "start"]
     BYTES_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     HEAT_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    LAG_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     RANGE_ID_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
@@ -760,11 +975,12 @@ class RangeLoad(_message.Message):
     end: bytes
     heat: Heat
     keyspace: str
+    lag_entries: int
     leader: int
     range_id: int
     regions: _containers.RepeatedCompositeFieldContainer[RegionLoad]
     start: bytes
-    def __init__(self, range_id: _Optional[int] = ..., keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., leader: _Optional[int] = ..., bytes: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[RegionLoad, _Mapping]]] = ..., heat: _Optional[_Union[Heat, str]] = ...) -> None: ...
+    def __init__(self, range_id: _Optional[int] = ..., keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., leader: _Optional[int] = ..., bytes: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[RegionLoad, _Mapping]]] = ..., heat: _Optional[_Union[Heat, str]] = ..., lag_entries: _Optional[int] = ...) -> None: ...
 
 class RangeStatus(_message.Message):
     __slots__ = ["applied_index", "end", "epoch", "keyspace", "leader", "range_id", "replicas", "start", "term"]
@@ -799,6 +1015,22 @@ class Rates(_message.Message):
     log_writes: float
     strict_reads: float
     def __init__(self, log_writes: _Optional[float] = ..., strict_reads: _Optional[float] = ..., local_writes: _Optional[float] = ..., local_reads: _Optional[float] = ...) -> None: ...
+
+class RecordBackupReply(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class RecordBackupRequest(_message.Message):
+    __slots__ = ["every_ms", "keyspace_ids", "moment", "place"]
+    EVERY_MS_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_IDS_FIELD_NUMBER: _ClassVar[int]
+    MOMENT_FIELD_NUMBER: _ClassVar[int]
+    PLACE_FIELD_NUMBER: _ClassVar[int]
+    every_ms: int
+    keyspace_ids: _containers.RepeatedScalarFieldContainer[int]
+    moment: int
+    place: str
+    def __init__(self, place: _Optional[str] = ..., keyspace_ids: _Optional[_Iterable[int]] = ..., moment: _Optional[int] = ..., every_ms: _Optional[int] = ...) -> None: ...
 
 class RegionLoad(_message.Message):
     __slots__ = ["region", "sent"]
@@ -899,6 +1131,20 @@ class RoundTrip(_message.Message):
     round_trip_us: int
     to_region: str
     def __init__(self, from_region: _Optional[str] = ..., to_region: _Optional[str] = ..., round_trip_us: _Optional[int] = ...) -> None: ...
+
+class RuntimeSettings(_message.Message):
+    __slots__ = ["background_bytes_per_second", "log_level", "replace_after_ms", "slow_request_ms", "snapshot_bytes_per_second"]
+    BACKGROUND_BYTES_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    LOG_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    SLOW_REQUEST_MS_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_BYTES_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    background_bytes_per_second: int
+    log_level: str
+    replace_after_ms: int
+    slow_request_ms: int
+    snapshot_bytes_per_second: int
+    def __init__(self, log_level: _Optional[str] = ..., slow_request_ms: _Optional[int] = ..., snapshot_bytes_per_second: _Optional[int] = ..., background_bytes_per_second: _Optional[int] = ..., replace_after_ms: _Optional[int] = ...) -> None: ...
 
 class SetHomeReply(_message.Message):
     __slots__ = ["changed"]
@@ -1065,10 +1311,12 @@ class SplitRangeRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ["clock", "cluster_id", "cluster_incarnation", "free_bytes", "health", "leaders", "node", "nodes", "not_serving", "physical_unix_ms", "quarantine", "read_mode", "region", "replicas", "snapshots_installed", "snapshots_sent", "store_id", "store_starts", "uptime_ms", "version", "warnings", "writes_refused", "zone"]
+    __slots__ = ["backups", "clock", "cluster_id", "cluster_incarnation", "consumers", "free_bytes", "health", "leaders", "node", "nodes", "not_serving", "physical_unix_ms", "quarantine", "read_mode", "region", "replicas", "snapshots_installed", "snapshots_sent", "store_id", "store_starts", "uptime_ms", "version", "warnings", "writes_refused", "zone"]
+    BACKUPS_FIELD_NUMBER: _ClassVar[int]
     CLOCK_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    CONSUMERS_FIELD_NUMBER: _ClassVar[int]
     FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     LEADERS_FIELD_NUMBER: _ClassVar[int]
@@ -1089,9 +1337,11 @@ class StatusReply(_message.Message):
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     WRITES_REFUSED_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
+    backups: _containers.RepeatedCompositeFieldContainer[BackupStatus]
     clock: int
     cluster_id: bytes
     cluster_incarnation: int
+    consumers: _containers.RepeatedCompositeFieldContainer[ConsumerLag]
     free_bytes: int
     health: ClusterHealth
     leaders: int
@@ -1112,11 +1362,19 @@ class StatusReply(_message.Message):
     warnings: _containers.RepeatedScalarFieldContainer[str]
     writes_refused: bool
     zone: str
-    def __init__(self, cluster_id: _Optional[bytes] = ..., cluster_incarnation: _Optional[int] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., version: _Optional[str] = ..., store_id: _Optional[bytes] = ..., store_starts: _Optional[int] = ..., replicas: _Optional[int] = ..., leaders: _Optional[int] = ..., free_bytes: _Optional[int] = ..., writes_refused: bool = ..., quarantine: _Optional[str] = ..., clock: _Optional[int] = ..., physical_unix_ms: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., uptime_ms: _Optional[int] = ..., read_mode: _Optional[str] = ..., snapshots_sent: _Optional[int] = ..., snapshots_installed: _Optional[int] = ..., not_serving: _Optional[str] = ..., health: _Optional[_Union[ClusterHealth, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[bytes] = ..., cluster_incarnation: _Optional[int] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., version: _Optional[str] = ..., store_id: _Optional[bytes] = ..., store_starts: _Optional[int] = ..., replicas: _Optional[int] = ..., leaders: _Optional[int] = ..., free_bytes: _Optional[int] = ..., writes_refused: bool = ..., quarantine: _Optional[str] = ..., clock: _Optional[int] = ..., physical_unix_ms: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., uptime_ms: _Optional[int] = ..., read_mode: _Optional[str] = ..., snapshots_sent: _Optional[int] = ..., snapshots_installed: _Optional[int] = ..., not_serving: _Optional[str] = ..., health: _Optional[_Union[ClusterHealth, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., backups: _Optional[_Iterable[_Union[BackupStatus, _Mapping]]] = ..., consumers: _Optional[_Iterable[_Union[ConsumerLag, _Mapping]]] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
+
+class StoppedFold(_message.Message):
+    __slots__ = ["origin", "range_id"]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    RANGE_ID_FIELD_NUMBER: _ClassVar[int]
+    origin: int
+    range_id: int
+    def __init__(self, range_id: _Optional[int] = ..., origin: _Optional[int] = ...) -> None: ...
 
 class SurveyStoreReply(_message.Message):
     __slots__ = ["survey"]
@@ -1127,6 +1385,18 @@ class SurveyStoreReply(_message.Message):
 class SurveyStoreRequest(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
+
+class TransactionKey(_message.Message):
+    __slots__ = ["key", "keyspace", "locked", "range_id"]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    LOCKED_FIELD_NUMBER: _ClassVar[int]
+    RANGE_ID_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    keyspace: str
+    locked: bool
+    range_id: int
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., range_id: _Optional[int] = ..., locked: bool = ...) -> None: ...
 
 class TransferLeaderReply(_message.Message):
     __slots__ = []

@@ -39,9 +39,10 @@ class BatchRequest(_message.Message):
     def __init__(self, commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ["accept", "ack_replicas", "compare_and_set", "counter_add", "counter_reset", "delete", "edit", "flag_disable", "flag_enable", "get", "get_many", "get_part", "id", "join", "keyspace", "keyspace_id", "level", "lock", "map_put", "map_remove", "max_staleness_ms", "no_forward", "persist", "put", "query", "range_epoch", "range_id", "receipt", "region", "relay", "renew_lock", "request_id", "scan", "session_slot", "set_add", "set_remove", "slot_reset", "tag", "timeout_ms", "token", "touch", "transact", "ttl_ms", "unlock"]
+    __slots__ = ["accept", "ack_replicas", "commit", "compare_and_set", "counter_add", "counter_reset", "delete", "edit", "flag_disable", "flag_enable", "get", "get_many", "get_part", "id", "join", "keyspace", "keyspace_id", "level", "lock", "map_put", "map_remove", "max_staleness_ms", "no_forward", "persist", "put", "query", "range_epoch", "range_id", "receipt", "region", "relay", "renew_lock", "request_id", "scan", "session_slot", "set_add", "set_remove", "slot_reset", "tag", "timeout_ms", "token", "touch", "traceparent", "transact", "ttl_ms", "unlock"]
     ACCEPT_FIELD_NUMBER: _ClassVar[int]
     ACK_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
     COMPARE_AND_SET_FIELD_NUMBER: _ClassVar[int]
     COUNTER_ADD_FIELD_NUMBER: _ClassVar[int]
     COUNTER_RESET_FIELD_NUMBER: _ClassVar[int]
@@ -81,11 +82,13 @@ class Command(_message.Message):
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     TOUCH_FIELD_NUMBER: _ClassVar[int]
+    TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     TRANSACT_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     UNLOCK_FIELD_NUMBER: _ClassVar[int]
     accept: _containers.RepeatedScalarFieldContainer[_types_pb2.Level]
     ack_replicas: int
+    commit: Commit
     compare_and_set: CompareAndSet
     counter_add: CounterAdd
     counter_reset: CounterReset
@@ -125,10 +128,11 @@ class Command(_message.Message):
     timeout_ms: int
     token: bytes
     touch: Touch
+    traceparent: str
     transact: Transact
     ttl_ms: int
     unlock: Unlock
-    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., relay: bool = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., touch: _Optional[_Union[Touch, _Mapping]] = ..., persist: _Optional[_Union[Persist, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ..., get_part: _Optional[_Union[GetPart, _Mapping]] = ...) -> None: ...
+    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., relay: bool = ..., traceparent: _Optional[str] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., touch: _Optional[_Union[Touch, _Mapping]] = ..., persist: _Optional[_Union[Persist, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ..., get_part: _Optional[_Union[GetPart, _Mapping]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ...) -> None: ...
 
 class CommandFrame(_message.Message):
     __slots__ = ["commands", "report_progress"]
@@ -137,6 +141,46 @@ class CommandFrame(_message.Message):
     commands: _containers.RepeatedCompositeFieldContainer[Command]
     report_progress: bool
     def __init__(self, commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ..., report_progress: bool = ...) -> None: ...
+
+class Commit(_message.Message):
+    __slots__ = ["conditions", "writes"]
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    conditions: _containers.RepeatedCompositeFieldContainer[CommitCondition]
+    writes: _containers.RepeatedCompositeFieldContainer[CommitWrite]
+    def __init__(self, conditions: _Optional[_Iterable[_Union[CommitCondition, _Mapping]]] = ..., writes: _Optional[_Iterable[_Union[CommitWrite, _Mapping]]] = ...) -> None: ...
+
+class CommitCondition(_message.Message):
+    __slots__ = ["condition", "keyspace", "keyspace_id"]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    condition: Condition
+    keyspace: str
+    keyspace_id: int
+    def __init__(self, keyspace: _Optional[str] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., keyspace_id: _Optional[int] = ...) -> None: ...
+
+class CommitResult(_message.Message):
+    __slots__ = ["applied", "failed_bound", "failed_condition", "version"]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    FAILED_BOUND_FIELD_NUMBER: _ClassVar[int]
+    FAILED_CONDITION_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    applied: bool
+    failed_bound: int
+    failed_condition: int
+    version: _types_pb2.Version
+    def __init__(self, applied: bool = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., failed_condition: _Optional[int] = ..., failed_bound: _Optional[int] = ...) -> None: ...
+
+class CommitWrite(_message.Message):
+    __slots__ = ["keyspace", "keyspace_id", "write"]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    WRITE_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    keyspace_id: int
+    write: TransactWrite
+    def __init__(self, keyspace: _Optional[str] = ..., write: _Optional[_Union[TransactWrite, _Mapping]] = ..., keyspace_id: _Optional[int] = ...) -> None: ...
 
 class CompareAndSet(_message.Message):
     __slots__ = ["absent", "key", "new_value", "value", "version"]
@@ -211,9 +255,11 @@ class Delete(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., context: _Optional[bytes] = ...) -> None: ...
 
 class Edit(_message.Message):
-    __slots__ = ["add", "key", "map_only", "put", "remove", "report", "set_only"]
+    __slots__ = ["add", "key", "load", "load_appends", "map_only", "put", "remove", "report", "set_only"]
     ADD_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    LOAD_APPENDS_FIELD_NUMBER: _ClassVar[int]
+    LOAD_FIELD_NUMBER: _ClassVar[int]
     MAP_ONLY_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     REMOVE_FIELD_NUMBER: _ClassVar[int]
@@ -221,12 +267,14 @@ class Edit(_message.Message):
     SET_ONLY_FIELD_NUMBER: _ClassVar[int]
     add: _containers.RepeatedScalarFieldContainer[bytes]
     key: bytes
+    load: bytes
+    load_appends: bool
     map_only: bool
     put: _containers.RepeatedCompositeFieldContainer[Field]
     remove: _containers.RepeatedScalarFieldContainer[bytes]
     report: bool
     set_only: bool
-    def __init__(self, key: _Optional[bytes] = ..., add: _Optional[_Iterable[bytes]] = ..., put: _Optional[_Iterable[_Union[Field, _Mapping]]] = ..., remove: _Optional[_Iterable[bytes]] = ..., report: bool = ..., set_only: bool = ..., map_only: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., add: _Optional[_Iterable[bytes]] = ..., put: _Optional[_Iterable[_Union[Field, _Mapping]]] = ..., remove: _Optional[_Iterable[bytes]] = ..., report: bool = ..., set_only: bool = ..., map_only: bool = ..., load: _Optional[bytes] = ..., load_appends: bool = ...) -> None: ...
 
 class EditResult(_message.Message):
     __slots__ = ["existed", "version"]
@@ -553,8 +601,9 @@ class RenewLock(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
 class Reply(_message.Message):
-    __slots__ = ["clock", "compare_and_set", "counter_add", "edit", "error", "get", "get_many", "get_part", "join", "lock", "receipt", "scan", "tag", "token", "touch", "transact", "write"]
+    __slots__ = ["clock", "commit", "compare_and_set", "counter_add", "edit", "error", "get", "get_many", "get_part", "join", "lock", "receipt", "scan", "tag", "token", "touch", "transact", "write"]
     CLOCK_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
     COMPARE_AND_SET_FIELD_NUMBER: _ClassVar[int]
     COUNTER_ADD_FIELD_NUMBER: _ClassVar[int]
     EDIT_FIELD_NUMBER: _ClassVar[int]
@@ -572,6 +621,7 @@ class Reply(_message.Message):
     TRANSACT_FIELD_NUMBER: _ClassVar[int]
     WRITE_FIELD_NUMBER: _ClassVar[int]
     clock: int
+    commit: CommitResult
     compare_and_set: CompareAndSetResult
     counter_add: CounterAddResult
     edit: EditResult
@@ -588,7 +638,7 @@ class Reply(_message.Message):
     touch: TouchResult
     transact: TransactResult
     write: WriteResult
-    def __init__(self, tag: _Optional[int] = ..., clock: _Optional[int] = ..., token: _Optional[bytes] = ..., receipt: _Optional[_Union[_types_pb2.Receipt, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., write: _Optional[_Union[WriteResult, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetResult, _Mapping]] = ..., scan: _Optional[_Union[ScanResult, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAddResult, _Mapping]] = ..., get_many: _Optional[_Union[GetManyResult, _Mapping]] = ..., transact: _Optional[_Union[TransactResult, _Mapping]] = ..., lock: _Optional[_Union[LockResult, _Mapping]] = ..., join: _Optional[_Union[JoinResult, _Mapping]] = ..., touch: _Optional[_Union[TouchResult, _Mapping]] = ..., edit: _Optional[_Union[EditResult, _Mapping]] = ..., get_part: _Optional[_Union[GetPartResult, _Mapping]] = ..., error: _Optional[_Union[_types_pb2.Error, _Mapping]] = ...) -> None: ...
+    def __init__(self, tag: _Optional[int] = ..., clock: _Optional[int] = ..., token: _Optional[bytes] = ..., receipt: _Optional[_Union[_types_pb2.Receipt, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., write: _Optional[_Union[WriteResult, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetResult, _Mapping]] = ..., scan: _Optional[_Union[ScanResult, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAddResult, _Mapping]] = ..., get_many: _Optional[_Union[GetManyResult, _Mapping]] = ..., transact: _Optional[_Union[TransactResult, _Mapping]] = ..., lock: _Optional[_Union[LockResult, _Mapping]] = ..., join: _Optional[_Union[JoinResult, _Mapping]] = ..., touch: _Optional[_Union[TouchResult, _Mapping]] = ..., edit: _Optional[_Union[EditResult, _Mapping]] = ..., get_part: _Optional[_Union[GetPartResult, _Mapping]] = ..., commit: _Optional[_Union[CommitResult, _Mapping]] = ..., error: _Optional[_Union[_types_pb2.Error, _Mapping]] = ...) -> None: ...
 
 class ReplyFrame(_message.Message):
     __slots__ = ["frames_read", "last_part", "part", "replies"]

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file latitude/v1/latitude.proto.
  */
 export const file_latitude_v1_latitude: GenFile = /*@__PURE__*/
-  fileDesc("ChpsYXRpdHVkZS92MS9sYXRpdHVkZS5wcm90bxILbGF0aXR1ZGUudjEiXQoLVGFrZVJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEh8KBHJhdGUYAyABKAsyES5sYXRpdHVkZS52MS5SYXRlEg4KBnRva2VucxgEIAEoBCJfCglUYWtlUmVwbHkSDwoHYWxsb3dlZBgBIAEoCBIWCg5yZXRyeV9hZnRlcl9tcxgCIAEoBBIRCglyZW1haW5pbmcYAyABKAQSFgoOcmVzZXRfYWZ0ZXJfbXMYBCABKAQi7gsKB0NvbW1hbmQSCwoDdGFnGAEgASgEEhAKCGtleXNwYWNlGAIgASgJEhMKC2tleXNwYWNlX2lkGAMgASgNEhAKCHJhbmdlX2lkGAQgASgEEhMKC3JhbmdlX2Vwb2NoGAUgASgNEiEKBWxldmVsGAYgASgOMhIubGF0aXR1ZGUudjEuTGV2ZWwSIgoGYWNjZXB0GAcgAygOMhIubGF0aXR1ZGUudjEuTGV2ZWwSJAoCaWQYCCABKAsyGC5sYXRpdHVkZS52MS5PcGVyYXRpb25JZBINCgV0b2tlbhgJIAEoDBISCgp0aW1lb3V0X21zGAogASgNEisKB3JlY2VpcHQYCyABKA4yGi5sYXRpdHVkZS52MS5SZWNlaXB0RGV0YWlsEh0KEG1heF9zdGFsZW5lc3NfbXMYDCABKA1IAYgBARISCgpyZXF1ZXN0X2lkGA0gASgJEhIKCm5vX2ZvcndhcmQYDiABKAgSFAoMYWNrX3JlcGxpY2FzGA8gASgNEg4KBnJlZ2lvbhgdIAEoCRITCgZ0dGxfbXMYHiABKARIAogBARIUCgxzZXNzaW9uX3Nsb3QYJSABKA0SEgoKc2xvdF9yZXNldBgmIAEoCBINCgVyZWxheRgtIAEoCBIfCgNnZXQYECABKAsyEC5sYXRpdHVkZS52MS5HZXRIABIfCgNwdXQYESABKAsyEC5sYXRpdHVkZS52MS5QdXRIABIlCgZkZWxldGUYEiABKAsyEy5sYXRpdHVkZS52MS5EZWxldGVIABI1Cg9jb21wYXJlX2FuZF9zZXQYEyABKAsyGi5sYXRpdHVkZS52MS5Db21wYXJlQW5kU2V0SAASIQoEc2NhbhgUIAEoCzIRLmxhdGl0dWRlLnYxLlNjYW5IABIuCgtjb3VudGVyX2FkZBgVIAEoCzIXLmxhdGl0dWRlLnYxLkNvdW50ZXJBZGRIABIyCg1jb3VudGVyX3Jlc2V0GBYgASgLMhkubGF0aXR1ZGUudjEuQ291bnRlclJlc2V0SAASJgoHc2V0X2FkZBgXIAEoCzITLmxhdGl0dWRlLnYxLlNldEFkZEgAEiwKCnNldF9yZW1vdmUYGCABKAsyFi5sYXRpdHVkZS52MS5TZXRSZW1vdmVIABImCgdtYXBfcHV0GBkgASgLMhMubGF0aXR1ZGUudjEuTWFwUHV0SAASLAoKbWFwX3JlbW92ZRgaIAEoCzIWLmxhdGl0dWRlLnYxLk1hcFJlbW92ZUgAEi4KC2ZsYWdfZW5hYmxlGBsgASgLMhcubGF0aXR1ZGUudjEuRmxhZ0VuYWJsZUgAEjAKDGZsYWdfZGlzYWJsZRgcIAEoCzIYLmxhdGl0dWRlLnYxLkZsYWdEaXNhYmxlSAASKAoIZ2V0X21hbnkYICABKAsyFC5sYXRpdHVkZS52MS5HZXRNYW55SAASKQoIdHJhbnNhY3QYISABKAsyFS5sYXRpdHVkZS52MS5UcmFuc2FjdEgAEiEKBGxvY2sYIiABKAsyES5sYXRpdHVkZS52MS5Mb2NrSAASLAoKcmVuZXdfbG9jaxgjIAEoCzIWLmxhdGl0dWRlLnYxLlJlbmV3TG9ja0gAEiUKBnVubG9jaxgkIAEoCzITLmxhdGl0dWRlLnYxLlVubG9ja0gAEiEKBGpvaW4YJyABKAsyES5sYXRpdHVkZS52MS5Kb2luSAASIwoFcXVlcnkYKCABKAsyEi5sYXRpdHVkZS52MS5RdWVyeUgAEiMKBXRvdWNoGDAgASgLMhIubGF0aXR1ZGUudjEuVG91Y2hIABInCgdwZXJzaXN0GDEgASgLMhQubGF0aXR1ZGUudjEuUGVyc2lzdEgAEiEKBGVkaXQYMiABKAsyES5sYXRpdHVkZS52MS5FZGl0SAASKAoIZ2V0X3BhcnQYMyABKAsyFC5sYXRpdHVkZS52MS5HZXRQYXJ0SABCCwoJb3BlcmF0aW9uQhMKEV9tYXhfc3RhbGVuZXNzX21zQgkKB190dGxfbXMiFgoESm9pbhIOCgZ0b2tlbnMYASADKAwiEgoDR2V0EgsKA2tleRgBIAEoDCIXCgdHZXRNYW55EgwKBGtleXMYASADKAwiMgoDUHV0EgsKA2tleRgBIAEoDBINCgV2YWx1ZRgCIAEoDBIPCgdjb250ZXh0GAMgASgMIiYKBkRlbGV0ZRILCgNrZXkYASABKAwSDwoHY29udGV4dBgCIAEoDCKaAQoNQ29tcGFyZUFuZFNldBILCgNrZXkYASABKAwSEAoGYWJzZW50GAIgASgISAASDwoFdmFsdWUYAyABKAxIABInCgd2ZXJzaW9uGAQgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbkgAEhYKCW5ld192YWx1ZRgFIAEoDEgBiAEBQgoKCGV4cGVjdGVkQgwKCl9uZXdfdmFsdWUijAEKBFNjYW4SDQoFc3RhcnQYASABKAwSEAoDZW5kGAIgASgMSACIAQESDQoFbGltaXQYAyABKA0SDwoHcmV2ZXJzZRgEIAEoCBIRCglrZXlzX29ubHkYBSABKAgSEQoJbWF4X2J5dGVzGAYgASgNEhUKDXJlcG9ydF9mb2xkZWQYByABKAhCBgoEX2VuZCJgCgVRdWVyeRIfCgRzY2FuGAEgASgLMhEubGF0aXR1ZGUudjEuU2NhbhIOCgZmaWx0ZXIYAiADKAkSJgoGcmVkdWNlGAMgASgLMhYubGF0aXR1ZGUudjEuUmVkdWN0aW9uInYKCVJlZHVjdGlvbhIQCgNzdW0YASABKAlIAIgBARIQCgNtaW4YAiABKAlIAYgBARIQCgNtYXgYAyABKAlIAogBARILCgN0b3AYBCABKA0SDgoGdG9wX2J5GAUgASgJQgYKBF9zdW1CBgoEX21pbkIGCgRfbWF4ImMKCkNvdW50ZXJBZGQSCwoDa2V5GAEgASgMEg4KBmFtb3VudBgCIAEoEhISCgVsZWFzdBgDIAEoEkgAiAEBEhEKBG1vc3QYBCABKBJIAYgBAUIICgZfbGVhc3RCBwoFX21vc3QiGwoMQ291bnRlclJlc2V0EgsKA2tleRgBIAEoDCImCgZTZXRBZGQSCwoDa2V5GAEgASgMEg8KB2VsZW1lbnQYAiABKAwiKQoJU2V0UmVtb3ZlEgsKA2tleRgBIAEoDBIPCgdlbGVtZW50GAIgASgMIjMKBk1hcFB1dBILCgNrZXkYASABKAwSDQoFZmllbGQYAiABKAwSDQoFdmFsdWUYAyABKAwiJwoJTWFwUmVtb3ZlEgsKA2tleRgBIAEoDBINCgVmaWVsZBgCIAEoDCIZCgpGbGFnRW5hYmxlEgsKA2tleRgBIAEoDCIaCgtGbGFnRGlzYWJsZRILCgNrZXkYASABKAwiJAoFVG91Y2gSCwoDa2V5GAEgASgMEg4KBnR0bF9tcxgCIAEoBCIWCgdQZXJzaXN0EgsKA2tleRgBIAEoDCKFAQoERWRpdBILCgNrZXkYASABKAwSCwoDYWRkGAIgAygMEh8KA3B1dBgDIAMoCzISLmxhdGl0dWRlLnYxLkZpZWxkEg4KBnJlbW92ZRgEIAMoDBIOCgZyZXBvcnQYBSABKAgSEAoIc2V0X29ubHkYBiABKAgSEAoIbWFwX29ubHkYByABKAgiJQoHR2V0UGFydBILCgNrZXkYASABKAwSDQoFbmFtZXMYAiADKAwiYgoIVHJhbnNhY3QSKgoKY29uZGl0aW9ucxgBIAMoCzIWLmxhdGl0dWRlLnYxLkNvbmRpdGlvbhIqCgZ3cml0ZXMYAiADKAsyGi5sYXRpdHVkZS52MS5UcmFuc2FjdFdyaXRlIoMBCglDb25kaXRpb24SCwoDa2V5GAEgASgMEhAKBmV4aXN0cxgCIAEoCEgAEg8KBXZhbHVlGAMgASgMSAASJwoHdmVyc2lvbhgEIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb25IABIRCgdjaGFuZ2VkGAUgASgGSABCCgoIZXhwZWN0ZWQimQQKDVRyYW5zYWN0V3JpdGUSEwoGdHRsX21zGAEgASgESAGIAQESHwoDcHV0GAIgASgLMhAubGF0aXR1ZGUudjEuUHV0SAASJQoGZGVsZXRlGAMgASgLMhMubGF0aXR1ZGUudjEuRGVsZXRlSAASLgoLY291bnRlcl9hZGQYBCABKAsyFy5sYXRpdHVkZS52MS5Db3VudGVyQWRkSAASMgoNY291bnRlcl9yZXNldBgFIAEoCzIZLmxhdGl0dWRlLnYxLkNvdW50ZXJSZXNldEgAEiYKB3NldF9hZGQYBiABKAsyEy5sYXRpdHVkZS52MS5TZXRBZGRIABIsCgpzZXRfcmVtb3ZlGAcgASgLMhYubGF0aXR1ZGUudjEuU2V0UmVtb3ZlSAASJgoHbWFwX3B1dBgIIAEoCzITLmxhdGl0dWRlLnYxLk1hcFB1dEgAEiwKCm1hcF9yZW1vdmUYCSABKAsyFi5sYXRpdHVkZS52MS5NYXBSZW1vdmVIABIuCgtmbGFnX2VuYWJsZRgKIAEoCzIXLmxhdGl0dWRlLnYxLkZsYWdFbmFibGVIABIwCgxmbGFnX2Rpc2FibGUYCyABKAsyGC5sYXRpdHVkZS52MS5GbGFnRGlzYWJsZUgAEiEKBGVkaXQYDCABKAsyES5sYXRpdHVkZS52MS5FZGl0SABCCwoJb3BlcmF0aW9uQgkKB190dGxfbXMiMgoETG9jaxILCgNrZXkYASABKAwSDQoFdmFsdWUYAiABKAwSDgoGdHRsX21zGAMgASgEIjcKCVJlbmV3TG9jaxILCgNrZXkYASABKAwSDQoFZmVuY2UYAiABKAQSDgoGdHRsX21zGAMgASgEIiQKBlVubG9jaxILCgNrZXkYASABKAwSDQoFZmVuY2UYAiABKAQirQUKBVJlcGx5EgsKA3RhZxgBIAEoBBINCgVjbG9jaxgCIAEoBhINCgV0b2tlbhgDIAEoDBIlCgdyZWNlaXB0GAQgASgLMhQubGF0aXR1ZGUudjEuUmVjZWlwdBIlCgNnZXQYECABKAsyFi5sYXRpdHVkZS52MS5HZXRSZXN1bHRIABIpCgV3cml0ZRgRIAEoCzIYLmxhdGl0dWRlLnYxLldyaXRlUmVzdWx0SAASOwoPY29tcGFyZV9hbmRfc2V0GBIgASgLMiAubGF0aXR1ZGUudjEuQ29tcGFyZUFuZFNldFJlc3VsdEgAEicKBHNjYW4YEyABKAsyFy5sYXRpdHVkZS52MS5TY2FuUmVzdWx0SAASNAoLY291bnRlcl9hZGQYFCABKAsyHS5sYXRpdHVkZS52MS5Db3VudGVyQWRkUmVzdWx0SAASLgoIZ2V0X21hbnkYFSABKAsyGi5sYXRpdHVkZS52MS5HZXRNYW55UmVzdWx0SAASLwoIdHJhbnNhY3QYFiABKAsyGy5sYXRpdHVkZS52MS5UcmFuc2FjdFJlc3VsdEgAEicKBGxvY2sYFyABKAsyFy5sYXRpdHVkZS52MS5Mb2NrUmVzdWx0SAASJwoEam9pbhgYIAEoCzIXLmxhdGl0dWRlLnYxLkpvaW5SZXN1bHRIABIpCgV0b3VjaBgZIAEoCzIYLmxhdGl0dWRlLnYxLlRvdWNoUmVzdWx0SAASJwoEZWRpdBgaIAEoCzIXLmxhdGl0dWRlLnYxLkVkaXRSZXN1bHRIABIuCghnZXRfcGFydBgbIAEoCzIaLmxhdGl0dWRlLnYxLkdldFBhcnRSZXN1bHRIABIjCgVlcnJvchgfIAEoCzISLmxhdGl0dWRlLnYxLkVycm9ySABCCAoGcmVzdWx0IgwKCkpvaW5SZXN1bHQiHQoLVG91Y2hSZXN1bHQSDgoGZXhpc3RzGAEgASgIIkQKCkVkaXRSZXN1bHQSJQoHdmVyc2lvbhgBIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SDwoHZXhpc3RlZBgCIAMoCCKRAQoNR2V0UGFydFJlc3VsdBImCgVmb3VuZBgBIAEoCzIXLmxhdGl0dWRlLnYxLlR5cGVkVmFsdWUSDAoEc2l6ZRgCIAEoBBIlCgd2ZXJzaW9uGAMgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbhIjCgZleHBpcnkYBCABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkirgEKCUdldFJlc3VsdBISCgV2YWx1ZRgBIAEoDEgAiAEBEiUKB3ZlcnNpb24YAiABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiYKBXR5cGVkGAMgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIjCgZleHBpcnkYBCABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkSDwoHY2hhbmdlZBgFIAEoBkIICgZfdmFsdWUiMgoGRXhwaXJ5EhIKCmF0X3VuaXhfbXMYASABKAQSFAoMcmVtYWluaW5nX21zGAIgASgEIjgKDUdldE1hbnlSZXN1bHQSJwoHcmVzdWx0cxgBIAMoCzIWLmxhdGl0dWRlLnYxLkdldFJlc3VsdCJzCg5UcmFuc2FjdFJlc3VsdBIPCgdhcHBsaWVkGAEgASgIEiUKB3ZlcnNpb24YAiABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEhgKEGZhaWxlZF9jb25kaXRpb24YAyABKA0SDwoHZXhpc3RlZBgEIAMoCCI+CgpMb2NrUmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSDQoFZmVuY2UYAiABKAQSEAoIdmFsaWRfbXMYAyABKAQirQEKClR5cGVkVmFsdWUSEQoHY291bnRlchgBIAEoEkgAEiQKA3NldBgCIAEoCzIVLmxhdGl0dWRlLnYxLkVsZW1lbnRzSAASIgoDbWFwGAMgASgLMhMubGF0aXR1ZGUudjEuRmllbGRzSAASDgoEZmxhZxgEIAEoCEgAEikKCHNpYmxpbmdzGAUgASgLMhUubGF0aXR1ZGUudjEuU2libGluZ3NIAEIHCgV2YWx1ZSIcCghFbGVtZW50cxIQCghlbGVtZW50cxgBIAMoDCIsCgZGaWVsZHMSIgoGZmllbGRzGAEgAygLMhIubGF0aXR1ZGUudjEuRmllbGQiJQoFRmllbGQSDQoFZmllbGQYASABKAwSDQoFdmFsdWUYAiABKAwiQwoIU2libGluZ3MSJgoIc2libGluZ3MYASADKAsyFC5sYXRpdHVkZS52MS5TaWJsaW5nEg8KB2NvbnRleHQYAiABKAwiPwoHU2libGluZxINCgV2YWx1ZRgBIAEoDBIlCgd2ZXJzaW9uGAIgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbiI0CgtXcml0ZVJlc3VsdBIlCgd2ZXJzaW9uGAEgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbiJkChBDb3VudGVyQWRkUmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SEAoDc3VtGAMgASgSSACIAQFCBgoEX3N1bSJNChNDb21wYXJlQW5kU2V0UmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24i1wEKClNjYW5SZXN1bHQSHgoEcm93cxgBIAMoCzIQLmxhdGl0dWRlLnYxLlJvdxITCgZyZXN1bWUYAiABKAxIAIgBARIpCglhZ2dyZWdhdGUYAyABKAsyFi5sYXRpdHVkZS52MS5BZ2dyZWdhdGUSDwoHc2tpcHBlZBgEIAEoBBISCgpieXRlc19yZWFkGAUgASgEEhEKCWZvbGRlZF90bxgGIAEoBhIUCgxpbmNvbXBhcmFibGUYByABKAQSEAoId2FybmluZ3MYCCADKAlCCQoHX3Jlc3VtZSKiAQoJQWdncmVnYXRlEg0KBWNvdW50GAEgASgEEiAKA3N1bRgCIAEoCzITLmxhdGl0dWRlLnYxLk51bWJlchIgCgNtaW4YAyABKAsyEy5sYXRpdHVkZS52MS5OdW1iZXISIAoDbWF4GAQgASgLMhMubGF0aXR1ZGUudjEuTnVtYmVyEiAKA3RvcBgFIAMoCzITLmxhdGl0dWRlLnYxLlJhbmtlZCIzCgZOdW1iZXISEQoHaW50ZWdlchgBIAEoCUgAEg4KBHJlYWwYAiABKAFIAEIGCgRraW5kIjoKBlJhbmtlZBILCgNrZXkYASABKAwSIwoGbnVtYmVyGAIgASgLMhMubGF0aXR1ZGUudjEuTnVtYmVyIpUBCgNSb3cSCwoDa2V5GAEgASgMEg0KBXZhbHVlGAIgASgMEiUKB3ZlcnNpb24YAyABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiYKBXR5cGVkGAQgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIjCgZleHBpcnkYBSABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkiyAEKDFdhdGNoUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRINCgVzdGFydBgCIAEoDBIQCgNlbmQYAyABKAxIAIgBARIhCgVsZXZlbBgEIAEoDjISLmxhdGl0dWRlLnYxLkxldmVsEhAKCHBvc2l0aW9uGAUgASgMEg8KB2luaXRpYWwYBiABKAgSDwoHYmFycmllchgHIAEoCBINCgV0b2tlbhgIIAEoDBIXCg9yZXBvcnRfcHJvZ3Jlc3MYCSABKAhCBgoEX2VuZCLtAQoKV2F0Y2hGcmFtZRIiCgZldmVudHMYASADKAsyEi5sYXRpdHVkZS52MS5FdmVudBIQCghwb3NpdGlvbhgCIAEoDBIaChJwb3NpdGlvbl9jb250aW51ZXMYAyABKAgSDQoFdG9rZW4YBCABKAwSEQoJY2F1Z2h0X3VwGAUgASgIEiIKB3N0YWxsZWQYBiADKAsyES5sYXRpdHVkZS52MS5TcGFuEhMKC2NvbXBsZXRlX3RvGAcgASgGEhEKCW1lcmdlZF90bxgIIAEoBhIMCgRwYXJ0GAkgASgMEhEKCWxhc3RfcGFydBgKIAEoCCIvCgRTcGFuEg0KBXN0YXJ0GAEgASgMEhAKA2VuZBgCIAEoDEgAiAEBQgYKBF9lbmQi+AEKBUV2ZW50EiQKBGtpbmQYASABKA4yFi5sYXRpdHVkZS52MS5FdmVudEtpbmQSCwoDa2V5GAIgASgMEhAKA2VuZBgDIAEoDEgAiAEBEg0KBXZhbHVlGAQgASgMEiYKBXR5cGVkGAUgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIlCgd2ZXJzaW9uGAYgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbhIjCgZleHBpcnkYByABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkSDwoHY2hhbmdlZBgIIAEoBhIOCgZtZXJnZWQYCSABKAhCBgoEX2VuZCI2CgxCYXRjaFJlcXVlc3QSJgoIY29tbWFuZHMYASADKAsyFC5sYXRpdHVkZS52MS5Db21tYW5kIjEKCkJhdGNoUmVwbHkSIwoHcmVwbGllcxgBIAMoCzISLmxhdGl0dWRlLnYxLlJlcGx5Ik8KDENvbW1hbmRGcmFtZRImCghjb21tYW5kcxgBIAMoCzIULmxhdGl0dWRlLnYxLkNvbW1hbmQSFwoPcmVwb3J0X3Byb2dyZXNzGAIgASgIImcKClJlcGx5RnJhbWUSIwoHcmVwbGllcxgBIAMoCzISLmxhdGl0dWRlLnYxLlJlcGx5EhMKC2ZyYW1lc19yZWFkGAIgASgEEgwKBHBhcnQYAyABKAwSEQoJbGFzdF9wYXJ0GAQgASgIIh4KDEhlbGxvUmVxdWVzdBIOCgZyZWdpb24YASABKAkizAEKCkhlbGxvUmVwbHkSEgoKY2x1c3Rlcl9pZBgBIAEoDBIbChNjbHVzdGVyX2luY2FybmF0aW9uGAIgASgNEgwKBG5vZGUYAyABKA0SDgoGcmVnaW9uGAQgASgJEgwKBHpvbmUYBSABKAkSDQoFY2xvY2sYBiABKAYSDwoHdmVyc2lvbhgHIAEoCRITCgtub3Rfc2VydmluZxgIIAEoCRIVCg1mZWF0dXJlX2xldmVsGAkgASgNEhUKDXNlc3Npb25fc2xvdHMYCiABKA0iaQoNTG9jYXRlUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRINCgVzdGFydBgCIAEoDBIQCgNlbmQYAyABKAxIAIgBARIOCgZyZWdpb24YBCABKAkSDQoFbGltaXQYBSABKA1CBgoEX2VuZCK0AQoLTG9jYXRlUmVwbHkSEwoLa2V5c3BhY2VfaWQYASABKA0SKQoNZGVmYXVsdF9sZXZlbBgCIAEoDjISLmxhdGl0dWRlLnYxLkxldmVsEioKBnJhbmdlcxgDIAMoCzIaLmxhdGl0dWRlLnYxLlJhbmdlTG9jYXRpb24SKAoFbm9kZXMYBCADKAsyGS5sYXRpdHVkZS52MS5Ob2RlTG9jYXRpb24SDwoHdmVyc2lvbhgFIAEoBCKIAQoNUmFuZ2VMb2NhdGlvbhIQCghyYW5nZV9pZBgBIAEoBBINCgVlcG9jaBgCIAEoDRINCgVzdGFydBgDIAEoDBIQCgNlbmQYBCABKAxIAIgBARINCgVub2RlcxgFIAMoDRIOCgZsZWFkZXIYBiABKA0SDgoGcmVsYXlzGAcgAygNQgYKBF9lbmQiSwoMTm9kZUxvY2F0aW9uEgwKBG5vZGUYASABKA0SDwoHYWRkcmVzcxgCIAEoCRIOCgZyZWdpb24YAyABKAkSDAoEem9uZRgEIAEoCSp/CglFdmVudEtpbmQSGgoWRVZFTlRfS0lORF9VTlNQRUNJRklFRBAAEhIKDkVWRU5UX0tJTkRfUFVUEAESFQoRRVZFTlRfS0lORF9ERUxFVEUQAhIVChFFVkVOVF9LSU5EX0VYUElSRRADEhQKEEVWRU5UX0tJTkRfUkVTRVQQBDL6AgoITGF0aXR1ZGUSMwoHRXhlY3V0ZRIULmxhdGl0dWRlLnYxLkNvbW1hbmQaEi5sYXRpdHVkZS52MS5SZXBseRI7CgVCYXRjaBIZLmxhdGl0dWRlLnYxLkJhdGNoUmVxdWVzdBoXLmxhdGl0dWRlLnYxLkJhdGNoUmVwbHkSQAoGU3RyZWFtEhkubGF0aXR1ZGUudjEuQ29tbWFuZEZyYW1lGhcubGF0aXR1ZGUudjEuUmVwbHlGcmFtZSgBMAESPQoFV2F0Y2gSGS5sYXRpdHVkZS52MS5XYXRjaFJlcXVlc3QaFy5sYXRpdHVkZS52MS5XYXRjaEZyYW1lMAESOwoFSGVsbG8SGS5sYXRpdHVkZS52MS5IZWxsb1JlcXVlc3QaFy5sYXRpdHVkZS52MS5IZWxsb1JlcGx5Ej4KBkxvY2F0ZRIaLmxhdGl0dWRlLnYxLkxvY2F0ZVJlcXVlc3QaGC5sYXRpdHVkZS52MS5Mb2NhdGVSZXBseTJDCgdMaW1pdGVyEjgKBFRha2USGC5sYXRpdHVkZS52MS5UYWtlUmVxdWVzdBoWLmxhdGl0dWRlLnYxLlRha2VSZXBseWIGcHJvdG8z", [file_latitude_v1_types]);
+  fileDesc("ChpsYXRpdHVkZS92MS9sYXRpdHVkZS5wcm90bxILbGF0aXR1ZGUudjEiXQoLVGFrZVJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEh8KBHJhdGUYAyABKAsyES5sYXRpdHVkZS52MS5SYXRlEg4KBnRva2VucxgEIAEoBCJfCglUYWtlUmVwbHkSDwoHYWxsb3dlZBgBIAEoCBIWCg5yZXRyeV9hZnRlcl9tcxgCIAEoBBIRCglyZW1haW5pbmcYAyABKAQSFgoOcmVzZXRfYWZ0ZXJfbXMYBCABKAQiqgwKB0NvbW1hbmQSCwoDdGFnGAEgASgEEhAKCGtleXNwYWNlGAIgASgJEhMKC2tleXNwYWNlX2lkGAMgASgNEhAKCHJhbmdlX2lkGAQgASgEEhMKC3JhbmdlX2Vwb2NoGAUgASgNEiEKBWxldmVsGAYgASgOMhIubGF0aXR1ZGUudjEuTGV2ZWwSIgoGYWNjZXB0GAcgAygOMhIubGF0aXR1ZGUudjEuTGV2ZWwSJAoCaWQYCCABKAsyGC5sYXRpdHVkZS52MS5PcGVyYXRpb25JZBINCgV0b2tlbhgJIAEoDBISCgp0aW1lb3V0X21zGAogASgNEisKB3JlY2VpcHQYCyABKA4yGi5sYXRpdHVkZS52MS5SZWNlaXB0RGV0YWlsEh0KEG1heF9zdGFsZW5lc3NfbXMYDCABKA1IAYgBARISCgpyZXF1ZXN0X2lkGA0gASgJEhIKCm5vX2ZvcndhcmQYDiABKAgSFAoMYWNrX3JlcGxpY2FzGA8gASgNEg4KBnJlZ2lvbhgdIAEoCRITCgZ0dGxfbXMYHiABKARIAogBARIUCgxzZXNzaW9uX3Nsb3QYJSABKA0SEgoKc2xvdF9yZXNldBgmIAEoCBINCgVyZWxheRgtIAEoCBITCgt0cmFjZXBhcmVudBg8IAEoCRIfCgNnZXQYECABKAsyEC5sYXRpdHVkZS52MS5HZXRIABIfCgNwdXQYESABKAsyEC5sYXRpdHVkZS52MS5QdXRIABIlCgZkZWxldGUYEiABKAsyEy5sYXRpdHVkZS52MS5EZWxldGVIABI1Cg9jb21wYXJlX2FuZF9zZXQYEyABKAsyGi5sYXRpdHVkZS52MS5Db21wYXJlQW5kU2V0SAASIQoEc2NhbhgUIAEoCzIRLmxhdGl0dWRlLnYxLlNjYW5IABIuCgtjb3VudGVyX2FkZBgVIAEoCzIXLmxhdGl0dWRlLnYxLkNvdW50ZXJBZGRIABIyCg1jb3VudGVyX3Jlc2V0GBYgASgLMhkubGF0aXR1ZGUudjEuQ291bnRlclJlc2V0SAASJgoHc2V0X2FkZBgXIAEoCzITLmxhdGl0dWRlLnYxLlNldEFkZEgAEiwKCnNldF9yZW1vdmUYGCABKAsyFi5sYXRpdHVkZS52MS5TZXRSZW1vdmVIABImCgdtYXBfcHV0GBkgASgLMhMubGF0aXR1ZGUudjEuTWFwUHV0SAASLAoKbWFwX3JlbW92ZRgaIAEoCzIWLmxhdGl0dWRlLnYxLk1hcFJlbW92ZUgAEi4KC2ZsYWdfZW5hYmxlGBsgASgLMhcubGF0aXR1ZGUudjEuRmxhZ0VuYWJsZUgAEjAKDGZsYWdfZGlzYWJsZRgcIAEoCzIYLmxhdGl0dWRlLnYxLkZsYWdEaXNhYmxlSAASKAoIZ2V0X21hbnkYICABKAsyFC5sYXRpdHVkZS52MS5HZXRNYW55SAASKQoIdHJhbnNhY3QYISABKAsyFS5sYXRpdHVkZS52MS5UcmFuc2FjdEgAEiEKBGxvY2sYIiABKAsyES5sYXRpdHVkZS52MS5Mb2NrSAASLAoKcmVuZXdfbG9jaxgjIAEoCzIWLmxhdGl0dWRlLnYxLlJlbmV3TG9ja0gAEiUKBnVubG9jaxgkIAEoCzITLmxhdGl0dWRlLnYxLlVubG9ja0gAEiEKBGpvaW4YJyABKAsyES5sYXRpdHVkZS52MS5Kb2luSAASIwoFcXVlcnkYKCABKAsyEi5sYXRpdHVkZS52MS5RdWVyeUgAEiMKBXRvdWNoGDAgASgLMhIubGF0aXR1ZGUudjEuVG91Y2hIABInCgdwZXJzaXN0GDEgASgLMhQubGF0aXR1ZGUudjEuUGVyc2lzdEgAEiEKBGVkaXQYMiABKAsyES5sYXRpdHVkZS52MS5FZGl0SAASKAoIZ2V0X3BhcnQYMyABKAsyFC5sYXRpdHVkZS52MS5HZXRQYXJ0SAASJQoGY29tbWl0GDggASgLMhMubGF0aXR1ZGUudjEuQ29tbWl0SABCCwoJb3BlcmF0aW9uQhMKEV9tYXhfc3RhbGVuZXNzX21zQgkKB190dGxfbXMiFgoESm9pbhIOCgZ0b2tlbnMYASADKAwiEgoDR2V0EgsKA2tleRgBIAEoDCIXCgdHZXRNYW55EgwKBGtleXMYASADKAwiMgoDUHV0EgsKA2tleRgBIAEoDBINCgV2YWx1ZRgCIAEoDBIPCgdjb250ZXh0GAMgASgMIiYKBkRlbGV0ZRILCgNrZXkYASABKAwSDwoHY29udGV4dBgCIAEoDCKaAQoNQ29tcGFyZUFuZFNldBILCgNrZXkYASABKAwSEAoGYWJzZW50GAIgASgISAASDwoFdmFsdWUYAyABKAxIABInCgd2ZXJzaW9uGAQgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbkgAEhYKCW5ld192YWx1ZRgFIAEoDEgBiAEBQgoKCGV4cGVjdGVkQgwKCl9uZXdfdmFsdWUijAEKBFNjYW4SDQoFc3RhcnQYASABKAwSEAoDZW5kGAIgASgMSACIAQESDQoFbGltaXQYAyABKA0SDwoHcmV2ZXJzZRgEIAEoCBIRCglrZXlzX29ubHkYBSABKAgSEQoJbWF4X2J5dGVzGAYgASgNEhUKDXJlcG9ydF9mb2xkZWQYByABKAhCBgoEX2VuZCJgCgVRdWVyeRIfCgRzY2FuGAEgASgLMhEubGF0aXR1ZGUudjEuU2NhbhIOCgZmaWx0ZXIYAiADKAkSJgoGcmVkdWNlGAMgASgLMhYubGF0aXR1ZGUudjEuUmVkdWN0aW9uInYKCVJlZHVjdGlvbhIQCgNzdW0YASABKAlIAIgBARIQCgNtaW4YAiABKAlIAYgBARIQCgNtYXgYAyABKAlIAogBARILCgN0b3AYBCABKA0SDgoGdG9wX2J5GAUgASgJQgYKBF9zdW1CBgoEX21pbkIGCgRfbWF4ImMKCkNvdW50ZXJBZGQSCwoDa2V5GAEgASgMEg4KBmFtb3VudBgCIAEoEhISCgVsZWFzdBgDIAEoEkgAiAEBEhEKBG1vc3QYBCABKBJIAYgBAUIICgZfbGVhc3RCBwoFX21vc3QiGwoMQ291bnRlclJlc2V0EgsKA2tleRgBIAEoDCImCgZTZXRBZGQSCwoDa2V5GAEgASgMEg8KB2VsZW1lbnQYAiABKAwiKQoJU2V0UmVtb3ZlEgsKA2tleRgBIAEoDBIPCgdlbGVtZW50GAIgASgMIjMKBk1hcFB1dBILCgNrZXkYASABKAwSDQoFZmllbGQYAiABKAwSDQoFdmFsdWUYAyABKAwiJwoJTWFwUmVtb3ZlEgsKA2tleRgBIAEoDBINCgVmaWVsZBgCIAEoDCIZCgpGbGFnRW5hYmxlEgsKA2tleRgBIAEoDCIaCgtGbGFnRGlzYWJsZRILCgNrZXkYASABKAwiJAoFVG91Y2gSCwoDa2V5GAEgASgMEg4KBnR0bF9tcxgCIAEoBCIWCgdQZXJzaXN0EgsKA2tleRgBIAEoDCKpAQoERWRpdBILCgNrZXkYASABKAwSCwoDYWRkGAIgAygMEh8KA3B1dBgDIAMoCzISLmxhdGl0dWRlLnYxLkZpZWxkEg4KBnJlbW92ZRgEIAMoDBIOCgZyZXBvcnQYBSABKAgSEAoIc2V0X29ubHkYBiABKAgSEAoIbWFwX29ubHkYByABKAgSDAoEbG9hZBgIIAEoDBIUCgxsb2FkX2FwcGVuZHMYCSABKAgiJQoHR2V0UGFydBILCgNrZXkYASABKAwSDQoFbmFtZXMYAiADKAwiYgoIVHJhbnNhY3QSKgoKY29uZGl0aW9ucxgBIAMoCzIWLmxhdGl0dWRlLnYxLkNvbmRpdGlvbhIqCgZ3cml0ZXMYAiADKAsyGi5sYXRpdHVkZS52MS5UcmFuc2FjdFdyaXRlIoMBCglDb25kaXRpb24SCwoDa2V5GAEgASgMEhAKBmV4aXN0cxgCIAEoCEgAEg8KBXZhbHVlGAMgASgMSAASJwoHdmVyc2lvbhgEIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb25IABIRCgdjaGFuZ2VkGAUgASgGSABCCgoIZXhwZWN0ZWQimQQKDVRyYW5zYWN0V3JpdGUSEwoGdHRsX21zGAEgASgESAGIAQESHwoDcHV0GAIgASgLMhAubGF0aXR1ZGUudjEuUHV0SAASJQoGZGVsZXRlGAMgASgLMhMubGF0aXR1ZGUudjEuRGVsZXRlSAASLgoLY291bnRlcl9hZGQYBCABKAsyFy5sYXRpdHVkZS52MS5Db3VudGVyQWRkSAASMgoNY291bnRlcl9yZXNldBgFIAEoCzIZLmxhdGl0dWRlLnYxLkNvdW50ZXJSZXNldEgAEiYKB3NldF9hZGQYBiABKAsyEy5sYXRpdHVkZS52MS5TZXRBZGRIABIsCgpzZXRfcmVtb3ZlGAcgASgLMhYubGF0aXR1ZGUudjEuU2V0UmVtb3ZlSAASJgoHbWFwX3B1dBgIIAEoCzITLmxhdGl0dWRlLnYxLk1hcFB1dEgAEiwKCm1hcF9yZW1vdmUYCSABKAsyFi5sYXRpdHVkZS52MS5NYXBSZW1vdmVIABIuCgtmbGFnX2VuYWJsZRgKIAEoCzIXLmxhdGl0dWRlLnYxLkZsYWdFbmFibGVIABIwCgxmbGFnX2Rpc2FibGUYCyABKAsyGC5sYXRpdHVkZS52MS5GbGFnRGlzYWJsZUgAEiEKBGVkaXQYDCABKAsyES5sYXRpdHVkZS52MS5FZGl0SABCCwoJb3BlcmF0aW9uQgkKB190dGxfbXMiZAoGQ29tbWl0EjAKCmNvbmRpdGlvbnMYASADKAsyHC5sYXRpdHVkZS52MS5Db21taXRDb25kaXRpb24SKAoGd3JpdGVzGAIgAygLMhgubGF0aXR1ZGUudjEuQ29tbWl0V3JpdGUiYwoPQ29tbWl0Q29uZGl0aW9uEhAKCGtleXNwYWNlGAEgASgJEikKCWNvbmRpdGlvbhgCIAEoCzIWLmxhdGl0dWRlLnYxLkNvbmRpdGlvbhITCgtrZXlzcGFjZV9pZBgDIAEoDSJfCgtDb21taXRXcml0ZRIQCghrZXlzcGFjZRgBIAEoCRIpCgV3cml0ZRgCIAEoCzIaLmxhdGl0dWRlLnYxLlRyYW5zYWN0V3JpdGUSEwoLa2V5c3BhY2VfaWQYAyABKA0iMgoETG9jaxILCgNrZXkYASABKAwSDQoFdmFsdWUYAiABKAwSDgoGdHRsX21zGAMgASgEIjcKCVJlbmV3TG9jaxILCgNrZXkYASABKAwSDQoFZmVuY2UYAiABKAQSDgoGdHRsX21zGAMgASgEIiQKBlVubG9jaxILCgNrZXkYASABKAwSDQoFZmVuY2UYAiABKAQi2gUKBVJlcGx5EgsKA3RhZxgBIAEoBBINCgVjbG9jaxgCIAEoBhINCgV0b2tlbhgDIAEoDBIlCgdyZWNlaXB0GAQgASgLMhQubGF0aXR1ZGUudjEuUmVjZWlwdBIlCgNnZXQYECABKAsyFi5sYXRpdHVkZS52MS5HZXRSZXN1bHRIABIpCgV3cml0ZRgRIAEoCzIYLmxhdGl0dWRlLnYxLldyaXRlUmVzdWx0SAASOwoPY29tcGFyZV9hbmRfc2V0GBIgASgLMiAubGF0aXR1ZGUudjEuQ29tcGFyZUFuZFNldFJlc3VsdEgAEicKBHNjYW4YEyABKAsyFy5sYXRpdHVkZS52MS5TY2FuUmVzdWx0SAASNAoLY291bnRlcl9hZGQYFCABKAsyHS5sYXRpdHVkZS52MS5Db3VudGVyQWRkUmVzdWx0SAASLgoIZ2V0X21hbnkYFSABKAsyGi5sYXRpdHVkZS52MS5HZXRNYW55UmVzdWx0SAASLwoIdHJhbnNhY3QYFiABKAsyGy5sYXRpdHVkZS52MS5UcmFuc2FjdFJlc3VsdEgAEicKBGxvY2sYFyABKAsyFy5sYXRpdHVkZS52MS5Mb2NrUmVzdWx0SAASJwoEam9pbhgYIAEoCzIXLmxhdGl0dWRlLnYxLkpvaW5SZXN1bHRIABIpCgV0b3VjaBgZIAEoCzIYLmxhdGl0dWRlLnYxLlRvdWNoUmVzdWx0SAASJwoEZWRpdBgaIAEoCzIXLmxhdGl0dWRlLnYxLkVkaXRSZXN1bHRIABIuCghnZXRfcGFydBgbIAEoCzIaLmxhdGl0dWRlLnYxLkdldFBhcnRSZXN1bHRIABIrCgZjb21taXQYHCABKAsyGS5sYXRpdHVkZS52MS5Db21taXRSZXN1bHRIABIjCgVlcnJvchgfIAEoCzISLmxhdGl0dWRlLnYxLkVycm9ySABCCAoGcmVzdWx0IgwKCkpvaW5SZXN1bHQiHQoLVG91Y2hSZXN1bHQSDgoGZXhpc3RzGAEgASgIIkQKCkVkaXRSZXN1bHQSJQoHdmVyc2lvbhgBIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SDwoHZXhpc3RlZBgCIAMoCCKRAQoNR2V0UGFydFJlc3VsdBImCgVmb3VuZBgBIAEoCzIXLmxhdGl0dWRlLnYxLlR5cGVkVmFsdWUSDAoEc2l6ZRgCIAEoBBIlCgd2ZXJzaW9uGAMgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbhIjCgZleHBpcnkYBCABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkirgEKCUdldFJlc3VsdBISCgV2YWx1ZRgBIAEoDEgAiAEBEiUKB3ZlcnNpb24YAiABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiYKBXR5cGVkGAMgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIjCgZleHBpcnkYBCABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkSDwoHY2hhbmdlZBgFIAEoBkIICgZfdmFsdWUiMgoGRXhwaXJ5EhIKCmF0X3VuaXhfbXMYASABKAQSFAoMcmVtYWluaW5nX21zGAIgASgEIjgKDUdldE1hbnlSZXN1bHQSJwoHcmVzdWx0cxgBIAMoCzIWLmxhdGl0dWRlLnYxLkdldFJlc3VsdCJzCg5UcmFuc2FjdFJlc3VsdBIPCgdhcHBsaWVkGAEgASgIEiUKB3ZlcnNpb24YAiABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEhgKEGZhaWxlZF9jb25kaXRpb24YAyABKA0SDwoHZXhpc3RlZBgEIAMoCCKEAQoMQ29tbWl0UmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SGgoQZmFpbGVkX2NvbmRpdGlvbhgDIAEoDUgAEhYKDGZhaWxlZF9ib3VuZBgEIAEoDUgAQggKBmZhaWxlZCI+CgpMb2NrUmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSDQoFZmVuY2UYAiABKAQSEAoIdmFsaWRfbXMYAyABKAQirQEKClR5cGVkVmFsdWUSEQoHY291bnRlchgBIAEoEkgAEiQKA3NldBgCIAEoCzIVLmxhdGl0dWRlLnYxLkVsZW1lbnRzSAASIgoDbWFwGAMgASgLMhMubGF0aXR1ZGUudjEuRmllbGRzSAASDgoEZmxhZxgEIAEoCEgAEikKCHNpYmxpbmdzGAUgASgLMhUubGF0aXR1ZGUudjEuU2libGluZ3NIAEIHCgV2YWx1ZSIcCghFbGVtZW50cxIQCghlbGVtZW50cxgBIAMoDCIsCgZGaWVsZHMSIgoGZmllbGRzGAEgAygLMhIubGF0aXR1ZGUudjEuRmllbGQiJQoFRmllbGQSDQoFZmllbGQYASABKAwSDQoFdmFsdWUYAiABKAwiQwoIU2libGluZ3MSJgoIc2libGluZ3MYASADKAsyFC5sYXRpdHVkZS52MS5TaWJsaW5nEg8KB2NvbnRleHQYAiABKAwiPwoHU2libGluZxINCgV2YWx1ZRgBIAEoDBIlCgd2ZXJzaW9uGAIgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbiI0CgtXcml0ZVJlc3VsdBIlCgd2ZXJzaW9uGAEgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbiJkChBDb3VudGVyQWRkUmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SEAoDc3VtGAMgASgSSACIAQFCBgoEX3N1bSJNChNDb21wYXJlQW5kU2V0UmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24i1wEKClNjYW5SZXN1bHQSHgoEcm93cxgBIAMoCzIQLmxhdGl0dWRlLnYxLlJvdxITCgZyZXN1bWUYAiABKAxIAIgBARIpCglhZ2dyZWdhdGUYAyABKAsyFi5sYXRpdHVkZS52MS5BZ2dyZWdhdGUSDwoHc2tpcHBlZBgEIAEoBBISCgpieXRlc19yZWFkGAUgASgEEhEKCWZvbGRlZF90bxgGIAEoBhIUCgxpbmNvbXBhcmFibGUYByABKAQSEAoId2FybmluZ3MYCCADKAlCCQoHX3Jlc3VtZSKiAQoJQWdncmVnYXRlEg0KBWNvdW50GAEgASgEEiAKA3N1bRgCIAEoCzITLmxhdGl0dWRlLnYxLk51bWJlchIgCgNtaW4YAyABKAsyEy5sYXRpdHVkZS52MS5OdW1iZXISIAoDbWF4GAQgASgLMhMubGF0aXR1ZGUudjEuTnVtYmVyEiAKA3RvcBgFIAMoCzITLmxhdGl0dWRlLnYxLlJhbmtlZCIzCgZOdW1iZXISEQoHaW50ZWdlchgBIAEoCUgAEg4KBHJlYWwYAiABKAFIAEIGCgRraW5kIjoKBlJhbmtlZBILCgNrZXkYASABKAwSIwoGbnVtYmVyGAIgASgLMhMubGF0aXR1ZGUudjEuTnVtYmVyIpUBCgNSb3cSCwoDa2V5GAEgASgMEg0KBXZhbHVlGAIgASgMEiUKB3ZlcnNpb24YAyABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiYKBXR5cGVkGAQgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIjCgZleHBpcnkYBSABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkiyAEKDFdhdGNoUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRINCgVzdGFydBgCIAEoDBIQCgNlbmQYAyABKAxIAIgBARIhCgVsZXZlbBgEIAEoDjISLmxhdGl0dWRlLnYxLkxldmVsEhAKCHBvc2l0aW9uGAUgASgMEg8KB2luaXRpYWwYBiABKAgSDwoHYmFycmllchgHIAEoCBINCgV0b2tlbhgIIAEoDBIXCg9yZXBvcnRfcHJvZ3Jlc3MYCSABKAhCBgoEX2VuZCLtAQoKV2F0Y2hGcmFtZRIiCgZldmVudHMYASADKAsyEi5sYXRpdHVkZS52MS5FdmVudBIQCghwb3NpdGlvbhgCIAEoDBIaChJwb3NpdGlvbl9jb250aW51ZXMYAyABKAgSDQoFdG9rZW4YBCABKAwSEQoJY2F1Z2h0X3VwGAUgASgIEiIKB3N0YWxsZWQYBiADKAsyES5sYXRpdHVkZS52MS5TcGFuEhMKC2NvbXBsZXRlX3RvGAcgASgGEhEKCW1lcmdlZF90bxgIIAEoBhIMCgRwYXJ0GAkgASgMEhEKCWxhc3RfcGFydBgKIAEoCCIvCgRTcGFuEg0KBXN0YXJ0GAEgASgMEhAKA2VuZBgCIAEoDEgAiAEBQgYKBF9lbmQi+AEKBUV2ZW50EiQKBGtpbmQYASABKA4yFi5sYXRpdHVkZS52MS5FdmVudEtpbmQSCwoDa2V5GAIgASgMEhAKA2VuZBgDIAEoDEgAiAEBEg0KBXZhbHVlGAQgASgMEiYKBXR5cGVkGAUgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIlCgd2ZXJzaW9uGAYgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbhIjCgZleHBpcnkYByABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkSDwoHY2hhbmdlZBgIIAEoBhIOCgZtZXJnZWQYCSABKAhCBgoEX2VuZCI2CgxCYXRjaFJlcXVlc3QSJgoIY29tbWFuZHMYASADKAsyFC5sYXRpdHVkZS52MS5Db21tYW5kIjEKCkJhdGNoUmVwbHkSIwoHcmVwbGllcxgBIAMoCzISLmxhdGl0dWRlLnYxLlJlcGx5Ik8KDENvbW1hbmRGcmFtZRImCghjb21tYW5kcxgBIAMoCzIULmxhdGl0dWRlLnYxLkNvbW1hbmQSFwoPcmVwb3J0X3Byb2dyZXNzGAIgASgIImcKClJlcGx5RnJhbWUSIwoHcmVwbGllcxgBIAMoCzISLmxhdGl0dWRlLnYxLlJlcGx5EhMKC2ZyYW1lc19yZWFkGAIgASgEEgwKBHBhcnQYAyABKAwSEQoJbGFzdF9wYXJ0GAQgASgIIh4KDEhlbGxvUmVxdWVzdBIOCgZyZWdpb24YASABKAkizAEKCkhlbGxvUmVwbHkSEgoKY2x1c3Rlcl9pZBgBIAEoDBIbChNjbHVzdGVyX2luY2FybmF0aW9uGAIgASgNEgwKBG5vZGUYAyABKA0SDgoGcmVnaW9uGAQgASgJEgwKBHpvbmUYBSABKAkSDQoFY2xvY2sYBiABKAYSDwoHdmVyc2lvbhgHIAEoCRITCgtub3Rfc2VydmluZxgIIAEoCRIVCg1mZWF0dXJlX2xldmVsGAkgASgNEhUKDXNlc3Npb25fc2xvdHMYCiABKA0iaQoNTG9jYXRlUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRINCgVzdGFydBgCIAEoDBIQCgNlbmQYAyABKAxIAIgBARIOCgZyZWdpb24YBCABKAkSDQoFbGltaXQYBSABKA1CBgoEX2VuZCK0AQoLTG9jYXRlUmVwbHkSEwoLa2V5c3BhY2VfaWQYASABKA0SKQoNZGVmYXVsdF9sZXZlbBgCIAEoDjISLmxhdGl0dWRlLnYxLkxldmVsEioKBnJhbmdlcxgDIAMoCzIaLmxhdGl0dWRlLnYxLlJhbmdlTG9jYXRpb24SKAoFbm9kZXMYBCADKAsyGS5sYXRpdHVkZS52MS5Ob2RlTG9jYXRpb24SDwoHdmVyc2lvbhgFIAEoBCKIAQoNUmFuZ2VMb2NhdGlvbhIQCghyYW5nZV9pZBgBIAEoBBINCgVlcG9jaBgCIAEoDRINCgVzdGFydBgDIAEoDBIQCgNlbmQYBCABKAxIAIgBARINCgVub2RlcxgFIAMoDRIOCgZsZWFkZXIYBiABKA0SDgoGcmVsYXlzGAcgAygNQgYKBF9lbmQiSwoMTm9kZUxvY2F0aW9uEgwKBG5vZGUYASABKA0SDwoHYWRkcmVzcxgCIAEoCRIOCgZyZWdpb24YAyABKAkSDAoEem9uZRgEIAEoCSp/CglFdmVudEtpbmQSGgoWRVZFTlRfS0lORF9VTlNQRUNJRklFRBAAEhIKDkVWRU5UX0tJTkRfUFVUEAESFQoRRVZFTlRfS0lORF9ERUxFVEUQAhIVChFFVkVOVF9LSU5EX0VYUElSRRADEhQKEEVWRU5UX0tJTkRfUkVTRVQQBDL6AgoITGF0aXR1ZGUSMwoHRXhlY3V0ZRIULmxhdGl0dWRlLnYxLkNvbW1hbmQaEi5sYXRpdHVkZS52MS5SZXBseRI7CgVCYXRjaBIZLmxhdGl0dWRlLnYxLkJhdGNoUmVxdWVzdBoXLmxhdGl0dWRlLnYxLkJhdGNoUmVwbHkSQAoGU3RyZWFtEhkubGF0aXR1ZGUudjEuQ29tbWFuZEZyYW1lGhcubGF0aXR1ZGUudjEuUmVwbHlGcmFtZSgBMAESPQoFV2F0Y2gSGS5sYXRpdHVkZS52MS5XYXRjaFJlcXVlc3QaFy5sYXRpdHVkZS52MS5XYXRjaEZyYW1lMAESOwoFSGVsbG8SGS5sYXRpdHVkZS52MS5IZWxsb1JlcXVlc3QaFy5sYXRpdHVkZS52MS5IZWxsb1JlcGx5Ej4KBkxvY2F0ZRIaLmxhdGl0dWRlLnYxLkxvY2F0ZVJlcXVlc3QaGC5sYXRpdHVkZS52MS5Mb2NhdGVSZXBseTJDCgdMaW1pdGVyEjgKBFRha2USGC5sYXRpdHVkZS52MS5UYWtlUmVxdWVzdBoWLmxhdGl0dWRlLnYxLlRha2VSZXBseWIGcHJvdG8z", [file_latitude_v1_types]);
 
 /**
  * Requests with the same keyspace, key and rate share a bucket. The caller needs the right to write the key.
@@ -257,6 +257,14 @@ export type Command = Message<"latitude.v1.Command"> & {
   relay: boolean;
 
   /**
+   * The caller's W3C trace context, for the slow log. An invalid one is ignored. In Execute and Batch, the default is
+   * the call's `traceparent` header.
+   *
+   * @generated from field: string traceparent = 60;
+   */
+  traceparent: string;
+
+  /**
    * @generated from oneof latitude.v1.Command.operation
    */
   operation: {
@@ -403,6 +411,12 @@ export type Command = Message<"latitude.v1.Command"> & {
      */
     value: GetPart;
     case: "getPart";
+  } | {
+    /**
+     * @generated from field: latitude.v1.Commit commit = 56;
+     */
+    value: Commit;
+    case: "commit";
   } | { case: undefined; value?: undefined };
 };
 
@@ -1041,6 +1055,22 @@ export type Edit = Message<"latitude.v1.Edit"> & {
    * @generated from field: bool map_only = 7;
    */
   mapOnly: boolean;
+
+  /**
+   * For restores: replaces a whole set, map or list of siblings, without the size limit of a key. It has up to 65,536
+   * Field messages, each after its length as a varint. An element has only `field`, and a sibling only `value`.
+   * Several may have 4 MiB together. It needs the right `admin` and the Raft log, and excludes other changes.
+   *
+   * @generated from field: bytes load = 8;
+   */
+  load: Uint8Array;
+
+  /**
+   * `load` adds to the value instead of replacing it.
+   *
+   * @generated from field: bool load_appends = 9;
+   */
+  loadAppends: boolean;
 };
 
 /**
@@ -1161,7 +1191,7 @@ export const ConditionSchema: GenMessage<Condition> = /*@__PURE__*/
   messageDesc(file_latitude_v1_latitude, 25);
 
 /**
- * One write of a transaction. A CounterAdd must have no bounds: use a condition instead.
+ * One write of a transaction. A CounterAdd may have bounds in a Commit, but not in a Transact.
  *
  * @generated from message latitude.v1.TransactWrite
  */
@@ -1253,6 +1283,100 @@ export const TransactWriteSchema: GenMessage<TransactWrite> = /*@__PURE__*/
   messageDesc(file_latitude_v1_latitude, 26);
 
 /**
+ * A transaction on any keys in any keyspaces. If all conditions and bounds hold, it applies all writes atomically.
+ * It is strictly serializable, and its level is strict unless the command sets one. The limits are 128 conditions
+ * and writes together, 1 MiB, and 64 KiB of keys. The receiving node coordinates it, even with `no_forward`.
+ *
+ * After CONFLICT, no attempt with this id has taken effect or ever will: send the command again with a new id. It
+ * fails with NOT_ENABLED until the cluster has enabled feature level 6. A node whose HelloReply has a lower
+ * `feature_level` replies MALFORMED.
+ *
+ * @generated from message latitude.v1.Commit
+ */
+export type Commit = Message<"latitude.v1.Commit"> & {
+  /**
+   * @generated from field: repeated latitude.v1.CommitCondition conditions = 1;
+   */
+  conditions: CommitCondition[];
+
+  /**
+   * At most one for each key of a keyspace. An Edit must not set `report`.
+   *
+   * @generated from field: repeated latitude.v1.CommitWrite writes = 2;
+   */
+  writes: CommitWrite[];
+};
+
+/**
+ * Describes the message latitude.v1.Commit.
+ * Use `create(CommitSchema)` to create a new message.
+ */
+export const CommitSchema: GenMessage<Commit> = /*@__PURE__*/
+  messageDesc(file_latitude_v1_latitude, 27);
+
+/**
+ * @generated from message latitude.v1.CommitCondition
+ */
+export type CommitCondition = Message<"latitude.v1.CommitCondition"> & {
+  /**
+   * Empty means the keyspace of the Command.
+   *
+   * @generated from field: string keyspace = 1;
+   */
+  keyspace: string;
+
+  /**
+   * @generated from field: latitude.v1.Condition condition = 2;
+   */
+  condition?: Condition | undefined;
+
+  /**
+   * As in Command. 0: not checked.
+   *
+   * @generated from field: uint32 keyspace_id = 3;
+   */
+  keyspaceId: number;
+};
+
+/**
+ * Describes the message latitude.v1.CommitCondition.
+ * Use `create(CommitConditionSchema)` to create a new message.
+ */
+export const CommitConditionSchema: GenMessage<CommitCondition> = /*@__PURE__*/
+  messageDesc(file_latitude_v1_latitude, 28);
+
+/**
+ * @generated from message latitude.v1.CommitWrite
+ */
+export type CommitWrite = Message<"latitude.v1.CommitWrite"> & {
+  /**
+   * Empty means the keyspace of the Command.
+   *
+   * @generated from field: string keyspace = 1;
+   */
+  keyspace: string;
+
+  /**
+   * @generated from field: latitude.v1.TransactWrite write = 2;
+   */
+  write?: TransactWrite | undefined;
+
+  /**
+   * As in Command. 0: not checked.
+   *
+   * @generated from field: uint32 keyspace_id = 3;
+   */
+  keyspaceId: number;
+};
+
+/**
+ * Describes the message latitude.v1.CommitWrite.
+ * Use `create(CommitWriteSchema)` to create a new message.
+ */
+export const CommitWriteSchema: GenMessage<CommitWrite> = /*@__PURE__*/
+  messageDesc(file_latitude_v1_latitude, 29);
+
+/**
  * Takes a lock if it is free, and does not wait. A lock is a register with a TTL in a `log_only` keyspace. The
  * keyspaces `locks` and `consumers` are created at their first lock.
  *
@@ -1284,7 +1408,7 @@ export type Lock = Message<"latitude.v1.Lock"> & {
  * Use `create(LockSchema)` to create a new message.
  */
 export const LockSchema: GenMessage<Lock> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 27);
+  messageDesc(file_latitude_v1_latitude, 30);
 
 /**
  * Restarts the TTL of a lock, if it is still held with this fence. Watches do not report it.
@@ -1315,7 +1439,7 @@ export type RenewLock = Message<"latitude.v1.RenewLock"> & {
  * Use `create(RenewLockSchema)` to create a new message.
  */
 export const RenewLockSchema: GenMessage<RenewLock> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 28);
+  messageDesc(file_latitude_v1_latitude, 31);
 
 /**
  * Releases a lock, if it is still held with this fence.
@@ -1339,7 +1463,7 @@ export type Unlock = Message<"latitude.v1.Unlock"> & {
  * Use `create(UnlockSchema)` to create a new message.
  */
 export const UnlockSchema: GenMessage<Unlock> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 29);
+  messageDesc(file_latitude_v1_latitude, 32);
 
 /**
  * The reply to one command.
@@ -1459,6 +1583,12 @@ export type Reply = Message<"latitude.v1.Reply"> & {
     case: "getPart";
   } | {
     /**
+     * @generated from field: latitude.v1.CommitResult commit = 28;
+     */
+    value: CommitResult;
+    case: "commit";
+  } | {
+    /**
      * In a Stream or a batch only; a unary call fails with a gRPC status instead.
      *
      * @generated from field: latitude.v1.Error error = 31;
@@ -1473,7 +1603,7 @@ export type Reply = Message<"latitude.v1.Reply"> & {
  * Use `create(ReplySchema)` to create a new message.
  */
 export const ReplySchema: GenMessage<Reply> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 30);
+  messageDesc(file_latitude_v1_latitude, 33);
 
 /**
  * @generated from message latitude.v1.JoinResult
@@ -1486,7 +1616,7 @@ export type JoinResult = Message<"latitude.v1.JoinResult"> & {
  * Use `create(JoinResultSchema)` to create a new message.
  */
 export const JoinResultSchema: GenMessage<JoinResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 31);
+  messageDesc(file_latitude_v1_latitude, 34);
 
 /**
  * @generated from message latitude.v1.TouchResult
@@ -1505,7 +1635,7 @@ export type TouchResult = Message<"latitude.v1.TouchResult"> & {
  * Use `create(TouchResultSchema)` to create a new message.
  */
 export const TouchResultSchema: GenMessage<TouchResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 32);
+  messageDesc(file_latitude_v1_latitude, 35);
 
 /**
  * @generated from message latitude.v1.EditResult
@@ -1532,7 +1662,7 @@ export type EditResult = Message<"latitude.v1.EditResult"> & {
  * Use `create(EditResultSchema)` to create a new message.
  */
 export const EditResultSchema: GenMessage<EditResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 33);
+  messageDesc(file_latitude_v1_latitude, 36);
 
 /**
  * @generated from message latitude.v1.GetPartResult
@@ -1570,7 +1700,7 @@ export type GetPartResult = Message<"latitude.v1.GetPartResult"> & {
  * Use `create(GetPartResultSchema)` to create a new message.
  */
 export const GetPartResultSchema: GenMessage<GetPartResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 34);
+  messageDesc(file_latitude_v1_latitude, 37);
 
 /**
  * @generated from message latitude.v1.GetResult
@@ -1619,7 +1749,7 @@ export type GetResult = Message<"latitude.v1.GetResult"> & {
  * Use `create(GetResultSchema)` to create a new message.
  */
 export const GetResultSchema: GenMessage<GetResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 35);
+  messageDesc(file_latitude_v1_latitude, 38);
 
 /**
  * The time at which a key expires.
@@ -1647,7 +1777,7 @@ export type Expiry = Message<"latitude.v1.Expiry"> & {
  * Use `create(ExpirySchema)` to create a new message.
  */
 export const ExpirySchema: GenMessage<Expiry> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 36);
+  messageDesc(file_latitude_v1_latitude, 39);
 
 /**
  * @generated from message latitude.v1.GetManyResult
@@ -1666,7 +1796,7 @@ export type GetManyResult = Message<"latitude.v1.GetManyResult"> & {
  * Use `create(GetManyResultSchema)` to create a new message.
  */
 export const GetManyResultSchema: GenMessage<GetManyResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 37);
+  messageDesc(file_latitude_v1_latitude, 40);
 
 /**
  * @generated from message latitude.v1.TransactResult
@@ -1706,7 +1836,57 @@ export type TransactResult = Message<"latitude.v1.TransactResult"> & {
  * Use `create(TransactResultSchema)` to create a new message.
  */
 export const TransactResultSchema: GenMessage<TransactResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 38);
+  messageDesc(file_latitude_v1_latitude, 41);
+
+/**
+ * @generated from message latitude.v1.CommitResult
+ */
+export type CommitResult = Message<"latitude.v1.CommitResult"> & {
+  /**
+   * True if all conditions and bounds held and the writes were applied.
+   *
+   * @generated from field: bool applied = 1;
+   */
+  applied: boolean;
+
+  /**
+   * The version of all written keys. Its time is that of the transaction, also if it has no writes. Absent if
+   * nothing was applied.
+   *
+   * @generated from field: latitude.v1.Version version = 2;
+   */
+  version?: Version | undefined;
+
+  /**
+   * If nothing was applied, one of the causes. Other conditions and bounds may not have been checked.
+   *
+   * @generated from oneof latitude.v1.CommitResult.failed
+   */
+  failed: {
+    /**
+     * The index of a condition that did not hold.
+     *
+     * @generated from field: uint32 failed_condition = 3;
+     */
+    value: number;
+    case: "failedCondition";
+  } | {
+    /**
+     * The index among the writes of a CounterAdd whose sum would have been out of bounds.
+     *
+     * @generated from field: uint32 failed_bound = 4;
+     */
+    value: number;
+    case: "failedBound";
+  } | { case: undefined; value?: undefined };
+};
+
+/**
+ * Describes the message latitude.v1.CommitResult.
+ * Use `create(CommitResultSchema)` to create a new message.
+ */
+export const CommitResultSchema: GenMessage<CommitResult> = /*@__PURE__*/
+  messageDesc(file_latitude_v1_latitude, 42);
 
 /**
  * @generated from message latitude.v1.LockResult
@@ -1741,7 +1921,7 @@ export type LockResult = Message<"latitude.v1.LockResult"> & {
  * Use `create(LockResultSchema)` to create a new message.
  */
 export const LockResultSchema: GenMessage<LockResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 39);
+  messageDesc(file_latitude_v1_latitude, 43);
 
 /**
  * The value of a key. The variant is the type of its keyspace.
@@ -1794,7 +1974,7 @@ export type TypedValue = Message<"latitude.v1.TypedValue"> & {
  * Use `create(TypedValueSchema)` to create a new message.
  */
 export const TypedValueSchema: GenMessage<TypedValue> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 40);
+  messageDesc(file_latitude_v1_latitude, 44);
 
 /**
  * @generated from message latitude.v1.Elements
@@ -1813,7 +1993,7 @@ export type Elements = Message<"latitude.v1.Elements"> & {
  * Use `create(ElementsSchema)` to create a new message.
  */
 export const ElementsSchema: GenMessage<Elements> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 41);
+  messageDesc(file_latitude_v1_latitude, 45);
 
 /**
  * @generated from message latitude.v1.Fields
@@ -1832,7 +2012,7 @@ export type Fields = Message<"latitude.v1.Fields"> & {
  * Use `create(FieldsSchema)` to create a new message.
  */
 export const FieldsSchema: GenMessage<Fields> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 42);
+  messageDesc(file_latitude_v1_latitude, 46);
 
 /**
  * @generated from message latitude.v1.Field
@@ -1854,7 +2034,7 @@ export type Field = Message<"latitude.v1.Field"> & {
  * Use `create(FieldSchema)` to create a new message.
  */
 export const FieldSchema: GenMessage<Field> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 43);
+  messageDesc(file_latitude_v1_latitude, 47);
 
 /**
  * The concurrently written values of a key.
@@ -1881,7 +2061,7 @@ export type Siblings = Message<"latitude.v1.Siblings"> & {
  * Use `create(SiblingsSchema)` to create a new message.
  */
 export const SiblingsSchema: GenMessage<Siblings> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 44);
+  messageDesc(file_latitude_v1_latitude, 48);
 
 /**
  * @generated from message latitude.v1.Sibling
@@ -1905,7 +2085,7 @@ export type Sibling = Message<"latitude.v1.Sibling"> & {
  * Use `create(SiblingSchema)` to create a new message.
  */
 export const SiblingSchema: GenMessage<Sibling> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 45);
+  messageDesc(file_latitude_v1_latitude, 49);
 
 /**
  * @generated from message latitude.v1.WriteResult
@@ -1924,7 +2104,7 @@ export type WriteResult = Message<"latitude.v1.WriteResult"> & {
  * Use `create(WriteResultSchema)` to create a new message.
  */
 export const WriteResultSchema: GenMessage<WriteResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 46);
+  messageDesc(file_latitude_v1_latitude, 50);
 
 /**
  * @generated from message latitude.v1.CounterAddResult
@@ -1958,7 +2138,7 @@ export type CounterAddResult = Message<"latitude.v1.CounterAddResult"> & {
  * Use `create(CounterAddResultSchema)` to create a new message.
  */
 export const CounterAddResultSchema: GenMessage<CounterAddResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 47);
+  messageDesc(file_latitude_v1_latitude, 51);
 
 /**
  * @generated from message latitude.v1.CompareAndSetResult
@@ -1985,7 +2165,7 @@ export type CompareAndSetResult = Message<"latitude.v1.CompareAndSetResult"> & {
  * Use `create(CompareAndSetResultSchema)` to create a new message.
  */
 export const CompareAndSetResultSchema: GenMessage<CompareAndSetResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 48);
+  messageDesc(file_latitude_v1_latitude, 52);
 
 /**
  * @generated from message latitude.v1.ScanResult
@@ -2054,7 +2234,7 @@ export type ScanResult = Message<"latitude.v1.ScanResult"> & {
  * Use `create(ScanResultSchema)` to create a new message.
  */
 export const ScanResultSchema: GenMessage<ScanResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 49);
+  messageDesc(file_latitude_v1_latitude, 53);
 
 /**
  * @generated from message latitude.v1.Aggregate
@@ -2099,7 +2279,7 @@ export type Aggregate = Message<"latitude.v1.Aggregate"> & {
  * Use `create(AggregateSchema)` to create a new message.
  */
 export const AggregateSchema: GenMessage<Aggregate> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 50);
+  messageDesc(file_latitude_v1_latitude, 54);
 
 /**
  * @generated from message latitude.v1.Number
@@ -2130,7 +2310,7 @@ export type Number = Message<"latitude.v1.Number"> & {
  * Use `create(NumberSchema)` to create a new message.
  */
 export const NumberSchema: GenMessage<Number> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 51);
+  messageDesc(file_latitude_v1_latitude, 55);
 
 /**
  * @generated from message latitude.v1.Ranked
@@ -2152,7 +2332,7 @@ export type Ranked = Message<"latitude.v1.Ranked"> & {
  * Use `create(RankedSchema)` to create a new message.
  */
 export const RankedSchema: GenMessage<Ranked> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 52);
+  messageDesc(file_latitude_v1_latitude, 56);
 
 /**
  * @generated from message latitude.v1.Row
@@ -2195,7 +2375,7 @@ export type Row = Message<"latitude.v1.Row"> & {
  * Use `create(RowSchema)` to create a new message.
  */
 export const RowSchema: GenMessage<Row> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 53);
+  messageDesc(file_latitude_v1_latitude, 57);
 
 /**
  * @generated from message latitude.v1.WatchRequest
@@ -2270,7 +2450,7 @@ export type WatchRequest = Message<"latitude.v1.WatchRequest"> & {
  * Use `create(WatchRequestSchema)` to create a new message.
  */
 export const WatchRequestSchema: GenMessage<WatchRequest> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 54);
+  messageDesc(file_latitude_v1_latitude, 58);
 
 /**
  * Changes, and the position after them. An idle watch gets a frame without events once a second.
@@ -2354,7 +2534,7 @@ export type WatchFrame = Message<"latitude.v1.WatchFrame"> & {
  * Use `create(WatchFrameSchema)` to create a new message.
  */
 export const WatchFrameSchema: GenMessage<WatchFrame> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 55);
+  messageDesc(file_latitude_v1_latitude, 59);
 
 /**
  * A span of keys. `start` is inclusive and `end` is exclusive. Without `end`, it has no upper bound.
@@ -2378,7 +2558,7 @@ export type Span = Message<"latitude.v1.Span"> & {
  * Use `create(SpanSchema)` to create a new message.
  */
 export const SpanSchema: GenMessage<Span> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 56);
+  messageDesc(file_latitude_v1_latitude, 60);
 
 /**
  * @generated from message latitude.v1.Event
@@ -2448,7 +2628,7 @@ export type Event = Message<"latitude.v1.Event"> & {
  * Use `create(EventSchema)` to create a new message.
  */
 export const EventSchema: GenMessage<Event> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 57);
+  messageDesc(file_latitude_v1_latitude, 61);
 
 /**
  * At most 1024 commands and 16 MiB.
@@ -2467,7 +2647,7 @@ export type BatchRequest = Message<"latitude.v1.BatchRequest"> & {
  * Use `create(BatchRequestSchema)` to create a new message.
  */
 export const BatchRequestSchema: GenMessage<BatchRequest> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 58);
+  messageDesc(file_latitude_v1_latitude, 62);
 
 /**
  * One reply for each command, in the same order, and at most 20 MiB in total. A read whose result does not
@@ -2487,7 +2667,7 @@ export type BatchReply = Message<"latitude.v1.BatchReply"> & {
  * Use `create(BatchReplySchema)` to create a new message.
  */
 export const BatchReplySchema: GenMessage<BatchReply> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 59);
+  messageDesc(file_latitude_v1_latitude, 63);
 
 /**
  * Up to 1024 commands that were ready at the same time. A larger frame ends the stream, and none of its
@@ -2515,7 +2695,7 @@ export type CommandFrame = Message<"latitude.v1.CommandFrame"> & {
  * Use `create(CommandFrameSchema)` to create a new message.
  */
 export const CommandFrameSchema: GenMessage<CommandFrame> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 60);
+  messageDesc(file_latitude_v1_latitude, 64);
 
 /**
  * Replies that were ready at the same time.
@@ -2558,7 +2738,7 @@ export type ReplyFrame = Message<"latitude.v1.ReplyFrame"> & {
  * Use `create(ReplyFrameSchema)` to create a new message.
  */
 export const ReplyFrameSchema: GenMessage<ReplyFrame> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 61);
+  messageDesc(file_latitude_v1_latitude, 65);
 
 /**
  * @generated from message latitude.v1.HelloRequest
@@ -2577,7 +2757,7 @@ export type HelloRequest = Message<"latitude.v1.HelloRequest"> & {
  * Use `create(HelloRequestSchema)` to create a new message.
  */
 export const HelloRequestSchema: GenMessage<HelloRequest> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 62);
+  messageDesc(file_latitude_v1_latitude, 66);
 
 /**
  * @generated from message latitude.v1.HelloReply
@@ -2655,7 +2835,7 @@ export type HelloReply = Message<"latitude.v1.HelloReply"> & {
  * Use `create(HelloReplySchema)` to create a new message.
  */
 export const HelloReplySchema: GenMessage<HelloReply> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 63);
+  messageDesc(file_latitude_v1_latitude, 67);
 
 /**
  * @generated from message latitude.v1.LocateRequest
@@ -2701,7 +2881,7 @@ export type LocateRequest = Message<"latitude.v1.LocateRequest"> & {
  * Use `create(LocateRequestSchema)` to create a new message.
  */
 export const LocateRequestSchema: GenMessage<LocateRequest> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 64);
+  messageDesc(file_latitude_v1_latitude, 68);
 
 /**
  * @generated from message latitude.v1.LocateReply
@@ -2749,7 +2929,7 @@ export type LocateReply = Message<"latitude.v1.LocateReply"> & {
  * Use `create(LocateReplySchema)` to create a new message.
  */
 export const LocateReplySchema: GenMessage<LocateReply> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 65);
+  messageDesc(file_latitude_v1_latitude, 69);
 
 /**
  * @generated from message latitude.v1.RangeLocation
@@ -2807,7 +2987,7 @@ export type RangeLocation = Message<"latitude.v1.RangeLocation"> & {
  * Use `create(RangeLocationSchema)` to create a new message.
  */
 export const RangeLocationSchema: GenMessage<RangeLocation> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 66);
+  messageDesc(file_latitude_v1_latitude, 70);
 
 /**
  * @generated from message latitude.v1.NodeLocation
@@ -2841,7 +3021,7 @@ export type NodeLocation = Message<"latitude.v1.NodeLocation"> & {
  * Use `create(NodeLocationSchema)` to create a new message.
  */
 export const NodeLocationSchema: GenMessage<NodeLocation> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 67);
+  messageDesc(file_latitude_v1_latitude, 71);
 
 /**
  * @generated from enum latitude.v1.EventKind
