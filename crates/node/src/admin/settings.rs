@@ -19,6 +19,9 @@ pub(crate) async fn configure(
 ) -> Result<v1::ConfigureReply, Error> {
     let (cluster, wanted) = (&replicas.cluster, request.settings.unwrap_or_default());
     check(&wanted)?;
+    if let (Some(level), Some(process)) = (&wanted.log_level, &replicas.host.settings.process) {
+        process.check_log_level(level).map_err(invalid)?;
+    }
     let mut nodes = Vec::new();
     let others = match other_node(cluster, NodeId(request.node))? {
         Some(node) => vec![node],

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::admission::keeps_or_frees_lock;
 use self::admission::{Admission, Permit};
 use self::rights::{authorize, authorize_commit};
-use self::slow_log::SlowLog;
+use self::slow_log::{SlowLog, Timed};
 pub(crate) use self::watch::GuardedWatch;
 use crate::admin::keyspaces::locks;
 use crate::auth::access::Principal;
@@ -40,7 +40,7 @@ use crate::cluster::startup::AfterJoin;
 use crate::host::Host;
 use crate::host::frames::error_reply;
 use crate::host::metrics::CommandLabels;
-use crate::host::stages::{self, Stage};
+use crate::host::stages::{Stage, Timeline};
 use crate::kv::request::{Request, keyspace_of};
 use crate::kv::serve::give_up_at;
 use crate::kv::{Kv, router};
@@ -83,11 +83,18 @@ impl Gateway {
     ) -> v1::Reply {
         self.kv.wait_briefly().await;
         let (started, tag) = (Instant::now(), command.tag);
-        let mut labels = CommandLabels::of(command);
-        let (result, timeline) = {
-            let work = pin!(self.within_quota(principal, command, arrived, started, &mut labels));
-            stages::measure(arrived, started, work).await
+        let mut timed = Timed::new(self, command, Timeline::new(arrived, started));
+        let result = {
+            let work = pin!(self.within_quota(
+                principal,
+                timed.command,
+                arrived,
+                started,
+                &mut timed.labels
+            ));
+            timed.timeline.measure(work).await
         };
+        let (labels, reason) = (timed.labels, result.as_ref().err().map(|error| error.reason));
         let mut reply = result.unwrap_or_else(|error| {
             access_log::call(&self.auth, principal, "command", Some(&error));
             if !principal.is_node() && error.kind() != Kind::Redirect {
@@ -106,9 +113,7 @@ impl Gateway {
         if !principal.is_node() {
             self.host.metrics.observe_latency(labels, &reply, took);
         }
-        if (started - arrived) + took >= self.host.settings.slow_request.get() {
-            self.slow_log.record(&self.auth.cluster, command, labels, &reply, timeline);
-        }
+        timed.end(started + took, reason.map(|reason| reason.name()));
         reply
     }
 

@@ -48,6 +48,9 @@ pub trait Process: Send + Sync {
     /// The current log filter.
     fn log_level(&self) -> String;
 
+    /// Returns why a log filter is invalid, if it is.
+    fn check_log_level(&self, level: &str) -> Result<(), String>;
+
     /// Replaces the log filter, or returns why it is invalid.
     fn set_log_level(&self, level: &str) -> Result<(), String>;
 }

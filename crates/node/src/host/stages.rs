@@ -1,11 +1,12 @@
 //! Measures the time that a request spends in each stage, for the slow log.
 //!
-//! The gateway runs each command in [`measure`]. Code that waits holds the guard of [`Stage::begin`], which finds the
+//! The gateway runs each command in [`Timeline::measure`]. Code that waits holds the guard of [`Stage::begin`], which finds the
 //! request's [`Timeline`] in a task-local. A guard costs two clock readings, and does nothing outside a request.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::ops::Range;
-use std::pin::pin;
+use std::pin::Pin;
 use std::time::Duration;
 
 use latitude_consensus::EntryTimes;
@@ -85,8 +86,9 @@ impl Drop for Waiting {
 }
 
 /// The stages of one request. Times are microseconds since its arrival, so that the future of a command stays small.
+#[derive(Clone)]
 pub(crate) struct Timeline {
-    arrived: Instant,
+    pub(crate) arrived: Instant,
     /// The time up to which `spent_us` is complete.
     counted_us: u32,
     spent_us: [u32; STAGES],
@@ -101,9 +103,38 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
+    /// The timeline of a request that was queued from `arrived` to `started`.
+    pub(crate) fn new(arrived: Instant, started: Instant) -> Self {
+        let mut timeline = Self {
+            arrived,
+            counted_us: 0,
+            spent_us: [0; STAGES],
+            waits: [0; STAGES],
+            replication_us: 0..0,
+            range: RangeId(0),
+            forwarded_to: None,
+        };
+        timeline.count(Stage::Queue, started);
+        timeline
+    }
+
+    /// Runs the request. The timeline is copied back after each poll, so it outlasts a cancelled request.
+    pub(crate) fn measure<F: Future>(
+        &mut self,
+        mut work: Pin<&mut F>,
+    ) -> impl Future<Output = F::Output> {
+        poll_fn(move |cx| {
+            TIMELINE.sync_scope(RefCell::new(self.clone()), || {
+                let polled = work.as_mut().poll(cx);
+                update(|timeline| self.clone_from(timeline));
+                polled
+            })
+        })
+    }
+
     /// The time in each stage of a request that has just ended, in the order of [`Stage::ALL`].
     pub(crate) fn finish(&mut self, syncs: &Syncs) -> [Duration; STAGES] {
-        self.count(Stage::Other, Instant::now());
+        self.count(self.current(), Instant::now());
         let micros = |count: u32| Duration::from_micros(count.into());
         let mut spent = self.spent_us.map(micros);
         // The leader's own sync runs beside the replication, so it was counted as waiting for the quorum.
@@ -116,9 +147,12 @@ impl Timeline {
         spent
     }
 
+    fn current(&self) -> Stage {
+        Stage::ALL.into_iter().find(|stage| self.waits[*stage as usize] > 0).unwrap_or(Stage::Other)
+    }
+
     fn add_waits(&mut self, stage: Stage, change: i16) {
-        let current = Stage::ALL.into_iter().find(|stage| self.waits[*stage as usize] > 0);
-        self.count(current.unwrap_or(Stage::Other), Instant::now());
+        self.count(self.current(), Instant::now());
         self.waits[stage as usize] = self.waits[stage as usize].wrapping_add(change);
     }
 
@@ -130,29 +164,6 @@ impl Timeline {
         self.counted_us = until_us;
         until_us
     }
-}
-
-/// Runs a request that was queued from `arrived` to `started`. `work` is pinned by the caller, so it is not copied.
-pub(crate) async fn measure<F: Future + Unpin>(
-    arrived: Instant,
-    started: Instant,
-    work: F,
-) -> (F::Output, Timeline) {
-    let mut scoped = pin!({
-        let mut timeline = Timeline {
-            arrived,
-            counted_us: 0,
-            spent_us: [0; STAGES],
-            waits: [0; STAGES],
-            replication_us: 0..0,
-            range: RangeId(0),
-            forwarded_to: None,
-        };
-        timeline.count(Stage::Queue, started);
-        TIMELINE.scope(RefCell::new(timeline), work)
-    });
-    let output = scoped.as_mut().await;
-    (output, scoped.take_value().expect("the timeline is taken only here").into_inner())
 }
 
 /// Records the range that serves the current request.
@@ -189,6 +200,8 @@ fn update(change: impl FnOnce(&mut Timeline)) {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use tokio::time::advance;
 
     use super::*;
@@ -200,7 +213,8 @@ mod tests {
 
     async fn seconds(syncs: &Syncs, work: impl Future<Output = ()>) -> [u64; STAGES] {
         let (arrived, work) = (Instant::now(), pin!(work));
-        let ((), mut timeline) = measure(arrived, pass(1).await, work).await;
+        let mut timeline = Timeline::new(arrived, pass(1).await);
+        timeline.measure(work).await;
         timeline.finish(syncs).map(|spent| spent.as_secs())
     }
 

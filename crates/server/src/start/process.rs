@@ -27,6 +27,10 @@ impl Process for ServerProcess {
         self.log_level.lock().unwrap_or_else(PoisonError::into_inner).to_string()
     }
 
+    fn check_log_level(&self, level: &str) -> Result<(), String> {
+        level.parse::<LogFilter>().map(drop).map_err(|error| error.to_string())
+    }
+
     fn set_log_level(&self, level: &str) -> Result<(), String> {
         let filter = level.parse::<LogFilter>().map_err(|error| error.to_string())?;
         let mut current = self.log_level.lock().unwrap_or_else(PoisonError::into_inner);

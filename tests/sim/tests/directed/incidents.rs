@@ -96,6 +96,27 @@ fn a_log_write_that_waits_for_its_leaders_disk_names_the_sync() {
 }
 
 #[test]
+fn a_slow_request_is_logged_although_its_caller_has_given_up() {
+    let mut cluster =
+        started(Layout { nodes: 1, regions: vec!["eu".into()], ..Layout::coarse(606) });
+    cluster.slow_disk(1, 5 * SLOW_SYNC);
+    run_near(&mut cluster, 1, |host| async move {
+        let put = wire::Put { key: "k".into(), ..Default::default() };
+        let operation = Some(wire::command::Operation::Put(put));
+        let sent = host.send(1, wire::Command { operation, ..Default::default() });
+        ensure!(tokio::time::timeout(2 * SLOW_SYNC, sent).await.is_err());
+        // The cancellation needs time to leave this host.
+        tokio::time::sleep(SLOW_SYNC).await;
+        Ok(())
+    });
+    cluster.slow_disk(1, Duration::ZERO);
+    let slow = events(&mut cluster, "slow").events;
+    for text in ["ms: sync_ms=", "error=CANCELLED"] {
+        assert_eq!(nodes_with(&slow, text), [1], "{slow:?}");
+    }
+}
+
+#[test]
 fn a_forwarded_write_is_logged_by_both_nodes_with_its_traceparent() {
     let mut cluster = started(Layout::coarse(603));
     configure(&mut cluster, &RuntimeSettings { slow_request_ms: Some(50), ..Default::default() });

@@ -7,7 +7,7 @@ use latitude_rpc::pb::v1;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cluster::Cluster;
+use super::Gateway;
 use crate::host::events::EventKind;
 use crate::host::metrics::CommandLabels;
 use crate::host::stages::{Stage, Timeline};
@@ -30,23 +30,54 @@ struct RateLimit {
     skipped: u64,
 }
 
-impl SlowLog {
+/// A command in flight. If it is slow, it is logged when it ends, or when it is dropped because its caller has gone.
+pub(super) struct Timed<'a> {
+    gateway: &'a Gateway,
+    pub(super) command: &'a mut v1::Command,
+    pub(super) labels: CommandLabels,
+    pub(super) timeline: Timeline,
+    has_ended: bool,
+}
+
+impl Drop for Timed<'_> {
+    fn drop(&mut self) {
+        // Outside a runtime, the whole node is being dropped, and the clock is not that of the request.
+        if !self.has_ended && tokio::runtime::Handle::try_current().is_ok() {
+            self.end(Instant::now(), Some("CANCELLED"));
+        }
+    }
+}
+
+impl<'a> Timed<'a> {
+    pub(super) fn new(
+        gateway: &'a Gateway,
+        command: &'a mut v1::Command,
+        timeline: Timeline,
+    ) -> Self {
+        // The command is cloned and forwarded, so it keeps no unchecked text.
+        command.traceparent.truncate(parse_traceparent(&command.traceparent).map_or(0, str::len));
+        Self { gateway, labels: CommandLabels::of(command), command, timeline, has_ended: false }
+    }
+
+    /// `error` is the name of a reason.
+    pub(super) fn end(&mut self, now: Instant, error: Option<&str>) {
+        self.has_ended = true;
+        if now - self.timeline.arrived >= self.gateway.host.settings.slow_request.get() {
+            self.record(error.map(str::to_owned));
+        }
+    }
+
     /// Counts a slow request, and logs it if the rate limit allows.
     #[cold]
-    pub(super) fn record(
-        &self,
-        cluster: &Cluster,
-        command: &v1::Command,
-        labels: CommandLabels,
-        reply: &v1::Reply,
-        mut timeline: Timeline,
-    ) {
+    fn record(&mut self, error: Option<String>) {
+        let Self { gateway, command, labels, timeline, .. } = self;
+        let cluster = &gateway.auth.cluster;
         let host = &cluster.host;
         let spent = timeline.finish(&host.metrics.syncs);
         let mut longest_first = Stage::ALL;
         longest_first.sort_by_key(|stage| Reverse(spent[*stage as usize]));
         host.metrics.count_slow(longest_first[0], 1);
-        let Some(skipped) = self.0.lock().admit() else { return };
+        let Some(skipped) = gateway.slow_log.0.lock().admit() else { return };
 
         // The event and the log line have the same fields.
         let ms = |stage: Stage| Some(spent[stage as usize].as_millis() as u64).filter(|ms| *ms > 0);
@@ -55,11 +86,7 @@ impl SlowLog {
         let keyspace = printable(keyspace_of(command));
         let range = (timeline.range.0 != 0).then(|| timeline.range.to_string());
         let forwarded_to = timeline.forwarded_to.map(|node| node.to_string());
-        let error = match &reply.result {
-            Some(v1::reply::Result::Error(error)) => Some(error.reason.clone()),
-            _ => None,
-        };
-        let traceparent = parse_traceparent(&command.traceparent).map(str::to_owned);
+        let traceparent = Some(command.traceparent.clone()).filter(|text| !text.is_empty());
         let request_id = Some(printable(&command.request_id)).filter(|id| !id.is_empty());
         let skipped = (skipped > 0).then_some(skipped);
         tracing::warn!(
