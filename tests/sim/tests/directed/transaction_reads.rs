@@ -436,3 +436,31 @@ fn a_busy_range_proposes_a_stopped_fold_again() {
         try_join!(write(2, "a"), write(3, "b"), check).map(drop)
     });
 }
+
+#[test]
+fn a_strict_read_of_a_due_key_waits_for_the_condition_that_has_locked_it() {
+    on_five_nodes(20, async |script| {
+        let ttl_ms = Some(DELAY.as_millis() as u64 / 2);
+        script.host.send(1, wire::Command { ttl_ms, ..strict(put("a", "due")) }).await?;
+        let exists = |key: &'static str| {
+            let expected = Some(wire::condition::Expected::Exists(true));
+            let condition = Some(wire::Condition { key: key.into(), expected });
+            wire::CommitCondition { condition, ..Default::default() }
+        };
+        let check = wire::Commit { conditions: vec![exists("a"), exists("x")], writes: Vec::new() };
+        let is_shared = |cluster: &mut Cluster| {
+            cluster.records(1).iter().any(|(_, record)| !record.shared.is_empty())
+        };
+        let read = Box::pin(async {
+            sleep(DELAY * 3 / 4).await;
+            ensure!(script.on(is_shared).await, "the condition has not locked its key");
+            expect(script, 1, strict(get("a")), "none").await?;
+            ensure!(!script.on(is_shared).await, "a locked key has expired");
+            anyhow::Ok(())
+        });
+        let checked = Box::pin(script.send(1, Level::Strict, Operation::Commit(check)));
+        let (checked, read) = tokio::join!(checked, read);
+        checked?;
+        read
+    });
+}
