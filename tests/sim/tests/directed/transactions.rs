@@ -307,6 +307,36 @@ fn the_session_reads_its_writes_at_causal_after_a_late_finish_on_a_slow_clock() 
 }
 
 #[test]
+fn steps_follow_the_ranges_that_split_while_they_travel() {
+    play(layout(11, 3), counters(), async |script| {
+        separate_leaders(script).await?;
+        script.on(|cluster| cluster.delay(3, 2, ms(500))).await;
+        let send = |client, keys: &[&str]| {
+            let command = commit(keys.iter().map(|key| add(key, 1)).collect());
+            script
+                .host
+                .send(3, with_id(script, client, wire::Command { timeout_ms: 20_000, ..command }))
+        };
+        // One split overtakes a Commit and a Prepare. The other divides a record before its Finish.
+        let splits = async {
+            sleep(ms(50)).await;
+            script.split("y").await?;
+            script.split("b").await
+        };
+        let (in_one, in_two, split) =
+            join!(send(1, &["w", "z"]), send(2, &["a", "b", "x", "y"]), splits);
+        split?;
+        // A leader may take the slow coordinator for dead.
+        let is_aborted = |sent: &Sent| ensure_refused(sent, Reason::Conflict).is_ok();
+        let sum = |sent| if is_aborted(&sent) { Ok(0) } else { result(sent).map(|_| 1) };
+        let (first, second) = (sum(in_one)?, sum(in_two)?);
+        until_settled(script).await?;
+        ensure_sums(script, &["w", "z"].map(|key| (key, first))).await?;
+        ensure_sums(script, &["a", "b", "x", "y"].map(|key| (key, second))).await
+    });
+}
+
+#[test]
 fn a_stuck_transaction_is_reported_and_delays_only_log_writes_to_its_keys() {
     play(regions(8), led_by_n1(), async |script| {
         let range = get_stuck(script).await?;
