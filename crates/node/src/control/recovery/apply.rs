@@ -137,3 +137,43 @@ fn stage_directory(meta: &Restart, plan: &StorePlan, batch: &mut Batch) -> io::R
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use latitude_range::{Attempt, Locks, Record};
+    use latitude_storage::Engine;
+    use latitude_storage::memory::{MemoryDisk, MemoryEngine};
+    use latitude_types::{ClientId, KeySpan, NodeId, OperationId, OperationKind, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn a_range_that_restarts_from_its_parent_gets_the_locks_of_its_keys() {
+        let meta = |id, span| RangeMeta::new(RangeId(id), KeyspaceId::DEFAULT, span, 1024, false);
+        let (parent, child) = (meta(2, KeySpan::all()), meta(3, KeySpan::prefix(b"x")));
+        let shared = vec![Key::new(b"a").unwrap(), Key::new(b"x").unwrap()];
+        let keys = shared.iter().map(|key| (KeyspaceId::DEFAULT, key.clone())).collect();
+        let (birth, client) = (Timestamp::from_ms(1), ClientId([1; 16]));
+        let record = Record {
+            id: OperationId { birth, client, sequence: 1, kind: OperationKind::Log },
+            fingerprint: None,
+            attempt: Attempt { coordinator: NodeId(1), incarnation: 1, keys },
+            voted: Default::default(),
+            committed: None,
+            dropped: 0,
+            writes: Vec::new(),
+            shared,
+            deps: Default::default(),
+        };
+        let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
+        let mut batch = Batch::new();
+        batch.put(Column::Base, key::local::meta(parent.id), parent.encode());
+        batch.put(Column::Base, key::local::record(parent.id, &record.id), record.encode());
+        engine.write(batch).unwrap();
+
+        let mut batch = Batch::new();
+        stage_records(&[Range::open(parent.id, &engine).unwrap()], &child, &mut batch);
+        engine.write(batch).unwrap();
+        assert!(Locks::load(child.id, &engine).unwrap().keys().eq(&record.shared[1..]));
+    }
+}
