@@ -150,6 +150,30 @@ fn a_slow_handler_clears_its_backlog_and_repeats_only_its_first_batch() {
 }
 
 #[test]
+fn a_handler_with_a_slow_start_keeps_up_with_single_writes() {
+    play(layout(8, 1), split_at(&[]), async |script| {
+        let mut sizes = Vec::new();
+        let handler = |batch: Batch| {
+            sizes.push(batch.events.len());
+            async {
+                sleep(SECOND).await;
+                Ok(())
+            }
+        };
+        let write = async {
+            for number in 0..50 {
+                script.strict().put(format!("o/{number}"), "v").await.unwrap();
+                sleep(SECOND / 10).await;
+            }
+            sleep(3 * SECOND).await;
+        };
+        Box::pin(mail(script).run(handler, Box::pin(write))).await?;
+        assert_eq!(sizes.iter().sum::<usize>(), 50, "{sizes:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_clean_stop_repeats_at_most_one_batch() {
     play(layout(6, 1), split_at(&[]), async |script| {
         fill(script, script.strict().name(), "o/", 100).await;

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use crate::api::watch::Event;
+use futures::FutureExt;
+
+use crate::api::watch::{Changes, Event, Watch};
 
 const BYTES_MAX: usize = 1 << 20;
 
@@ -20,6 +22,21 @@ pub(super) struct Batching {
 impl Batching {
     pub(super) fn new(size_max: usize, time_limit: Duration) -> Self {
         Self { size: size_max, size_max, too_large: usize::MAX, target: time_limit / 4 * 3 }
+    }
+
+    /// Fills a batch with the results that have arrived after `changes`. Under a steady load each has only a few
+    /// events, and a call of the handler for each would never catch up.
+    pub(super) fn gather(&self, mut changes: Changes, watch: &mut Watch) -> Changes {
+        let mut bytes: usize = changes.events.iter().map(Event::size).sum();
+        while changes.events.len() < self.size && bytes < BYTES_MAX && changes.complete_to.is_none()
+        {
+            // The next call returns an error again.
+            let Some(Ok(mut next)) = watch.next().now_or_never() else { break };
+            bytes += next.events.iter().map(Event::size).sum::<usize>();
+            changes.events.append(&mut next.events);
+            changes = Changes { events: changes.events, ..next };
+        }
+        changes
     }
 
     /// Splits the next batch off some events. It has at least one.

@@ -110,7 +110,10 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
                     }
                 }
                 changes = timeout(STORE_EVERY, watch.next()) => match changes {
-                    Ok(changes) => self.advance(changes?, &watch).await?,
+                    Ok(changes) => {
+                        let changes = self.batching.gather(changes?, &mut watch);
+                        self.advance(changes, &watch).await?;
+                    }
                     Err(_) => self.idle(&watch).await?,
                 },
             }
@@ -188,6 +191,7 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
         watch.start_barrier();
         loop {
             let changes = watch.next().await?;
+            let changes = self.batching.gather(changes, watch);
             for (key, _) in changes.events.iter().filter_map(Event::id) {
                 keys.remove(key);
             }
