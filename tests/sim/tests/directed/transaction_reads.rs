@@ -1,7 +1,7 @@
 //! Reads, watches and folds beside an open transaction.
 //!
-//! n1 leads the keys below `m` and coordinates. Its messages to the leader of the other keys are slow, so a
-//! transaction first locks only `a`, and then has finished `a` while `x` is still locked.
+//! The coordinator's messages to the leader of `x` are slow. So a transaction first locks only `a`, and then has
+//! finished `a` while `x` is still locked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,35 +13,42 @@ use latitude_client::wire::command::Operation;
 use latitude_client::wire::transact_write::Operation as Write;
 use latitude_client::{Level, Session, wire};
 use latitude_rpc::ToWire;
-use latitude_sim::Cluster;
 use latitude_sim::workload::KEYSPACE;
+use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 use tokio::try_join;
 
 use super::script::{SECOND, Script, command, get, layout, play, put, regions, split_at};
 
-const DELAY: Duration = Duration::from_millis(500);
+const DELAY: Duration = Duration::from_millis(350);
 /// Keys and their new values. An empty value deletes the key.
 type Writes = [(&'static str, &'static str)];
 const TRANSFER: &Writes = &[("a", "new"), ("x", "new")];
 
-/// Runs a script on five nodes. n3 follows both ranges, and n4 leads `x`.
-fn on_five_nodes(seed: u64, test: impl AsyncFnOnce(&Script) -> Result<()> + 'static) {
-    play(layout(seed, 5), split_at(&["m"]), async move |script| {
-        script.place("a", [1, 2, 3]).await?;
-        script.place("x", [3, 4, 5]).await?;
-        lead_and_fill(script, 4).await?;
-        script.on(|cluster| cluster.delay(1, 4, DELAY)).await;
-        Box::pin(test(script)).await
+/// The leaders of `a` and `x`, and the third node.
+#[derive(Clone, Copy)]
+struct Nodes {
+    a: u32,
+    x: u32,
+    coordinator: u32,
+}
+
+fn with_slow_link(layout: Layout, test: impl AsyncFnOnce(&Script, Nodes) -> Result<()> + 'static) {
+    play(layout, split_at(&["m"]), async move |script| {
+        let nodes = fill(script).await?;
+        script.on(move |cluster| cluster.delay(nodes.coordinator, nodes.x, DELAY)).await;
+        Box::pin(test(script, nodes)).await
     });
 }
 
-async fn lead_and_fill(script: &Script, leader_of_x: u32) -> Result<()> {
-    script.lead("a", 1).await?;
-    script.lead("x", leader_of_x).await?;
-    commit(script, 1, &[("a", "old"), ("x", "old")]).await?;
-    sleep(SECOND).await;
-    Ok(())
+/// Writes `old` to both keys. The leaders stay where they are, because the balancer would undo a transfer.
+async fn fill(script: &Script) -> Result<Nodes> {
+    let (a, x) = (script.range_of("a").await?.leader, script.range_of("x").await?.leader);
+    ensure!(a != x, "n{a} leads both ranges");
+    let coordinator = (1..=3).find(|node| ![a, x].contains(node)).context("no third node")?;
+    commit(script, coordinator, &[("a", "old"), ("x", "old")]).await?;
+    sleep(SECOND / 2).await;
+    Ok(Nodes { a, x, coordinator })
 }
 
 async fn commit(script: &Script, node: u32, writes: &Writes) -> Result<()> {
@@ -70,21 +77,21 @@ fn is_locked(cluster: &Cluster, node: u32, key: &str) -> bool {
     writes.any(|write| write.key.as_bytes() == key.as_bytes())
 }
 
-/// Commits the writes, and starts `check` once a node has finished `a` but not `x`.
+/// Commits the writes, and starts `check` once the leader of `a` has finished that key but not `x`.
 async fn half_finished(
     script: &Script,
-    node: u32,
+    nodes: Nodes,
     writes: &Writes,
     check: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<()> {
     let check = Box::pin(async {
         let is_half = move |cluster: &mut Cluster| {
-            is_locked(cluster, node, "x") && !is_locked(cluster, node, "a")
+            is_locked(cluster, nodes.a, "x") && !is_locked(cluster, nodes.a, "a")
         };
         script.until("only x is locked", is_half).await?;
         check().await
     });
-    try_join!(Box::pin(commit(script, 1, writes)), check).map(drop)
+    try_join!(Box::pin(commit(script, nodes.coordinator, writes)), check).map(drop)
 }
 
 fn get_many(keys: &[&'static str]) -> Operation {
@@ -138,19 +145,23 @@ fn sequential(operation: Operation) -> wire::Command {
 
 #[test]
 fn after_one_write_was_read_a_strict_read_or_that_session_sees_the_other() {
-    on_five_nodes(1, async |script| {
-        half_finished(script, 3, TRANSFER, async || {
-            let token = expect(script, 1, strict(get("a")), "new").await?.token;
+    with_slow_link(layout(1, 3), async |script, nodes| {
+        half_finished(script, nodes, TRANSFER, async || {
+            let token = expect(script, nodes.a, strict(get("a")), "new").await?.token;
             let reads = [
-                (4, strict(get("x")), "new"),
-                (4, strict(Operation::Scan(scan_from("m"))), "x=new"),
-                (3, strict(get_many(&["x", "y"])), "new none"),
-                (3, wire::Command { token: token.clone(), ..sequential(get("x")) }, "new"),
-                (3, wire::Command { max_staleness_ms: Some(400), ..sequential(get("x")) }, "new"),
+                (nodes.x, strict(get("x")), "new"),
+                (nodes.x, strict(Operation::Scan(scan_from("m"))), "x=new"),
+                (nodes.a, strict(get_many(&["x", "y"])), "new none"),
+                (nodes.a, wire::Command { token: token.clone(), ..sequential(get("x")) }, "new"),
+                (
+                    nodes.a,
+                    wire::Command { max_staleness_ms: Some(400), ..sequential(get("x")) },
+                    "new",
+                ),
                 // These do not wait.
-                (3, sequential(get("x")), "old"),
-                (3, wire::Command { token, ..command(Level::Causal, get("x")) }, "old"),
-                (3, command(Level::Eventual, get("x")), "old"),
+                (nodes.a, sequential(get("x")), "old"),
+                (nodes.a, wire::Command { token, ..command(Level::Causal, get("x")) }, "old"),
+                (nodes.a, command(Level::Eventual, get("x")), "old"),
             ];
             expect_all(script, reads).await
         })
@@ -169,12 +180,10 @@ async fn expect_all(
 
 #[test]
 fn a_strict_read_at_a_follower_waits_too() {
-    play(regions(2), split_at(&["m"]), async |script| {
-        lead_and_fill(script, 3).await?;
-        script.on(|cluster| cluster.delay(1, 3, DELAY)).await;
-        half_finished(script, 2, TRANSFER, async || {
-            let reply = expect(script, 2, strict(get("x")), "new").await?;
-            assert_eq!(reply.receipt.map(|receipt| receipt.node), Some(2));
+    with_slow_link(regions(2), async |script, nodes| {
+        half_finished(script, nodes, TRANSFER, async || {
+            let reply = expect(script, nodes.a, strict(get("x")), "new").await?;
+            assert_eq!(reply.receipt.map(|receipt| receipt.node), Some(nodes.a));
             Ok(())
         })
         .await
@@ -183,13 +192,13 @@ fn a_strict_read_at_a_follower_waits_too() {
 
 #[test]
 fn a_read_of_several_keys_has_both_writes_with_one_time() {
-    on_five_nodes(3, async |script| {
-        half_finished(script, 3, TRANSFER, async || {
+    with_slow_link(layout(3, 3), async |script, nodes| {
+        half_finished(script, nodes, TRANSFER, async || {
             // The range of x passes the moment of the read, but its lock is older.
-            script.send(4, Level::Strict, put("y", "later")).await?;
+            script.send(nodes.x, Level::Strict, put("y", "later")).await?;
             sleep(DELAY / 5).await;
-            // n2 polls x at another node.
-            let reply = expect(script, 2, sequential(get_many(&["a", "x"])), "new new").await?;
+            let reply =
+                expect(script, nodes.a, sequential(get_many(&["a", "x"])), "new new").await?;
             let Some(wire::reply::Result::GetMany(many)) = reply.result else { bail!("no values") };
             assert_eq!(many.results[0].changed, many.results[1].changed);
             Ok(())
@@ -200,30 +209,30 @@ fn a_read_of_several_keys_has_both_writes_with_one_time() {
 
 #[test]
 fn a_read_that_waits_omits_a_transaction_from_after_its_moment() {
-    on_five_nodes(4, async |script| {
+    with_slow_link(layout(4, 3), async |script, nodes| {
         let read = Box::pin(async {
-            script.until("a is locked", |cluster| is_locked(cluster, 1, "a")).await?;
-            script.send(1, Level::Strict, put("b", "new")).await?;
+            script.until("a is locked", move |cluster| is_locked(cluster, nodes.a, "a")).await?;
+            script.send(nodes.a, Level::Strict, put("b", "new")).await?;
             expect_all(
                 script,
                 [
-                    (1, sequential(get_many(&["a", "b"])), "old new"),
-                    (1, sequential(Operation::Scan(scan_from(""))), "a=old b=new ..m"),
+                    (nodes.a, sequential(get_many(&["a", "b"])), "old new"),
+                    (nodes.a, sequential(Operation::Scan(scan_from(""))), "a=old b=new ..m"),
                 ],
             )
             .await
         });
-        try_join!(commit(script, 1, TRANSFER), read).map(drop)
+        try_join!(commit(script, nodes.coordinator, TRANSFER), read).map(drop)
     });
 }
 
 #[test]
 fn a_page_with_a_later_row_gets_the_writes_of_the_transaction() {
-    on_five_nodes(5, async |script| {
+    with_slow_link(layout(5, 3), async |script, nodes| {
         script.strict().put("v", "old").await?;
         let writes = [("a", "new"), ("u", "new"), ("v", ""), ("w", "new"), ("x", "new")];
-        half_finished(script, 3, &writes, async || {
-            script.send(4, Level::Strict, put("y", "later")).await?;
+        half_finished(script, nodes, &writes, async || {
+            script.send(nodes.x, Level::Strict, put("y", "later")).await?;
             let all = || scan_from("m");
             let pages = [
                 (all(), "u=new w=new x=new y=later"),
@@ -233,7 +242,7 @@ fn a_page_with_a_later_row_gets_the_writes_of_the_transaction() {
             ];
             expect_all(
                 script,
-                pages.map(|(scan, rows)| (4, sequential(Operation::Scan(scan)), rows)),
+                pages.map(|(scan, rows)| (nodes.x, sequential(Operation::Scan(scan)), rows)),
             )
             .await
         })
@@ -243,19 +252,19 @@ fn a_page_with_a_later_row_gets_the_writes_of_the_transaction() {
 
 #[test]
 fn a_page_is_read_again_if_its_keys_change_by_megabytes_during_its_wait() {
-    on_five_nodes(13, async |script| {
-        half_finished(script, 3, TRANSFER, async || {
-            script.send(4, Level::Strict, put("y", "later")).await?;
+    with_slow_link(layout(13, 3), async |script, nodes| {
+        half_finished(script, nodes, TRANSFER, async || {
+            script.send(nodes.x, Level::Strict, put("y", "later")).await?;
             let write = |_| async {
                 sleep(DELAY / 10).await;
                 let value = vec![0; 60 << 10].into();
                 let large = wire::Put { key: "z".into(), value, ..Default::default() };
-                anyhow::Ok(script.send(4, Level::Strict, Operation::Put(large)).await?)
+                anyhow::Ok(script.send(nodes.x, Level::Strict, Operation::Put(large)).await?)
             };
             let keys =
                 sequential(Operation::Scan(wire::Scan { keys_only: true, ..scan_from("m") }));
             let writes = futures::future::try_join_all((0..40).map(write));
-            try_join!(expect(script, 4, keys, "x= y= z="), writes).map(drop)
+            try_join!(expect(script, nodes.x, keys, "x= y= z="), writes).map(drop)
         })
         .await
     });
@@ -263,24 +272,25 @@ fn a_page_is_read_again_if_its_keys_change_by_megabytes_during_its_wait() {
 
 #[test]
 fn a_scan_ends_although_its_span_always_has_a_lock() {
-    on_five_nodes(6, async |script| {
+    with_slow_link(layout(6, 3), async |script, nodes| {
         let writer = |writes: &'static Writes, offset: Duration| {
             Box::pin(async move {
                 sleep(offset).await;
-                for _ in 0..5 {
-                    commit(script, 1, writes).await?;
+                for _ in 0..7 {
+                    commit(script, nodes.coordinator, writes).await?;
                 }
                 anyhow::Ok(())
             })
         };
         let scan = async {
             sleep(SECOND).await;
-            expect(script, 1, strict(Operation::Scan(scan_from(""))), "a=new b=new c=new ..m").await
+            expect(script, nodes.a, strict(Operation::Scan(scan_from(""))), "a=new b=new c=new ..m")
+                .await
         };
         try_join!(
             writer(TRANSFER, Duration::ZERO),
-            writer(&[("b", "new"), ("y", "new")], SECOND / 3),
-            writer(&[("c", "new"), ("z", "new")], 2 * SECOND / 3),
+            writer(&[("b", "new"), ("y", "new")], 2 * DELAY / 3),
+            writer(&[("c", "new"), ("z", "new")], 4 * DELAY / 3),
             scan,
         )
         .map(drop)
@@ -290,41 +300,47 @@ fn a_scan_ends_although_its_span_always_has_a_lock() {
 #[test]
 fn a_page_does_not_read_ahead_into_the_other_half_of_a_transaction() {
     play(regions(7), split_at(&["m"]), async |script| {
-        lead_and_fill(script, 3).await?;
+        let nodes = fill(script).await?;
         let scan = || sequential(Operation::Scan(scan_from("")));
-        // n2 does not even have the lock of a.
-        script.on(|cluster| cluster.hold(1, 2)).await;
-        commit(script, 3, TRANSFER).await?;
-        script.until("n2 has finished x", |cluster| !is_locked(cluster, 2, "x")).await?;
-        expect(script, 2, scan(), "a=old ..m").await?;
+        // The third node does not even have the lock of a.
+        script.on(move |cluster| cluster.hold(nodes.a, nodes.coordinator)).await;
+        commit(script, nodes.x, TRANSFER).await?;
+        script
+            .until("x is finished", move |cluster| !is_locked(cluster, nodes.coordinator, "x"))
+            .await?;
+        expect(script, nodes.coordinator, scan(), "a=old ..m").await?;
         script.on(Cluster::release_all).await;
         sleep(2 * SECOND).await;
-        expect(script, 2, scan(), "a=new x=new").await.map(drop)
+        expect(script, nodes.coordinator, scan(), "a=new x=new").await.map(drop)
     });
 }
 
 #[test]
 fn a_replica_between_the_commit_time_and_the_finish_does_not_serve_the_old_value() {
-    on_five_nodes(8, async |script| {
-        half_finished(script, 3, TRANSFER, async || {
-            let token = script.send(4, Level::Strict, put("y", "later")).await?.token;
-            expect(script, 5, wire::Command { token, ..sequential(get("y")) }, "later").await?;
-            script.on(|cluster| cluster.delay(4, 5, DELAY / 2)).await;
+    with_slow_link(layout(8, 3), async |script, nodes| {
+        half_finished(script, nodes, TRANSFER, async || {
+            let token = script.send(nodes.x, Level::Strict, put("y", "later")).await?.token;
+            expect(script, nodes.a, wire::Command { token, ..sequential(get("y")) }, "later")
+                .await?;
+            script.on(move |cluster| cluster.delay(nodes.x, nodes.a, DELAY / 2)).await;
             Ok(())
         })
         .await?;
         let read = || command(Level::Causal, get("x"));
-        let token = expect(script, 4, read(), "new").await?.token;
-        ensure!(script.on(|cluster| is_locked(cluster, 5, "x")).await, "n5 does not lag");
-        expect(script, 5, wire::Command { token, ..read() }, "new").await.map(drop)
+        let token = expect(script, nodes.x, read(), "new").await?.token;
+        ensure!(
+            script.on(move |cluster| is_locked(cluster, nodes.a, "x")).await,
+            "the follower does not lag"
+        );
+        expect(script, nodes.a, wire::Command { token, ..read() }, "new").await.map(drop)
     });
 }
 
 /// A backup is such a watch, and a restore takes its events up to a time.
 #[test]
 fn a_barrier_has_both_writes_with_one_time() {
-    on_five_nodes(9, async |script| {
-        half_finished(script, 3, TRANSFER, async || {
+    with_slow_link(layout(9, 3), async |script, nodes| {
+        half_finished(script, nodes, TRANSFER, async || {
             let request = wire::WatchRequest {
                 keyspace: KEYSPACE.into(),
                 level: Level::Sequential.to_wire(),
@@ -332,7 +348,7 @@ fn a_barrier_has_both_writes_with_one_time() {
                 barrier: true,
                 ..Default::default()
             };
-            let mut frames = script.host.watch(2, request).await?;
+            let mut frames = script.host.watch(nodes.a, request).await?;
             let (mut last, mut complete_to) = (BTreeMap::new(), 0);
             while complete_to == 0 {
                 let frame = frames.next().await.context("the watch has ended")??;
@@ -354,13 +370,13 @@ fn a_barrier_has_both_writes_with_one_time() {
 
 #[test]
 fn a_near_cache_misses_for_a_session_that_has_seen_the_other_write() {
-    on_five_nodes(10, async |script| {
+    with_slow_link(layout(10, 3), async |script, nodes| {
         let keys = script.at(Level::Sequential).with_session(Session::new());
         let cached = keys.cached("x").await?;
         sleep(SECOND).await;
         cached.get("x").await?;
         assert_eq!(cached.cache_stats().map(|stats| stats.hits), Some(1));
-        half_finished(script, 3, TRANSFER, async || {
+        half_finished(script, nodes, TRANSFER, async || {
             keys.clone().with_level(Level::Strict).get("a").await?;
             // The cache renews its complete time.
             sleep(DELAY * 2 / 3).await;
@@ -374,50 +390,52 @@ fn a_near_cache_misses_for_a_session_that_has_seen_the_other_write() {
 
 #[test]
 fn a_stuck_lock_stops_only_folds_and_strong_reads_of_its_key() {
-    on_five_nodes(11, async |script| {
-        let lose_quorum = async {
-            script.until("a is locked", |cluster| is_locked(cluster, 1, "a")).await?;
-            script.on(|cluster| (cluster.isolate(4), cluster.isolate(5))).await;
-            anyhow::Ok(())
-        };
-        let (committed, lost) = tokio::join!(commit(script, 1, TRANSFER), lose_quorum);
-        ensure!(committed.is_err() && lost.is_ok(), "{committed:?}, {lost:?}");
+    play(layout(11, 5), split_at(&["m"]), async |script| {
+        script.place("a", [1, 2, 3]).await?;
+        script.place("x", [3, 4, 5]).await?;
+        commit(script, 1, &[("a", "old"), ("x", "old")]).await?;
+        // The coordinator does not know yet that the range of x has no quorum.
+        script.on(|cluster| (cluster.isolate(4), cluster.isolate(5))).await;
+        ensure!(commit(script, 1, TRANSFER).await.is_err());
+        script.until("a is locked", |cluster| is_locked(cluster, 1, "a")).await?;
+        sleep(2 * SECOND).await;
+        let [leader, follower, _] = script.nodes_of("a").await?;
 
         let began = script.host.now();
         for key in ["b", "a", "c"] {
-            script.send(2, Level::Causal, put(key, "local")).await?;
+            script.send(follower, Level::Causal, put(key, "local")).await?;
         }
         let all = || get_many(&["a", "b", "c"]);
-        expect(script, 2, command(Level::Causal, all()), "local local local").await?;
-        ensure!(script.host.now() - began < DELAY, "causal requests have waited");
+        expect(script, follower, command(Level::Causal, all()), "local local local").await?;
+        ensure!(script.host.now() - began < SECOND / 2, "causal requests have waited");
 
         sleep(SECOND).await;
-        expect(script, 1, strict(get_many(&["0", "b", "c"])), "none local none").await?;
-        let before = log_index(script).await?;
-        let error = script.send(1, Level::Strict, get("a")).await.unwrap_err();
+        expect(script, leader, strict(get_many(&["0", "b", "c"])), "none local none").await?;
+        let before = log_index(script, leader).await?;
+        let error = script.send(leader, Level::Strict, get("a")).await.unwrap_err();
         ensure!(error.message.contains("locked by an open transaction"), "{error}");
-        let entries = log_index(script).await? - before;
+        let entries = log_index(script, leader).await? - before;
         ensure!(entries < 10, "the leader has proposed {entries} entries at the lock");
 
         script.on(Cluster::heal).await;
-        script.until("a is unlocked", |cluster| !is_locked(cluster, 1, "a")).await?;
+        script.until("a is unlocked", move |cluster| !is_locked(cluster, leader, "a")).await?;
         sleep(SECOND).await;
-        expect(script, 1, strict(get("c")), "local").await.map(drop)
+        expect(script, leader, strict(get("c")), "local").await.map(drop)
     });
 }
 
 /// The last entry of the range of `a`.
-async fn log_index(script: &Script) -> Result<u64> {
+async fn log_index(script: &Script, leader: u32) -> Result<u64> {
     let read = wire::Command { receipt: wire::ReceiptDetail::Full as i32, ..strict(get("b")) };
-    let receipt = script.host.send(1, read).await?.receipt;
+    let receipt = script.host.send(leader, read).await?.receipt;
     Ok(receipt.and_then(|receipt| receipt.log).context("no log position")?.index)
 }
 
-/// The writes at n3 keep a fold in flight all the time.
+/// The writes to `b` keep a fold in flight all the time.
 #[test]
 fn a_busy_range_proposes_a_stopped_fold_again() {
     play(regions(12), split_at(&["m"]), async |script| {
-        lead_and_fill(script, 1).await?;
+        let nodes = fill(script).await?;
         let write = |node: u32, key: &'static str| async move {
             let send = &script.host.connect(node)?;
             let puts = (0..200).map(|number: u32| async move {
@@ -428,37 +446,38 @@ fn a_busy_range_proposes_a_stopped_fold_again() {
         };
         let check = Box::pin(async {
             sleep(SECOND).await;
-            commit(script, 1, TRANSFER).await?;
-            script.send(2, Level::Causal, put("c", "local")).await?;
+            commit(script, nodes.coordinator, TRANSFER).await?;
+            script.send(nodes.x, Level::Causal, put("c", "local")).await?;
             sleep(SECOND).await;
-            expect(script, 1, strict(get("c")), "local").await
+            expect(script, nodes.a, strict(get("c")), "local").await
         });
-        try_join!(write(2, "a"), write(3, "b"), check).map(drop)
+        try_join!(write(nodes.x, "a"), write(nodes.coordinator, "b"), check).map(drop)
     });
 }
 
 #[test]
 fn a_strict_read_of_a_due_key_waits_for_the_condition_that_has_locked_it() {
-    on_five_nodes(20, async |script| {
+    with_slow_link(layout(20, 3), async |script, nodes| {
         let ttl_ms = Some(DELAY.as_millis() as u64 / 2);
-        script.host.send(1, wire::Command { ttl_ms, ..strict(put("a", "due")) }).await?;
+        script.host.send(nodes.a, wire::Command { ttl_ms, ..strict(put("a", "due")) }).await?;
         let exists = |key: &'static str| {
             let expected = Some(wire::condition::Expected::Exists(true));
             let condition = Some(wire::Condition { key: key.into(), expected });
             wire::CommitCondition { condition, ..Default::default() }
         };
         let check = wire::Commit { conditions: vec![exists("a"), exists("x")], writes: Vec::new() };
-        let is_shared = |cluster: &mut Cluster| {
-            cluster.records(1).iter().any(|(_, record)| !record.shared.is_empty())
+        let is_shared = move |cluster: &mut Cluster| {
+            cluster.records(nodes.a).iter().any(|(_, record)| !record.shared.is_empty())
         };
         let read = Box::pin(async {
             sleep(DELAY * 3 / 4).await;
             ensure!(script.on(is_shared).await, "the condition has not locked its key");
-            expect(script, 1, strict(get("a")), "none").await?;
+            expect(script, nodes.a, strict(get("a")), "none").await?;
             ensure!(!script.on(is_shared).await, "a locked key has expired");
             anyhow::Ok(())
         });
-        let checked = Box::pin(script.send(1, Level::Strict, Operation::Commit(check)));
+        let checked =
+            Box::pin(script.send(nodes.coordinator, Level::Strict, Operation::Commit(check)));
         let (checked, read) = tokio::join!(checked, read);
         checked?;
         read

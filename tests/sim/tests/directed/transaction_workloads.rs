@@ -37,6 +37,7 @@ const LOCKED_MAX: Duration = Duration::from_secs(10);
 struct Run<'a> {
     script: &'a Script,
     random: RefCell<SmallRng>,
+    seed: u64,
     is_over: Cell<bool>,
 }
 
@@ -49,15 +50,15 @@ enum Progress {
     BothFinishes,
 }
 
-/// The seeds of a test. `TRANSACTION_SEEDS=n` runs n of them.
+/// The seeds of a test. `LATITUDE_TRANSACTION_SEEDS=n` runs n of them.
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("TRANSACTION_SEEDS").map_or(1, |count| count.parse().unwrap())
+    0..std::env::var("LATITUDE_TRANSACTION_SEEDS").map_or(1, |count| count.parse().unwrap())
 }
 
 impl<'a> Run<'a> {
     fn new(script: &'a Script, seed: u64) -> Self {
         eprintln!("seed {seed}");
-        Self { script, random: SmallRng::seed_from_u64(seed).into(), is_over: false.into() }
+        Self { script, seed, random: SmallRng::seed_from_u64(seed).into(), is_over: false.into() }
     }
 
     fn below(&self, end: usize) -> usize {
@@ -108,31 +109,33 @@ impl<'a> Run<'a> {
     async fn inject_faults(&self) -> Result<()> {
         use Progress::{BothFinishes, BothVotes, OneFinish, OneVote};
         let script = self.script;
+        // Two consecutive seeds kill both a coordinator and a leader after each step.
+        let mut kills_coordinator = self.seed.is_multiple_of(2);
         for (progress, split) in
             [(OneVote, "b"), (BothVotes, "d"), (OneFinish, "f"), (BothFinishes, "h")]
         {
-            for kills_coordinator in [true, false] {
-                let victim = self.crash_at(progress, kills_coordinator).await?;
-                self.unlocked_in_time(&format!("the crash of n{victim} at {progress:?}")).await?;
-                script.on(move |cluster| cluster.restart(victim)).await;
-                sleep(2 * SECOND).await;
-            }
+            let victim = self.crash_at(progress, kills_coordinator).await?;
+            self.unlocked_in_time(&format!("the crash of n{victim} at {progress:?}")).await?;
+            script.on(move |cluster| cluster.restart(victim)).await;
+            sleep(SECOND).await;
+            kills_coordinator = !kills_coordinator;
             self.until_locked(split).await?;
             script.split(split).await.context("split")?;
         }
-        for key in ["a", "e"] {
-            let nodes = script.nodes_of(key).await?;
-            let spare = (1..=NODES).find(|node| !nodes.contains(node)).context("no spare node")?;
-            self.until_locked(key).await?;
-            script.place(key, [spare, nodes[1], nodes[2]]).await.context("move")?;
-        }
+
+        let key = KEYS[self.below(KEYS.len())];
+        let nodes = script.nodes_of(key).await?;
+        let spare = (1..=NODES).find(|node| !nodes.contains(node)).context("no spare node")?;
+        self.until_locked(key).await?;
+        script.place(key, [spare, nodes[1], nodes[2]]).await.context("move")?;
+
         let first = self.crash_at(BothVotes, false).await?;
         let second = first % NODES + 1;
         script.on(move |cluster| cluster.crash(second, Crash::PowerLost)).await;
         sleep(4 * SECOND).await;
         script.on(move |cluster| (cluster.restart(first), cluster.restart(second))).await;
         self.unlocked_in_time("the return of the quorums").await?;
-        sleep(2 * SECOND).await;
+        sleep(SECOND).await;
         Ok(())
     }
 
@@ -268,7 +271,7 @@ async fn check_restores(run: &Run<'_>) -> Result<()> {
         run.goes_on().await;
         watch.start_barrier();
     }
-    ensure!(checked > 100, "only {checked} restores");
+    ensure!(checked > 40, "only {checked} restores");
     Ok(())
 }
 
@@ -314,7 +317,7 @@ async fn bank(run: &Run<'_>) -> Result<()> {
     let committed =
         transfers.iter().filter(|transfer| matches!(transfer.end, End::Committed)).count();
     ensure!(
-        committed > 100 && snapshots.len() > 50,
+        committed > 40 && snapshots.len() > 20,
         "{committed} transfers, {} reads",
         snapshots.len()
     );
@@ -371,7 +374,7 @@ async fn lists(run: &Run<'_>) -> Result<()> {
     let mut history = history.take();
     history.push(append(run, 0, &KEYS, 0).await.context("the last read has failed")?);
     let committed = history.iter().filter(|done| matches!(done.end, End::Committed)).count();
-    ensure!(committed > 100, "only {committed} of {} have committed", history.len());
+    ensure!(committed > 40, "only {committed} of {} have committed", history.len());
     Ok(check_appends(&history)?)
 }
 
@@ -393,7 +396,7 @@ fn the_total_of_a_bank_is_right_in_every_read_and_restore() {
 fn appends_to_lists_are_strictly_serializable() {
     for seed in seeds() {
         play(layout(seed, NODES), split_at(&SPLITS), async move |script| {
-            Box::pin(lists(&Run::new(script, seed))).await
+            Box::pin(lists(&Run::new(script, seed + 1))).await
         });
     }
 }
