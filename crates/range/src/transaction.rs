@@ -39,6 +39,11 @@ impl Checked {
 }
 
 impl Precondition {
+    /// Whether the condition names an earlier change than the row's, so that it can never hold again.
+    pub fn is_outdated(&self, row: &ValueRow) -> bool {
+        matches!(self, Self::Changed(time) if *time < row.changed())
+    }
+
     fn holds(&self, row: Option<&ValueRow>) -> bool {
         let Some(row) = row.filter(|row| row.exists()) else { return *self == Self::Exists(false) };
         match self {
@@ -88,6 +93,23 @@ impl Transaction {
             false => WriteResult::Edited { version, existed },
         };
         Ok(Ok((result, deps)))
+    }
+
+    /// Finds a condition that fails whatever the holders of locks do. Changes no row.
+    pub(crate) fn check_outdated(
+        &self,
+        context: MergeContext,
+        staged: &Staged<'_>,
+    ) -> Result<Option<Checked>, ApplyError> {
+        for (index, Condition { key, expected }) in (0..).zip(&self.conditions) {
+            if let Some(row) = context.stored(key, staged)?.filter(|row| expected.is_outdated(row))
+            {
+                let mut checked = Checked::default();
+                checked.depend_on(Some(&row), context.value_type);
+                return Ok(Some(checked.aborted(Abort::Condition(index))));
+            }
+        }
+        Ok(None)
     }
 
     /// Checks types, conditions, bounds and room. If they pass, no write can fail until its key changes.

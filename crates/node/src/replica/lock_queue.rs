@@ -36,7 +36,7 @@ pub(crate) enum Stage {
     Waiting,
     /// A Prepare is in flight.
     Proposed,
-    /// The range has a vote of the transaction, so the write will take no lock.
+    /// The range has a vote of the transaction or will vote no, so the write will take no lock.
     Voted,
 }
 

@@ -136,7 +136,7 @@ impl Range {
         }
         // Before the folds, which may have stopped at the same lock.
         if let Some(holder) = self.holder_against(context, operation, staged)? {
-            return Ok(Err(Refusal::Locked(holder)));
+            return Ok(part.check_outdated(context, staged)?.ok_or(Refusal::Locked(holder)));
         }
         if !has_folded(&self.meta.origins, &operation.must_fold) {
             return Ok(Err(Refusal::NotFolded));

@@ -375,6 +375,23 @@ fn a_stuck_transaction_is_reported_and_delays_only_log_writes_to_its_keys() {
 }
 
 #[test]
+fn a_condition_that_can_never_hold_again_does_not_wait_for_a_lock() {
+    play(regions(9), led_by_n1(), async |script| {
+        get_stuck(script).await?;
+        let condition = wire::Condition {
+            key: "a".into(),
+            expected: Some(wire::condition::Expected::Changed(1)),
+        };
+        let conditions =
+            vec![wire::CommitCondition { condition: Some(condition), ..Default::default() }];
+        let commit = Operation::Commit(wire::Commit { conditions, writes: vec![add("x", 1)] });
+        let failed = result(script.send(1, Level::Strict, commit).await)?.failed;
+        ensure!(failed == Some(Failed::FailedCondition(0)), "{failed:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn dropping_a_keyspace_unlocks_the_keys_that_wait_for_it_even_on_a_full_disk() {
     play(regions(9), led_by_n1(), async |script| {
         let range = get_stuck(script).await?;

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use latitude_range::{Locks, Operation, Refusal, has_folded};
+use latitude_range::{Locks, Operation, Precondition, Refusal, ValueRow, has_folded};
+use latitude_storage::Column;
+use latitude_storage::key::base::value_key;
 use latitude_types::{Error, Key, OperationId, OriginTimestamps, Reason};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -108,6 +110,12 @@ impl Serving<'_> {
                 None if !is_folded => self.blocker_of_fold(&locks, must_fold),
                 blocker => blocker,
             };
+            let is_contended = has_waited || blocker.is_some();
+            if is_contended && is_folded && operation.is_step() && self.has_outdated_condition() {
+                // The range will vote no. Until then, the transaction keeps its locks in other ranges.
+                place.set_stage(Stage::Voted);
+                return Ok(());
+            }
             let Some(blocker) = blocker else {
                 if is_folded || is_fold_queued {
                     return Ok(());
@@ -151,6 +159,19 @@ impl Serving<'_> {
                 () = sleep_until(until.min(Instant::now() + CHECK_EVERY)) => {}
             }
         }
+    }
+
+    /// Whether a row in the cache proves that a condition can never hold again.
+    fn has_outdated_condition(&self) -> bool {
+        let Some(part) = self.request.operation.transaction() else { return false };
+        let cached = |key: &Key| -> Option<ValueRow> {
+            let row_key = value_key(self.handle.record.keyspace, key);
+            ValueRow::decode(&self.kv.host.engine.get_cached(Column::Base, &row_key).ok()??).ok()
+        };
+        part.conditions.iter().any(|condition| {
+            matches!(condition.expected, Precondition::Changed(_))
+                && cached(&condition.key).is_some_and(|row| condition.expected.is_outdated(&row))
+        })
     }
 
     /// The transactions whose locks stop a fold up to `needed`. They may be on any key of the range.
