@@ -173,7 +173,9 @@ impl Admin {
     /// Lists the oldest open transactions, and the ranges that they wait for.
     pub async fn transactions(&self) -> Result<v1::ListTransactionsReply> {
         self.read(v1::ListTransactionsRequest {}, |mut admin, request| {
-            Box::pin(async move { admin.list_transactions(request).await })
+            Box::pin(async move {
+                admin.list_transactions(request).await.map_err(incident::explain_unknown_call)
+            })
         })
         .await
     }
