@@ -56,6 +56,8 @@ async fn settings_change_without_a_restart_and_bad_ones_change_nothing() -> Resu
             "{events}"
         );
         ensure!(cli.ok("admin events --kind slow").await?.contains(TRACEPARENT));
+        let first = cli.ok("admin debug-bundle").await?;
+        ensure!(cli.ok("admin debug-bundle").await? != first, "a bundle is overwritten: {first}");
         Ok(())
     })
     .await
@@ -102,7 +104,7 @@ async fn a_debug_bundle_has_no_values_or_hot_keys_and_needs_no_quorum() -> Resul
         for _ in 0..40 {
             keys.get("s3cret-key").await?;
         }
-        cli.ok("admin debug-bundle").await?;
+        cli.ok("admin debug-bundle latitude-debug.tar.gz").await?;
         let (all, missing) =
             (unpack("latitude-debug").await?, unpack("latitude-debug/missing.txt").await?);
         ensure!(
@@ -121,7 +123,8 @@ async fn a_debug_bundle_has_no_values_or_hot_keys_and_needs_no_quorum() -> Resul
 
     nodes.truncate(1);
     eventually("a bundle has the surviving node", async || {
-        let (_, notes) = cli.exits(0, "admin debug-bundle --timeout 3s").await?;
+        let (_, notes) =
+            cli.exits(0, "admin debug-bundle latitude-debug.tar.gz --timeout 3s").await?;
         let all = unpack("latitude-debug").await?;
         ensure!(notes.contains("no reply from") && all.contains("the node has started"), "{notes}");
         ensure!(all.matches("\nlatitude_sync_seconds_count").count() == 1, "{notes}");

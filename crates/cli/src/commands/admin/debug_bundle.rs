@@ -10,7 +10,8 @@ use clap::Args;
 use futures::future::join_all;
 use latitude_client::Admin;
 use latitude_client::wire::{
-    DiagnoseReply, ListEventsRequest, LoadReply, NodeSettings, NodeState, StatusReply,
+    DiagnoseReply, ListEventsRequest, LoadReply, NodeSettings, NodeState, OpenTransaction,
+    StatusReply,
 };
 use latitude_types::{Error, NodeId};
 use serde_json::{Value as Json, json};
@@ -25,6 +26,7 @@ use crate::output::{Format, Output};
 use crate::shown::{
     event_json, history_json, keyspace_json, load_json, move_json, range_json, status_json,
 };
+use crate::text::date;
 
 /// The directory that the archive unpacks to.
 const DIRECTORY: &str = "latitude-debug";
@@ -32,9 +34,9 @@ const DIRECTORY: &str = "latitude-debug";
 /// The arguments of `latitude admin debug-bundle`.
 #[derive(Args, Debug)]
 pub(crate) struct DebugBundleArgs {
-    /// The archive to write, or - for stdout
-    #[arg(value_name = "FILE", default_value = "latitude-debug.tar.gz")]
-    file: PathBuf,
+    /// The archive to write, or - for stdout. By default, a new file with the time in its name
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
 }
 
 #[derive(Default)]
@@ -49,8 +51,11 @@ pub(super) async fn run(
     admin: &Admin,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
-    let mut sink = Sink::create(&args.file)?;
     let status = admin.status().await?;
+    // `tar` takes the text before a colon for a host.
+    let time = date(status.physical_unix_ms).replace(':', "");
+    let path = args.file.unwrap_or_else(|| PathBuf::from(format!("{DIRECTORY}-{time}.tar.gz")));
+    let mut sink = Sink::create(&path)?;
     let bundle = collect(admin, &status).await;
     let (archive, mut compressed) = (bundle.to_tar(status.physical_unix_ms / 1000)?, Vec::new());
     GzipEncoder::new(&archive[..]).read_to_end(&mut compressed).await?;
@@ -58,7 +63,7 @@ pub(super) async fn run(
     let is_stdout = matches!(sink, Sink::Stdout);
     sink.finish()?;
     bundle.missing.iter().try_for_each(|part| output.note(&format!("missing in {part}")))?;
-    let file = args.file.display().to_string();
+    let file = path.display().to_string();
     match output.format() {
         _ if is_stdout => {}
         Format::Text => output.line(&format!("Wrote {file}."))?,
@@ -76,7 +81,7 @@ async fn collect(admin: &Admin, status: &StatusReply) -> Bundle {
     let nodes: Vec<_> = others.map(|node| node.node).chain([status.node]).map(NodeId).collect();
     let slow = ListEventsRequest { kinds: vec!["slow".into()], ..ListEventsRequest::default() };
     // Boxed, because each call is a large future.
-    let (diagnoses, events, slow, history, keyspaces, ranges, moves, load) = tokio::join!(
+    let (diagnoses, events, slow, history, keyspaces, ranges, moves, transactions, load) = tokio::join!(
         join_all(nodes.iter().map(|node| admin.diagnose(*node))),
         Box::pin(admin.events(ListEventsRequest::default())),
         Box::pin(admin.events(slow)),
@@ -84,6 +89,7 @@ async fn collect(admin: &Admin, status: &StatusReply) -> Bundle {
         Box::pin(admin.keyspaces()),
         Box::pin(admin.ranges("")),
         Box::pin(admin.moves()),
+        Box::pin(admin.transactions()),
         Box::pin(admin.load("", u32::MAX)),
     );
     let mut bundle = Bundle::default();
@@ -103,6 +109,10 @@ async fn collect(admin: &Admin, status: &StatusReply) -> Bundle {
     bundle.add("keyspaces.jsonl", keyspaces.map(|list| lines(&list, keyspace_json)));
     bundle.add("ranges.jsonl", ranges.map(|list| lines(&list, range_json)));
     bundle.add("moves.jsonl", moves.map(|reply| lines(&reply.moves, move_json)));
+    bundle.add(
+        "transactions.jsonl",
+        transactions.map(|reply| lines(&reply.transactions, transaction_without_keys)),
+    );
     bundle.add("load.json", load.map(|load| pretty(&load_json(&hide_keys(load)))));
     let missing = bundle.missing.iter().flat_map(|part| [part.as_str(), "\n"]).collect();
     bundle.add("missing.txt", Ok(missing));
@@ -147,6 +157,12 @@ impl Bundle {
 fn hide_keys(mut load: LoadReply) -> LoadReply {
     load.keys.iter_mut().for_each(|hot| hot.key = None);
     load
+}
+
+fn transaction_without_keys(transaction: &OpenTransaction) -> Json {
+    let mut transaction = transaction.clone();
+    transaction.keys.iter_mut().for_each(|listed| listed.key = None);
+    super::transactions::to_json(&transaction)
 }
 
 fn pretty(value: &Json) -> String {

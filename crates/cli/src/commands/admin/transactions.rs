@@ -57,7 +57,7 @@ fn text(transaction: &OpenTransaction) -> String {
     lines.join("\n  ")
 }
 
-fn to_json(transaction: &OpenTransaction) -> Json {
+pub(super) fn to_json(transaction: &OpenTransaction) -> Json {
     let key = |listed: &TransactionKey| {
         json!({
             "keyspace": listed.keyspace,
