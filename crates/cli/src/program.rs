@@ -44,16 +44,18 @@ impl Program {
         lock: Option<Lock<'_>>,
         configure: impl FnOnce(&mut Command) -> &mut Command,
     ) -> io::Result<(ExitStatus, Vec<u8>)> {
-        let mut child = Child::spawn(&self.words, lock, self.format, |command| {
-            // With its own group, Ctrl-C cannot make it exit with 0 too early, and its `kill 0` spares the parent.
-            configure(command.stdin(Stdio::piped()).process_group(0))
-        })?;
+        let mut child =
+            Child::spawn(&self.words, lock, supervisor::Orphans::Keep, self.format, |command| {
+                // With its own group, Ctrl-C cannot make it exit with 0 too early, and its `kill 0` spares the parent.
+                configure(command.stdin(Stdio::piped()).process_group(0))
+            })?;
         let (stdin, stdout) = child.take_pipes();
         let write = async {
             if let Some(mut stdin) = stdin {
                 // A command need not read its input.
                 let _ = stdin.write_all(input).await;
             }
+            std::future::pending().await
         };
         let read = async {
             let mut output = Vec::new();
@@ -64,7 +66,11 @@ impl Program {
         };
         // The child comes first, so that a cancelled command is stopped before it sees its input end early.
         let wait = async move { child.wait().await };
-        let (status, output, ()) = futures::future::join3(wait, read, write).await;
+        // An orphan may keep the input open without reading it.
+        let (status, output) = tokio::select! {
+            finished = futures::future::join(wait, read) => finished,
+            never = write => never,
+        };
         Ok((status?, output?))
     }
 }

@@ -22,7 +22,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use latitude_types::{Error, Reason};
 use rustix::process::{Pid, Signal, WaitStatus};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -46,6 +46,15 @@ use crate::signals::{self, FORWARDED, StopSignals};
 /// The longest time between SIGTERM and SIGKILL for a command that its parent cancels.
 const CANCEL_GRACE: Duration = Duration::from_secs(2);
 
+/// The treatment of the processes that still run after a command has exited by itself.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Orphans {
+    /// They must not outlast the lock of `lock` or `elect`.
+    Stop,
+    /// A handler may start a service.
+    Keep,
+}
+
 /// The arguments of `latitude supervise`.
 #[derive(Args, Debug)]
 pub struct SuperviseArgs {
@@ -58,6 +67,9 @@ pub struct SuperviseArgs {
     /// The name of the lock, for messages
     #[arg(long, value_name = "NAME")]
     lock: Option<String>,
+    /// Whether to stop the processes that the command leaves behind
+    #[arg(long, value_name = "ACTION")]
+    orphans: Orphans,
     /// The command to run, and its arguments
     #[arg(value_name = "COMMAND", last = true, required = true)]
     command: Vec<OsString>,
@@ -100,6 +112,7 @@ pub(crate) async fn run(args: SuperviseArgs, output: &mut Output<'_>) -> Result<
     // These may be sent to the whole group, and this process must outlast the others.
     let received = StopSignals::listen_to(&FORWARDED, Mode::CommandLine)?;
     drop(StopSignals::listen_to(&[Signal::TSTP, Signal::TTIN, Signal::TTOU], Mode::CommandLine)?);
+    let exits = signals::handle(Signal::CHILD)?;
     let lock = args.lock.as_deref();
     let (mut schedule, now) = (Schedule::default(), uptime());
     schedule.set(Duration::from_millis(args.deadline_ms), now);
@@ -119,20 +132,19 @@ pub(crate) async fn run(args: SuperviseArgs, output: &mut Output<'_>) -> Result<
             return Ok(Exit::Command(if error.kind() == ErrorKind::NotFound { 127 } else { 126 }));
         }
     };
-    let done = supervise(command, lock, schedule, pipe, received).await;
-    processes::kill_all().await;
-    done
+    supervise(command, lock, args.orphans, schedule, pipe, received, exits).await
 }
 
-/// Returns when all processes have exited, or when it is time to kill them.
+/// Returns when all processes are gone, except for orphans that are kept.
 async fn supervise(
     command: Pid,
     lock: Option<&str>,
+    orphans: Orphans,
     mut schedule: Schedule,
     pipe: pipe::Receiver,
     mut received: StopSignals,
+    mut exits: tokio::signal::unix::Signal,
 ) -> Result<Exit, Failure> {
-    let mut exits = signals::handle(Signal::CHILD)?;
     let mut messages = BufReader::new(pipe).lines();
     let (mut outcome, mut terminated_at) = (None, None);
     let (mut forwarding, mut grace_max) = (Forwarding::default(), Duration::MAX);
@@ -148,11 +160,15 @@ async fn supervise(
             };
             outcome.get_or_insert_with(|| Err(lost(lock, why)));
         }
+        let keeps_orphans = orphans == Orphans::Keep && outcome.is_none();
         let is_running = processes::reap(|pid, status| {
             if pid == command {
                 outcome.get_or_insert(Ok(exit_of(status)));
             }
         });
+        if let Some(outcome) = outcome.take_if(|_| keeps_orphans && !forwarding.has_received()) {
+            return outcome;
+        }
         if outcome.is_some() && terminated_at.is_none() && is_running {
             processes::signal_all(Signal::TERM);
             terminated_at = Some(now);
@@ -161,6 +177,7 @@ async fn supervise(
             now >= schedule.kill_at().min(at + schedule.grace().min(grace_max))
         });
         if let Some(outcome) = outcome.take_if(|_| !is_running || is_overdue) {
+            processes::kill_all().await;
             return outcome;
         }
         tokio::select! {

@@ -306,6 +306,20 @@ async fn a_handler_that_hangs_is_killed_with_its_children_and_run_again() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_process_that_a_handler_starts_in_the_background_continues() -> Result<()> {
+    with_node("handler-background", async |cli, _| {
+        cli.ok("put k v").await?;
+        let handler = "(sleep 1; echo continues) & true";
+        let mut runner =
+            cli.spawn(&format!("consume service k --from-start --until-idle -- {handler}"))?;
+        ensure!(runner.line().await? == "continues");
+        runner.exits(0).await?;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_update_writes_only_the_output_of_a_command_that_succeeds() -> Result<()> {
     with_node("update", async |cli, _| {
         let line = "update n --default 0 -- echo $(($(cat) + 1))";

@@ -177,12 +177,13 @@ async fn run_command(
     let lock = Lock { name, remaining: &|| guard.remaining() };
     // The stdin of a script has its next lines.
     let stdin = if context.mode() == Mode::Script { Stdio::null() } else { Stdio::inherit() };
-    let child = Child::spawn(words, Some(lock), output.format(), |command| {
-        command
-            .env("LATITUDE_LOCK", name)
-            .env("LATITUDE_FENCE", guard.fence().to_string())
-            .stdin(stdin)
-    });
+    let child =
+        Child::spawn(words, Some(lock), supervisor::Orphans::Stop, output.format(), |command| {
+            command
+                .env("LATITUDE_LOCK", name)
+                .env("LATITUDE_FENCE", guard.fence().to_string())
+                .stdin(stdin)
+        });
     let mut child = child.context("the supervisor of the command cannot be started")?;
     let status = loop {
         tokio::select! {

@@ -11,9 +11,9 @@ use tokio::net::unix::pipe;
 use tokio::process::{self, ChildStdin, ChildStdout, Command};
 use tokio::time::sleep;
 
-use super::CANCEL_GRACE;
 use super::message::{Message, uptime};
 use super::processes::{self, POLL};
+use super::{CANCEL_GRACE, Orphans};
 use crate::output::Format;
 
 /// The lock under which a command runs.
@@ -42,6 +42,7 @@ impl<'a> Child<'a> {
     pub(crate) fn spawn(
         words: &[OsString],
         lock: Option<Lock<'a>>,
+        orphans: Orphans,
         format: Format,
         configure: impl FnOnce(&mut Command) -> &mut Command,
     ) -> io::Result<Self> {
@@ -56,6 +57,7 @@ impl<'a> Child<'a> {
             .arg0("latitude")
             .args(["supervise", "--output", format, &path, &deadline.as_millis().to_string()])
             .args(lock.map(|lock| format!("--lock={}", lock.name)))
+            .args(["--orphans", if orphans == Orphans::Keep { "keep" } else { "stop" }])
             .arg("--")
             .args(words);
         let supervisor = configure(&mut command).spawn()?;
@@ -71,7 +73,7 @@ impl<'a> Child<'a> {
         self.send(Message::Forward(signal));
     }
 
-    /// Returns when the command and all its children are gone. Meanwhile it reports the lock's renewals. Cancel-safe.
+    /// Returns when the supervisor has exited. Meanwhile it reports the lock's renewals. Cancel-safe.
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = loop {
             tokio::select! {
@@ -83,6 +85,8 @@ impl<'a> Child<'a> {
             // The supervisor was killed, and this process has adopted its children.
             processes::kill_all().await;
         }
+        // The orphans of earlier commands would remain as zombies.
+        processes::reap(|_, _| {});
         Ok(status)
     }
 
