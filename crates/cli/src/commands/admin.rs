@@ -124,8 +124,8 @@ pub(crate) enum AdminCommand {
     Events(events::EventsArgs),
     /// Save the status, metrics, settings and events of all nodes in one archive
     ///
-    /// The archive has no values, credentials or hot keys. It has addresses, names of keyspaces, and the keys at
-    /// which ranges start. The command needs no quorum, and lists the parts that it could not get.
+    /// The archive has no values, credentials or hot keys. It has addresses, names of keyspaces, and the first
+    /// key of each range. The command needs no quorum, and lists the reports that are missing from the archive.
     DebugBundle(debug_bundle::DebugBundleArgs),
     /// Show or change the log level and other settings of running nodes
     ///

@@ -21,14 +21,14 @@ use crate::model::edit::Edit;
 use crate::model::operation::Operation;
 use crate::model::typed::{TypedValue, wrong_type};
 
-/// The reads and writes of one run of a [transaction](Client::transaction). A write after the function has returned
-/// has no effect.
+/// The reads and writes of one run of a [transaction](Client::transaction). Writes are ignored once the function
+/// has returned.
 ///
 /// Writes are buffered, and get the TTL of their keyspace handle. A put or a delete replaces an earlier put or delete
-/// of its key. Any other second write to a key fails the transaction, and so does an invalid argument.
+/// of its key. The transaction fails if a key is written twice in any other way, or if an argument is invalid.
 #[derive(Debug, Clone)]
 pub struct Tx {
-    /// Has the options of all requests.
+    /// Supplies the session and the timeout for the reads and the commit.
     handle: Keyspace,
     buffer: Arc<Mutex<Buffer>>,
 }

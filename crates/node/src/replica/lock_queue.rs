@@ -103,7 +103,7 @@ impl LockQueue {
 }
 
 impl Place<'_> {
-    /// What the write must wait for, given the applied locks.
+    /// Returns the queued write or the applied lock that blocks this write.
     pub(crate) fn blocker(&self, locks: &Locks) -> Option<Blocker> {
         if let Some(stage) = self.write_ahead() {
             return Some(Blocker::Write(stage));

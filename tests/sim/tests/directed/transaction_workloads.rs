@@ -1,5 +1,5 @@
 //! A bank and appends to lists over many ranges, beside causal writers. Coordinators and leaders die after each step
-//! of a transaction, a range loses its quorum, and ranges with locks split and move.
+//! of a transaction. One range loses its quorum. Ranges split and move while their keys are locked.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

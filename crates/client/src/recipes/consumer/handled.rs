@@ -1,8 +1,8 @@
 //! The events after a consumer's position that are handled already.
 //!
 //! A watch has a position only between two results, and one result can keep a handler busy for many minutes. A resumed
-//! watch may order and merge the same changes differently, so a count would not do. This has the newest handled change
-//! of each key. Forgetting one is always safe: its event comes again.
+//! watch may order and merge the same changes differently, so a count would not do. The runner stores the newest
+//! handled change of each key. Dropping a key is safe: its event is delivered again.
 
 use std::collections::BTreeMap;
 
