@@ -33,7 +33,7 @@ pub(crate) use self::child::{Child, Lock};
 use self::forwarding::Forwarding;
 use self::message::{Message, uptime};
 use self::processes::POLL;
-pub(crate) use self::processes::adopt_orphans;
+pub(crate) use self::processes::{adopt_orphans, has_proc};
 use crate::context::Mode;
 use crate::exit::Exit;
 use crate::failure::Failure;

@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
+use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -21,7 +22,7 @@ use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::{Cli, with_node};
+use super::{Cli, Running, with_node};
 
 /// The state of a webhook's receiver.
 #[derive(Default)]
@@ -329,6 +330,47 @@ async fn an_update_writes_only_the_output_of_a_command_that_succeeds() -> Result
         ensure!(cli.exits(2, "update n -- yes").await?.1.contains("VALUE_TOO_LARGE"));
         ensure!(cli.json("get n").await?["value"] == "5");
         Ok(())
+    })
+    .await
+}
+
+/// Runs a command in a mount namespace whose `/proc` is empty.
+fn without_proc(cli: &Cli, line: &str) -> Result<Command> {
+    let (inner, mut command) = (cli.command(line)?.into_std(), Command::new("unshare"));
+    let script = r#"mount -t tmpfs none /proc && echo mounted && exec "$0" "$@""#;
+    command.args(["--map-root-user", "--mount", "sh", "-c", script]);
+    command.arg(inner.get_program()).args(inner.get_args());
+    command.env_clear().envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.current_dir(&cli.dir).kill_on_drop(true);
+    Ok(command)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn update_and_consume_work_without_proc() -> Result<()> {
+    with_node("without-proc", async |cli, _| {
+        let update = without_proc(cli, "update k --default v -- tr v w")?.output().await?;
+        if !update.stdout.starts_with(b"mounted") {
+            eprintln!("skipped, because this machine allows no mount namespace: {update:?}");
+            return Ok(());
+        }
+        ensure!(update.status.success(), "{update:?}");
+
+        let consume = async |handler: &str| {
+            let line = format!("consume mail k --from-start --until-idle -- {handler}");
+            let mut runner = Running::spawn(without_proc(cli, &line)?)?;
+            ensure!(runner.line().await? == "mounted");
+            ensure!(serde_json::from_str::<Value>(&runner.line().await?)?["value"] == "w");
+            anyhow::Ok(runner)
+        };
+        let mut cancelled = consume("sleep 200 & cat; wait").await?;
+        cancelled.signal(Signal::TERM)?;
+        cancelled.exits(0).await?;
+        // A surviving `sleep` would keep the pipe open.
+        ensure!(timeout(TIMEOUT, cancelled.out.next_line()).await??.is_none());
+
+        let mut finished = consume("cat; (sleep 1; echo continues) & true").await?;
+        ensure!(finished.line().await? == "continues");
+        finished.exits(0).await
     })
     .await
 }

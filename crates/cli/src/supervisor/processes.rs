@@ -14,6 +14,12 @@ use crate::failure::Failure;
 /// The interval at which processes and deadlines are checked.
 pub(super) const POLL: Duration = Duration::from_millis(20);
 
+/// Whether `/proc` is mounted for this process. The ids in that of another namespace would name other processes.
+pub(crate) fn has_proc() -> bool {
+    let own_id = std::process::id().to_string();
+    fs::read_link("/proc/self").is_ok_and(|id| id.to_str() == Some(own_id.as_str()))
+}
+
 /// Makes this process the parent of each descendant whose own parent exits, so that none gets out of sight.
 #[cfg(target_os = "linux")]
 pub(crate) fn adopt_orphans() -> Result<(), Failure> {
