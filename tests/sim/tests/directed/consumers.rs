@@ -150,6 +150,25 @@ fn a_slow_handler_clears_its_backlog_and_repeats_only_its_first_batch() {
 }
 
 #[test]
+fn a_handler_is_cancelled_after_30_seconds_by_default() {
+    play(layout(9, 1), split_at(&[]), async |script| {
+        fill(script, script.strict().name(), "o/", 1).await;
+        let mut calls = 0;
+        let handler = |_: Batch| {
+            calls += 1;
+            let duration = if calls == 1 { 31 * SECOND } else { 29 * SECOND };
+            async move {
+                sleep(duration).await;
+                Ok(())
+            }
+        };
+        Box::pin(mail(script).until_idle().run(handler, sleep(90 * SECOND))).await?;
+        assert_eq!(calls, 2);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_handler_with_a_slow_start_keeps_up_with_single_writes() {
     play(layout(8, 1), split_at(&[]), async |script| {
         let mut sizes = Vec::new();
