@@ -9,8 +9,8 @@ use anyhow::{Context, Result};
 use crate::cargo::{self, Metadata, cargo, run};
 use crate::setup::setup;
 
-/// The earlier releases, as in docs/reference/releases.md.
-const RELEASES: [&str; 3] = ["a904995", "ba7679d", "9ce026a9"];
+/// The earlier releases, as in docs/reference/releases.md. The newest comes first, because most upgrades start there.
+const RELEASES: [&str; 3] = ["9ce026a9", "ba7679d", "a904995"];
 
 /// Builds the releases if necessary, and runs the test that upgrades from each.
 pub(crate) fn upgrade() -> Result<()> {
