@@ -466,8 +466,11 @@ fn a_strict_read_of_a_due_key_waits_for_the_condition_that_has_locked_it() {
             wire::CommitCondition { condition, ..Default::default() }
         };
         let check = wire::Commit { conditions: vec![exists("a"), exists("x")], writes: Vec::new() };
+        // This node also has a replica of x, which stays locked for longer.
         let is_shared = move |cluster: &mut Cluster| {
-            cluster.records(nodes.a).iter().any(|(_, record)| !record.shared.is_empty())
+            let mut shared =
+                cluster.records(nodes.a).into_iter().flat_map(|(_, record)| record.shared);
+            shared.any(|key| key.as_bytes() == b"a")
         };
         let read = Box::pin(async {
             sleep(DELAY * 3 / 4).await;
