@@ -85,13 +85,17 @@ async fn half_finished(
     check: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<()> {
     let check = Box::pin(async {
-        let is_half = move |cluster: &mut Cluster| {
-            is_locked(cluster, nodes.a, "x") && !is_locked(cluster, nodes.a, "a")
-        };
-        script.until("only x is locked", is_half).await?;
+        until_half_finished(script, nodes).await?;
         check().await
     });
     try_join!(Box::pin(commit(script, nodes.coordinator, writes)), check).map(drop)
+}
+
+async fn until_half_finished(script: &Script, nodes: Nodes) -> Result<()> {
+    let is_half = move |cluster: &mut Cluster| {
+        is_locked(cluster, nodes.a, "x") && !is_locked(cluster, nodes.a, "a")
+    };
+    script.until("only x is locked", is_half).await
 }
 
 fn get_many(keys: &[&'static str]) -> Operation {
@@ -208,6 +212,19 @@ fn a_read_of_several_keys_has_both_writes_with_one_time() {
 }
 
 #[test]
+fn both_writes_have_one_time_at_a_node_that_lacks_one_range() {
+    play(layout(15, 4), split_at(&["m"]), async |script| {
+        script.place("a", [1, 2, 3]).await?;
+        script.place("x", [2, 3, 4]).await?;
+        commit(script, 2, TRANSFER).await?;
+        let reply = expect(script, 1, strict(get_many(&["a", "x"])), "new new").await?;
+        let Some(wire::reply::Result::GetMany(many)) = reply.result else { bail!("no values") };
+        assert_eq!(many.results[0].changed, many.results[1].changed);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_read_that_waits_omits_a_transaction_from_after_its_moment() {
     with_slow_link(layout(4, 3), async |script, nodes| {
         let read = Box::pin(async {
@@ -245,6 +262,25 @@ fn a_page_with_a_later_row_gets_the_writes_of_the_transaction() {
                 pages.map(|(scan, rows)| (nodes.x, sequential(Operation::Scan(scan)), rows)),
             )
             .await
+        })
+        .await
+    });
+}
+
+#[test]
+fn a_session_depends_on_the_writes_that_were_added_to_its_page() {
+    with_slow_link(layout(16, 3), async |script, nodes| {
+        half_finished(script, nodes, TRANSFER, async || {
+            let token = script.send(nodes.x, Level::Strict, put("y", "later")).await?.token;
+            expect(script, nodes.a, wire::Command { token, ..sequential(get("y")) }, "later")
+                .await?;
+            script.on(move |cluster| cluster.delay(nodes.x, nodes.a, DELAY / 3)).await;
+            let page = sequential(Operation::Scan(scan_from("m")));
+            let token = expect(script, nodes.x, page, "x=new y=later").await?.token;
+            let lags = script.on(move |cluster| is_locked(cluster, nodes.a, "x")).await;
+            ensure!(lags, "the follower does not lag");
+            let read = wire::Command { token, ..command(Level::Causal, get("x")) };
+            expect(script, nodes.a, read, "new").await.map(drop)
         })
         .await
     });
@@ -315,6 +351,21 @@ fn a_page_does_not_read_ahead_into_the_other_half_of_a_transaction() {
     });
 }
 
+/// The page begins in an idle range, so its moment is older than the lock.
+#[test]
+fn a_strict_page_does_not_read_ahead_into_a_lock() {
+    play(regions(17), split_at(&["b", "m"]), async |script| {
+        let nodes = fill(script).await?;
+        let scan = || strict(Operation::Scan(scan_from("b")));
+        expect(script, nodes.a, scan(), "x=old").await?;
+        script.on(move |cluster| cluster.delay(nodes.coordinator, nodes.x, 2 * DELAY)).await;
+        half_finished(script, nodes, TRANSFER, async || {
+            expect(script, nodes.a, scan(), "..m").await.map(drop)
+        })
+        .await
+    });
+}
+
 #[test]
 fn a_replica_between_the_commit_time_and_the_finish_does_not_serve_the_old_value() {
     with_slow_link(layout(8, 3), async |script, nodes| {
@@ -369,6 +420,35 @@ fn a_barrier_has_both_writes_with_one_time() {
 }
 
 #[test]
+fn the_initial_rows_of_a_watch_have_the_other_write_that_its_session_needs() {
+    with_slow_link(layout(18, 3), async |script, nodes| {
+        // The wait for the session reads only the first row.
+        for key in ["n", "o"] {
+            script.send(nodes.x, Level::Strict, put(key, "old")).await?;
+        }
+        half_finished(script, nodes, TRANSFER, async || {
+            let request = wire::WatchRequest {
+                keyspace: KEYSPACE.into(),
+                start: "m".into(),
+                level: Level::Sequential.to_wire(),
+                initial: true,
+                token: expect(script, nodes.a, strict(get("a")), "new").await?.token,
+                ..Default::default()
+            };
+            let mut frames = script.host.watch(nodes.a, request).await?;
+            loop {
+                let frame = frames.next().await.context("the watch has ended")??;
+                if let Some(event) = frame.events.iter().find(|event| event.key == "x") {
+                    ensure!(event.value == "new", "{event:?}");
+                    return Ok(());
+                }
+            }
+        })
+        .await
+    });
+}
+
+#[test]
 fn a_near_cache_misses_for_a_session_that_has_seen_the_other_write() {
     with_slow_link(layout(10, 3), async |script, nodes| {
         let keys = script.at(Level::Sequential).with_session(Session::new());
@@ -416,12 +496,59 @@ fn a_stuck_lock_stops_only_folds_and_strong_reads_of_its_key() {
         ensure!(error.message.contains("locked by an open transaction"), "{error}");
         let entries = log_index(script, leader).await? - before;
         ensure!(entries < 10, "the leader has proposed {entries} entries at the lock");
+        for node in [leader, follower] {
+            ensure_local_levels_pass(script, node, "a").await?;
+        }
 
         script.on(Cluster::heal).await;
         script.until("a is unlocked", move |cluster| !is_locked(cluster, leader, "a")).await?;
         sleep(SECOND).await;
         expect(script, leader, strict(get("c")), "local").await.map(drop)
     });
+}
+
+#[test]
+fn a_region_that_is_cut_off_with_a_lock_serves_causal_and_eventual_requests() {
+    with_slow_link(regions(14), async |script, nodes| {
+        let cut_off = Box::pin(async {
+            until_half_finished(script, nodes).await?;
+            script.on(move |cluster| cluster.isolate(nodes.a)).await;
+            anyhow::Ok(())
+        });
+        // The coordinator may miss the reply to a Finish.
+        tokio::join!(Box::pin(commit(script, nodes.coordinator, TRANSFER)), cut_off).1?;
+        for level in [Level::Causal, Level::Eventual] {
+            expect(script, nodes.a, command(level, get_many(&["a", "x"])), "new old").await?;
+        }
+        ensure_local_levels_pass(script, nodes.a, "x").await?;
+        // The node now knows that it is cut off, and has tried to settle the transaction.
+        sleep(10 * SECOND).await;
+        ensure_local_levels_pass(script, nodes.a, "x").await?;
+
+        script.on(|cluster| (cluster.heal(), cluster.remove_all_delays())).await;
+        sleep(10 * SECOND).await;
+        expect(script, nodes.a, strict(get_many(&["a", "x"])), "new eventual").await.map(drop)
+    });
+}
+
+/// Checks that a node writes and reads a locked key at causal and eventual without waiting.
+async fn ensure_local_levels_pass(script: &Script, node: u32, key: &'static str) -> Result<()> {
+    for (level, value) in [(Level::Causal, "causal"), (Level::Eventual, "eventual")] {
+        let scan = wire::Scan { end: Some(format!("{key}0").into()), ..scan_from(key) };
+        let mut token = Bytes::new();
+        for operation in [put(key, value), get(key), get_many(&[key]), Operation::Scan(scan)] {
+            let is_write = matches!(operation, Operation::Put(_));
+            let mut request = wire::Command { token, ..command(level, operation) };
+            request.set_receipt(wire::ReceiptDetail::Full);
+            let reply = Box::pin(script.host.send(node, request)).await?;
+            let receipt = reply.receipt.as_ref().context("no receipt")?;
+            ensure!(receipt.node == node && receipt.server_us <= 20_000, "{reply:?}");
+            ensure!(is_write || text(&reply).ends_with(value), "{reply:?}");
+            token = reply.token;
+        }
+    }
+    ensure!(script.on(move |cluster| is_locked(cluster, node, key)).await, "{key} is not locked");
+    Ok(())
 }
 
 /// The last entry of the range of `a`.
@@ -458,6 +585,7 @@ fn a_busy_range_proposes_a_stopped_fold_again() {
 #[test]
 fn a_strict_read_of_a_due_key_waits_for_the_condition_that_has_locked_it() {
     with_slow_link(layout(20, 3), async |script, nodes| {
+        let before = log_index(script, nodes.a).await?;
         let ttl_ms = Some(DELAY.as_millis() as u64 / 2);
         script.host.send(nodes.a, wire::Command { ttl_ms, ..strict(put("a", "due")) }).await?;
         let exists = |key: &'static str| {
@@ -483,6 +611,9 @@ fn a_strict_read_of_a_due_key_waits_for_the_condition_that_has_locked_it() {
             Box::pin(script.send(nodes.coordinator, Level::Strict, Operation::Commit(check)));
         let (checked, read) = tokio::join!(checked, read);
         checked?;
-        read
+        read?;
+        let entries = log_index(script, nodes.a).await? - before;
+        ensure!(entries < 8, "the read has retried the expiry: {entries} entries");
+        Ok(())
     });
 }

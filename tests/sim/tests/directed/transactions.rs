@@ -8,7 +8,7 @@ use futures::join;
 use latitude_client::wire::command::Operation;
 use latitude_client::wire::commit_result::Failed;
 use latitude_client::wire::transact_write::Operation as Write;
-use latitude_client::{Level, RangeId, Reason, wire};
+use latitude_client::{Level, NodeId, RangeId, Reason, wire};
 use latitude_rpc::ToWire;
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
@@ -366,6 +366,12 @@ fn a_stuck_transaction_is_reported_and_delays_only_log_writes_to_its_keys() {
         ensure!(stuck.waits_for.iter().map(|awaited| awaited.range_id).eq([range.0]), "{stuck:?}");
         ensure!(stuck.keys.iter().map(|key| key.locked).eq([true, false]), "{stuck:?}");
         ensure!(stuck.stopped_folds.iter().map(|fold| fold.origin).eq([2]), "{stuck:?}");
+        let metrics = admin.diagnose(NodeId(1)).await?.metrics;
+        let gauge = |name: &str| {
+            metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok())
+        };
+        ensure!(gauge("latitude_transaction_records") == Some(1.0), "{metrics}");
+        ensure!(gauge("latitude_transaction_age_seconds") > Some(10.0), "{metrics}");
 
         script.on(|cluster| cluster.restart(3)).await;
         script.host.client.keyspace(LONELY).counter("other").await?;
