@@ -15,6 +15,7 @@ const EXAMPLES: &str = "\
 Examples:
   latitude-jepsen --workload mixed --nemesis partition,kill --time 60
   latitude-jepsen --workload mixed,counter,set --nemesis all --time 600 --report run.html
+  latitude-jepsen --soak --dir soak
   latitude-jepsen --to db1:7400,db2:7400 --workload register --time 30
   latitude-jepsen --judge history.jsonl --workload register
 
@@ -25,14 +26,20 @@ Exit status: 0 if every check holds, 1 if one is broken, 2 if one could not be d
 #[command(name = "latitude-jepsen", max_term_width = 100, after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Workloads to run concurrently, each in its own keyspace
-    #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "mixed")]
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_delimiter = ',',
+        default_value = "mixed",
+        default_value_if("soak", "true", None)
+    )]
     pub workload: Vec<Workload>,
     /// Faults to inject, one at a time in random order; `all` selects every fault that this machine supports,
     /// `none` disables faults
-    #[arg(long, value_name = "FAULT", value_delimiter = ',', default_value = "kill,partition", conflicts_with_all = ["to", "judge"])]
+    #[arg(long, value_name = "FAULT", value_delimiter = ',', default_value = "kill,partition", default_value_if("soak", "true", "all"), conflicts_with_all = ["to", "judge"])]
     pub nemesis: Vec<Nemesis>,
     /// Duration of the load, in seconds
-    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "60", default_value_if("soak", "true", "3600"), value_parser = seconds)]
     pub time: Duration,
     /// Duration of each fault, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "8", value_parser = seconds)]
@@ -47,17 +54,17 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u8).range(1..=3))]
     pub regions: u8,
     /// Number of ranges in each keyspace at the start
-    #[arg(long, value_name = "N", default_value_t = RANGES, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, value_name = "N", default_value_t = RANGES, default_value_if("soak", "true", "3"), value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub ranges: u32,
     /// Maximum operations per second for each workload
-    #[arg(long, value_name = "N", default_value = "300", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value = "300", default_value_if("soak", "true", "6"), value_parser = clap::value_parser!(u32).range(1..))]
     pub rate: u32,
     /// Number of clients for each workload [default: depends on the workload]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub clients: Option<u16>,
     /// Interval between the operations of each watcher, in seconds. A watcher is a client that uses one level
     /// at one node. Watchers do not count towards --rate
-    #[arg(long, value_name = "SECONDS", default_value = "0.1", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "0.1", default_value_if("soak", "true", "0.5"), value_parser = seconds)]
     pub watch_every: Duration,
     /// Split a range at this interval, in seconds, even during faults [default: never]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
@@ -72,6 +79,18 @@ pub(crate) struct Args {
     /// seconds. The default is 5 s plus the longest default election timeout
     #[arg(long, value_name = "SECONDS", default_value = "9.2", value_parser = seconds)]
     pub served_within: Duration,
+
+    /// Run one cluster in rounds, with wide-area delay, TLS and more data than the cache, and check that its
+    /// use of resources levels off. Changes the defaults to all workloads and `--nemesis all --time 3600
+    /// --ranges 3 --rate 6 --watch-every 0.5`
+    #[arg(long, conflicts_with_all = ["to", "judge", "draw", "old", "history", "edn", "report"], help_heading = "Soak run")]
+    pub soak: bool,
+    /// Number of rounds that share --time
+    #[arg(long, value_name = "N", default_value = "4", requires = "soak", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Soak run")]
+    pub rounds: u32,
+    /// Size of the rows to write before the first round, in MiB
+    #[arg(long, value_name = "MIB", default_value = "64", requires = "soak", value_parser = clap::value_parser!(u16).range(1..=1024), help_heading = "Soak run")]
+    pub bulk: u16,
 
     /// The `latitude` binary to test [default: the one next to this program]
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
@@ -113,6 +132,10 @@ pub(crate) struct Args {
 const DRAWN_WORKLOADS: usize = 2;
 /// The number of faults that `--draw` chooses.
 const DRAWN_FAULTS: usize = 5;
+
+/// The limits of a node in a soak run. They are small, so that a modest load reaches them early.
+const SOAK_LIMITS: [(&str, &str); 3] =
+    [("--memory", "256MiB"), ("--cache-size", "8MiB"), ("--snapshot-log-bytes", "1MiB")];
 
 /// A choice of faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -164,6 +187,25 @@ impl Args {
         self
     }
 
+    /// Returns the selected workloads. A soak run that names none has all.
+    pub(crate) fn workloads(&self) -> Vec<Workload> {
+        match self.workload.is_empty() {
+            true => Workload::value_variants().to_vec(),
+            false => self.workload.clone(),
+        }
+    }
+
+    /// Returns the extra flags of each node. `--start-flag` overrides the limits of a soak run.
+    pub(crate) fn start_flags(&self) -> Vec<String> {
+        let mut flags = self.start_flag.clone();
+        for (name, value) in SOAK_LIMITS {
+            if self.soak && !flags.iter().any(|flag| flag.starts_with(name)) {
+                flags.push(format!("{name}={value}"));
+            }
+        }
+        flags
+    }
+
     /// Returns the selected faults, without duplicates.
     pub(crate) fn faults(&self) -> Vec<Fault> {
         let is_selected = |fault: &Fault| {
@@ -194,6 +236,18 @@ mod tests {
         assert_eq!(faults("none"), []);
         assert_eq!(faults("partition,kill"), [Fault::Kill, Fault::Partition]);
         assert!(Args::try_parse_from(["latitude-jepsen", "--time", "soon"]).is_err());
+    }
+
+    #[test]
+    fn soak_changes_only_the_defaults() {
+        let parse = |line: &str| Args::try_parse_from(line.split(' ')).unwrap();
+        let soak = parse("latitude-jepsen --soak --rate 9 --start-flag --memory=1GiB");
+        assert_eq!(soak.workloads(), Workload::value_variants());
+        assert_eq!((soak.faults(), soak.time.as_secs(), soak.rate), (Fault::ALL.to_vec(), 3600, 9));
+        assert_eq!(soak.start_flags()[..2], ["--memory=1GiB", "--cache-size=8MiB"]);
+        let plain = parse("latitude-jepsen");
+        assert_eq!(plain.workloads(), [Workload::Mixed]);
+        assert!(plain.start_flags().is_empty());
     }
 
     #[test]

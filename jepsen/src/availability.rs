@@ -19,7 +19,7 @@ use crate::nemesis::Fault;
 use crate::raw::{self, Raw};
 use crate::target::{Target, eventually};
 
-const KEYSPACE: &str = "availability";
+pub(crate) const KEYSPACE: &str = "availability";
 /// The time between two requests of a probe.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The timeout for the calls that prepare the probes.
@@ -73,7 +73,7 @@ impl Probes {
     ) -> Result<Self> {
         let mut nodes = Vec::new();
         for (name, address) in target.nodes() {
-            let raw = Raw::to(address)?;
+            let raw = Raw::over(target.net(), address)?;
             let hello = raw.client().hello(wire::HelloRequest::default()).await?;
             nodes.push(Node { name: name.clone(), id: hello.into_inner().node, raw });
         }

@@ -5,17 +5,21 @@
 //!   otherwise  all on loopback, with a proxy between regions: regions can be separated
 //! ```
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use latitude_client::Client;
-use latitude_testbed::{AP, Cluster, ClusterBuilder, EU, Hosts, RoundTrips, US};
+use latitude_client::{Client, Net, Tcp, Tls};
+use latitude_testbed::{AP, Certs, Cluster, ClusterBuilder, EU, Hosts, RoundTrips, US};
+use tokio::time::Instant;
 
 use crate::lossy_net::LossyNet;
+use crate::nemesis::Fault;
 use crate::target::Target;
+use crate::usage::Sample;
 
 /// The regions, in the order in which nodes are assigned to them.
 pub const REGIONS: [&str; 3] = [EU, US, AP];
@@ -40,6 +44,8 @@ pub struct ClusterSpec {
     pub hosts: Option<Hosts>,
     /// Whether each store gets a dedicated disk.
     pub has_disks: bool,
+    /// Whether nodes and clients use TLS. The certificates are valid only on loopback.
+    pub has_tls: bool,
     /// The library that makes syncs fail and clocks drift.
     pub preload: Option<PathBuf>,
     /// Injects a bug that the checks must find: all nodes skip their syncs shortly before a power failure.
@@ -63,6 +69,11 @@ pub struct Bed {
     pub(crate) lossy_net: LossyNet,
     /// Whether the kernel can drop a share of the packets.
     pub(crate) can_lose: bool,
+    /// The faults that runs have injected so far.
+    pub injected: Vec<Fault>,
+    /// The resources that each node used between faults, by its name.
+    pub usage: BTreeMap<String, Vec<Sample>>,
+    started: Instant,
 }
 
 /// A pending upgrade. Nodes start through a symbolic link to their binary.
@@ -88,7 +99,7 @@ impl Bed {
             }
             None => (spec.binary, None),
         };
-        let builder = ClusterBuilder::new(binary, spec.dir)
+        let builder = ClusterBuilder::new(&binary, &spec.dir)
             .nodes_in(&of_nodes)
             .flags(spec.flags)
             .wan(RoundTrips::published());
@@ -101,9 +112,17 @@ impl Bed {
             Some(library) => builder.preload(library),
             None => builder,
         };
+        let (builder, net) = if spec.has_tls {
+            fs::create_dir_all(&spec.dir)?;
+            let certs = Certs::make(&binary, &spec.dir, &[]).await?;
+            let tls = Tls::client(certs.authority(), Some(certs.client("root")))?;
+            (builder.certs(&certs), Arc::new(tls) as Arc<dyn Net>)
+        } else {
+            (builder, Arc::new(Tcp) as Arc<dyn Net>)
+        };
         let cluster = builder.start().await?;
-        let lossy_net = LossyNet::default();
-        let target = target(&cluster, &regions, &lossy_net);
+        let lossy_net = LossyNet::over(Arc::clone(&net));
+        let target = target(&cluster, &regions, &lossy_net).with_net(net);
         let can_lose = match cluster.hosts() {
             Some(hosts) => hosts.can_lose(cluster.node(0).name()).await,
             None => false,
@@ -117,7 +136,18 @@ impl Bed {
             damaged: None,
             lossy_net,
             can_lose,
+            injected: Vec::new(),
+            usage: BTreeMap::new(),
+            started: Instant::now(),
         })
+    }
+
+    /// Adds a sample of each running node to [`Bed::usage`].
+    pub(crate) async fn sample_usage(&mut self) {
+        for node in self.cluster.nodes() {
+            let sample = Sample::take(node, self.started.elapsed()).await;
+            self.usage.entry(node.name().to_owned()).or_default().extend(sample);
+        }
     }
 
     /// Whether the nodes still run the older release.

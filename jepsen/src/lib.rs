@@ -15,6 +15,7 @@
 mod availability;
 mod bank;
 pub mod bed;
+pub mod bulk;
 pub mod edn;
 pub mod judge;
 pub mod load;
@@ -26,6 +27,7 @@ pub mod report;
 pub mod run;
 mod run_dir;
 pub mod target;
+pub mod usage;
 
 pub use load::{Load, Workload};
 pub use run_dir::RunDir;

@@ -181,7 +181,7 @@ impl Load {
     pub fn watch_nodes(&mut self, target: &Target, pause: Duration) -> Result<()> {
         let workload = self.shared.workload;
         for (name, address) in target.nodes() {
-            let raw = Raw::to(address)?;
+            let raw = Raw::over(target.net(), address)?;
             for &level in workload.levels() {
                 let role = Role {
                     transport: Transport::Node(raw.clone(), WATCH_TIMEOUT),
@@ -203,7 +203,7 @@ impl Load {
     /// # Errors
     /// If the address is invalid.
     pub fn add_readers_of(&mut self, address: std::net::SocketAddr, readers: u64) -> Result<()> {
-        let raw = Raw::to(address)?;
+        let raw = Raw::over(self.shared.target.net(), address)?;
         for at in 0..readers {
             let role = Role {
                 transport: Transport::Node(raw.clone(), QUEUED_TIMEOUT),

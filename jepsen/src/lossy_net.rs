@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use latitude_rpc::net::{Connection, Incoming, Net, Tcp};
+use latitude_rpc::net::{Connection, Incoming, Net};
 use tokio::io::{AsyncRead, ReadBuf, ReadHalf};
 use tokio::time::Instant;
 
@@ -21,8 +21,11 @@ const REFUSED_FOR: Duration = Duration::from_millis(200);
 type Pending<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
 
 /// A network that can drop replies. Clones share their state.
-#[derive(Clone, Default)]
-pub(crate) struct LossyNet(Arc<Mutex<State>>);
+#[derive(Clone)]
+pub(crate) struct LossyNet {
+    inner: Arc<dyn Net>,
+    state: Arc<Mutex<State>>,
+}
 
 #[derive(Default)]
 struct State {
@@ -33,6 +36,10 @@ struct State {
 }
 
 impl LossyNet {
+    pub(crate) fn over(inner: Arc<dyn Net>) -> Self {
+        Self { inner, state: Arc::default() }
+    }
+
     /// Drops one in every `count` incoming reads, and breaks its connection. `None` drops nothing.
     pub(crate) fn lose_every(&self, count: Option<u64>) {
         self.lock().lose_every = count;
@@ -50,7 +57,7 @@ impl LossyNet {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -62,13 +69,13 @@ impl Net for LossyNet {
             if is_refused {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
-            let (from, to) = tokio::io::split(Tcp.dial(&address).await?);
+            let (from, to) = tokio::io::split(net.inner.dial(&address).await?);
             Ok(Connection::new(tokio::io::join(Reader { from: Some(from), net, address }, to)))
         })
     }
 
     fn listen(&self, address: &str) -> Pending<(String, Incoming)> {
-        Tcp.listen(address)
+        self.inner.listen(address)
     }
 }
 
@@ -100,6 +107,7 @@ impl AsyncRead for Reader {
 
 #[cfg(test)]
 mod tests {
+    use latitude_rpc::net::Tcp;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -108,7 +116,7 @@ mod tests {
     #[tokio::test]
     async fn the_request_arrives_and_its_reply_does_not() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let net = LossyNet::default();
+        let net = LossyNet::over(Arc::new(Tcp));
         let mut client = net.dial(&listener.local_addr().unwrap().to_string()).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         for (every, reply) in [(None, Some(2)), (Some(1), None)] {

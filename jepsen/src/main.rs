@@ -4,6 +4,7 @@
 
 mod args;
 mod machine;
+mod soak;
 mod verdict;
 
 use std::fs::{self, File};
@@ -18,7 +19,7 @@ use latitude_jepsen::bed::{Bed, ClusterSpec};
 use latitude_jepsen::judge::{Finding, judge, worst};
 use latitude_jepsen::nemesis::Fault;
 use latitude_jepsen::run::{Plan, RunResult, WorkloadResult, run};
-use latitude_jepsen::{RunDir, Target, edn, report};
+use latitude_jepsen::{RunDir, Target, Workload, bulk, edn, report};
 use latitude_testbed::enter_own_network;
 
 use crate::args::Args;
@@ -78,9 +79,13 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         }
     };
     let mut plan = Plan {
-        workloads: args.workload.clone(),
+        workloads: args.workloads(),
         faults: args.faults(),
+        first_faults: Vec::new(),
         ranges: args.ranges,
+        probe_ranges: args.soak.then_some(bulk::RANGES),
+        watched: Some(Workload::Mixed)
+            .filter(|mixed| args.soak && args.workloads().contains(mixed)),
         time: args.time,
         fault_time: args.fault_time,
         quiet_time: args.quiet_time,
@@ -118,6 +123,14 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
             names(plan.workloads.iter().map(ToString::to_string).collect()),
             names(plan.faults.iter().map(|fault| fault.name()).collect())
         );
+    }
+    if let Some(mut bed) = bed.take_if(|_| args.soak) {
+        let finding = Box::pin(soak::soak(args, &mut bed, &plan)).await?;
+        drop(bed);
+        if let Some(temporary) = temporary.filter(|_| finding == Finding::Holds) {
+            temporary.discard();
+        }
+        return Ok(finding);
     }
     let RunResult { results, recovered, available } =
         run(&target, bed.as_mut(), &plan, &mut |line| println!("{line}")).await?;
@@ -170,11 +183,13 @@ async fn start_cluster(args: &Args, dir: &Path, has_hosts: bool) -> Result<Bed> 
         dir: dir.join("cluster"),
         nodes: usize::from(args.nodes),
         regions: usize::from(args.regions.min(args.nodes)),
-        hosts,
+        // Only the proxy on loopback adds delay.
+        hosts: hosts.filter(|_| !args.soak),
         has_disks,
+        has_tls: args.soak,
         preload,
         skips_syncs: args.skip_syncs,
-        flags: args.start_flag.clone(),
+        flags: args.start_flags(),
     };
     Bed::start(spec).await
 }

@@ -139,6 +139,27 @@ impl Fault {
         matches!(self, Self::Sync | Self::SlowDisk | Self::Drift | Self::Jump)
     }
 
+    /// Whether it may restart or add a node.
+    pub fn starts_process(self) -> bool {
+        matches!(
+            self,
+            Self::Kill
+                | Self::KillAll
+                | Self::Clock
+                | Self::Join
+                | Self::Decommission
+                | Self::Rolling
+                | Self::Upgrade
+                | Self::Wipe
+                | Self::Power
+                | Self::Full
+                | Self::Sync
+                | Self::Flip
+                | Self::Truncate
+                | Self::OldCopy
+        )
+    }
+
     /// Whether it separates nodes from each other.
     pub fn is_partition(self) -> bool {
         matches!(

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use latitude_client::{Error, Tcp};
+use latitude_client::{Error, Net, Tcp};
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_rpc::pb::v1::latitude_client::LatitudeClient;
@@ -27,8 +27,13 @@ impl Raw {
     /// # Errors
     /// If the address is invalid.
     pub fn to(address: impl Display) -> Result<Self> {
+        Self::over(Arc::new(Tcp), address)
+    }
+
+    /// The same as [`Raw::to`] on another network, such as TLS.
+    pub(crate) fn over(network: Arc<dyn Net>, address: impl Display) -> Result<Self> {
         let timeout = std::time::Duration::from_secs(5);
-        Ok(Self { channel: net::channel(Arc::new(Tcp), &address.to_string(), timeout)? })
+        Ok(Self { channel: net::channel(network, &address.to_string(), timeout)? })
     }
 
     /// The channel, for other calls.

@@ -31,6 +31,9 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 /// A recovery that takes longer than this gets its own line in the output.
 const SLOW_RECOVERY: Duration = Duration::from_secs(10);
 
+/// The time between two samples of resource usage in a run without faults.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The timeout of one split request.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,8 +44,14 @@ pub struct Plan {
     pub workloads: Vec<Workload>,
     /// The faults to inject, one at a time in random order. May be empty.
     pub faults: Vec<Fault>,
+    /// The faults to inject once before those, also in random order.
+    pub first_faults: Vec<Fault>,
     /// The initial number of ranges in each keyspace.
     pub ranges: u32,
+    /// The number of ranges in an existing keyspace for the availability probes. `None`: the run creates one.
+    pub probe_ranges: Option<u32>,
+    /// The only workload with clients that watch single nodes. `None`: every workload has them.
+    pub watched: Option<Workload>,
     /// The duration of the load. The last fault ends within it.
     pub time: Duration,
     /// How long each fault lasts.
@@ -103,7 +112,10 @@ pub async fn run(
     for &workload in &plan.workloads {
         create_keyspace(target.any(), workload, plan.ranges).await?;
     }
-    if bed.is_some() && plan.faults.iter().copied().any(availability::applies_to) {
+    if bed.is_some()
+        && plan.probe_ranges.is_none()
+        && plan.faults.iter().copied().any(availability::applies_to)
+    {
         availability::create_keyspace(target, plan.ranges).await?;
     }
     let started = Instant::now();
@@ -115,7 +127,9 @@ pub async fn run(
         };
         let file = plan.dir.join(format!("{workload}.jsonl"));
         let mut load = Load::start(target, workload, size, started, &file)?;
-        load.watch_nodes(target, plan.watch_every)?;
+        if plan.watched.is_none_or(|watched| watched == workload) {
+            load.watch_nodes(target, plan.watch_every)?;
+        }
         loads.push(load);
     }
     let until = started + plan.time;
@@ -125,8 +139,13 @@ pub async fn run(
             Some(bed) if !plan.faults.is_empty() => {
                 inject_faults(bed, plan, &mut loads, &mut available, until, started, progress).await
             }
-            _ => {
-                sleep_until(until).await;
+            mut bed => {
+                while Instant::now() < until {
+                    if let Some(bed) = &mut bed {
+                        bed.sample_usage().await;
+                    }
+                    sleep_until(until.min(Instant::now() + SAMPLE_INTERVAL)).await;
+                }
                 Ok(Finding::Holds)
             }
         }
@@ -185,7 +204,8 @@ async fn inject_faults(
     progress: &mut dyn FnMut(String),
 ) -> Result<Finding> {
     let mut random = SmallRng::seed_from_u64(plan.seed);
-    let (mut left, mut made): (Vec<Fault>, Vec<Fault>) = (Vec::new(), Vec::new());
+    let (mut left, mut made) = (plan.first_faults.clone(), Vec::new());
+    Fault::shuffle(&mut left, &mut random);
     let mut recovered = Finding::Unknown("the run was too short for any fault".to_owned());
     let mut late = Vec::new();
     let now = || format!("{:>4} s", started.elapsed().as_secs());
@@ -195,6 +215,7 @@ async fn inject_faults(
         if let Some(stopped) = bed.stopped().await {
             return Ok(Finding::Broken(stopped));
         }
+        bed.sample_usage().await;
         let fits =
             |fault: &Fault| Instant::now() + fault.time(plan.fault_time) + plan.quiet_time <= until;
         left.retain(fits);
@@ -210,8 +231,8 @@ async fn inject_faults(
         let mut probes = None;
         // Older releases do not keep the promise.
         if availability::applies_to(fault) && !bed.is_old() {
-            match Probes::before_fault(bed.target(), plan.ranges, plan.served_within, started).await
-            {
+            let ranges = plan.probe_ranges.unwrap_or(plan.ranges);
+            match Probes::before_fault(bed.target(), ranges, plan.served_within, started).await {
                 Ok(ready) => probes = Some(ready),
                 Err(error) => return Ok(Finding::Broken(format!("before {name}: {error:#}"))),
             }
@@ -219,6 +240,7 @@ async fn inject_faults(
         let nodes =
             fault.begin(bed, &mut random).await.with_context(|| format!("cannot inject {name}"))?;
         progress(format!("{}  {name}: {}", now(), nodes.join(", ")));
+        bed.injected.push(fault);
         note(loads, &name, "start", &nodes)?;
         let deduplicated: u64 = loads.iter().map(Load::deduplicated).sum();
         let ended = async {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use latitude_client::{Client, RangeId, wire};
+use latitude_client::{Client, Net, RangeId, Tcp, wire};
 use tokio::time::{Instant, sleep};
 
 /// The time between two attempts.
@@ -22,6 +22,7 @@ pub struct Target {
     nodes: Vec<(String, String)>,
     /// The number of live [`LocalWritePause`] guards.
     pauses: Arc<AtomicUsize>,
+    net: Arc<dyn Net>,
 }
 
 /// A guard that pauses the local writes of all loads until it is dropped.
@@ -38,7 +39,17 @@ impl Target {
     /// Creates a target from a client per region. Panics if there is no client.
     pub fn new(clients: Vec<(String, Client)>, nodes: Vec<(String, String)>) -> Self {
         assert!(!clients.is_empty(), "a target needs at least one client");
-        Self { clients, nodes, pauses: Arc::default() }
+        Self { clients, nodes, pauses: Arc::default(), net: Arc::new(Tcp) }
+    }
+
+    /// Replaces plain TCP as the network for further connections.
+    pub(crate) fn with_net(self, net: Arc<dyn Net>) -> Self {
+        Self { net, ..self }
+    }
+
+    /// The network for further connections to the nodes.
+    pub(crate) fn net(&self) -> Arc<dyn Net> {
+        Arc::clone(&self.net)
     }
 
     /// Discovers the nodes and regions of a running cluster.

@@ -47,8 +47,7 @@ pub(crate) fn conclude(
         let check = Check { name: "served during faults", finding: worst(available).clone() };
         checks.push(("cluster".to_owned(), vec![check]));
     }
-    let worst = worst(checks.iter().flat_map(|(_, checks)| checks)).clone();
-    Verdict { worst, checks }
+    Verdict::new(checks)
 }
 
 /// Whether every level was served at every node soon after each fault.
@@ -96,6 +95,11 @@ fn enough(figures: &Figures) -> Finding {
 }
 
 impl Verdict {
+    pub(crate) fn new(checks: Vec<(String, Vec<Check>)>) -> Self {
+        let worst = worst(checks.iter().flat_map(|(_, checks)| checks)).clone();
+        Self { worst, checks }
+    }
+
     /// The verdict for a report.
     pub(crate) fn word(&self) -> report::Verdict {
         match self.worst {

@@ -22,6 +22,7 @@ async fn all_links_between_regions_are_thin_until_the_fault_ends() {
         regions: 3,
         hosts: None,
         has_disks: false,
+        has_tls: false,
         preload: None,
         skips_syncs: false,
         flags: Vec::new(),

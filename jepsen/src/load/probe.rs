@@ -39,7 +39,7 @@ pub async fn unserved(
     let deadline = Instant::now() + within;
     let mut probes = JoinSet::new();
     for (name, address) in target.nodes() {
-        let transport = Transport::Node(Raw::to(address)?, ATTEMPT_TIMEOUT);
+        let transport = Transport::Node(Raw::over(target.net(), address)?, ATTEMPT_TIMEOUT);
         for &level in workload.levels() {
             for (kind, op) in LETTERS.iter().flat_map(|first| operations(workload, *first, tag)) {
                 let (transport, what) =

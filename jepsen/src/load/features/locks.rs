@@ -29,7 +29,7 @@ const WAIT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
 
 pub(super) async fn compete(mut actor: Actor) -> Result<()> {
-    let own_net = LossyNet::default();
+    let own_net = LossyNet::over(actor.shared.target.net());
     let seeds = actor.shared.target.nodes().iter().map(|(_, address)| address);
     let client =
         Client::builder().net(Arc::new(own_net.clone())).seeds(seeds).region(&actor.region);
