@@ -16,6 +16,7 @@ mod archive;
 mod cargo;
 mod compare;
 mod console;
+mod figures;
 mod fuzz;
 mod graph;
 mod packages;
@@ -73,6 +74,11 @@ cargo xtask <verb>
                 if a ratio is below its floor in benches/floors.toml. `--latitude PATH` measures
                 that program instead of building one. `--rounds N` (5) and `--seconds N` (4) set
                 the length; `--etcd PATH` and `--redis PATH` name the peers.
+  figures       Measure a release build beside etcd, and write the tables and the chart of
+                docs/performance.md, and benches/floors.toml. Keeps the output of each part in
+                `--dir DIR` (target/figures), and measures only the missing parts, or those of
+                `--only NAMES`. `--latitude PATH` and `--etcd PATH` name the programs.
+                `--rounds N` (3), `--seconds N` (2) and `--rows N` (1000000) set the size.
 
   jepsen [args] Build the database and the fault harness in release mode, and run the harness.
                 Without arguments it runs 64 ranges with wide-area delay for three minutes, then most
@@ -117,7 +123,16 @@ fn main() -> ExitCode {
 fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
     let takes_args = matches!(
         verb,
-        "test" | "demo" | "bench" | "compare" | "jepsen" | "sim" | "planted" | "fuzz" | "release"
+        "test"
+            | "demo"
+            | "bench"
+            | "compare"
+            | "figures"
+            | "jepsen"
+            | "sim"
+            | "planted"
+            | "fuzz"
+            | "release"
     );
     ensure!(takes_args || args.is_empty(), "takes no arguments, got `{}`", args.join(" "));
     match verb {
@@ -129,6 +144,7 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
         "bench" => run::bench(&args),
         "pgo" => pgo::build().map(drop),
         "compare" => compare::compare(&args),
+        "figures" => figures::figures(&args),
         "jepsen" => run::jepsen(&args),
         "sim" => sim::sim(&args),
         "planted" => planted::planted(&args),

@@ -1,0 +1,267 @@
+//! Renders the tables of the page. A figure in which Latitude loses to etcd is bold.
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use super::rows::{CPU, Pair, RATE, REGIONS, Rows, Spread};
+
+type Render = fn(&Rows) -> Result<String>;
+
+/// Each table with the name of its markers.
+pub(super) const ALL: [(&str, Render); 10] = [
+    ("regions", regions),
+    ("throughput", throughput),
+    ("ranges", ranges),
+    ("transactions", transactions),
+    ("http", http),
+    ("coordination", coordination),
+    ("large", large),
+    ("outages", outages),
+    ("overload", overload),
+    ("commands", commands),
+];
+
+const P50: &str = "/latency_ms/p50";
+const P99: &str = "/latency_ms/p99";
+
+/// A line's title, and the part, workload and number of ranges of its rounds.
+type Case = (&'static str, &'static str, &'static str, u32);
+
+fn regions(rows: &Rows) -> Result<String> {
+    let mut lines = Vec::new();
+    for first in rows.select(json!({ "kind": "wide_area_cost", "region": REGIONS[0] }))?.0 {
+        let costs =
+            rows.select(json!({ "kind": "wide_area_cost", "operation": first["operation"] }))?;
+        let latitude = by_region(&costs, |row| {
+            let loses = row["etcd"].is_number() && row["latitude"].as_f64() > row["etcd"].as_f64();
+            bold_if(loses, cell(row, "/latitude"))
+        });
+        let etcd = if first["etcd"].is_null() {
+            String::new()
+        } else {
+            by_region(&costs, |row| cell(row, "/etcd"))
+        };
+        lines.push(format!("{} | {latitude} | {etcd}", cells(&first, &["/operation", "/unit"])));
+    }
+    let local = rows.select(json!({ "kind": "wide_area" }))?;
+    for (index, near) in local.0[0]["near"].as_array().into_iter().flatten().enumerate() {
+        let medians = by_region(&local, |row| cell(&row["near"][index], "/far_apart_ms/p50"));
+        lines.push(format!("{}, median | ms | {medians} | ", cell(near, "/operation")));
+    }
+    Ok(table("from eu / us / ap | unit | Latitude | etcd", lines))
+}
+
+fn by_region(rows: &Rows, figure: impl Fn(&Value) -> String) -> String {
+    rows.0.iter().map(figure).collect::<Vec<_>>().join(" / ")
+}
+
+fn throughput(rows: &Rows) -> Result<String> {
+    let mut lines = Vec::new();
+    for (title, part, workload) in [
+        ("strict put", "strict", "put"),
+        ("causal put", "causal", "put"),
+        ("strict get", "strict", "get"),
+        ("strict put, one client", "single", "put"),
+        ("YCSB A: half are updates", "ycsb", "a"),
+        ("YCSB B: 95 % reads", "ycsb", "b"),
+        ("YCSB C: only reads", "ycsb", "c"),
+        ("YCSB D: reads of new records", "ycsb", "d"),
+        ("YCSB E: short scans", "ycsb", "e"),
+        ("YCSB F: read, modify, write", "ycsb", "f"),
+    ] {
+        let one = rows.pair(part, workload, 1)?;
+        let many = if part == "single" {
+            String::new()
+        } else {
+            rate_ratio(&rows.pair(part, workload, 64)?)?
+        };
+        lines.push(format!(
+            "{title} | {} | {} | {many}",
+            number(one.etcd.median(RATE)?),
+            rate_ratio(&one)?
+        ));
+    }
+    Ok(table("workload | etcd, per second | ratio, 1 range | ratio, 64 ranges", lines))
+}
+
+fn ranges(rows: &Rows) -> Result<String> {
+    let (one, mut lines) = (rows.rounds("ranges", "put", Some(1))?, Vec::new());
+    for count in [1, 64, 1024] {
+        let rounds = rows.rounds("ranges", "put", Some(count))?;
+        let (cpu, relative) = (rounds.median(CPU)?, rounds.ratio(&one, CPU)?.median);
+        let figures = [cpu, relative, rounds.median("/operations_per_entry")?].map(number);
+        lines.push(format!("{} | {}", grouped(count.into()), figures.join(" | ")));
+    }
+    Ok(table(
+        "ranges | CPU time of a strict put, µs | relative to one range | puts in a log entry",
+        lines,
+    ))
+}
+
+fn transactions(rows: &Rows) -> Result<String> {
+    let cases = [
+        ("transfer within a range", "transactions", "transfer", 1),
+        ("transfer across two ranges", "transactions", "transfer", 2),
+        ("contended, within a range", "transactions", "contended transfer", 1),
+        ("contended, across two ranges", "transactions", "contended transfer", 2),
+        ("order on one counter", "transactions", "order on one counter", 2),
+    ];
+    beside_etcd(rows, &cases)
+}
+
+fn http(rows: &Rows) -> Result<String> {
+    beside_etcd(rows, &[("put", "http", "put", 1), ("get", "http", "get", 1)])
+}
+
+fn coordination(rows: &Rows) -> Result<String> {
+    let cases = [
+        ("event at the leader", "watch", "leader", 1),
+        ("event at a follower", "watch", "follower", 1),
+        ("event at 1,000 watchers", "watch", "many", 1),
+        ("hand-over of a lock", "locks", "hand-over", 1),
+    ];
+    beside_etcd(rows, &cases)
+}
+
+fn beside_etcd(rows: &Rows, cases: &[Case]) -> Result<String> {
+    let mut lines = Vec::new();
+    for &(title, part, workload, ranges) in cases {
+        let pair = rows.pair(part, workload, ranges)?;
+        let both = |pointer: &str| -> Result<String> {
+            let (ours, theirs) = (pair.latitude.median(pointer)?, pair.etcd.median(pointer)?);
+            let loses = pointer != RATE && ours > theirs;
+            Ok(format!("{} / {}", bold_if(loses, number(ours)), number(theirs)))
+        };
+        // The writer sets the rate of events.
+        let ratio = if part == "watch" { String::new() } else { rate_ratio(&pair)? };
+        lines.push(format!(
+            "{title} | {} | {ratio} | {} | {}",
+            both(RATE)?,
+            both(P50)?,
+            both(P99)?
+        ));
+    }
+    Ok(table("Latitude / etcd | per second | ratio | median, ms | 99th percentile, ms", lines))
+}
+
+fn large(rows: &Rows) -> Result<String> {
+    let Rows(steps) = rows.select(json!({ "kind": "large" }))?;
+    let pointers = [
+        "/step",
+        "/seconds",
+        RATE,
+        P99,
+        "/debt_mb",
+        "/resident_mb",
+        "/disk_mb",
+        "/stalls",
+        "/errors",
+    ];
+    let header = "step | seconds | per second | 99th percentile, ms | compaction debt, MB | memory, MB | disk, MB | write stalls | failed";
+    Ok(table(header, steps.iter().map(|step| cells(step, &pointers) + &cell(step, "/failure"))))
+}
+
+fn outages(rows: &Rows) -> Result<String> {
+    let mut lines = Vec::new();
+    for level in ["strict", "causal"] {
+        let details = |step: &str, pointers: &[&str]| -> Result<String> {
+            let Rows(steps) = rows.select(json!({ "step": format!("{level}-{step}") }))?;
+            Ok(cells(&steps[0]["details"], pointers))
+        };
+        let outage = details("outage", &["/get_p99_ms", "/failed_gets", "/missed_mb"])?;
+        lines.push(format!(
+            "{level} | {outage} | {}",
+            details("return", &["/received_mb", "/snapshots"])?
+        ));
+    }
+    let header = "overwrites | other gets: 99th percentile, ms | failed gets | missed by the node, MB | received, MB | snapshots";
+    Ok(table(header, lines))
+}
+
+fn overload(rows: &Rows) -> Result<String> {
+    let Rows(phases) = rows.select(json!({ "kind": "overload" }))?;
+    let pointers =
+        ["/phase", "/offered_to_capacity", RATE, P99, "/elections", "/locks_lost", "/errors"];
+    let header = "phase | offered, times the capacity | successful per second | 99th percentile, ms | elections | locks lost | failed";
+    let table = table(header, phases.iter().map(|phase| cells(phase, &pointers)));
+    Ok(match phases.last().and_then(|phase| phase["normal_after_seconds"].as_u64()) {
+        Some(seconds) => format!("{table}\nLatency was normal {seconds} s after the overload.\n"),
+        None => format!("{table}\nLatency did not return to normal within the last phase.\n"),
+    })
+}
+
+fn commands(rows: &Rows) -> Result<String> {
+    let Rows(commands) = rows.select(json!({ "kind": "command" }))?;
+    let line = |row: &Value| {
+        format!(
+            "{} | `latitude bench {}`",
+            cells(row, &["/part", "/seconds"]),
+            cell(row, "/arguments")
+        )
+    };
+    Ok(table("part | seconds | command", commands.iter().map(line)))
+}
+
+fn table(header: &str, lines: impl IntoIterator<Item = String>) -> String {
+    let rule = "| --- ".repeat(header.split('|').count());
+    let mut table = format!("| {header} |\n{rule}|\n");
+    table.extend(lines.into_iter().map(|line| format!("| {line} |\n")));
+    table
+}
+
+fn cells(row: &Value, pointers: &[&str]) -> String {
+    pointers.iter().map(|pointer| cell(row, pointer)).collect::<Vec<_>>().join(" | ")
+}
+
+/// Empty if the row lacks the figure.
+fn cell(row: &Value, pointer: &str) -> String {
+    match row.pointer(pointer).unwrap_or(&Value::Null) {
+        Value::String(text) => text.clone(),
+        Value::Object(counts) => {
+            let counts = counts.iter().map(|(name, count)| format!("{} `{name}`", cell(count, "")));
+            counts.collect::<Vec<_>>().join(", ")
+        }
+        figure => {
+            figure.as_u64().map(grouped).or_else(|| figure.as_f64().map(number)).unwrap_or_default()
+        }
+    }
+}
+
+fn rate_ratio(pair: &Pair) -> Result<String> {
+    let Spread { min, median, max } = pair.latitude.ratio(&pair.etcd, RATE)?;
+    Ok(format!("{} ({min:.2} to {max:.2})", bold_if(median < 1.0, format!("{median:.2}"))))
+}
+
+fn bold_if(loses: bool, text: String) -> String {
+    if loses { format!("**{text}**") } else { text }
+}
+
+fn number(figure: f64) -> String {
+    if figure < 9.95 { format!("{figure:.1}") } else { grouped(figure.round() as u64) }
+}
+
+fn grouped(count: u64) -> String {
+    match count / 1000 {
+        0 => count.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands), count % 1000),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lower_rate_and_a_higher_latency_than_those_of_etcd_are_bold() {
+        let round = |ranges: Option<u32>, rate: u32, p50: f64, p99: f64| {
+            json!({
+                "part": "http", "kind": "http", "workload": "put", "ranges": ranges,
+                "operations_per_second": rate, "latency_ms": { "p50": p50, "p99": p99 },
+            })
+        };
+        let rows = Rows(vec![round(Some(1), 502, 1.26, 30.4), round(None, 1004, 2.0, 9.96)]);
+        let table = beside_etcd(&rows, &[("put", "http", "put", 1)]).unwrap();
+        let line = "| put | 502 / 1,004 | **0.50** (0.50 to 0.50) | 1.3 / 2.0 | **30** / 10 |";
+        assert_eq!(table.lines().last(), Some(line));
+    }
+}
