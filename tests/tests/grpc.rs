@@ -1,15 +1,22 @@
 //! Runs the Python programs of `docs/guide/grpc.md` with Python's gRPC library, with and without `--adversary`.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::pin::pin;
+use std::process::Stdio;
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use latitude_tests::fixture::RunDir;
+use anyhow::{Context, Result, ensure};
+use latitude_tests::fixture::{RunDir, TIMEOUT};
 use latitude_tests::single::Single;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::Command;
+use tokio::time::timeout;
 
 const PAGE: &str = include_str!("../../docs/guide/grpc.md");
 const PROGRAMS: [&str; 3] = ["client.py", "features.py", "stream.py"];
 const PROTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto");
+/// The time limit of each Python process, long enough for pip on a busy machine.
+const PYTHON_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// `--adversary` makes the outcome of one write in fifty unknown, which the page's four writes rarely show. Each
 /// of these writes must succeed. A retry with a new id would find the key taken.
@@ -25,7 +32,7 @@ for _ in range(500):
 #[tokio::test(flavor = "multi_thread")]
 async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> {
     let dir = RunDir::new("grpc")?;
-    let python = match python_with_grpc(dir.path()) {
+    let python = match python_with_grpc(dir.path()).await {
         Ok(python) => python,
         // In CI everything that the program needs is available.
         Err(error) if std::env::var_os("CI").is_some_and(|ci| ci == "true") => return Err(error),
@@ -44,22 +51,24 @@ async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> 
     ensure!(programs.len() == PROGRAMS.len(), "the page lacks a program");
     let protoc = ["-m", "grpc_tools.protoc", "-I", PROTO, "--python_out=.", "--grpc_python_out=."];
     let files = ["types", "latitude"].map(|file| format!("{PROTO}/latitude/v1/{file}.proto"));
-    run(Command::new(&python).current_dir(dir.path()).args(protoc).args(files))?;
+    run(Command::new(&python).current_dir(dir.path()).args(protoc).args(files)).await?;
     for (store, flags) in [("plain", &[][..]), ("adversary", &["--adversary"])] {
         let node = Single::start(&dir.path().join(store), Single::free_address()?, flags)?;
         node.serves().await?;
         let address = node.address().to_string();
-        let run_python = |args: &[&str]| {
+        let run_python = async |args: &[&str]| {
             run(Command::new(&python).current_dir(dir.path()).args(args).arg(&address))
+                .await
+                .context(store)
         };
         for (name, after) in &programs {
-            let printed = run_python(&[name])?;
+            let printed = run_python(&[name]).await?;
             let printed: Vec<_> = printed.lines().map(|line| format!("`{line}`")).collect();
             let (last, first) = printed.split_last().context("it prints something")?;
             let sentence = format!("It prints {} and {last}.", first.join(", "));
             ensure!(after.contains(&sentence), "{store}: the page does not say: {sentence}");
         }
-        run_python(&["-c", MANY_WRITES])?;
+        run_python(&["-c", MANY_WRITES]).await?;
         node.stop().await?;
     }
     dir.discard();
@@ -67,28 +76,36 @@ async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> 
 }
 
 /// Creates a Python environment with the packages that the page installs, or returns why that failed.
-fn python_with_grpc(dir: &Path) -> Result<PathBuf> {
+async fn python_with_grpc(dir: &Path) -> Result<PathBuf> {
     let home = dir.join("python");
-    run(Command::new("python3").args(["-m", "venv"]).arg(&home))?;
+    run(Command::new("python3").args(["-m", "venv"]).arg(&home)).await?;
     let python = home.join("bin").join("python");
     let (_, packages) = PAGE.split_once("pip install ").context("the page installs something")?;
     let packages = packages.lines().next().unwrap_or_default().split_whitespace();
     let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
-    run(Command::new(&python).args(install).args(packages))?;
+    run(Command::new(&python).args(install).args(packages)).await?;
     Ok(python)
 }
 
-/// Runs a command that must succeed. Returns its output.
-fn run(command: &mut Command) -> Result<String> {
-    let output = command.stdin(Stdio::null()).output();
-    let output = output.with_context(|| format!("{command:?} cannot be run"))?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if !output.status.success() {
-        bail!(
-            "{command:?}: {}, {text}, {}",
-            output.status,
-            String::from_utf8_lossy(&output.stderr)
-        );
-    }
-    Ok(text)
+/// Runs Python, which must succeed in time. Returns its output. After a hang, the error has the stack of each thread.
+async fn run(command: &mut Command) -> Result<String> {
+    let command_line = format!("{:?}", command.as_std());
+    command.env("PYTHONFAULTHANDLER", "1").env("PYTHONUNBUFFERED", "1").kill_on_drop(true);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = command.spawn().with_context(|| format!("{command_line} cannot be run"))?;
+    let pid = child.id().and_then(|id| Pid::from_raw(id as i32)).context("Python has no pid")?;
+    let mut exit = pin!(child.wait_with_output());
+    let (output, failure) = match timeout(PYTHON_TIMEOUT, &mut exit).await {
+        Ok(output) => (output?, format!("{command_line} failed")),
+        Err(_) => {
+            let failure = format!("{command_line} did not exit within {PYTHON_TIMEOUT:?}");
+            // The fault handler prints the stacks at this signal.
+            kill_process(pid, Signal::ABORT).context(failure.clone())?;
+            (timeout(TIMEOUT, exit).await.context(failure.clone())??, failure)
+        }
+    };
+    let (stdout, stderr) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success(), "{failure}: {}\n{stdout}{stderr}", output.status);
+    Ok(stdout.into_owned())
 }
