@@ -36,7 +36,13 @@ impl Bulk {
     /// # Errors
     /// If a request fails.
     pub async fn write(target: &Target, megabytes: u16) -> Result<Self> {
-        create_keyspace(target, RANGES).await?;
+        if let Err(error) = create_keyspace(target, RANGES).await {
+            // On a busy machine, the elections outlast the call. The writes below wait for them.
+            let cause = error.downcast_ref::<latitude_client::Error>();
+            if !cause.is_some_and(latitude_client::Error::may_have_applied) {
+                return Err(error);
+            }
+        }
         let rows = (1 << 20) / VALUE_BYTES * u32::from(megabytes);
         let bulk = Self { target: target.clone(), rows };
         let put = |keyspace: Keyspace, row| async move {
