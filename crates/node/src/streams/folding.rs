@@ -434,3 +434,28 @@ impl Streams {
         segments
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use latitude_range::Overlay;
+    use latitude_types::KeySpan;
+
+    use super::super::testing::{HERE, origins};
+    use super::*;
+
+    #[test]
+    fn a_stopped_fold_resets_the_cursor_while_another_is_in_flight() {
+        let (range, end) = (RangeId(7), Timestamp(5));
+        let (origins, mut needed) = (origins(range, &[(HERE, 0)]), OriginTimestamps::default());
+        needed.advance(HERE, end);
+        for (reach, behind) in [(Reach::Whole, None), (Reach::Part, Some(HERE))] {
+            let mut folds = FoldState { in_flight: 2, ..FoldState::default() };
+            let (span, overlay) = (KeySpan::all(), Overlay::default());
+            folds.cursor.next(&origins, &span, &overlay, |_| Some(end), &needed, BYTES_MAX);
+            let mut ranges = BTreeMap::from([(range, folds)]);
+            let outcome = Outcome::Fold { range, bytes: 1, took: PAUSE, result: Ok(reach) };
+            settle(&mut ranges, outcome, Duration::ZERO);
+            assert_eq!(ranges[&range].cursor.behind(&origins, &needed), behind);
+        }
+    }
+}
