@@ -340,7 +340,8 @@ fn steps_follow_the_ranges_that_split_while_they_travel() {
 fn a_stuck_transaction_is_reported_and_delays_only_log_writes_to_its_keys() {
     play(regions(8), led_by_n1(), async |script| {
         let range = get_stuck(script).await?;
-        sleep(11 * SECOND).await;
+        // Without its record, the range would be quiet by then.
+        sleep(45 * SECOND).await;
         let admin = script.host.client.admin();
         ensure!(admin.transactions().await?.transactions.len() == 1, "the range has become quiet");
         let locked = script.strict().with_timeout(3 * SECOND).add("a", 10).await;
