@@ -130,6 +130,8 @@ fn a_snapshot_that_takes_long_to_install_is_sent_once() {
     };
     cluster.isolate(3);
     write(&mut cluster, 0, 400, 1);
+    // The leader purges no entry of an append in flight. Once that has failed, only a snapshot helps.
+    cluster.run_for(Duration::from_secs(30)).unwrap();
     let installed = cluster.snapshots_installed();
     cluster.slow_disk(3, Duration::from_secs(2));
     cluster.heal();
