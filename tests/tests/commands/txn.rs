@@ -19,6 +19,9 @@ const COMMANDS: &str = "\
 2 txn --put c=3 --in stock --put bike=9 => TYPE_MISMATCH
 2 txn --put c=3 --in missing --put bike=9 => KEYSPACE_UNKNOWN
 2 txn --put c=3 --in stock --add bike=1 --level causal => LEVEL_NOT_FOR_CONDITION
+0 admin keyspace create shows --group /
+2 txn -k shows --put 7/a=li --put 8/a=li => NOT_ONE_GROUP
+0 txn --in shows --if-absent 7/a --put 7/a=li --put 8/a=li
 1 get c => not found
 0 get a => bike
 0 ttl b => 7

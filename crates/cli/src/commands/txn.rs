@@ -31,7 +31,7 @@ writes nothing, names one that failed, and exits with 1.
 
 Repeat the flags as needed, up to 128 conditions and writes, with at most one write for each key. Changes of \
 different elements or fields of a key count as one write. The flags after --in apply to \
-that keyspace. A key ends at the first `=`. For keys that contain `=`, \
+that keyspace. Keys of several groups need --in. A key ends at the first `=`. For keys that contain `=`, \
 choose another --delimiter, or use --hex.
 
 Examples:
@@ -178,7 +178,19 @@ impl TxnArgs {
         // A transaction on one group also works in a cluster with older nodes.
         if self.in_keyspace.is_empty() && self.min.is_empty() && self.max.is_empty() {
             match handle.transact(parts[0].transaction.clone()).await {
-                Err(error) if error.reason == Reason::NotOneGroup => {}
+                Err(mut error) if error.reason == Reason::NotOneGroup => {
+                    // Scripts rely on this error to keep a transaction within its group.
+                    let name = parts[0].keyspace;
+                    let keyspaces = handle.client().admin().keyspaces().await?;
+                    let settings = keyspaces.iter().find(|listed| listed.name == name);
+                    if settings.is_some_and(|settings| !settings.group_separator.is_empty()) {
+                        error.message = format!(
+                            "{}; or put `--in {name}` before the keys to span groups",
+                            error.message
+                        );
+                        return Err(error);
+                    }
+                }
                 result => return Ok(result?.map(CommitOutcome::from)),
             }
         }
