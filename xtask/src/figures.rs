@@ -26,6 +26,8 @@ use crate::cargo::{output, root};
 use crate::run::build;
 
 const PAGE: &str = "docs/performance.md";
+/// The text of [`PAGE`], with a pair of markers for each table.
+const TEMPLATE: &str = include_str!("figures/page.template");
 const CHART: &str = "docs/images/regions.svg";
 const FLOORS: &str = "benches/floors.toml";
 
@@ -57,8 +59,6 @@ pub(crate) fn figures(args: &[String]) -> Result<()> {
     };
     let conditions = conditions(&latitude, &args.etcd)?;
     claim(&args.dir, &(digest(&latitude)? + &conditions))?;
-    let fill_page = |name: &str, text: &str| rewrite(PAGE, |page| fill(page, name, text));
-    fill_page("conditions", &conditions)?;
 
     let mut outcomes = Vec::new();
     for (name, template) in PARTS {
@@ -72,6 +72,8 @@ pub(crate) fn figures(args: &[String]) -> Result<()> {
     }
 
     let rows = Rows::load(&args.dir, &PARTS.map(|(name, _)| name))?;
+    rewrite(PAGE, |_| fill(TEMPLATE, "conditions", &conditions))?;
+    let fill_page = |name: &str, text: &str| rewrite(PAGE, |page| fill(page, name, text));
     for (name, render) in tables::ALL {
         // The table of another build must not remain on the page.
         let table = render(&rows).with_context(|| format!("the table `{name}`"));
@@ -227,6 +229,13 @@ fn fill(page: &str, name: &str, text: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_template_has_a_place_for_each_table() {
+        for (name, _) in tables::ALL {
+            assert!(fill(TEMPLATE, name, "a new table").unwrap().contains("a new table"));
+        }
+    }
 
     #[test]
     fn the_error_names_the_invalid_argument() {
