@@ -113,6 +113,7 @@ async fn a_node_serves_every_route() -> Result<()> {
     api.expect(403, "PUT /kv/default/k v", &[("x-forwarded-for", "192.0.2.1")]).await?;
     api.expect(413, &format!("PUT /kv/default/k {}", "v".repeat(2 << 20)), &[]).await?;
     Box::pin(keys_round_trip(&fixture, &api)).await?;
+    Box::pin(every_level_is_served(&api)).await?;
     Box::pin(conditions_and_retries(&api, &other)).await?;
     Box::pin(a_watch_resumes(&api, &other)).await?;
     Box::pin(the_examples_succeed(&api)).await?;
@@ -149,6 +150,21 @@ async fn keys_round_trip(fixture: &Fixture, api: &Api) -> Result<()> {
             scanned.reverse();
         }
         ensure!(scanned == keys.map(|(_, key)| key.to_vec()), "{scanned:?}");
+    }
+    Ok(())
+}
+
+async fn every_level_is_served(api: &Api) -> Result<()> {
+    let mut session =
+        api.send("GET /kv/default/k", &[]).await?.header("latitude-session").to_owned();
+    for level in ["strict", "sequential", "causal", "eventual"] {
+        let path = format!("/kv/default/level?level={level}");
+        for line in [format!("PUT {path} v"), format!("GET {path}")] {
+            let reply = api.expect(200, &line, &[("latitude-session", &session)]).await?;
+            reply.header("latitude-session").clone_into(&mut session);
+            let receipt: Value = serde_json::from_str(reply.header("latitude-receipt"))?;
+            ensure!(receipt["level_given"] == level, "{line}: {reply:?}");
+        }
     }
     Ok(())
 }
