@@ -158,7 +158,7 @@ fn warn_of_distance(cluster: &Cluster, too_far: &mut BTreeSet<NodeId>) {
 }
 
 /// The longest round trip in which a heartbeat is acknowledged in time.
-fn round_trip_planned(host: &Host) -> Duration {
+pub(super) fn round_trip_planned(host: &Host) -> Duration {
     interval(host) / 2
 }
 

@@ -24,12 +24,14 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Cluster;
 use crate::cluster::catalog;
 use crate::cluster::discovery::unary_peer;
+use crate::cluster::liveness::round_trip_planned;
 use crate::cluster::startup::StartupPhase;
 use crate::host::Host;
 
 /// How often the wall clock is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// A request may take this long, or this many planned round trips: TCP and TLS need one each before it.
+const REQUEST_TIMEOUT: (Duration, u32) = (Duration::from_secs(1), 4);
 /// How long a starting node waits for the clocks of a majority. After that it serves as far as it can without
 /// one.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,11 +45,14 @@ pub(crate) async fn settle(cluster: &Cluster) {
     let others = others_in_store(cluster);
     let (clock, size) = (cluster.host.clock.hybrid(), others.len() + 1);
     let began = Instant::now();
+    let mut last = LastVerdict::default();
     loop {
         let reported = read_peer_clocks(&cluster.host, &others).await;
         // This incarnation has issued no timestamp yet, so it can start from the current wall clock.
         clock.set_physical_us(clock.wall_us());
-        match check_wall_clock(&reported, size, clock.max_offset() / 2) {
+        let limit = clock.max_offset() / 2;
+        let wall_at_start_us = clock.wall_us() as i64 - began.elapsed().as_micros() as i64;
+        match last.update(check_wall_clock(&reported, size, limit), wall_at_start_us, limit) {
             WallVerdict::Wrong { ahead_us } => {
                 let why = format!(
                     "this host's clock is {} those of most nodes",
@@ -85,6 +90,35 @@ pub(crate) async fn settle(cluster: &Cluster) {
              clock catches up"
         );
         wait(cluster, why, CHECK_INTERVAL).await;
+    }
+}
+
+/// Remembers that a majority had another time, because a lost reply does not make a wrong clock right.
+#[derive(Default)]
+struct LastVerdict {
+    /// The time at which the check began, according to that majority.
+    majority_at_start_us: Option<i64>,
+}
+
+impl LastVerdict {
+    /// `wall_at_start_us` is the wall clock less the time since the check began. It changes only if the clock is set.
+    fn update(
+        &mut self,
+        verdict: WallVerdict,
+        wall_at_start_us: i64,
+        limit: Duration,
+    ) -> WallVerdict {
+        match verdict {
+            WallVerdict::Right => self.majority_at_start_us = None,
+            WallVerdict::Wrong { ahead_us } => {
+                self.majority_at_start_us = Some(wall_at_start_us.saturating_sub(ahead_us));
+            }
+            WallVerdict::Undecided => {}
+        }
+        self.majority_at_start_us
+            .map(|majority_us| wall_at_start_us.saturating_sub(majority_us))
+            .filter(|ahead_us| Duration::from_micros(ahead_us.unsigned_abs()) > limit)
+            .map_or(verdict, |ahead_us| WallVerdict::Wrong { ahead_us })
     }
 }
 
@@ -189,16 +223,18 @@ pub(crate) fn join(host: &Host, member: &IdentifyReply) {
 }
 
 async fn read_peer_clocks(host: &Host, others: &[NodeRecord]) -> Vec<PeerClocks> {
-    let sent = others.iter().map(|node| timeout(REQUEST_TIMEOUT, read_peer_clock(host, node)));
-    join_all(sent).await.into_iter().filter_map(|reported| reported.ok()?).collect()
+    let sent = others.iter().map(|node| read_peer_clock(host, node));
+    join_all(sent).await.into_iter().flatten().collect()
 }
 
 async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<PeerClocks> {
     let mut client = unary_peer(host, node.address.seen_from(&host.config.region)).ok()?;
+    let limit = REQUEST_TIMEOUT.0.max(REQUEST_TIMEOUT.1 * round_trip_planned(host));
     // The first call includes the connection setup, so only the second measures the round trip.
-    client.identify(IdentifyRequest {}).await.ok()?;
+    timeout(limit, client.identify(IdentifyRequest {})).await.ok()?.ok()?;
     let sent = Instant::now();
-    let reported = client.identify(IdentifyRequest {}).await.ok()?.into_inner();
+    let reported =
+        timeout(limit, client.identify(IdentifyRequest {})).await.ok()?.ok()?.into_inner();
     let uncertainty_us = sent.elapsed().as_micros() as u64 / 2;
     if reported.wall_us == 0 || reported.store_id != node.store.0.as_slice() {
         return None;

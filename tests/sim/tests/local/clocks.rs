@@ -10,7 +10,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 
 use crate::common::run_near;
-use crate::local::helpers::{KEYS, address_of, cluster, command, new_id, put};
+use crate::local::helpers::{KEYS, address_of, cluster, cluster_of, command, new_id, put};
 
 /// How far clocks may differ.
 const OFFSET_MAX: Duration = Duration::from_millis(500);
@@ -181,6 +181,47 @@ fn a_node_that_starts_with_a_wrong_clock_reports_it_and_serves_once_it_is_correc
         cluster.run_for(Duration::from_secs(5)).unwrap();
         writes_at(&mut cluster, 3);
     }
+}
+
+/// Starts n3 with a clock that is an hour ahead.
+fn restart_ahead(cluster: &mut Cluster) {
+    cluster.crash(3, Crash::Killed);
+    cluster.skew(3, HOUR_MS);
+    cluster.restart(3);
+    cluster.run_for(Duration::from_secs(8)).unwrap();
+}
+
+#[test]
+fn a_node_that_knows_its_clock_is_wrong_does_not_use_it_when_it_is_cut_off() {
+    let mut cluster = cluster(98);
+    restart_ahead(&mut cluster);
+    cluster.isolate(3);
+    cluster.run_for(Duration::from_secs(8)).unwrap();
+
+    // A corrected clock needs no peer.
+    cluster.reset_clock(3);
+    cluster.run_for(Duration::from_secs(8)).unwrap();
+    run_near(&mut cluster, 3, |host| async move {
+        Ok(host.send(3, command(KEYSPACE, Level::Eventual, put(KEYS[0], "v"))).await.map(drop)?)
+    });
+
+    // After a timestamp from the wrong clock, this restart would wait for an hour.
+    cluster.heal();
+    restart(&mut cluster, &[3]);
+    writes_at(&mut cluster, 3);
+}
+
+/// Connecting and reading a clock take more than a second together.
+#[test]
+fn a_node_checks_its_clock_against_distant_peers() {
+    let one_way = Duration::from_millis(240);
+    let mut cluster = cluster_of(Layout { far: (one_way, one_way), ..Layout::coarse(99) });
+    restart_ahead(&mut cluster);
+    run_near(&mut cluster, 3, |host| async move {
+        let status = host.client.status_of("node-3:7400").await?;
+        ensure!(status.not_serving.contains("ahead of those of most nodes"), "{status:?}");
+        Ok(())
+    });
 }
 
 /// Their timestamps are an hour ahead of all wall clocks, but the nodes agree with each other.
