@@ -1,6 +1,7 @@
 //! The HTTP API of real nodes. The commands of `docs/guide/http.md` run too, in `guide.rs`.
 
 mod histories;
+mod refusals;
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;

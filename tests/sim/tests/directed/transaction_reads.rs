@@ -351,6 +351,21 @@ fn a_page_does_not_read_ahead_into_the_other_half_of_a_transaction() {
     });
 }
 
+/// The page begins in an idle range, so its moment is older than the lock.
+#[test]
+fn a_strict_page_does_not_read_ahead_into_a_lock() {
+    play(regions(17), split_at(&["b", "m"]), async |script| {
+        let nodes = fill(script).await?;
+        let scan = || strict(Operation::Scan(scan_from("b")));
+        expect(script, nodes.a, scan(), "x=old").await?;
+        script.on(move |cluster| cluster.delay(nodes.coordinator, nodes.x, 2 * DELAY)).await;
+        half_finished(script, nodes, TRANSFER, async || {
+            expect(script, nodes.a, scan(), "..m").await.map(drop)
+        })
+        .await
+    });
+}
+
 #[test]
 fn a_replica_between_the_commit_time_and_the_finish_does_not_serve_the_old_value() {
     with_slow_link(layout(8, 3), async |script, nodes| {
