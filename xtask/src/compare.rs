@@ -354,7 +354,7 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
 fn fastest() -> Result<PathBuf> {
     let Err(missing) = pgo::profdata() else { return pgo::build() };
     println!(
-        "{missing}. This build has no profile-guided optimization, so it may miss the floors."
+        "{missing}. This build has no profile-guided optimization, so it may miss the floors for Redis."
     );
     Ok(build_with("production", &["-p", "latitude-server", "--bin", "latitude"])?.join("latitude"))
 }

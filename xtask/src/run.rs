@@ -12,7 +12,7 @@ use crate::setup::setup;
 
 /// Runs the demo with the database of this source tree. `--dev` selects the build of the tests.
 pub(crate) fn demo(args: &[String]) -> Result<()> {
-    println!("On two cores, the first build may take up to about 40 minutes.");
+    println!("On two cores, the first build may take about 45 minutes.");
     let (dev, args): (Vec<_>, Vec<_>) = args.iter().partition(|arg| *arg == "--dev");
     let programs = match dev.is_empty() {
         true => build(&["-p", "latitude-server", "--bin", "latitude"])?,
