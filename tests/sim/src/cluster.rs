@@ -25,6 +25,7 @@ use latitude_node::{Cpu, Limits, NodeConfig, ReadMode, Thresholds};
 use latitude_range::Content;
 use latitude_rpc::error_from_status;
 use latitude_rpc::net::{Net, channel};
+use latitude_rpc::pb::v1::admin_client::AdminClient;
 use latitude_rpc::pb::v1::latitude_client::LatitudeClient;
 use latitude_storage::View;
 use latitude_storage::memory::MemoryDisk;
@@ -274,6 +275,12 @@ impl ClientHost {
             let reply = LatitudeClient::new(channel.clone()).execute(command).await;
             reply.map(|reply| reply.into_inner()).map_err(|status| error_from_status(&status))
         })
+    }
+
+    /// Requests an audit from one node, without retries.
+    pub async fn audit(&self, node: u32, request: wire::AuditRequest) -> Result<wire::AuditReply> {
+        let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)?;
+        Ok(AdminClient::new(channel).audit(request).await?.into_inner())
     }
 
     /// Opens a stream of commands to one node, on a new connection.

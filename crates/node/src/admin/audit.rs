@@ -196,6 +196,10 @@ async fn poll_replica(
                 }
             }
         }
+        // The timeout above never fires for this node's own replica, which answers without waiting.
+        if Instant::now() >= deadline.min(last_reply + REPLY_TIMEOUT) {
+            break Err(Missing::NotCompared(why));
+        }
         sleep(pause).await;
         pause = (pause * 2).min(POLL_BACKOFF.1);
     };

@@ -4,14 +4,17 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use latitude_client::wire::{AuditReply, AuditVerdict};
+use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
+use latitude_client::wire::{AuditReply, AuditRequest, AuditVerdict};
 use latitude_client::{Level, RangeId};
 use latitude_sim::cluster::{Crash, RowPart};
 use latitude_sim::workload::{KEYSPACE, Workload};
 use latitude_sim::{ClientHost, Cluster, Layout};
 use latitude_types::{Key, KeyspaceId};
+use tokio::time::{sleep, timeout};
 
+use super::script::{SECOND, layout, play, split_at};
 use crate::common::{WITHIN, run_near};
 
 /// How long an audit waits for a replica.
@@ -175,6 +178,30 @@ fn only_the_replica_with_a_flipped_bit_is_reported() {
     assert_eq!(named(found), (vec![2], vec![2]), "{found:?}");
     let why = &found.replicas.iter().find(|of| of.node == 2).unwrap().why;
     assert!(why.contains("value row"), "{why}");
+}
+
+#[test]
+fn an_audit_ends_although_its_node_loses_its_replica() {
+    play(layout(54, 4), split_at(&[]), async |script| {
+        let range_id = script.range_of("a").await?.range_id;
+        let nodes @ [leader, staying, leaving] = script.nodes_of("a").await?;
+        let free = (1..=4).find(|node| !nodes.contains(node)).context("no fourth node")?;
+        // Audits are then in flight at each step of the move.
+        script.on(move |cluster| cluster.delay(leaving, leader, SECOND / 10)).await;
+        let audits = try_join_all((0..200).map(|number: u32| async move {
+            sleep(number * SECOND / 20).await;
+            let audit = script.host.audit(leaving, AuditRequest { range_id, timeout_ms: 2_000 });
+            timeout(WAIT, audit).await.context("the audit outlasts its deadline")?
+        }));
+        let moved = Box::pin(script.place("a", [leader, staying, free]));
+        let (audits, ()) = tokio::try_join!(audits, moved)?;
+        ensure!(
+            audits.iter().any(|audit| named(audit).1.contains(&leaving)),
+            "none met the removal"
+        );
+        ensure!(audits.iter().all(|audit| audit.verdict() != AuditVerdict::Differs));
+        Ok(())
+    });
 }
 
 fn key(key: &str) -> Key {
