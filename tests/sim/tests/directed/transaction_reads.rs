@@ -354,8 +354,10 @@ fn a_page_does_not_read_ahead_into_the_other_half_of_a_transaction() {
 /// The page begins in an idle range, so its moment is older than the lock.
 #[test]
 fn a_strict_page_does_not_read_ahead_into_a_lock() {
-    play(regions(17), split_at(&["b", "m"]), async |script| {
+    play(regions(7), split_at(&["m"]), async |script| {
         let nodes = fill(script).await?;
+        script.split("b").await?;
+        sleep(SECOND).await;
         let scan = || strict(Operation::Scan(scan_from("b")));
         expect(script, nodes.a, scan(), "x=old").await?;
         script.on(move |cluster| cluster.delay(nodes.coordinator, nodes.x, 2 * DELAY)).await;
