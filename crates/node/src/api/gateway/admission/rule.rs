@@ -28,13 +28,8 @@ pub(super) const DELAY_DRAINED: Duration = Duration::from_millis(250);
 const PERSISTS_AFTER: Duration = Duration::from_secs(1);
 /// A queue without a success or a timeout for this long is stuck, and its earlier delay says nothing.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
-/// A connection or queue with fewer requests in flight is never refused because of a delay. Delayed queues share
-/// this number, or many ranges would multiply the backlog.
+/// A connection or queue with fewer requests in flight is never refused because of a delay.
 const LIGHT_REQUESTS: usize = 32;
-/// The least share of a delayed queue.
-const LIGHT_SHARE_MIN: usize = 4;
-/// How often the delayed queues are counted.
-const COUNT_EVERY: Duration = Duration::from_millis(250);
 /// With fewer requests in flight, the node is slow rather than overloaded, and refusals would only shrink its log
 /// entries. A request may then queue for half of its timeout. One SDK connection stays below this.
 const BUSY_REQUESTS: usize = 1024;
@@ -98,13 +93,10 @@ pub(super) struct Rule {
     shared_slots: usize,
     /// The slots in use, indexed by [`Pool`].
     used: [usize; 5],
-    /// These two maps have entries only while requests are in flight.
+    /// The three maps have entries only while requests are in flight.
     connections: BTreeMap<u32, usize>,
     users: BTreeMap<u32, usize>,
-    /// An empty queue stays while its delay is recent, because one log entry can answer all its requests at once.
     queues: BTreeMap<QueueId, Queue>,
-    delayed_queues: usize,
-    counted_at: Duration,
 }
 
 /// The shared slots, and the reserves beyond them.
@@ -171,13 +163,8 @@ impl Rule {
             queue.observe(ticket, delay, now);
         }
         queue.len -= 1;
-        if queue.is_idle(now) {
+        if queue.len == 0 {
             self.queues.remove(&ticket.arrival.queue);
-        }
-        if now >= self.counted_at + COUNT_EVERY {
-            self.queues.retain(|_, queue| !queue.is_idle(now));
-            let delayed = self.queues.values().filter_map(|queue| queue.recent_delay(now));
-            (self.delayed_queues, self.counted_at) = (delayed.count(), now);
         }
     }
 
@@ -185,9 +172,7 @@ impl Rule {
     fn excess_delay(&self, arrival: &Arrival, now: Duration) -> Option<Duration> {
         let queue = self.queues.get(&arrival.queue)?;
         let expected = queue.recent_delay(now)?.per_request? * queue.len as u32;
-        let share = (LIGHT_REQUESTS / self.delayed_queues.max(1)).max(LIGHT_SHARE_MIN);
-        let is_light =
-            queue.len < share || count(&self.connections, arrival.connection) < LIGHT_REQUESTS;
+        let is_light = count(&self.connections, arrival.connection).min(queue.len) < LIGHT_REQUESTS;
         if is_light || arrival.keeps_or_frees_lock {
             return None;
         }
@@ -222,10 +207,6 @@ impl Rule {
 }
 
 impl Queue {
-    fn is_idle(&self, now: Duration) -> bool {
-        self.len == 0 && self.recent_delay(now).is_none()
-    }
-
     fn recent_delay(&self, now: Duration) -> Option<Delayed> {
         self.delayed.filter(|delayed| now < delayed.last + STUCK_AFTER)
     }

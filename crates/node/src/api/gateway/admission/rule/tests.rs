@@ -91,28 +91,6 @@ fn a_standing_queue_spares_light_connections_locks_and_other_ranges() {
     assert_eq!(model.admitted(Arrival { keeps_or_frees_lock: true, ..write(1, 1, 1) }), 100);
 }
 
-/// The ranges share a node that serves 1,000 requests a second, and each answers its whole queue at once.
-#[test]
-fn many_short_queues_are_an_overload_too() {
-    let mut rule = Rule::new(1 << 20);
-    let (mut now, mut delays) = (Duration::ZERO, Vec::new());
-    for _ in 0..10 {
-        let offered =
-            (0..64 * 30).map(|turn| Arrival { timeout: 2 * SECOND, ..write(1, 1, turn % 64) });
-        let tickets: Vec<_> = offered.filter_map(|arrival| rule.admit(arrival, now).ok()).collect();
-        let delay = tickets.len() as u32 * SECOND / 1_000;
-        now += delay;
-        tickets.iter().for_each(|ticket| rule.finish(ticket, End::Served, delay, now));
-        delays.push(delay.as_millis());
-    }
-    assert!(delays[5..].iter().all(|delay| (500..1_100).contains(delay)), "{delays:?}");
-
-    now += STUCK_AFTER;
-    let ticket = rule.admit(write(1, 1, 0), now).unwrap();
-    rule.finish(&ticket, End::Served, Duration::ZERO, now);
-    assert!(rule.queues.is_empty());
-}
-
 #[test]
 fn pauses_and_elections_are_no_overload() {
     let mut model = Model::new();
