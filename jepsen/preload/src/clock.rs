@@ -1,12 +1,34 @@
 //! A wall clock that jumps, or runs fast or slow. The monotonic clock is not affected.
 
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 
-use libc::{c_int, clockid_t, timespec};
+use libc::{c_int, c_void, clockid_t, timespec};
 
 use crate::control::control;
 
 const SECOND_NS: i64 = 1_000_000_000;
+
+type ReadClock = unsafe extern "C" fn(clockid_t, *mut timespec) -> c_int;
+
+/// The C library's `clock_gettime`, which needs no system call. Nodes read the clock very often.
+static ORIGINAL: OnceLock<ReadClock> = OnceLock::new();
+
+/// The loader calls this. A lookup on first use could recurse, because `dlsym` allocates and allocators read the clock.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static ON_LOAD: extern "C" fn() = find_original;
+
+extern "C" fn find_original() {
+    // SAFETY: the symbol has this signature, and a null pointer becomes `None`.
+    let original = unsafe {
+        let symbol = libc::dlsym(libc::RTLD_NEXT, c"clock_gettime".as_ptr());
+        std::mem::transmute::<*mut c_void, Option<ReadClock>>(symbol)
+    };
+    if let Some(original) = original {
+        _ = ORIGINAL.set(original);
+    }
+}
 
 /// Returns the reading at `now` of a clock that has gained `ppm` microseconds per second since `since`.
 fn drifted(now: i64, since: i64, ppm: i64) -> i64 {
@@ -15,11 +37,16 @@ fn drifted(now: i64, since: i64, ppm: i64) -> i64 {
 }
 
 /// # Safety
-/// `time` must be null or valid for a write, as for the C library's function.
+/// `time` must be valid for a write, as for the C library's function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
-    // SAFETY: the caller guarantees that the pointer is valid, and the kernel checks it again.
-    let result = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
+    // SAFETY: the caller guarantees that the pointer is valid.
+    let result = unsafe {
+        match ORIGINAL.get() {
+            Some(original) => original(clock, time),
+            None => libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int,
+        }
+    };
     let is_wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
     if result != 0 || !is_wall {
         return result;
@@ -28,7 +55,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
     let ppm = control.drift_ppm.load(Ordering::Acquire);
     let offset = control.offset_ms.load(Ordering::Relaxed) * 1_000_000;
     if ppm != 0 || offset != 0 {
-        // SAFETY: the kernel has just written through this pointer.
+        // SAFETY: the call above has just written through this pointer.
         let time = unsafe { &mut *time };
         let now = time.tv_sec * SECOND_NS + time.tv_nsec;
         let shown = drifted(now, control.drift_since_ns.load(Ordering::Relaxed), ppm) + offset;
@@ -44,6 +71,11 @@ mod tests {
     use crate::control::with_control;
 
     use super::*;
+
+    #[test]
+    fn the_original_function_is_found_at_load_time() {
+        assert!(ORIGINAL.get().is_some());
+    }
 
     #[test]
     fn the_wall_clock_gains_time_and_the_monotonic_clock_does_not() {
