@@ -46,7 +46,7 @@ use crate::signals::{self, FORWARDED, StopSignals};
 /// The longest time between SIGTERM and SIGKILL for a command that its parent cancels.
 const CANCEL_GRACE: Duration = Duration::from_secs(2);
 
-/// What to do with the processes that a command leaves running when it exits.
+/// Whether to stop or keep the processes that a command leaves running when it exits.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Orphans {
     /// They must not outlast the lock of `lock` or `elect`.
