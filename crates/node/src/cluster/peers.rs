@@ -55,9 +55,9 @@ use crate::host::log_throttle::LogThrottle;
 pub(crate) struct PeerState {
     /// The time of its last reply.
     pub(crate) last_reply: Option<Instant>,
-    /// The smallest of its recent round trips.
+    /// The smallest of its recent round trips. It grows under load, so timeouts derive from it.
     pub(crate) round_trip: Option<Duration>,
-    /// Its distance, for placement.
+    /// Its round trip without load, for placement, batching and admission.
     pub(crate) distance: distance::Distance,
     /// The feature level in its greeting. 0 before the first greeting.
     pub(crate) level: u32,
@@ -167,6 +167,12 @@ impl Peers {
     pub(crate) fn round_trip_max(&self) -> Duration {
         let states = self.inner.states.lock();
         states.values().filter_map(|state| state.round_trip).max().unwrap_or_default()
+    }
+
+    /// The largest round trip to any peer, without the delay that load adds.
+    pub(crate) fn distance_max(&self) -> Duration {
+        let states = self.inner.states.lock();
+        states.values().filter_map(|state| state.distance.so_far()).max().unwrap_or_default()
     }
 
     /// Reads this node's clocks for an outgoing message.

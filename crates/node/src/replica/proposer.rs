@@ -270,7 +270,7 @@ async fn run(
     // The time of the last progress, or of the last check for a stall.
     let mut moved = Instant::now();
     loop {
-        let limit = in_flight_max(commit_takes, peers.round_trip_max());
+        let limit = in_flight_max(commit_takes, peers.distance_max());
         let is_full = in_flight.len() >= limit;
         let first = tokio::select! {
             biased;

@@ -1,5 +1,6 @@
 //! Load shedding and its reports.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -11,6 +12,9 @@ use latitude_sim::Layout;
 use tokio::time::{sleep, timeout};
 
 use super::script::{SECOND, Script, command, get, layout, play, put, regions, split_at};
+
+/// The one-way latency between distant nodes.
+const FAR: Duration = Duration::from_millis(150);
 
 type Frames = BoxStream<'static, latitude_client::Result<wire::ReplyFrame>>;
 
@@ -128,12 +132,50 @@ fn a_lasting_delay_from_the_disk_sheds_load() {
 
 #[test]
 fn a_lasting_delay_from_distance_sheds_nothing() {
-    let far = Duration::from_millis(150);
-    play(Layout { far: (far, far), ..regions(5) }, split_at(&[]), async |script| {
+    play(Layout { far: (FAR, FAR), ..regions(5) }, split_at(&[]), async |script| {
         script.lead("k", 2).await?;
         let replies = steady_load(script, 1_100).await?;
         ensure!(replies.iter().filter_map(error).count() < replies.len() / 2);
         ensure!(shedding(script).await?.is_empty());
+        Ok(())
+    });
+}
+
+/// Makes the nodes near, and then as slow to reply as distant ones, as a busy CPU does.
+async fn make_peers_busy(script: &Script) {
+    // The second wait lets the round trip from which timeouts derive follow.
+    for (one_way, wait) in [(Duration::ZERO, 2 * SECOND), (FAR, 40 * SECOND)] {
+        for (a, b) in [(1, 2), (1, 3), (2, 3)] {
+            script.on(move |cluster| cluster.set_latency(a, b, (one_way, one_way))).await;
+        }
+        sleep(wait).await;
+    }
+}
+
+#[test]
+fn a_lasting_delay_from_busy_peers_sheds_load() {
+    play(Layout { far: (FAR, FAR), ..regions(5) }, split_at(&[]), async |script| {
+        make_peers_busy(script).await;
+        script.lead("k", 2).await?;
+        steady_load(script, 1_100).await?;
+        let shedding = shedding(script).await?;
+        ensure!(shedding == ["n1 queue_delay"], "{shedding:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn busy_peers_nearby_get_two_entries_in_each_round_trip() {
+    let tick = Duration::from_millis(1);
+    play(Layout { tick, far: (FAR, FAR), ..regions(7) }, split_at(&[]), async |script| {
+        make_peers_busy(script).await;
+        script.lead("k", 1).await?;
+        let replies = steady_load(script, 3_000).await?;
+        let commit_time = |reply: wire::Reply| Some(reply.receipt?.version?.time);
+        let entries: Option<BTreeSet<_>> = replies.into_iter().map(commit_time).collect();
+        let entries = entries.context("a write has failed")?.len();
+        // The load has 200 frames, and lasts for 35 round trips.
+        ensure!(entries <= 70, "{entries} entries");
         Ok(())
     });
 }

@@ -120,7 +120,7 @@ impl Admission {
         if took < DELAY_DRAINED {
             return took;
         }
-        took.saturating_sub(ROUND_TRIPS_MAX * self.cluster.peers.round_trip_max())
+        took.saturating_sub(ROUND_TRIPS_MAX * self.cluster.peers.distance_max())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Estimates the distance to a peer from pings.
 //!
-//! Placement must not take a busy machine for a distant one. So the estimate is a minimum that rises much more slowly
-//! than the round trip from which timeouts derive.
+//! A node that takes a busy peer for a distant one sends smaller batches and accepts longer queues, which adds to the
+//! load. So the estimate is a minimum that rises much more slowly than the round trip from which timeouts derive.
 
 use std::time::Duration;
 
@@ -22,6 +22,11 @@ impl Distance {
         let raised = self.least.map_or(round_trip, |least| least + least / RISE);
         self.least = Some(raised.min(round_trip));
         self.pings = self.pings.saturating_add(1);
+    }
+
+    /// The estimate from the first ping on. At first, it may be too high.
+    pub(super) fn so_far(self) -> Option<Duration> {
+        self.least
     }
 
     /// The estimate, once enough pings have returned.

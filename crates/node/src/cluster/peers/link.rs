@@ -256,7 +256,7 @@ impl Peers {
         while !(is_replaced && calls.is_empty()) {
             let bytes = calls.gather(queue);
             let ready = calls.has_unsent();
-            let held = calls.held_until(bytes, || self.state(node).round_trip);
+            let held = calls.held_until(bytes, || self.state(node).distance.so_far());
             if ready && held.is_none() && calls.is_shared() {
                 yield_now().await;
                 calls.gather(queue);
