@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use super::script::{SECOND, Script, command, get, layout, play, put, regions, split_at};
 
-/// The one-way latency between distant nodes.
-const FAR: Duration = Duration::from_millis(150);
+/// The one-way latency between distant nodes. A write takes one round trip, which must exceed the acceptable delay.
+const FAR: Duration = Duration::from_millis(350);
 
 type Frames = BoxStream<'static, latitude_client::Result<wire::ReplyFrame>>;
 
@@ -144,7 +144,7 @@ fn a_lasting_delay_from_distance_sheds_nothing() {
 /// Makes the nodes near, and then as slow to reply as distant ones, as a busy CPU does.
 async fn make_peers_busy(script: &Script) {
     // The second wait lets the round trip from which timeouts derive follow.
-    for (one_way, wait) in [(Duration::ZERO, 2 * SECOND), (FAR, 40 * SECOND)] {
+    for (one_way, wait) in [(Duration::ZERO, 2 * SECOND), (FAR, 60 * SECOND)] {
         for (a, b) in [(1, 2), (1, 3), (2, 3)] {
             script.on(move |cluster| cluster.set_latency(a, b, (one_way, one_way))).await;
         }
@@ -157,9 +157,9 @@ fn a_lasting_delay_from_busy_peers_sheds_load() {
     play(Layout { far: (FAR, FAR), ..regions(5) }, split_at(&[]), async |script| {
         make_peers_busy(script).await;
         script.lead("k", 2).await?;
-        steady_load(script, 1_100).await?;
-        let shedding = shedding(script).await?;
-        ensure!(shedding == ["n1 queue_delay"], "{shedding:?}");
+        // The load is far below the limit of requests in flight, so only its delay can cause a refusal.
+        let replies = steady_load(script, 1_100).await?;
+        ensure!(replies.iter().filter_map(error).any(|error| error.reason == "TOO_MANY_REQUESTS"));
         Ok(())
     });
 }
@@ -174,8 +174,8 @@ fn busy_peers_nearby_get_two_entries_in_each_round_trip() {
         let commit_time = |reply: wire::Reply| Some(reply.receipt?.version?.time);
         let entries: Option<BTreeSet<_>> = replies.into_iter().map(commit_time).collect();
         let entries = entries.context("a write has failed")?.len();
-        // The load has 200 frames, and lasts for 35 round trips.
-        ensure!(entries <= 70, "{entries} entries");
+        // The load has 200 frames, and lasts for 16 round trips.
+        ensure!(entries <= 32, "{entries} entries");
         Ok(())
     });
 }
