@@ -6,11 +6,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use latitude_client::{Client, Error, Level, Reason};
+use latitude_client::{Client, Error, Level, Rate, Reason};
 use latitude_rpc::net::{Connection, Incoming, Net};
 use latitude_rpc::status_from_error;
+use tokio::time::{sleep, timeout};
 
 use crate::support::{Act, Cluster, MemoryNet, NODES, address};
+
+const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
 async fn a_new_client_does_not_wait_for_distant_seeds() {
@@ -63,4 +66,51 @@ async fn behind_a_balancer_a_client_leaves_a_node_that_cannot_serve() {
         cluster.fail_admin(2, status_from_error(&error));
         assert_eq!(client.admin().status().await.unwrap().node, 3);
     }
+}
+
+/// A network in which a connection takes 2 s to open, as TCP and TLS do over a very long distance.
+struct SlowHandshake(Arc<MemoryNet>);
+
+impl Net for SlowHandshake {
+    fn dial(&self, to: &str) -> BoxFuture<'static, io::Result<Connection>> {
+        let dialed = self.0.dial(to);
+        Box::pin(async move {
+            // Each step starts only when the previous one is polled.
+            sleep(SECOND).await;
+            sleep(SECOND).await;
+            dialed.await
+        })
+    }
+
+    fn listen(&self, at: &str) -> BoxFuture<'static, io::Result<(String, Incoming)>> {
+        self.0.listen(at)
+    }
+}
+
+fn distant_client(cluster: &Cluster) -> Client {
+    let net = Arc::new(SlowHandshake(Arc::clone(&cluster.net)));
+    Client::builder().seeds([address(1)]).net(net).random_seed(1).build()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_call_of_any_kind_waits_for_a_slow_handshake() {
+    let cluster = Cluster::start().await;
+    let (client, rate) = (|| distant_client(&cluster), Rate::per_second(1, 1));
+    let errors = [
+        client().keyspace("zones").put("a", "1").await.err(),
+        client().keyspace("zones").take_tokens("a", rate, 1).await.err(),
+        client().admin().status().await.err(),
+        client().status_of(&address(1)).await.err(),
+        client().deltas_at(&address(1), "").await.err(),
+    ];
+    assert!(errors.iter().all(Option::is_none), "{errors:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_cancelled_during_the_handshake_does_not_fail_a_later_one() {
+    let cluster = Cluster::start().await;
+    let client = distant_client(&cluster);
+    timeout(SECOND / 2, client.status_of(&address(1))).await.unwrap_err();
+    sleep(60 * SECOND).await;
+    assert_eq!(client.status_of(&address(1)).await.unwrap().node, 1);
 }

@@ -24,7 +24,7 @@ use crate::api::run::{Budget, RetryBudget};
 use crate::model::session::Session;
 use crate::net::connection::OwnCluster;
 use crate::net::ids::{Ids, system_rng};
-use crate::net::link::{Link, attempt_timeout};
+use crate::net::link::{Link, attempt_timeout, opening_timeout};
 use crate::net::race::race;
 use crate::net::routes::Routes;
 use crate::net::stopwatch::Stopwatch;
@@ -178,7 +178,7 @@ impl Client {
     /// Returns the status of the node at `address` (`host:port`).
     pub async fn status_of(&self, address: &str) -> Result<v1::StatusReply> {
         let link = self.inner.link(address)?;
-        link.status(attempt_timeout(&link, 0)).await.map_err(IntoRead::into_read)
+        link.status(opening_timeout(&link)).await.map_err(IntoRead::into_read)
     }
 
     /// Lists the local writes that the node at `address` holds and that are not in its Raft logs yet. An

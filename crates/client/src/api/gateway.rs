@@ -9,7 +9,7 @@ use std::sync::Arc;
 use latitude_types::{NodeId, Reason, Result};
 
 use crate::api::client::{Inner, IntoRead};
-use crate::net::link::{Link, Reach, attempt_timeout};
+use crate::net::link::{Link, Reach, attempt_timeout, opening_timeout};
 use crate::net::routes::Route;
 
 impl Inner {
@@ -58,7 +58,7 @@ impl Inner {
     /// A checked link to the node that advertises `address`: to that address, or else to a seed that leads to the node.
     pub(crate) async fn checked_link(&self, address: &str) -> Result<Arc<Link>> {
         let link = self.link(address)?;
-        let Err(error) = link.hello(attempt_timeout(&link, 0)).await else { return Ok(link) };
+        let Err(error) = link.hello(opening_timeout(&link)).await else { return Ok(link) };
         let mut seeds = self.seed_links();
         seeds.retain(|seed| seed.node().is_some() && error.reason == Reason::Unreachable);
         for seed in seeds {

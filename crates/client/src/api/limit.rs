@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::api::client::IntoRead;
 use crate::api::keyspace::Keyspace;
 use crate::api::run::STARTUP_GRACE;
-use crate::net::link::{Link, attempt_timeout};
+use crate::net::link::{Link, attempt_timeout, opening_timeout};
 use crate::net::race::race;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -78,8 +78,7 @@ impl Keyspace {
         if link.round_trip().is_none() {
             let mut hellos = Vec::new();
             for link in &links {
-                hellos
-                    .push(async move { link.hello(attempt_timeout(link, 0)).await.map(|_| link) });
+                hellos.push(async move { link.hello(opening_timeout(link)).await.map(|_| link) });
             }
             link = race(hellos).await.map_err(|mut failures| failures.remove(0))?;
         }

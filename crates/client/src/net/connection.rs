@@ -14,8 +14,9 @@ use futures::future::BoxFuture;
 use latitude_rpc::net::{self, Incoming, Net};
 use latitude_types::{Error, NodeId, Reason, Result};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-use crate::net::transport::{Channel, Transport};
+use crate::net::transport::{Channel, OPEN_TIMEOUT, Transport};
 
 /// A connection to one address, opened by its first call. Cheap to clone.
 #[derive(Clone)]
@@ -27,6 +28,8 @@ pub(crate) struct Connection {
 
 #[derive(Default)]
 struct State {
+    /// When the last dial began.
+    dialed_at: Option<Instant>,
     /// Set by the first successful dial. It has no strong references once the socket is closed.
     socket: Option<Weak<()>>,
     /// Whether the channel tried to replace that socket.
@@ -68,7 +71,12 @@ impl Connection {
 
     pub(crate) fn is_closed(&self) -> bool {
         let state = self.state.lock();
-        state.redialed || state.socket.as_ref().is_some_and(|socket| socket.strong_count() == 0)
+        match &state.socket {
+            Some(socket) => state.redialed || socket.strong_count() == 0,
+            // A channel suspends a dial whose call is cancelled. The next call would resume it after its timeout,
+            // or after the node has closed the socket.
+            None => state.dialed_at.is_some_and(|began| began.elapsed() >= OPEN_TIMEOUT),
+        }
     }
 
     /// Records the node that replied to `Hello`. Returns false if the reply may have come from an earlier
@@ -99,6 +107,7 @@ impl Net for Dialer {
             let closed = io::Error::new(io::ErrorKind::NotConnected, "the connection was closed");
             return Box::pin(async move { Err(closed) });
         }
+        state.dialed_at = Some(Instant::now());
         drop(state);
         let (dialed, state) = (self.net.dial(address), Arc::clone(&self.state));
         let traffic = self.traffic.clone();

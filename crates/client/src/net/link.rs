@@ -39,7 +39,7 @@ pub(crate) use self::window::{Permit, Window};
 use crate::net::connection::Connection;
 use crate::net::ids::Ids;
 use crate::net::pace::Pace;
-use crate::net::transport::{Channel, Transport};
+use crate::net::transport::{Channel, OPEN_TIMEOUT, Transport};
 
 /// How often an active link measures the round-trip time.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
@@ -71,6 +71,12 @@ pub(crate) fn attempt_timeout(link: &Link, timeouts: u32) -> Duration {
     let round_trips = link.round_trip().unwrap_or_default() * 4;
     (round_trips + SERVER_TIME).max(ATTEMPT_TIMEOUT_MIN)
         * 2u32.pow(timeouts.min(TIMEOUT_DOUBLINGS_MAX))
+}
+
+/// The timeout of a call that gets no longer attempt later. It may have to open the connection, which is silent
+/// for three round trips with TLS.
+pub(crate) fn opening_timeout(link: &Link) -> Duration {
+    attempt_timeout(link, 0).max(OPEN_TIMEOUT)
 }
 
 /// Whether an address leads to a given node.

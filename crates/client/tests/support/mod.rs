@@ -2,6 +2,7 @@
 //! deduplicates writes by id, so that a test can count how often a write took effect.
 
 mod admin;
+mod limiter;
 mod locks;
 mod net;
 mod types;
@@ -147,6 +148,7 @@ impl Cluster {
         let server = tonic::transport::Server::builder()
             .max_concurrent_streams(1024)
             .add_service(LatitudeServer::new(fake))
+            .add_service(v1::limiter_server::LimiterServer::new(limiter::FakeLimiter))
             .add_service(AdminServer::new(admin));
         tokio::spawn(server.serve_with_incoming(incoming));
     }

@@ -160,6 +160,8 @@ fn a_lasting_delay_from_busy_peers_sheds_load() {
         // The load is far below the limit of requests in flight, so only its delay can cause a refusal.
         let replies = steady_load(script, 1_100).await?;
         ensure!(replies.iter().filter_map(error).any(|error| error.reason == "TOO_MANY_REQUESTS"));
+        let shedding = shedding(script).await?;
+        ensure!(shedding.iter().any(|node| node.ends_with("queue_delay")), "{shedding:?}");
         Ok(())
     });
 }
