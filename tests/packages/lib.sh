@@ -102,6 +102,12 @@ has_exited() {
 # start_node LATITUDE...: starts a cluster of one node, named `node`, at $ADDRESS.
 start_node() {
     spawn node "$@" start --listen "$ADDRESS" --store store
+    # A client waits only briefly while nothing listens, and an emulated node starts slowly.
+    wait_until 60 is_listening
+}
+
+is_listening() {
+    (: < "/dev/tcp/127.0.0.1/$PORT")
 }
 
 # put_and_get LATITUDE...: writes the key `greeting` at $ADDRESS, and reads it. The client waits for the node.
