@@ -36,6 +36,7 @@ pub(super) const ALL: &[Directed] = &[
     bug("dropped-tombstone-ignored", "sim", "v21_"),
     bug("joins-round-in-flight", "latitude_consistency", "a_round_serves_only_"),
     bug("acknowledged-without-vote", "consensus", "a_reply_with_a_higher_vote_"),
+    bug("learner-counted", "sim", "a_learner_is_counted_neither_"),
     bug("snapshot-wipes-first", "consensus", "a_crash_at_any_step_twice_"),
     bug("two-snapshots", "sim", "a_read_has_every_write_up_to_"),
     bug("log-deps-dropped", "sim", "a_session_that_reads_a_log_write_"),
