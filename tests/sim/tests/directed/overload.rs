@@ -161,7 +161,8 @@ fn a_lasting_delay_from_busy_peers_sheds_load() {
         let replies = steady_load(script, 1_100).await?;
         ensure!(replies.iter().filter_map(error).any(|error| error.reason == "TOO_MANY_REQUESTS"));
         let shedding = shedding(script).await?;
-        ensure!(shedding.iter().any(|node| node.ends_with("queue_delay")), "{shedding:?}");
+        // n1 waits for the leader n2, which waits for its quorum. n3 has no requests.
+        ensure!(shedding == ["n1 queue_delay", "n2 queue_delay"], "{shedding:?}");
         Ok(())
     });
 }
