@@ -4,15 +4,16 @@
 //!
 //! * The kernel may assign it to an outgoing connection, even to one to that same port, which then connects
 //!   to itself. Ports are therefore chosen below the kernel's ephemeral range.
-//! * Another testbed, in this process or another, may choose it. Each testbed therefore listens on the same
-//!   port of an otherwise unused loopback address for as long as it needs the port.
+//! * Another testbed, in this process or another, may choose it. Each testbed therefore binds the UDP port
+//!   with the same number for as long as it needs the TCP port. A second loopback address would not do, because
+//!   macOS has only 127.0.0.1.
 //!
-//! Binding the port itself would not work. A child that another thread spawns holds a copy of the listener
+//! Binding the TCP port itself would not work. A child that another thread spawns holds a copy of the listener
 //! until its `exec`, so the port would not be free immediately after we release it.
 
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -26,11 +27,8 @@ const PORTS_MIN: u16 = 1_000;
 /// The file with the range of ports that Linux uses for outgoing connections.
 const EPHEMERAL_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 
-/// The start of that range if the file cannot be read.
+/// The start of that range if the file cannot be read. The range of macOS starts higher, at 49,152.
 const EPHEMERAL_START: u16 = 32_768;
-
-/// The loopback address on which ports of 127.0.0.1 are claimed.
-const CLAIMS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 /// The maximum number of attempts. Some ports are in use, but not hundreds.
 const ATTEMPTS_MAX: u32 = 1_000;
@@ -39,7 +37,7 @@ const ATTEMPTS_MAX: u32 = 1_000;
 #[derive(Debug)]
 pub struct Port {
     address: SocketAddr,
-    _claim: TcpListener,
+    _claim: UdpSocket,
 }
 
 impl Port {
@@ -71,8 +69,8 @@ impl Port {
 
     /// Claims a port, or any if it is 0. Returns `None` if a process listens there.
     fn claim(port: u16) -> io::Result<Option<Self>> {
-        let claim = TcpListener::bind((CLAIMS, port))?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, claim.local_addr()?.port()));
+        let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
+        let address = claim.local_addr()?;
         let is_free = TcpStream::connect(address).is_err();
         Ok(is_free.then_some(Self { address, _claim: claim }))
     }
@@ -116,6 +114,12 @@ mod tests {
             }
         };
         assert!(claimed.is_none(), "a process listens there");
+    }
+
+    #[test]
+    fn a_claim_needs_no_second_loopback_address() {
+        let Port { _claim: claim, .. } = Port::draw().unwrap();
+        assert_eq!(claim.local_addr().unwrap().ip(), Ipv4Addr::LOCALHOST);
     }
 
     #[test]
