@@ -22,6 +22,7 @@ use crate::defects::Defects;
 use crate::disk::Disk;
 use crate::hosts::Hosts;
 use crate::node::{Node, NodeConfig, POLL, Reservation};
+use crate::open_files::raise_open_files_limit;
 use crate::ports::Port;
 use crate::process::Binary;
 use crate::wan::{AP, EU, RoundTrips, US, Wan};
@@ -173,6 +174,7 @@ impl ClusterBuilder {
     /// out. The error includes the end of the node's log. All started processes are killed.
     pub async fn start(self) -> Result<Cluster> {
         ensure!(!self.regions.is_empty(), "a cluster needs at least one node");
+        raise_open_files_limit();
         fs::create_dir_all(&self.dir)
             .with_context(|| format!("cannot create {}", self.dir.display()))?;
         let deadline = Instant::now() + self.start_within;
