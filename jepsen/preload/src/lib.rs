@@ -10,8 +10,10 @@
 //! ([`Control`]), and a change takes effect at the next call. The crate `latitude-testbed` writes it
 //! (`defects.rs`).
 //!
-//! This is the only crate with unsafe code, because it overrides functions of the C library.
+//! This is the only crate with unsafe code, because it overrides functions of the C library. It is empty on
+//! systems other than Linux.
 
+#![cfg(target_os = "linux")]
 #![expect(unsafe_code, reason = "it overrides functions of the C library")]
 
 mod clock;
