@@ -13,6 +13,7 @@ mod cgroup;
 mod salvage;
 mod settings;
 mod start;
+mod sysctl;
 mod telemetry;
 
 use std::io::{BufWriter, stderr, stdout};

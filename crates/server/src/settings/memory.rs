@@ -6,6 +6,7 @@ use std::path::Path;
 use latitude_cli::units::ByteCount;
 
 use crate::cgroup::Cgroup;
+use crate::sysctl;
 
 /// The smallest default: the lower bound of `--memory`.
 const MIN: ByteCount = ByteCount::mib(128);
@@ -57,7 +58,8 @@ pub(super) fn default() -> ByteCount {
 }
 
 fn default_in(root: &Path) -> ByteCount {
-    let Some(machine) = machine_memory(root) else { return FALLBACK };
+    let machine = machine_memory(root).or_else(|| sysctl::number("hw.memsize"));
+    let Some(machine) = machine else { return FALLBACK };
     let bytes = match cgroup_limit(root) {
         Some(limit) if limit < machine => limit / 4 * 3,
         _ => machine / 4,
