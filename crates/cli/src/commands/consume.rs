@@ -134,9 +134,9 @@ pub(super) async fn run(
     };
     let keyspace = context.client(&args.connect)?.keyspace(&args.keyspace);
     describe_start(&args, keyspace.client(), output).await?;
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let mut consumer = keyspace.consumer(&args.name, text::bytes(&args.prefix, args.hex)?);
-    consumer = consumer.label(format!("{}:{}", host.trim(), std::process::id()));
+    consumer = consumer.label(format!("{host}:{}", std::process::id()));
     consumer = consumer.batch_size(args.batch_size.into()).handler_timeout(args.handler_timeout.0);
     if args.from_start {
         consumer = consumer.initial();
