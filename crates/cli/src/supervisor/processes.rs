@@ -30,7 +30,9 @@ pub(crate) fn adopt_orphans() -> Result<(), Failure> {
 /// Only Linux can track all descendants of a process.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn adopt_orphans() -> Result<(), Failure> {
-    Err(Failure::Usage("running a command needs Linux".to_string()))
+    let message = "running a command under a lock needs Linux, because this system cannot stop all of the command's \
+                   children when the lock is lost: omit the command to only hold the lock, or use an SDK";
+    Err(Failure::Usage(message.to_string()))
 }
 
 /// Sends a signal to each descendant, parents first. A process that starts meanwhile may be missed.
