@@ -7,10 +7,14 @@ use anyhow::{Context, Result};
 
 use crate::process::from_ticks;
 
-/// The CPU time of all cores since the machine started, without idle time and I/O wait.
-pub(crate) fn busy() -> Result<Duration> {
+/// The CPU time of all cores since the machine started, without idle time and I/O wait. `None` on systems
+/// other than Linux.
+pub(crate) fn busy() -> Result<Option<Duration>> {
+    if !cfg!(target_os = "linux") {
+        return Ok(None);
+    }
     let stat = fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
-    Ok(from_ticks(busy_ticks(&stat).context("cannot parse /proc/stat")?))
+    Ok(Some(from_ticks(busy_ticks(&stat).context("cannot parse /proc/stat")?)))
 }
 
 /// The sum of user, nice, system, irq, softirq and steal in the first line. Idle and iowait are the fourth

@@ -20,7 +20,7 @@ struct Reading {
     at: Instant,
     own: Usage,
     nodes: Option<Vec<Usage>>,
-    machine: Duration,
+    machine: Option<Duration>,
     counts: Vec<Counts>,
 }
 
@@ -76,8 +76,8 @@ pub(crate) async fn measure(
         let pairs = before.iter().zip(&after);
         pairs.map(|(before, after)| after.cpu.saturating_sub(before.cpu)).sum::<Duration>()
     });
-    let machine_cpu = after.machine.saturating_sub(before.machine);
-    let others = nodes_cpu.map(|nodes| machine_cpu.saturating_sub(nodes + own_cpu));
+    let machine_cpu = after.machine.zip(before.machine).map(|(now, then)| now.saturating_sub(then));
+    let others = machine_cpu.zip(nodes_cpu).map(|(all, nodes)| all.saturating_sub(nodes + own_cpu));
     let counts: Vec<_> = before
         .counts
         .iter()

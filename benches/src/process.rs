@@ -1,6 +1,7 @@
-//! The resources that a process has used, from `/proc/PID`.
+//! The resources that a process has used, from `/proc/PID` or, on macOS, from `ps`.
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -20,6 +21,13 @@ impl Usage {
     /// # Errors
     /// If there is no such process.
     pub(crate) fn of(pid: u32) -> Result<Self> {
+        if cfg!(target_os = "macos") {
+            let flags = ["-o", "time=", "-o", "rss=", "-p", &pid.to_string()];
+            let output = Command::new("/bin/ps").args(flags).output().context("cannot run ps")?;
+            let line = String::from_utf8_lossy(&output.stdout);
+            return parse_ps(&line)
+                .with_context(|| format!("process {pid} has exited: ps printed {line:?}"));
+        }
         let read = |name: &str| {
             let path = format!("/proc/{pid}/{name}");
             fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
@@ -58,6 +66,15 @@ fn resident(status: &str) -> Option<u64> {
     Some(kib << 10)
 }
 
+/// Parses `MINUTES:SECONDS.HUNDREDTHS KIB`. Returns `None` for a zombie, which has no memory.
+fn parse_ps(line: &str) -> Option<Usage> {
+    let fields = line.split([':', '.']).flat_map(str::split_whitespace);
+    let numbers: Vec<u64> = fields.map(str::parse).collect::<Result<_, _>>().ok()?;
+    let [minutes, seconds, hundredths, kib] = numbers[..] else { return None };
+    let cpu = Duration::from_millis((minutes * 60 + seconds) * 1000 + hundredths * 10);
+    (kib > 0).then_some(Usage { cpu, resident: kib << 10 })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,6 +90,14 @@ mod tests {
     fn resident_memory_is_reported_in_bytes() {
         assert_eq!(resident("VmPeak:\t  99 kB\nVmRSS:\t    12 kB\n"), Some(12 << 10));
         assert_eq!(resident("Name:\tzombie\n"), None);
+    }
+
+    #[test]
+    fn the_output_of_ps_on_macos_is_parsed() {
+        let usage = Usage { cpu: Duration::from_millis(3_665_070), resident: 12 << 10 };
+        assert_eq!(parse_ps(" 61:05.07     12\n"), Some(usage));
+        assert_eq!(parse_ps("  0:00.00      0\n"), None);
+        assert_eq!(parse_ps(""), None);
     }
 
     #[test]

@@ -80,7 +80,8 @@ pub struct BackupArgs {
 /// The cost of one command.
 pub(super) struct Cost {
     seconds: f64,
-    pub(super) peak_mib: u64,
+    /// `None` on systems other than Linux.
+    pub(super) peak_mib: Option<u64>,
 }
 
 /// Ends a command whose measurement is cancelled.
@@ -164,7 +165,7 @@ pub(super) async fn cost_of(command: &mut Command) -> Result<Cost> {
     let mut errors = tempfile::NamedTempFile::new()?;
     let started = Instant::now();
     let mut child = KillOnDrop(command.stdout(Stdio::null()).stderr(errors.reopen()?).spawn()?);
-    let mut peak_kib = 0;
+    let mut peak_kib = cfg!(target_os = "linux").then_some(0_u64);
     loop {
         if let Some(status) = child.0.try_wait()? {
             ensure!(
@@ -172,11 +173,15 @@ pub(super) async fn cost_of(command: &mut Command) -> Result<Cost> {
                 "{command:?} failed: {}",
                 std::io::read_to_string(&mut errors)?
             );
-            return Ok(Cost { seconds: started.elapsed().as_secs_f64(), peak_mib: peak_kib >> 10 });
+            let peak_mib = peak_kib.map(|kib| kib >> 10);
+            return Ok(Cost { seconds: started.elapsed().as_secs_f64(), peak_mib });
         }
-        let status = std::fs::read_to_string(format!("/proc/{}/status", child.0.id()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-        peak_kib = line.and_then(|kib| kib.trim().parse().ok()).unwrap_or(peak_kib);
+        if let Some(peak) = &mut peak_kib {
+            let status = std::fs::read_to_string(format!("/proc/{}/status", child.0.id()))?;
+            let line =
+                status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+            *peak = line.and_then(|kib| kib.trim().parse().ok()).unwrap_or(*peak);
+        }
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -60,7 +60,7 @@ pub(crate) type OnInterval<'a> = &'a mut dyn FnMut(&FinishedInterval<'_>) -> Res
 #[derive(Clone, Copy)]
 struct Reading {
     at: Instant,
-    machine: Duration,
+    machine: Option<Duration>,
     own: Duration,
     nodes: Option<Duration>,
 }
@@ -82,12 +82,13 @@ impl Reading {
         };
         let own = self.own.saturating_sub(before.own);
         let nodes = self.nodes.zip(before.nodes).map(|(now, then)| now.saturating_sub(then));
-        let machine = self.machine.saturating_sub(before.machine);
+        let machine = self.machine.zip(before.machine).map(|(now, then)| now.saturating_sub(then));
         Cost {
             server_us: nodes.and_then(per_operation),
             client_us: per_operation(own),
-            other_cores: nodes
-                .map(|nodes| machine.saturating_sub(nodes + own).as_secs_f64() / elapsed),
+            other_cores: machine
+                .zip(nodes)
+                .map(|(all, nodes)| all.saturating_sub(nodes + own).as_secs_f64() / elapsed),
         }
     }
 }
