@@ -19,6 +19,7 @@ fn json_lines(line: &str) -> Result<Vec<Value>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and GNU env")]
 async fn a_closed_terminal_leaves_no_store_behind() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (stores, log) = (dir.path().join("stores"), dir.path().join("bench.log"));

@@ -101,6 +101,7 @@ fn memory_peak(pid: u32) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn unread_replies_are_not_buffered_without_limit() -> Result<()> {
     const ROWS: usize = 85;
     const ROW_LEN: usize = 100_000;
@@ -179,6 +180,7 @@ async fn serves(address: SocketAddr) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_do_not_exhaust_a_nodes_file_descriptors() -> Result<()> {
     const FILES: usize = 256;
+    latitude_testbed::raise_open_files_limit();
     let dir = RunDir::new("files")?;
     let (mut node, address) =
         start_by(&format!("ulimit -n {FILES} && exec \"$0\" \"$@\""), &dir, &[])?;
@@ -201,6 +203,7 @@ async fn idle_connections_do_not_exhaust_a_nodes_file_descriptors() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 async fn a_node_whose_log_cannot_be_written_goes_on() -> Result<()> {
     let dir = RunDir::new("mute")?;
     let (mut node, address) =

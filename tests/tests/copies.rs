@@ -22,7 +22,8 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
         if entry.file_type()?.is_dir() {
             copy(&entry.path(), &target)?;
         } else {
-            fs::copy(entry.path(), target)?;
+            // On macOS, `fs::copy` can keep the creation time, by which a node detects a copy.
+            fs::write(target, fs::read(entry.path())?)?;
         }
     }
     Ok(())

@@ -22,6 +22,7 @@ const IN_US: usize = 2;
 const IN_AP: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the CPU figures of /proc")]
 async fn size_and_load_decide_where_ranges_split_and_live() -> Result<()> {
     let far = Duration::from_millis(20);
     let wan = RoundTrips::default().with(EU, US, far).with(US, AP, far).with(EU, AP, far);

@@ -133,6 +133,7 @@ async fn peak_mib(node: &Node) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn unfolded_writes_of_all_ranges_share_one_limit_until_the_quorum_is_back() -> Result<()> {
     let load =
         Load { memory_mib: 128, ranges: 8, strict_writes: 1, value_len: 64 << 10, timeout_s: 4 };

@@ -258,6 +258,8 @@ async fn documented_metrics_are_exported(node: &Single) -> Result<()> {
             names.filter(|name| name.starts_with("latitude_") || name.starts_with("process_"));
         // A node without TLS has no certificates: tests/encryption.rs checks that metric.
         let names = names.filter(|name| !name.starts_with("latitude_certificate_"));
+        // The metrics of the process exist only on Linux.
+        let names = names.filter(|name| cfg!(target_os = "linux") || !name.starts_with("process_"));
         names.filter(|name| !series.contains(name)).map(str::to_owned).collect()
     };
     for (file, text) in NAMING.into_iter().chain([("a released version", RELEASED)]) {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
+use std::process::Command;
 use std::time::Duration;
 
 use latitude_testbed::{Binary, Process};
@@ -12,6 +13,11 @@ fn sleep_long() -> Binary {
 
 /// The state letter of a process, as `ps` shows it; `-` once it is gone.
 fn state(pid: u32) -> char {
+    // A minimal Linux has no `ps`, and macOS has no `/proc`.
+    if cfg!(target_os = "macos") {
+        let ps = Command::new("ps").args(["-o", "state=", "-p", &pid.to_string()]).output();
+        return ps.unwrap().stdout.trim_ascii().first().copied().map_or('-', char::from);
+    }
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(") ").next().and_then(|rest| rest.chars().next()).unwrap_or('-')
 }

@@ -69,7 +69,8 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
         let target = to.join(entry.file_name());
         match entry.file_type()?.is_dir() {
             true => copy_files(&entry.path(), &target)?,
-            false => _ = fs::copy(entry.path(), target)?,
+            // On macOS, `fs::copy` can keep the creation time, by which a node detects a copy.
+            false => fs::write(target, fs::read(entry.path())?)?,
         }
     }
     Ok(())

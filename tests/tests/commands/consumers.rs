@@ -346,6 +346,7 @@ fn without_proc(cli: &Cli, line: &str) -> Result<Command> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs mount namespaces")]
 async fn update_and_consume_work_without_proc() -> Result<()> {
     with_node("without-proc", async |cli, _| {
         let update = without_proc(cli, "update k --default v -- tr v w")?.output().await?;

@@ -5,6 +5,7 @@ use anyhow::{Context, Result, ensure};
 use super::with_node;
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn a_document_of_many_small_arrays_needs_no_more_memory_than_a_few_copies() -> Result<()> {
     with_node("filter-memory", async |cli, node| {
         cli.ok("admin keyspace create shapes --value-limit 8MiB").await?;

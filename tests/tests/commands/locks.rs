@@ -21,6 +21,7 @@ fn ensure_gone(pids: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux to supervise a command")]
 async fn a_second_holder_waits_until_the_command_of_the_first_has_ended() -> Result<()> {
     with_node("lock-waits", async |cli, _| {
         let mut first = cli.spawn(
@@ -44,6 +45,7 @@ async fn a_second_holder_waits_until_the_command_of_the_first_has_ended() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux to supervise a command")]
 async fn signals_reach_the_command_and_nothing_outlives_the_release() -> Result<()> {
     with_node("lock-signals", async |cli, _| {
         for (signal, code) in [(Signal::INT, 8), (Signal::TERM, 9)] {
@@ -60,6 +62,7 @@ async fn signals_reach_the_command_and_nothing_outlives_the_release() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux to supervise a command")]
 async fn the_command_and_its_children_are_stopped_when_the_node_is_paused() -> Result<()> {
     with_node("lock-lost", async |cli, node| {
         let mut holder = cli.spawn(&format!("lock job --ttl 4s -- {STUBBORN}"))?;
@@ -73,6 +76,7 @@ async fn the_command_and_its_children_are_stopped_when_the_node_is_paused() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux to supervise a command")]
 async fn the_command_of_a_killed_or_paused_holder_is_gone_before_the_next_one_runs() -> Result<()> {
     with_node("lock-killed", async |cli, _| {
         let take_over = async |name: &str, signal| {
@@ -111,6 +115,7 @@ async fn an_observer_sees_each_leader() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux to supervise a command")]
 async fn without_a_quorum_an_observer_says_so_and_bounded_commands_end() -> Result<()> {
     let fixture = Fixture::three("no-quorum", Duration::from_millis(2)).await?;
     let nodes: Vec<_> = fixture.cluster().nodes().iter().map(|node| node.address()).collect();

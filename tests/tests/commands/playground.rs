@@ -1,7 +1,8 @@
 //! `latitude playground` and `latitude demo`.
 
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use latitude_tests::eventually;
@@ -9,6 +10,21 @@ use latitude_tests::fixture::{RunDir, turn};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Cli, Running, next_line};
+
+/// The id of the process that has this store among its arguments.
+fn pid_of_node(store: &Path) -> Result<Option<i32>> {
+    // A minimal Linux has no `pgrep`, and macOS has no `/proc`.
+    if cfg!(target_os = "macos") {
+        let found = Command::new("pgrep").arg("-f").arg(store).output()?;
+        return Ok(String::from_utf8(found.stdout)?.trim().parse().ok());
+    }
+    let has_store = |pid: &i32| {
+        let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        words.split(|byte| *byte == 0).any(|word| word == store.as_os_str().as_encoded_bytes())
+    };
+    let pids = std::fs::read_dir("/proc")?.flatten();
+    Ok(pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(has_store))
+}
 
 /// The text after `label` in the next line that has it.
 async fn after(running: &mut Running, label: &str) -> Result<String> {
@@ -42,13 +58,7 @@ async fn the_printed_commands_of_the_playground_work_until_ctrl_c() -> Result<()
     let status = after(&mut playground, "latitude admin").await?;
     cli.ok(&format!("admin {status} --wait 1m")).await?;
 
-    let store = stores.join("n3").into_os_string().into_encoded_bytes();
-    let is_n3 = |pid: &i32| {
-        let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        words.split(|byte| *byte == 0).any(|word| word == store)
-    };
-    let pids = std::fs::read_dir("/proc")?.flatten();
-    let n3 = pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(is_n3);
+    let n3 = pid_of_node(&stores.join("n3"))?;
     kill_process(n3.and_then(Pid::from_raw).context("n3 is not running")?, Signal::KILL)?;
     ensure!(after(&mut playground, "has exited").await?.contains("n3"));
 

@@ -42,6 +42,7 @@ async fn answer_to(holder: &mut Running, signal: Signal) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux to supervise a command")]
 async fn a_command_gets_each_signal_once_unless_it_is_ignored() -> Result<()> {
     with_node("signals-once", async |cli, _| {
         let mut holder = reporter(cli, "--default-signal").await?;
@@ -63,6 +64,7 @@ async fn a_command_gets_each_signal_once_unless_it_is_ignored() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux to supervise a command")]
 async fn no_command_outlives_consume_or_update() -> Result<()> {
     with_node("no-orphans", async |cli, _| {
         cli.ok("put k v").await?;

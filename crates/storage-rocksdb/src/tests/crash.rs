@@ -61,6 +61,7 @@ fn a_flush_syncs_the_journal_first() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn nothing_is_flushed_after_the_journal_failed() {
     for flushes_first in [false, true] {
         let directory = tempfile::tempdir().unwrap();

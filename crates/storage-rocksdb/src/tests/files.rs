@@ -66,7 +66,8 @@ pub(super) fn copied(store: &Path) -> tempfile::TempDir {
                 fs::create_dir(&to).unwrap();
                 copy(&entry.path(), &to);
             } else {
-                fs::copy(entry.path(), to).unwrap();
+                // On macOS, `fs::copy` can keep the creation time, by which a node detects a copy.
+                fs::write(to, fs::read(entry.path()).unwrap()).unwrap();
             }
         }
     }
