@@ -524,6 +524,13 @@ impl Cluster {
         self.start_client_in(self.layout.region_of(self.clients), timeout, program)
     }
 
+    /// Skips the turns of other regions, so that the next client starts in the region of this node.
+    pub fn place_next_client_near(&mut self, node: u32) {
+        while self.layout.region_of(self.clients) != self.layout.region_of(node - 1) {
+            self.clients += 1;
+        }
+    }
+
     /// The bytes that nodes have sent to each other so far.
     pub fn bytes_between_nodes(&self) -> u64 {
         self.links.node_bytes()
@@ -643,9 +650,7 @@ impl Cluster {
         }
         for sim_node in self.nodes.values() {
             let node = sim_node.node.lock().expect(NO_PANIC).upgrade();
-            if let Some(marks) = node.and_then(|node| node.local_marks()) {
-                self.invariants.check_watermarks(&sim_node.host, &marks);
-            }
+            self.invariants.check_watermarks(&sim_node.host, || node.as_ref()?.local_marks());
         }
         match self.invariants.violation() {
             Some(found) => Err(anyhow!(found).context(format!("after {:?}", self.now()))),

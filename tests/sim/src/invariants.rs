@@ -284,13 +284,18 @@ impl Invariants {
         inner.add_violations(client, found.into_iter().collect());
     }
 
-    /// Checks a host's watermarks at the end of a step.
-    pub(crate) fn check_watermarks(&self, host: &Arc<str>, marks: &LocalWatermarks) {
+    /// Checks a host's watermarks at the end of a step. Collects them only once the run has a local write.
+    pub(crate) fn check_watermarks(
+        &self,
+        host: &Arc<str>,
+        collect: impl FnOnce() -> Option<LocalWatermarks>,
+    ) {
         let mut inner = self.lock();
         let inner = &mut *inner;
         if inner.deltas.is_empty() {
             return;
         }
+        let Some(marks) = &collect() else { return };
         let deltas = &inner.deltas;
         let node = logs::node_of(host);
         let mut found = Vec::new();

@@ -45,8 +45,16 @@ impl Visibility {
     ) -> Option<Violation> {
         let (here, disk) = (node_of(host)?, deltas.disk(host)?);
         let before = self.0.entry(Arc::clone(host)).or_default();
+        // Most steps make nothing visible and add no stream.
+        let prefixes = before.up_to.iter().map(|(origin, up_to)| (*origin, *up_to));
+        let streams = marks.held.iter().map(|(range, origin, _)| (*range, *origin));
+        if prefixes.eq(marks.visible.iter().copied())
+            && streams.clone().eq(before.streams.iter().copied())
+        {
+            return None;
+        }
         let now: BTreeMap<_, _> = marks.visible.iter().copied().collect();
-        let streams: BTreeSet<_> = marks.held.iter().map(|(of, by, _)| (*of, *by)).collect();
+        let streams: BTreeSet<_> = streams.collect();
         // Ignore streams that are new in this step: they may have been added after the deltas became visible.
         // An origin is added by the entry that admits it. A delta that depends on its writes also depends on
         // this entry, and reads wait for the entry.
