@@ -17,6 +17,7 @@ pub mod load;
 pub mod notices;
 pub mod single;
 pub mod steady;
+pub mod tools;
 mod turns;
 
 pub use fixture::{Fixture, eventually, regions};

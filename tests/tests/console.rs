@@ -8,6 +8,7 @@ const CONSOLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/console");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_browser_tests_pass() -> Result<()> {
+    latitude_tests::needs!(BROWSER);
     let _turn = turn().await;
     let mut command = Command::new("sh");
     command.args(["-ec", "[ -d node_modules ] || npm ci --no-audit --no-fund; npm test"]);

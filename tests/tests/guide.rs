@@ -49,6 +49,7 @@ const OTHER_PAGES: [&str; 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "`lock -- COMMAND` needs Linux")]
 async fn every_command_prints_what_its_page_shows() -> Result<()> {
     let mut pages = OTHER_PAGES.map(str::to_owned).to_vec();
     for entry in fs::read_dir(Path::new(ROOT).join(GUIDE))? {

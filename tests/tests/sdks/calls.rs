@@ -17,6 +17,7 @@ use super::{Adapter, Sdk, install_all, url};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_operation_works() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install_all().await?;
     // The Rust SDK passes the replies that `--adversary` drops on to its caller.
     for (sdks, flag) in [(&Sdk::THIN[..], Some("--adversary")), (&[Sdk::Rust], None)] {

@@ -10,6 +10,7 @@ use super::{Adapter, Sdk, all_passed, install_all, url};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn everyday_calls_work() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install_all().await?;
     let (_turn, dir) = (turn().await, RunDir::new("sdk-everyday")?);
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;

@@ -77,6 +77,7 @@ async fn curl(dir: &Path, words: String) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn python_prints_what_its_page_says_and_a_cookie_carries_a_cart() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     let guide = Guide {
         page: include_str!("../../../docs/guide/python.md"),
         blocks: ("python", "guide.py"),
@@ -108,6 +109,7 @@ async fn python_prints_what_its_page_says_and_a_cookie_carries_a_cart() -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 async fn typescript_prints_what_its_page_says_and_two_config_services_agree() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     let guide = Guide {
         page: include_str!("../../../docs/guide/typescript.md"),
         blocks: ("ts", "guide.ts"),
@@ -138,6 +140,7 @@ async fn typescript_prints_what_its_page_says_and_two_config_services_agree() ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn go_prints_what_its_page_says_and_a_standby_takes_over_the_jobs() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     let guide = Guide {
         page: include_str!("../../../docs/guide/go.md"),
         blocks: ("go", "main.go"),
@@ -180,5 +183,6 @@ async fn go_prints_what_its_page_says_and_a_standby_takes_over_the_jobs() -> Res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn typescript_passes_the_tests_of_its_options_and_its_json() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     shell(install::typescript().await?, "node source/test/api.mjs").await.map(drop)
 }

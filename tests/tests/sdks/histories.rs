@@ -156,6 +156,7 @@ impl Run<'_> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_apply_once_and_sessions_hold_through_a_kill() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install_all().await?;
     let fixture = Fixture::start("sdk-histories", |builder| {
         builder.without_wan().flags(["--round-trip-max", "20ms", "--adversary"])

@@ -37,6 +37,7 @@ async fn all_fail(adapters: &[Adapter], call: Value, reason: &str) -> Result<()>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_wait_outlasts_an_outage_and_a_watch_ends_with_its_cluster() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install_all().await?;
     let (_turn, dir) = (turn().await, RunDir::new("sdk-outage")?);
     let address = Single::free_address()?;

@@ -14,6 +14,7 @@ const INSTALL_SERVERS: &str = "bin/python -m pip install --quiet --disable-pip-v
 
 #[tokio::test(flavor = "multi_thread")]
 async fn python_passes_its_own_tests_and_runs_under_web_servers() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     let project = install::python().await?;
     shell(project, INSTALL_SERVERS).await?;
     let (_turn, dir) = (turn().await, RunDir::new("sdk-python")?);

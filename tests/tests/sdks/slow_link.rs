@@ -15,6 +15,7 @@ const VALUE_LEN: usize = 700_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_put_get_and_event_cross_a_slow_link_once() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install_all().await?;
     let _turn = turn().await;
     let (dir, address) = (RunDir::new("sdk-slow-link")?, Single::free_address()?);

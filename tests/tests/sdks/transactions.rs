@@ -18,6 +18,7 @@ use super::{Adapter, Sdk, all_passed, install, install_all, url};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_span_keyspaces() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install_all().await?;
     let (_turn, dir) = (turn().await, RunDir::new("sdk-transactions")?);
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;

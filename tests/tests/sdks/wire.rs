@@ -399,6 +399,7 @@ async fn a_blocked_session_is_reset_although_other_keyspaces_serve(sdk: Sdk) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clients_own_session_is_reset_after_30_s() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     try_join_all(Sdk::THIN.map(a_blocked_session_is_reset_although_other_keyspaces_serve))
         .await
         .map(drop)
@@ -455,6 +456,7 @@ async fn check(sdk: Sdk, fault: Option<&str>) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_sdk_follows_the_rules() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     for sdk in Sdk::ALL {
         check(sdk, None).await.with_context(|| format!("{sdk:?}"))?;
     }
@@ -463,6 +465,7 @@ async fn every_sdk_follows_the_rules() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_suite_finds_planted_faults() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     let faults = [
         ("shared-id", "share an id"),
         ("drop-token", "token is dropped"),

@@ -9,6 +9,7 @@ use crate::users::Secured;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_a_token_or_a_certificate_logs_in() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install_all().await?;
     let it = Secured::start("sdk-logins", &[]).await?;
     let token =

@@ -49,6 +49,7 @@ impl Scene {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stuck_call_takes_no_other_session_to_another_region() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     side_by_side(&REGIONS, async |mut scene| {
         for (stuck, reason, local) in
             [("causal", "REPLICA_BEHIND", "eventual"), ("strict", "NO_QUORUM", "causal")]
@@ -76,6 +77,7 @@ async fn a_stuck_call_takes_no_other_session_to_another_region() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_keeps_the_tokens_of_two_nodes() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     side_by_side(&REGIONS, async |mut scene| {
         // It merges tokens without a node.
         if scene.sdk == Sdk::Rust {
@@ -111,6 +113,7 @@ async fn a_session_keeps_the_tokens_of_two_nodes() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_one_address_a_client_reconnects_to_leave_a_node() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     side_by_side(&ONE_NODE, async |mut scene| {
         // It knows that this address is the node's own. `crates/client/tests/seeds.rs` gives it a balancer.
         if scene.sdk == Sdk::Rust {
@@ -128,6 +131,7 @@ async fn with_one_address_a_client_reconnects_to_leave_a_node() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_timeout_does_not_hide_a_blocked_session() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     side_by_side(&REGIONS, async |mut scene| {
         let get = scene
             .adapter

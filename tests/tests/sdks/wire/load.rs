@@ -34,6 +34,7 @@ pub(super) async fn side_by_side(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_node_gets_no_command_twice() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     // Longer than the attempt timeout and the probe timeout of every SDK together.
     const DELAY_MS: u32 = 4_000;
     side_by_side(&ONE_NODE, async |mut scene| {
@@ -55,6 +56,7 @@ async fn a_slow_node_gets_no_command_twice() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_leaves_a_node_that_is_stuck_or_paused() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     for is_paused in [false, true] {
         side_by_side(&REGIONS, async |mut scene| {
             let put = scene.put(None);
@@ -75,6 +77,7 @@ async fn a_command_leaves_a_node_that_is_stuck_or_paused() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_expires_in_a_full_queue_is_not_applied() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     const IN_FLIGHT_MAX: usize = 1024;
     const BATCHES: usize = 24;
     const BATCH_LEN: usize = 64;
@@ -124,6 +127,7 @@ async fn a_write_that_expires_in_a_full_queue_is_not_applied() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retry_after_overload_waits_for_the_hint() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     side_by_side(&ONE_NODE, async |mut scene| {
         let put = scene.put(None);
         let overload = v1::Error {
@@ -146,16 +150,19 @@ async fn a_retry_after_overload_waits_for_the_hint() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn typescript_passes_the_tests_of_its_queue_and_its_retries() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install::shell(install::typescript().await?, "node source/test/load.mjs").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn python_passes_the_tests_of_its_queue_and_its_retries() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install::shell(install::python().await?, "bin/python source/tests/load.py").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_short_wait_takes_a_free_lock_at_a_slow_node() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     side_by_side(&ONE_NODE, async |mut scene| {
         // Their callers limit a wait by cancelling it.
         if matches!(scene.sdk, Sdk::Go | Sdk::Rust) {

@@ -51,6 +51,7 @@ pub(super) async fn in_every_sdk(check: impl AsyncFn(Scene) -> Result<()>) -> Re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reused_id_is_reported_and_replaced() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     in_every_sdk(async |mut scene| {
         let put = scene.put(None);
         let sent = scene.next_write().await?;
@@ -64,6 +65,7 @@ async fn a_reused_id_is_reported_and_replaced() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn births_advance_after_a_reply_with_an_old_clock() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     in_every_sdk(async |mut scene| {
         let first = scene.put_at(CLOCK - 60 * SECOND).await?;
         let since = Instant::now();
@@ -77,6 +79,7 @@ async fn births_advance_after_a_reply_with_an_old_clock() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_succeeds_after_a_reply_with_a_clock_that_is_ahead() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     in_every_sdk(async |mut scene| {
         // The Rust SDK ignores a larger jump.
         let ahead = if scene.sdk == Sdk::Rust { SECOND } else { 3_600 * SECOND };
@@ -97,6 +100,7 @@ async fn a_write_succeeds_after_a_reply_with_a_clock_that_is_ahead() -> Result<(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_error_of_a_clock_replaces_the_id_of_a_write_that_may_be_applied() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     in_every_sdk(async |mut scene| {
         let mut put = std::pin::pin!(scene.put(None));
         let first = scene.next_write().await?;
@@ -117,6 +121,7 @@ async fn no_error_of_a_clock_replaces_the_id_of_a_write_that_may_be_applied() ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_reads_the_clock_after_an_expired_id() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     // The outcomes of the rejected attempts of one write.
     let cases: [&[v1::Outcome]; 2] = [&[Unknown], &[NotApplied, NotApplied]];
     for sdk in Sdk::THIN {
@@ -143,6 +148,7 @@ async fn a_client_reads_the_clock_after_an_expired_id() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_id_is_not_replaced_after_an_attempt_that_may_be_applied() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     in_every_sdk(async |mut scene| {
         let put = scene.put(None);
         scene.next_write().await?.fail(Code::Unavailable, "NO_QUORUM", Unknown);
@@ -155,6 +161,7 @@ async fn an_expired_id_is_not_replaced_after_an_attempt_that_may_be_applied() ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_local_write_leaves_a_node_without_room() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     for (level, reason) in [("causal", "DISK_FULL"), ("eventual", "UNFOLDED_QUOTA")] {
         in_every_sdk(async |mut scene| {
             let put = scene.adapter.call(json!({"op": "put", "args": ["k", "v"], "level": level}));
@@ -175,6 +182,7 @@ async fn a_local_write_leaves_a_node_without_room() -> Result<()> {
 /// The Rust and Go SDKs have the same cases as unit tests.
 #[tokio::test(flavor = "multi_thread")]
 async fn python_and_typescript_pass_the_tests_of_their_clocks() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     install::shell(install::python().await?, "bin/python source/tests/clock.py").await?;
     install::shell(install::typescript().await?, "node source/test/clock.mjs").await.map(drop)
 }

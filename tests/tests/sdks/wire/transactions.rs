@@ -96,6 +96,7 @@ async fn an_unknown_outcome_ends_the_transaction(scene: &mut Scene) -> Result<()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_is_applied_at_most_once() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     in_every_sdk(async |mut scene| {
         only_an_abort_gives_a_new_id(&mut scene).await?;
         a_failed_bound_counts_only_if_the_reads_hold(&mut scene).await?;
@@ -107,6 +108,7 @@ async fn a_transaction_is_applied_at_most_once() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_function_that_always_loses_ends_at_its_timeout() -> Result<()> {
+    latitude_tests::needs!(SDKS);
     in_every_sdk(async |mut scene| {
         let mut call = purchase();
         call["keyspace"] = json!("orders");
