@@ -97,6 +97,8 @@ async fn an_existing_keyspace_with_another_number_of_ranges_gets_a_warning() -> 
         let printed = String::from_utf8_lossy(&ran.stderr);
         ensure!(ran.status.success() && printed.contains("warning") == warns, "{ran:?}");
         ensure!(!warns || printed.contains("keyspace bench is 2, not 3"), "{printed}");
+        let names_optimized_build = printed.contains("`cargo xtask bench`");
+        ensure!(names_optimized_build == cfg!(debug_assertions), "{printed}");
     }
     Ok(())
 }

@@ -106,6 +106,11 @@ async fn start(plan: Plan, latitude: &Path, dir: &Path, screen: &mut Screen) -> 
     };
     let mut world = World::start(latitude, dir, first_port).await?;
     story::show_nodes(&world, started.elapsed(), screen).await?;
+    if cfg!(debug_assertions) {
+        screen.text(
+            "build            quick, so requests take longer; `cargo xtask demo --release` makes the optimized one",
+        )?;
+    }
     let Plan::Demo { keep } = plan else {
         story::show_playground_commands(&world, screen)?;
         return Ok(world);

@@ -217,6 +217,11 @@ async fn measure(mut args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, F
     };
     // The measurement is valid even if its progress cannot be printed.
     let mut progress = |message: &str| drop(output.note(message));
+    if cfg!(debug_assertions) {
+        progress(
+            "This is a quick build, which is several times slower. `cargo xtask bench` measures the optimized one.",
+        );
+    }
     let mut exit = Exit::Success;
     let report = match args.command.take() {
         Some(BenchCommand::Ycsb(ycsb)) => {
