@@ -34,4 +34,25 @@ jobs:
           path: ~/.cache/latitude/rocksdb
           key: rocksdb-${{ hashFiles('Cargo.lock', '.cargo/config.toml') }}
           restore-keys: rocksdb-
+      # With the optimized archive in the cache, the tests use the RocksDB of a release.
+      - run: cargo xtask setup
+      - run: cargo xtask test
+      - run: cargo xtask lint
+      - run: cargo xtask test --slow
+
+  # The two commands of the README, with empty caches.
+  readme:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-latest, ubuntu-24.04-arm, macos-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: cargo xtask demo
       - run: cargo xtask test

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use latitude_testbed::{Defects, Disk, Hosts};
 
 /// The `latitude-preload` library, which is built next to this program.
@@ -47,8 +47,11 @@ impl Machine {
 }
 
 async fn library(dir: &Path, program: &Path) -> Result<PathBuf> {
+    ensure!(cfg!(target_os = "linux"), "it needs Linux");
     let own = std::env::current_exe().context("cannot find the path of this program")?;
-    let library = own.with_file_name(LIBRARY);
+    // Cargo builds the library in `deps`, and copies it from there only if the command names its package.
+    let built = own.with_file_name("deps").join(LIBRARY);
+    let library = if built.is_file() { built } else { own.with_file_name(LIBRARY) };
     Defects::probe(&library, program, dir).await?;
     Ok(library)
 }

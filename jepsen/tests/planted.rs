@@ -9,10 +9,11 @@ const RUN: &str = "--workload set --nemesis power --skip-syncs --nodes 3 --rate 
                    --time 16 --quiet-time 4 --fault-time 3";
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the preload library of Linux")]
 fn skipped_syncs_are_detected_after_a_power_failure() {
     let dir = tempfile::tempdir().unwrap();
     let mut harness = Command::new(env!("CARGO_BIN_EXE_latitude-jepsen"));
-    let library = Path::new(harness.get_program()).with_file_name("liblatitude_preload.so");
+    let library = Path::new(harness.get_program()).with_file_name("deps/liblatitude_preload.so");
     assert!(library.is_file(), "{} is missing: use `cargo xtask test`", library.display());
     harness.args(RUN.split_whitespace()).arg("--dir").arg(dir.path().join("run"));
     let output = harness.output().unwrap();

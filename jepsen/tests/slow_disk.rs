@@ -13,9 +13,11 @@ const SYNC_TIME: Duration = Duration::from_secs(20);
 const DEADLINE: Duration = Duration::from_millis(500);
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the preload library of Linux")]
 async fn a_write_is_answered_by_its_deadline_while_the_clock_waits_for_the_disk() {
     let programs = Path::new(env!("CARGO_BIN_EXE_latitude-jepsen")).parent().unwrap();
-    let (latitude, library) = (programs.join("latitude"), programs.join("liblatitude_preload.so"));
+    let (latitude, library) =
+        (programs.join("latitude"), programs.join("deps/liblatitude_preload.so"));
     for built in [&latitude, &library] {
         assert!(built.is_file(), "{} is missing: use `cargo xtask test`", built.display());
     }

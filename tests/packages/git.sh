@@ -2,12 +2,14 @@
 # Builds the program and a user of the SDK from a git URL, outside the checkout and without its compiler flags.
 #
 # This compiles the whole database again. CARGO_TARGET_DIR keeps the build for the next run, and ROCKSDB_LIB_DIR
-# names a compiled RocksDB. Both must be absolute paths.
+# names an optimized RocksDB. Both must be absolute paths.
 # shellcheck source=tests/packages/lib.sh
 source "$(dirname "$0")/lib.sh"
 
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$SCRATCH/target}
-if [ -f "${ROCKSDB_LIB_DIR:-}/librocksdb.a" ]; then
+if grep -qs '^quick ' "${ROCKSDB_LIB_DIR:-}/key.txt"; then
+    unset ROCKSDB_LIB_DIR ROCKSDB_STATIC
+elif [ -f "${ROCKSDB_LIB_DIR:-}/librocksdb.a" ]; then
     export ROCKSDB_STATIC=1
 fi
 

@@ -24,12 +24,17 @@ use serde_json::Value;
 
 use crate::cargo::{self, Metadata, cargo, output};
 use crate::progress::Progress;
+use crate::setup::Build;
 use crate::unity;
 
 const NAME: &str = "librocksdb.a";
+/// The section of the cargo configuration that applies to every target.
+const ALL_TARGETS: &str = "'cfg(all())'";
 /// The number of translation units for RocksDB. Each unit parses the headers again, so there are only enough
 /// to use all cores of a workstation.
 const UNITS: usize = 24;
+/// The units of the quick archive. The compiler needs 2 GB of memory for each.
+const QUICK_UNITS: usize = 4;
 
 /// The features of RocksDB that our crates request; `None` if no crate uses it.
 pub(crate) fn features(metadata: &Metadata) -> Option<BTreeSet<String>> {
@@ -47,37 +52,44 @@ pub(crate) fn features(metadata: &Metadata) -> Option<BTreeSet<String>> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Key {
     /// The version of the package `librocksdb-sys`, which contains the source.
-    version: String,
+    pub(crate) version: String,
     /// The compiler's name and version.
     compiler: String,
     /// The target triple.
-    target: String,
+    pub(crate) target: String,
     /// The features of the package `rocksdb`.
     features: BTreeSet<String>,
     /// The flags for rustc. Those that select a processor also apply to the C++ compiler.
     rustflags: Vec<String>,
     /// The user's flags for the C++ compiler; usually empty.
     cxxflags: String,
+    build: Build,
 }
 
 impl Key {
-    /// The key of the current source tree on this machine.
+    /// The key of the optimized archive for the current source tree on this machine.
     pub(crate) fn of_workspace(features: &BTreeSet<String>) -> Result<Self> {
         let read = |path| {
             fs::read_to_string(cargo::root().join(path))
                 .with_context(|| format!("cannot read {path}"))
         };
-        let target = host()?;
+        let (target, config) = (host()?, read(".cargo/config.toml")?);
         Ok(Self {
             version: locked_version(&read("Cargo.lock")?, "librocksdb-sys")
                 .context("librocksdb-sys is not in Cargo.lock")?
                 .to_owned(),
             compiler: Compiler::find()?.name,
-            rustflags: rustflags(&read(".cargo/config.toml")?, &target),
+            rustflags: [rustflags(&config, &target), rustflags(&config, ALL_TARGETS)].concat(),
             target,
             features: features.clone(),
             cxxflags: env::var("CXXFLAGS").unwrap_or_default(),
+            build: Build::Optimized,
         })
+    }
+
+    /// The key of the quick archive from the same source.
+    pub(crate) fn quick(&self) -> Self {
+        Self { build: Build::Quick, ..self.clone() }
     }
 
     /// The name of the archive's directory.
@@ -97,6 +109,9 @@ impl fmt::Display for Key {
         writeln!(f, "rustflags {}", self.rustflags.join(" "))?;
         if !self.cxxflags.is_empty() {
             writeln!(f, "cxxflags {}", self.cxxflags)?;
+        }
+        if self.build == Build::Quick {
+            writeln!(f, "quick -O1")?;
         }
         Ok(())
     }
@@ -153,10 +168,15 @@ fn rustflags(config: &str, target: &str) -> Vec<String> {
 /// A hash that is the same for all compilers and machines. The standard library does not guarantee that for its own.
 ///
 /// Source: Fowler, Noll, Vo: FNV-1a, 64 bits.
-fn fnv1a(bytes: &[u8]) -> u64 {
+pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
+}
+
+/// Whether `dir` contains a complete archive.
+pub(crate) fn exists(dir: &Path) -> bool {
+    dir.join(NAME).exists()
 }
 
 /// Ensures that `dir` contains the archive for `key`. If it is missing, calls `compile` with a build
@@ -170,8 +190,7 @@ pub(crate) fn ensure(
     if archive.exists() {
         return Ok(());
     }
-    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    let _lock = lock(&dir.join("lock"))?;
+    let _lock = lock(dir)?;
     if archive.exists() {
         return Ok(());
     }
@@ -185,14 +204,17 @@ pub(crate) fn ensure(
     remove_builds(dir)
 }
 
-fn lock(path: &Path) -> Result<File> {
-    let file = File::create(path).with_context(|| format!("cannot create {}", path.display()))?;
+/// Creates the directory of a library, and waits until no other setup works in it.
+pub(crate) fn lock(dir: &Path) -> Result<File> {
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let path = dir.join("lock");
+    let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
     match file.try_lock() {
         Ok(()) => return Ok(file),
         Err(TryLockError::WouldBlock) => {}
         Err(TryLockError::Error(error)) => return Err(error).context("cannot lock the archive"),
     }
-    println!("setup: another setup is compiling RocksDB, waiting for it");
+    println!("setup: another setup is preparing RocksDB, waiting for it");
     file.lock().context("cannot lock the archive")?;
     Ok(file)
 }
@@ -210,9 +232,15 @@ fn remove_builds(dir: &Path) -> Result<()> {
 
 /// Compiles RocksDB as the workspace would, but in its own directory. Returns the archive.
 pub(crate) fn compile(dir: &Path, key: &Key) -> Result<PathBuf> {
-    println!("setup: RocksDB is compiled once per machine, in about 15 minutes on two cores");
+    let (kind, units, minutes) = match key.build {
+        Build::Quick => ("quick", QUICK_UNITS, "3 to 5"),
+        Build::Optimized => ("optimized", UNITS, "8 to 15"),
+    };
+    println!(
+        "setup: the {kind} RocksDB is compiled once per machine, in {minutes} minutes on two cores"
+    );
     // The logs are outside `dir`, so that they outlive it.
-    compile_in(&dir.join("units"), &dir.with_file_name("units.log"), key, UNITS).or_else(|error| {
+    compile_in(&dir.join("units"), &dir.with_file_name("units.log"), key, units).or_else(|error| {
         println!(
             "setup: {error:#}\nsetup: retrying file by file, which takes about fifteen minutes"
         );
@@ -233,6 +261,9 @@ fn compile_in(dir: &Path, log: &Path, key: &Key, units_max: usize) -> Result<Pat
     build.env("CARGO_ENCODED_RUSTFLAGS", key.rustflags.join("\x1f"));
     build.env_remove("CARGO_BUILD_TARGET");
     build.env("CARGO_BUILD_BUILD_DIR", &target_dir);
+    if key.build == Build::Quick {
+        build.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
+    }
 
     let messages = dir.join("messages.json");
     build.stdout(File::create(&messages)?);
@@ -265,12 +296,12 @@ fn out_dir(messages: &str) -> Option<PathBuf> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use anyhow::bail;
 
     use super::*;
 
-    fn key() -> Key {
+    pub(crate) fn key() -> Key {
         Key {
             version: "0.19.0+11.8.1".into(),
             compiler: "c++ 12.2.0".into(),
@@ -278,11 +309,12 @@ mod tests {
             features: ["lz4".into(), "zstd".into()].into(),
             rustflags: vec!["-C".into(), "target-cpu=x86-64-v3".into()],
             cxxflags: String::new(),
+            build: Build::Optimized,
         }
     }
 
     /// A compiler that creates an archive with this content.
-    fn compile_as(content: &str) -> impl FnOnce(&Path, &Key) -> Result<PathBuf> {
+    pub(crate) fn compile_as(content: &str) -> impl FnOnce(&Path, &Key) -> Result<PathBuf> {
         move |dir, _| {
             fs::create_dir_all(dir)?;
             let built = dir.join("made");
@@ -328,7 +360,8 @@ mod tests {
 
     #[test]
     fn each_field_of_the_key_changes_the_directory() {
-        let changes: [fn(&mut Key); 6] = [
+        let changes: [fn(&mut Key); 7] = [
+            |key| key.build = Build::Quick,
             |key| key.version = "0.20.0".into(),
             |key| key.compiler = "c++ 13.0.0".into(),
             |key| key.target = "aarch64-unknown-linux-gnu".into(),
@@ -354,7 +387,7 @@ mod tests {
     #[test]
     fn the_flags_of_this_workspace_are_found() {
         let config = fs::read_to_string(cargo::root().join(".cargo/config.toml")).unwrap();
-        let flags = rustflags(&config, "x86_64-unknown-linux-gnu");
+        let flags = rustflags(&config, ALL_TARGETS);
         assert_eq!(flags, ["--cfg", "tokio_unstable"]);
     }
 

@@ -14,10 +14,15 @@ pub(crate) fn check() -> Result<()> {
     run(&mut npm(&["run", "--silent", "check"]))
 }
 
-fn install() -> Result<()> {
+/// Installs Chromium and its driver.
+pub(crate) fn prepare_tests() -> Result<()> {
     if env::var_os("CHROMIUM").is_none() {
         packages::ensure_tools(&[("chromium", "chromium")])?;
     }
+    install()
+}
+
+fn install() -> Result<()> {
     run(&mut npm(&["ci", "--prefer-offline", "--no-audit", "--no-fund", "--loglevel", "error"]))
 }
 

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 
 use crate::cargo::{cargo, run};
-use crate::setup::setup;
+use crate::setup::{Build, setup};
 
 /// The command-line arguments: `[--time 60s] [NAME]`.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ fn seconds(time: &str) -> Result<u64> {
 /// test`.
 pub(crate) fn fuzz(args: &[String]) -> Result<()> {
     let Arguments { seconds, name } = Arguments::parse(args)?;
-    setup()?;
+    setup(Build::Quick)?;
     let mut test = cargo(&["test", "--workspace", "--lib", "--no-fail-fast", "--"]);
     test.args(["--test-threads", "1", "--nocapture", &format!("fuzz::{name}")]);
     run(test.env("FUZZ_SECONDS", seconds.to_string()))

@@ -1,10 +1,10 @@
 //! The developer commands, as `cargo xtask <verb>`.
 //!
 //! ```text
-//!   test  fix  demo  bench  jepsen ──▶ setup ──▶ packages   libclang and a C++ compiler
-//!     │    │                               └───▶ archive    RocksDB, compiled once per machine
-//!     │    │                                        └───▶ unity    its source, in a few large units
-//!     └────┴──▶ graph ──▶ docs/graph.txt
+//!   test  lint  demo  bench  jepsen ──▶ setup ──▶ packages   libclang and a C++ compiler
+//!     │    │                                ├───▶ conda      RocksDB, downloaded for the quick build
+//!     │    └──▶ graph ──▶ docs/graph.txt    └───▶ archive    RocksDB, compiled once per machine
+//!     └──▶ programs ──▶ tiers                       └───▶ unity    its source, in a few large units
 //! ```
 //!
 //! This crate must compile in seconds, because it runs before anything else is built. It therefore depends on
@@ -15,6 +15,7 @@
 mod archive;
 mod cargo;
 mod compare;
+mod conda;
 mod console;
 mod figures;
 mod fuzz;
@@ -43,28 +44,30 @@ const HELP: &str = "\
 cargo xtask <verb>
 
   setup         Prepare this machine for builds. Checks for a C++ compiler, make and libclang, and
-                installs them when run as root on a machine with apt-get. Compiles RocksDB into
-                ~/.cache/latitude/rocksdb and writes that path to .cargo/rocksdb.toml. The first
-                run takes about 15 minutes on two cores; later runs return immediately.
-                Every verb that needs RocksDB runs setup first.
+                installs them when run as root on a machine with apt-get. Compiles the optimized
+                RocksDB into ~/.cache/latitude/rocksdb and writes that path to .cargo/rocksdb.toml.
+                The first run takes 8 to 15 minutes on two cores; later runs return immediately.
+                `--quick` downloads RocksDB with micromamba or conda instead, or else compiles it
+                with less optimization. Every verb runs the setup that it needs.
 
-  test          Run every check that a commit must pass: format, crate graph, shellcheck, the
-                linters of the SDKs and the console, clippy, all tests, and the injected bugs that
-                have a directed test. Stops at the first failed step and changes no tracked file.
-                CI runs only this command.
-  test NAME...  Run only the tests whose package::program::module::test contains a NAME, from the
-                same build and without linters: `test prune`, `test latitude-range`.
-                Both forms list the slowest, ignored and skipped tests. They kill a test program
+  test          Run the quick tests: those of each crate, and clusters for each feature and level.
+  test --slow   Run all other tests, the examples in the documentation, and the injected bugs that
+                have a directed test. Needs Python, Node.js, Go and Chromium.
+  test NAME...  Run only the tests, quick or slow, whose package::program::module::test contains a
+                NAME: `test prune`, `test latitude-range`.
+                All forms list the slowest, ignored and skipped tests. They kill a test program
                 after 75 minutes, or after LATITUDE_TEST_MINUTES.
+  lint          Check the format and the crate graph, and run shellcheck, clippy and the linters of
+                the SDKs and the console. A commit must pass `test`, `lint` and `test --slow`.
+                None of them changes a tracked file.
   fix           Apply automatic fixes: update docs/graph.txt, apply clippy's safe suggestions,
                 and format the code. Review the diff afterwards.
 
-  graph         Print the dependencies between our crates. `test` compares them with
+  graph         Print the dependencies between our crates. `lint` compares them with
                 docs/graph.txt, so a new dependency shows in a diff.
 
-  demo [args]   Build the database in release mode, and run `latitude demo`.
-                `demo --help` lists its arguments. `--dev` uses the slower build of the tests,
-                so it compiles nothing after `test`.
+  demo [args]   Build the database, and run `latitude demo`. `demo --help` lists its arguments.
+                Uses the quick build, which the tests share, or the optimized one with `--release`.
   bench [args]  Build the database in release mode, and run `latitude bench` with the arguments.
   pgo           Build the fastest program, target/pgo/latitude, with the profile `production` and
                 profile-guided optimization. Needs `rustup component add llvm-tools`.
@@ -123,7 +126,8 @@ fn main() -> ExitCode {
 fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
     let takes_args = matches!(
         verb,
-        "test"
+        "setup"
+            | "test"
             | "demo"
             | "bench"
             | "compare"
@@ -136,8 +140,9 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
     );
     ensure!(takes_args || args.is_empty(), "takes no arguments, got `{}`", args.join(" "));
     match verb {
-        "setup" => setup::setup(),
+        "setup" => setup::command(&args),
         "test" => test::test(&args),
+        "lint" => test::lint(),
         "fix" => test::fix(),
         "graph" => graph::print(),
         "demo" => run::demo(&args),

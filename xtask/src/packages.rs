@@ -38,16 +38,28 @@ pub(crate) fn ensure_tools(tools: &[(&str, &str)]) -> Result<()> {
 pub(crate) fn install(reason: &str, packages: &[&str]) -> Result<()> {
     let names = packages.join(" ");
     if !(is_on_path("apt-get") && is_root()) {
-        bail!(
-            "{reason}; run\n\n  \
-             sudo apt-get update && sudo apt-get install -y {names}\n\n\
-             (or the equivalent for this system) and try again"
-        );
+        bail!("{reason}; {}", advice(env::consts::OS, packages));
     }
     println!("setup: installing {names}");
     run(&mut apt_get(&["update"]))?;
     // Skip recommended packages, because they can upgrade the system's C library.
     run(apt_get(&["install", "-y", "--no-install-recommends", "--no-upgrade"]).args(packages))
+}
+
+/// Tells a user of this operating system how to install the equivalents of Debian packages.
+fn advice(os: &str, packages: &[&str]) -> String {
+    let names = packages.join(" ");
+    let is_in_xcode = |name: &&str| matches!(*name, "g++" | "libclang-dev" | "make");
+    let command = match os {
+        "macos" if packages.iter().all(is_in_xcode) => "xcode-select --install".to_owned(),
+        "macos" if packages == ["chromium"] => {
+            "export CHROMIUM='/Applications/Google Chrome.app/Contents/MacOS/Google Chrome'"
+                .to_owned()
+        }
+        "macos" => format!("brew install {names}"),
+        _ => format!("sudo apt-get update && sudo apt-get install -y {names}"),
+    };
+    format!("run\n\n  {command}\n\n(or the equivalent for this system) and try again")
 }
 
 /// Ensures that rustfmt and clippy are installed. A toolchain with rustup's minimal profile has neither.
@@ -81,7 +93,7 @@ fn apt_get(args: &[&str]) -> Command {
     command
 }
 
-fn is_on_path(program: &str) -> bool {
+pub(crate) fn is_on_path(program: &str) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
@@ -104,6 +116,13 @@ fn libclang_dirs() -> Vec<PathBuf> {
     {
         dirs.push(dir.trim().into());
     }
+    if is_on_path("xcode-select")
+        && let Ok(dir) = output(Command::new("xcode-select").arg("--print-path"))
+    {
+        // The first is in the command line tools, the second in Xcode.
+        let places = ["usr/lib", "Toolchains/XcodeDefault.xctoolchain/usr/lib"];
+        dirs.extend(places.map(|place| Path::new(dir.trim()).join(place)));
+    }
     dirs.extend(["/usr/lib", "/usr/lib64", "/usr/local/lib"].map(PathBuf::from));
     for name in names(Path::new("/usr/lib")) {
         if name.starts_with("llvm") {
@@ -119,10 +138,10 @@ fn contains_libclang(dir: &Path) -> bool {
     names(dir).iter().any(|name| is_libclang(name))
 }
 
-/// Matches `libclang.so`, `libclang.so.1` and `libclang-14.so.13`, but not `libclang-cpp.so.14`, which is
+/// Matches `libclang.dylib`, `libclang.so.1` and `libclang-14.so.13`, but not `libclang-cpp.so.14`, which is
 /// another library.
 fn is_libclang(name: &str) -> bool {
-    let Some((stem, version)) = name.split_once(".so") else { return false };
+    let Some((stem, version)) = name.split_once(".so") else { return name == "libclang.dylib" };
     let numeric = |text: &str| text.chars().all(|c| c.is_ascii_digit() || c == '.');
     stem.strip_prefix("libclang").is_some_and(|rest| {
         rest.is_empty()
@@ -149,6 +168,14 @@ mod tests {
         {
             assert!(!is_libclang(name), "{name}");
         }
+    }
+
+    #[test]
+    fn macos_has_its_own_library_name_and_advice() {
+        assert!(is_libclang("libclang.dylib") && !is_libclang("libclang-cpp.dylib"));
+        assert!(advice("macos", &["g++", "libclang-dev"]).contains("xcode-select --install"));
+        assert!(advice("macos", &["shellcheck"]).contains("brew install shellcheck"));
+        assert!(advice("linux", &["g++", "make"]).contains("apt-get install -y g++ make"));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use serde_json::json;
 
 use crate::cargo::{Metadata, cargo, output, run};
-use crate::setup::setup;
+use crate::setup::{Build, setup};
 
 /// The training workloads. Code that none of them runs is optimized for size.
 const TRAINING: [&str; 2] = [
@@ -24,7 +24,7 @@ const TRAINING: [&str; 2] = [
 /// Builds the program, and returns its path.
 pub(crate) fn build() -> Result<PathBuf> {
     let profdata = profdata()?;
-    setup()?;
+    setup(Build::Optimized)?;
     let target = Metadata::load()?.target_dir()?;
     let dir = target.join("pgo");
     let (raw, merged, program) =

@@ -21,7 +21,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use self::directed::Control;
 use crate::programs::{self, process};
-use crate::setup::setup;
+use crate::setup::{Build, setup};
 use crate::test::{format_duration, now};
 
 /// The time limit for each bug.
@@ -110,7 +110,7 @@ pub(crate) fn planted(args: &[String]) -> Result<()> {
     let arguments = Arguments::parse(args)?;
     let mut missed = Vec::new();
     if arguments.selects_part(Part::Directed) || arguments.selects_part(Part::Seeds) {
-        setup()?;
+        setup(Build::Quick)?;
         let programs = programs::build()?;
         if arguments.selects_part(Part::Directed) {
             let bugs = directed::ALL.iter().filter(|bug| arguments.selects_bug(bug.name));
@@ -129,7 +129,7 @@ pub(crate) fn planted(args: &[String]) -> Result<()> {
     conclude(&missed)
 }
 
-/// Injects the bugs that have a directed test. The caller has run all tests without a bug.
+/// Injects the bugs that have a directed test. The two tiers of tests run them without a bug.
 pub(crate) fn check_directed() -> Result<()> {
     let programs = programs::build()?;
     let bugs = directed::ALL.iter();

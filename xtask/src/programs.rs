@@ -13,6 +13,7 @@
 
 pub(crate) mod process;
 mod report;
+mod tiers;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,6 +26,7 @@ use serde_json::Value;
 
 use self::process::Ended;
 use self::report::{Outcome, Report};
+pub(crate) use self::tiers::Tier;
 use crate::cargo::{Metadata, cargo, output};
 use crate::test::{format_duration, now};
 
@@ -36,7 +38,7 @@ const STARTED_BY_TESTS: [&str; 2] = ["latitude", "latitude-jepsen"];
 /// Packages that depend on this one start real processes in their tests.
 const TESTBED: &str = "latitude-testbed";
 /// The tests of this package take longest, so they start first.
-const LONGEST: &str = "latitude-sim";
+const LONGEST: &str = "latitude-sim-runner";
 
 /// A fixed seed for property tests, so that a commit that passed once passes again. Plain `cargo test` tries
 /// new cases.
@@ -72,21 +74,27 @@ impl Program {
     }
 }
 
-/// Builds all tests, and runs those that match a name. Without names it runs all, and then the examples in the
-/// documentation.
-pub(crate) fn run(names: &[String]) -> Result<()> {
+/// The tests of one run.
+#[derive(Clone, Copy)]
+pub(crate) enum Selection<'a> {
+    Tier(Tier),
+    /// The tests of both tiers that match one of these names.
+    Names(&'a [String]),
+}
+
+/// Builds all tests, and runs the selected ones.
+pub(crate) fn run(selection: Selection<'_>) -> Result<()> {
     let minutes = env::var("LATITUDE_TEST_MINUTES").map_or(Ok(LIMIT_MINUTES), |text| text.parse());
     let limit = Duration::from_mins(
         minutes.context("LATITUDE_TEST_MINUTES must be a number of minutes")?.into(),
     );
-    // Nodes under test load this library at run time. No crate links it, so `cargo test` does not build it.
-    crate::cargo::run(&mut cargo(&["build", "--package", "latitude-preload"]))?;
+    println!("test: compiling the tests");
     let mut programs = build()?;
-    programs.iter_mut().try_for_each(|program| program.select(names))?;
+    let left_out = select(&mut programs, selection)?;
     programs.retain(|program| !program.tests.is_empty());
-    names.iter().try_for_each(|name| require_match(&programs, name))?;
     ensure!(!programs.is_empty(), "cargo built no tests");
     programs.sort_by_key(|program| program.package != LONGEST);
+    println!("test: running {} tests in {} programs", count(&programs), programs.len());
     let metadata = Metadata::load()?;
     let clusters = packages_with_clusters(&metadata);
     let (clusters, others): (Vec<_>, Vec<_>) =
@@ -94,13 +102,36 @@ pub(crate) fn run(names: &[String]) -> Result<()> {
 
     let outcomes = run_lanes(&[(clusters, 1, false), (others, cores(), true)], limit);
     println!("{}", report::summary(&outcomes));
+    if matches!(selection, Selection::Tier(Tier::Quick)) {
+        println!(
+            "{left_out} tests and the examples in the documentation are left to `cargo xtask test --slow`"
+        );
+    }
     let failed = outcomes.iter().filter(|outcome| outcome.failure.is_some());
     let failed: Vec<_> = failed.map(|outcome| &*outcome.name).collect();
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
-    if names.is_empty() {
-        crate::cargo::run(&mut cargo(&["test", "--workspace", "--doc", "--quiet"]))?;
-    }
     Ok(())
+}
+
+/// Gives each program its selected tests. For a tier, returns the number of tests in the other one.
+fn select(programs: &mut [Program], selection: Selection<'_>) -> Result<usize> {
+    match selection {
+        Selection::Names(names) => {
+            programs.iter_mut().try_for_each(|program| program.select(names))?;
+            names.iter().try_for_each(|name| require_match(programs, name))?;
+            Ok(0)
+        }
+        Selection::Tier(tier) => {
+            programs.iter_mut().try_for_each(|program| program.select(&[]))?;
+            let all = count(programs);
+            tiers::retain(programs, tier)?;
+            Ok(all - count(programs))
+        }
+    }
+}
+
+fn count(programs: &[Program]) -> usize {
+    programs.iter().map(|program| program.tests.len()).sum()
 }
 
 /// Builds all tests, and the programs that they start as processes.

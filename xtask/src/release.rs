@@ -17,7 +17,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::cargo::{self, Metadata, cargo, output, run};
 use crate::packages;
-use crate::setup::setup;
+use crate::setup::{Build, setup};
 
 const PACKAGE: &str = "latitude-server";
 
@@ -90,7 +90,7 @@ fn clean_commit(checkout: &Path) -> Result<String> {
 
 /// Builds the program, and returns its path.
 fn build(target: &Path, profile: &str, commit: &str) -> Result<PathBuf> {
-    setup()?;
+    setup(Build::Optimized)?;
     // `cargo rustc` passes the linker's flags to the last crate only.
     let mut build = cargo(&["rustc", "--locked", "--profile", profile, "-p", PACKAGE]);
     build.args(["--bin", "latitude", "--"]).args(libraries::link_flags(target)?);

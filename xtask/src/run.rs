@@ -8,16 +8,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use crate::cargo::{Metadata, cargo, run};
-use crate::setup::setup;
+use crate::setup::{Build, setup};
 
-/// Runs the demo with the database of this source tree. `--dev` selects the build of the tests.
+/// Runs the demo with the database of this source tree. `--release` selects the optimized build.
 pub(crate) fn demo(args: &[String]) -> Result<()> {
-    println!("On two cores, the first build may take about 45 minutes.");
-    let (dev, args): (Vec<_>, Vec<_>) = args.iter().partition(|arg| *arg == "--dev");
-    let programs = match dev.is_empty() {
-        true => build(&["-p", "latitude-server", "--bin", "latitude"])?,
-        // With `--workspace` and any test target, cargo selects the features of `cargo xtask test`.
-        false => build_with("dev", &["--workspace", "--bin", "latitude", "--test", "crdt"])?,
+    let (builds, args): (Vec<_>, Vec<_>) =
+        args.iter().partition(|arg| matches!(arg.as_str(), "--dev" | "--release"));
+    let programs = if builds.last().is_some_and(|flag| *flag == "--release") {
+        println!("demo: on two cores, the first optimized build takes 25 to 55 minutes");
+        build(&["-p", "latitude-server", "--bin", "latitude"])?
+    } else {
+        setup(Build::Quick)?;
+        println!("demo: compiling the quick build; on two cores, the first takes about 10 minutes");
+        // The only default feature is jemalloc.
+        build_quick(&["--bin", "latitude", "--no-default-features"])?
     };
     exec(&programs.join("latitude"), |latitude| latitude.arg("demo").args(args))
 }
@@ -69,16 +73,23 @@ pub(crate) fn jepsen(args: &[String]) -> Result<()> {
     Ok(())
 }
 
+/// Builds from the same compiled crates as `cargo xtask test`. Returns the directory of the programs.
+pub(crate) fn build_quick(targets: &[&str]) -> Result<PathBuf> {
+    // With `--workspace` and any test target, cargo selects the features of the tests.
+    run(cargo(&["build", "--workspace", "--test", "probe"]).args(targets))?;
+    Ok(Metadata::load()?.target_dir()?.join("debug"))
+}
+
 /// Builds in release mode. Returns the directory of the programs.
 pub(crate) fn build(packages: &[&str]) -> Result<PathBuf> {
     build_with("release", packages)
 }
 
-/// Builds with the given profile. Returns the directory of the programs.
+/// Builds with an optimized profile. Returns the directory of the programs.
 pub(crate) fn build_with(profile: &str, packages: &[&str]) -> Result<PathBuf> {
-    setup()?;
+    setup(Build::Optimized)?;
     run(cargo(&["build", "--profile", profile]).args(packages))?;
-    Ok(Metadata::load()?.target_dir()?.join(if profile == "dev" { "debug" } else { profile }))
+    Ok(Metadata::load()?.target_dir()?.join(profile))
 }
 
 /// Replaces this process with the program, which then receives the signals and sets the exit code.

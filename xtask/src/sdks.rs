@@ -9,40 +9,19 @@ use crate::packages;
 
 /// Runs each language's linter and type checker, and fails if generated code is older than `proto/`.
 pub(crate) fn check() -> Result<()> {
+    require_toolchains()?;
     python()?;
     typescript()?;
     go()
 }
 
-fn typescript() -> Result<()> {
-    let is_recent = "process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)";
-    require("Node.js 20 or later, with npm", Command::new("node").args(["-e", is_recent]))?;
-    let npm = |args: &[&str]| {
-        run(Command::new("npm").current_dir(cargo::root().join("sdk/typescript")).args(args))
-    };
-    npm(&["ci", "--prefer-offline", "--no-audit", "--no-fund"])?;
-    npm(&["run", "--silent", "check"])
+/// Runs the unit tests of the Go SDK. Fails if the conformance suite lacks a toolchain.
+pub(crate) fn test() -> Result<()> {
+    require_toolchains()?;
+    run(Command::new("go").current_dir(cargo::root().join("sdk/go")).args(["test", "./..."]))
 }
 
-fn go() -> Result<()> {
-    let dir = cargo::root().join("sdk/go");
-    // An older version cannot read `go.mod`.
-    require("Go 1.26 or later", Command::new("go").current_dir(&dir).args(["list", "-m"]))?;
-    run(Command::new(dir.join("generate.sh")).arg("--check"))?;
-    let unformatted = cargo::output(Command::new("gofmt").current_dir(&dir).args(["-l", "."]))?;
-    anyhow::ensure!(unformatted.trim().is_empty(), "run gofmt -w in sdk/go on:\n{unformatted}");
-    run(Command::new("go").current_dir(&dir).args(["vet", "./..."]))?;
-    run(Command::new("go").current_dir(&dir).args(["test", "./..."]))
-}
-
-/// Names a toolchain that is missing. Debian 12 has only versions that are too old.
-fn require(toolchain: &str, probe: &mut Command) -> Result<()> {
-    let works = probe.output().is_ok_and(|output| output.status.success());
-    anyhow::ensure!(works, "the tests of the SDKs need {toolchain}: install it, and try again");
-    Ok(())
-}
-
-fn python() -> Result<()> {
+fn require_toolchains() -> Result<()> {
     packages::ensure_tools(&[("python3", "python3"), ("curl", "curl")])?;
     let has = |code: &str| {
         let output = Command::new("python3").args(["-c", code]).output();
@@ -55,6 +34,39 @@ fn python() -> Result<()> {
     if !has("import ensurepip") {
         packages::install("The Python SDK needs the module venv", &["python3-venv"])?;
     }
+    let is_recent = "process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)";
+    require("Node.js 20 or later, with npm", Command::new("node").args(["-e", is_recent]))?;
+    // An older version cannot read `go.mod`.
+    require(
+        "Go 1.26 or later",
+        Command::new("go").current_dir(cargo::root().join("sdk/go")).args(["list", "-m"]),
+    )
+}
+
+fn typescript() -> Result<()> {
+    let npm = |args: &[&str]| {
+        run(Command::new("npm").current_dir(cargo::root().join("sdk/typescript")).args(args))
+    };
+    npm(&["ci", "--prefer-offline", "--no-audit", "--no-fund"])?;
+    npm(&["run", "--silent", "check"])
+}
+
+fn go() -> Result<()> {
+    let dir = cargo::root().join("sdk/go");
+    run(Command::new(dir.join("generate.sh")).arg("--check"))?;
+    let unformatted = cargo::output(Command::new("gofmt").current_dir(&dir).args(["-l", "."]))?;
+    anyhow::ensure!(unformatted.trim().is_empty(), "run gofmt -w in sdk/go on:\n{unformatted}");
+    run(Command::new("go").current_dir(&dir).args(["vet", "./..."]))
+}
+
+/// Names a toolchain that is missing. Debian 12 has only versions that are too old.
+fn require(toolchain: &str, probe: &mut Command) -> Result<()> {
+    let works = probe.output().is_ok_and(|output| output.status.success());
+    anyhow::ensure!(works, "the tests of the SDKs need {toolchain}: install it, and try again");
+    Ok(())
+}
+
+fn python() -> Result<()> {
     let tools = Metadata::load()?.target_dir()?.join("python-tools");
     let python = |args: &[&str]| {
         let mut command = Command::new(tools.join("bin/python"));

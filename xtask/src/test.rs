@@ -1,44 +1,62 @@
-//! `cargo xtask test`, which checks a change, and `cargo xtask fix`, which applies automatic fixes.
+//! `cargo xtask test` and `cargo xtask lint`, which check a change, and `cargo xtask fix`, which applies automatic
+//! fixes.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
 use crate::cargo::{cargo, run};
-use crate::{console, graph, packages, planted, programs, sdks, setup, shell};
+use crate::programs::{Selection, Tier};
+use crate::setup::{Build, setup};
+use crate::{console, graph, packages, planted, programs, sdks, shell};
 
 type Step = (&'static str, fn() -> Result<()>);
 
-const STEPS: &[Step] = &[
+const QUICK: &[Step] =
+    &[("setup", || setup(Build::Quick)), ("tests", || programs::run(Selection::Tier(Tier::Quick)))];
+
+const LINT: &[Step] = &[
     ("setup", prepare),
     ("format", || run(&mut cargo(&["fmt", "--all", "--check"]))),
     ("graph", graph::check),
     ("shell", shell::check),
     ("sdks", sdks::check),
     ("console", console::check),
-    ("lints", || {
+    ("clippy", || {
         let clippy = ["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"];
         run(&mut cargo(&clippy))
     }),
-    ("tests", || programs::run(&[])),
+];
+
+const SLOW: &[Step] = &[
+    ("setup", || setup(Build::Quick)),
+    ("sdks", sdks::test),
+    ("browser", console::prepare_tests),
+    ("tests", || programs::run(Selection::Tier(Tier::Slow))),
+    ("examples", || run(&mut cargo(&["test", "--workspace", "--doc", "--quiet"]))),
     ("planted", planted::check_directed),
 ];
 
-/// Runs all checks that a commit must pass. Stops at the first that fails.
-/// With names, runs only the matching tests.
-pub(crate) fn test(names: &[String]) -> Result<()> {
-    if names.is_empty() {
-        println!("On two cores, the first run may take up to about 90 minutes.");
-        return run_steps(STEPS);
+/// Runs the quick tier, the slow tier with `--slow`, or the tests of both that match a name.
+pub(crate) fn test(args: &[String]) -> Result<()> {
+    match args {
+        [] => run_steps(QUICK),
+        [flag] if flag == "--slow" => run_steps(SLOW),
+        names => {
+            ensure!(
+                !names.iter().any(|name| name.starts_with('-')),
+                "takes either --slow or names of tests, got `{}`; see `cargo xtask help`",
+                names.join(" ")
+            );
+            setup(Build::Quick)?;
+            programs::run(Selection::Names(names))
+        }
     }
-    for name in names {
-        ensure!(
-            !name.starts_with('-'),
-            "takes names of tests, got `{name}`; see `cargo xtask help`"
-        );
-    }
-    setup::setup()?;
-    programs::run(names)
+}
+
+/// Runs the formatters, linters and type checkers of all languages. Stops at the first that fails.
+pub(crate) fn lint() -> Result<()> {
+    run_steps(LINT)
 }
 
 /// Applies all automatic fixes. Formats last, because clippy does not format its changes.
@@ -52,7 +70,7 @@ pub(crate) fn fix() -> Result<()> {
 
 fn prepare() -> Result<()> {
     packages::ensure_linters()?;
-    setup::setup()
+    setup(Build::Quick)
 }
 
 fn run_steps(steps: &[Step]) -> Result<()> {

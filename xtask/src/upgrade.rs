@@ -7,14 +7,14 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::cargo::{self, Metadata, cargo, run};
-use crate::setup::setup;
+use crate::setup::{Build, setup};
 
 /// The earlier releases, as in docs/reference/releases.md. The newest comes first, because most upgrades start there.
 const RELEASES: [&str; 3] = ["9ce026a9", "ba7679d", "a904995"];
 
 /// Builds the releases if necessary, and runs the test that upgrades from each.
 pub(crate) fn upgrade() -> Result<()> {
-    setup()?;
+    setup(Build::Optimized)?;
     // With the test target, both commands have the same features and share one build.
     run(&mut cargo(&["build", "--workspace", "--bin", "latitude", "--test", "cluster"]))?;
     let test = ["test", "--workspace", "--test", "cluster", "--", "--ignored", "rolling::"];

@@ -13,7 +13,7 @@ import { chromium } from "playwright-core";
 /** The limit of every wait, long enough for a busy machine. */
 export const TIMEOUT = 60_000;
 
-const PROGRAM = resolve(import.meta.dirname, process.env.LATITUDE_BIN ?? "../../../target/release/latitude");
+const PROGRAM = resolve(import.meta.dirname, process.env.LATITUDE_BIN ?? "../../../target/debug/latitude");
 const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("LATITUDE_")));
 
 /** Repeats a check until it neither throws nor returns a false value, and returns its result. */

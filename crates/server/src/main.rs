@@ -9,6 +9,7 @@ use latitude_probe::PLANTED;
 const _: () = assert!(!PLANTED, "this program holds real data: it is not built with injected bugs");
 
 /// Most buffers are allocated on one thread and freed on another, which is slow with glibc's allocator.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -63,7 +63,17 @@ fn run_all(seeds: &[u64]) -> Vec<(u64, Result<Value, String>)> {
 #[test]
 fn the_applications_and_a_wide_workload_pass_their_checks() {
     let seeds = [&scenario::QUICK_APPLICATIONS[..], &[scenario::QUICK_WIDE]].concat();
-    for (seed, report) in run_all(&seeds) {
+    assert_all_pass(&seeds);
+}
+
+/// For the quick tier.
+#[test]
+fn three_short_seeds_pass_their_checks() {
+    assert_all_pass(&[3, 12, 14]);
+}
+
+fn assert_all_pass(seeds: &[u64]) {
+    for (seed, report) in run_all(seeds) {
         let report = report.unwrap();
         let replay = format!("replay: cargo xtask sim --seed {seed} --trace");
         assert!(!report["run"].is_null(), "seed {seed} WRONG: {}\n  {replay}", report["wrong"]);

@@ -33,7 +33,7 @@ const RULES: &str = "-p latitude-directory -p latitude-placement -p latitude-str
 const CONSENSUS_UNITS: &str = "-p latitude-consensus --lib";
 const CONSENSUS: &str = "-p latitude-consensus --test consensus";
 const NODE: &str = "-p latitude-node -p latitude-sim --lib";
-const SIM: &str = "-p latitude-node -p latitude-sim --test sim";
+const SIM: &str = "-p latitude-node -p latitude-sim-runner --test sim";
 
 /// Each name begins with its pitfall in `docs/internals/pitfalls.md`.
 pub(super) const ALL: &[Patch] = &[

@@ -74,18 +74,30 @@ fn capture() -> io::Result<(File, BufReader<File>)> {
 
 /// Kills a process and its descendants. They have no process group of their own, because Ctrl-C would miss it.
 fn kill_tree(root: u32) -> io::Result<()> {
+    let (mut others, mut tree) = (parents(), vec![root]);
+    while let Some(index) = others.iter().position(|(_, parent)| tree.contains(parent)) {
+        tree.push(others.swap_remove(index).0);
+    }
+    let pids = tree.iter().map(u32::to_string);
+    Command::new("sh").args(["-c", r#"kill -KILL "$@""#, "sh"]).args(pids).output().map(drop)
+}
+
+/// The id of each process and of its parent. macOS has no `/proc`, and a small Linux image has no `ps`.
+fn parents() -> Vec<(u32, u32)> {
+    if let Ok(listed) = Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid="]).output() {
+        let parse = |line: &str| {
+            let (process, parent) = line.trim().split_once(' ')?;
+            Some((process.parse().ok()?, parent.trim().parse().ok()?))
+        };
+        return String::from_utf8_lossy(&listed.stdout).lines().filter_map(parse).collect();
+    }
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let parents = processes.filter_map(|entry| {
         let status = fs::read_to_string(entry.path().join("status")).ok()?;
         let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
         Some((entry.file_name().to_str()?.parse().ok()?, parent.trim().parse().ok()?))
     });
-    let (mut others, mut tree): (Vec<(u32, u32)>, _) = (parents.collect(), vec![root]);
-    while let Some(index) = others.iter().position(|(_, parent)| tree.contains(parent)) {
-        tree.push(others.swap_remove(index).0);
-    }
-    let pids = tree.iter().map(u32::to_string);
-    Command::new("sh").args(["-c", r#"kill -KILL "$@""#, "sh"]).args(pids).output().map(drop)
+    parents.collect()
 }
 
 #[cfg(test)]
@@ -108,7 +120,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn descendants_are_killed_too() {
         let script = "(sleep 60 & echo; wait; echo survived) & wait";
         let mut child = shell(script).stdout(Stdio::piped()).spawn().unwrap();
