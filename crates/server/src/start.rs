@@ -115,6 +115,11 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
     let scheme = if tls.is_some() { "https" } else { "http" };
     let address = advertised.as_deref().unwrap_or(node.listens_on());
     tracing::info!("the console is at {scheme}://{address}/console");
+    if cfg!(debug_assertions) {
+        tracing::info!(
+            "this is a quick build, for trials only; `cargo xtask release` makes one to deploy"
+        );
+    }
     tokio::select! {
         biased;
         never = warn_daily(&node) => match never {},
