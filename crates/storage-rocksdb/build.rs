@@ -7,12 +7,17 @@ use std::{env, fs};
 fn main() {
     println!("cargo::rerun-if-changed=../../Cargo.lock");
     let Some(dir) = variable("ROCKSDB_LIB_DIR") else { return require_full_sync() };
+    if !Path::new(&dir).is_dir() {
+        // Cargo would keep the result of a successful run, even after the library has returned.
+        println!("cargo::error=RocksDB is missing from {dir}; run `cargo xtask setup --quick`");
+    }
     // `cargo xtask setup` writes this file. A library that the user supplies has none.
     let Ok(key) = fs::read_to_string(Path::new(&dir).join("key.txt")) else { return };
     let field = |name: &str| key.lines().find_map(|line| line.strip_prefix(name));
     require_locked_version(field("librocksdb-sys ").unwrap_or_default());
     if variable("ROCKSDB_STATIC").is_none() {
-        println!("cargo::rustc-link-arg=-Wl,-rpath,{dir}");
+        // `-Wl` would split the path at a comma.
+        println!("cargo::rustc-link-arg=-Xlinker\ncargo::rustc-link-arg=-rpath={dir}");
     }
     if field("quick ").is_some() && env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         println!(

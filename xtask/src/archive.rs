@@ -23,6 +23,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use crate::cargo::{self, Metadata, cargo, output};
+use crate::programs::cores;
 use crate::progress::Progress;
 use crate::setup::Build;
 use crate::unity;
@@ -263,6 +264,10 @@ fn compile_in(dir: &Path, log: &Path, key: &Key, units_max: usize) -> Result<Pat
     build.env("CARGO_BUILD_BUILD_DIR", &target_dir);
     if key.build == Build::Quick {
         build.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
+        if units_max == QUICK_UNITS {
+            let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+            build.arg("--jobs").arg(quick_jobs(&meminfo).min(cores()).to_string());
+        }
     }
 
     let messages = dir.join("messages.json");
@@ -271,6 +276,14 @@ fn compile_in(dir: &Path, log: &Path, key: &Key, units_max: usize) -> Result<Pat
     Progress::stdout("setup: compiling RocksDB", package.units).run(&mut build, log, count_done)?;
     let out_dir = out_dir(&fs::read_to_string(messages)?);
     Ok(out_dir.context("cargo did not report the directory of RocksDB's archive")?.join(NAME))
+}
+
+/// How many quick units the available memory can compile at once. Two on a system without `/proc/meminfo`.
+fn quick_jobs(meminfo: &str) -> usize {
+    const UNIT_KIB: usize = 2 << 20;
+    let kib =
+        meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"));
+    kib.and_then(|kib| kib.trim().parse::<usize>().ok()).map_or(2, |kib| (kib / UNIT_KIB).max(1))
 }
 
 /// The number of objects that the build script of `librocksdb-sys` has created.
@@ -375,6 +388,12 @@ pub(crate) mod tests {
             change(&mut key);
             assert!(dirs.insert(key.dir_name()), "{key}");
         }
+    }
+
+    #[test]
+    fn memory_limits_the_quick_units_that_compile_at_once() {
+        let with_gib = |gib: usize| quick_jobs(&format!("MemAvailable:  {} kB\n", gib << 20));
+        assert_eq!([with_gib(1), with_gib(3), with_gib(8), quick_jobs("")], [1, 1, 4, 2]);
     }
 
     #[test]

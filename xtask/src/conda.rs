@@ -43,6 +43,7 @@ pub(crate) fn ensure(cache: &Path, key: &Key) -> Result<PathBuf> {
         key.version,
         key.target
     );
+    ensure!(!cache.to_string_lossy().contains(':'), "a library path cannot contain a colon");
     install(cache, CHECKSUM, |prefix| {
         let tool = ["micromamba", "mamba", "conda"].into_iter().find(|tool| is_on_path(tool));
         let tool = tool.context("neither micromamba nor conda is installed")?;

@@ -1,9 +1,10 @@
 //! Checks the JavaScript of the web console, and installs what its browser tests need.
 
 use std::env;
+use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::cargo::{self, run};
 use crate::packages;
@@ -19,6 +20,13 @@ pub(crate) fn prepare_tests() -> Result<()> {
     if env::var_os("CHROMIUM").is_none() {
         packages::ensure_tools(&[("chromium", "chromium")])?;
     }
+    // The tests would be skipped.
+    let browser = PathBuf::from(env::var_os("CHROMIUM").unwrap_or("/usr/bin/chromium".into()));
+    ensure!(
+        browser.is_file(),
+        "{} is missing: set CHROMIUM to the browser's path",
+        browser.display()
+    );
     install()
 }
 

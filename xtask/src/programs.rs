@@ -170,7 +170,7 @@ fn require_match(programs: &[Program], name: &str) -> Result<()> {
     Ok(())
 }
 
-fn cores() -> usize {
+pub(crate) fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
