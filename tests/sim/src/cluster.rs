@@ -524,13 +524,6 @@ impl Cluster {
         self.start_client_in(self.layout.region_of(self.clients), timeout, program)
     }
 
-    /// Skips the turns of other regions, so that the next client starts in the region of this node.
-    pub fn place_next_client_near(&mut self, node: u32) {
-        while self.layout.region_of(self.clients) != self.layout.region_of(node - 1) {
-            self.clients += 1;
-        }
-    }
-
     /// The bytes that nodes have sent to each other so far.
     pub fn bytes_between_nodes(&self) -> u64 {
         self.links.node_bytes()

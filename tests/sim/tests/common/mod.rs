@@ -14,6 +14,22 @@ pub(crate) fn run_near<T: 'static, F: Future<Output = Result<T>> + 'static>(
     node: u32,
     program: impl Fn(ClientHost) -> F,
 ) -> T {
-    cluster.place_next_client_near(node);
-    cluster.run_client(WITHIN, program).unwrap().unwrap()
+    let regions = &cluster.layout().regions;
+    let region = regions[(node as usize - 1) % regions.len()].clone();
+    for _ in 0..cluster.layout().regions.len() {
+        let here = region.clone();
+        let ran = cluster.run_client(WITHIN, |host| {
+            let program = (host.region == here).then(|| program(host));
+            async move {
+                match program {
+                    Some(program) => Some(program.await),
+                    None => None,
+                }
+            }
+        });
+        if let Some(result) = ran.unwrap() {
+            return result.unwrap();
+        }
+    }
+    unreachable!("clients are placed in every region in turn")
 }
