@@ -10,10 +10,14 @@ _SPARE_THREADS = 10
 _SETTLE_SECONDS = 0.1
 
 
+def has_patched_threads() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
 def prepare(waits: int) -> None:
     """If gevent has patched threads, makes gRPC wait in gevent's pool, with room for this many waits."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is not None and monkey.is_module_patched("threading"):
+    if has_patched_threads():
         _init_grpc()
         pool = sys.modules["gevent"].get_hub().threadpool
         pool.maxsize = max(pool.maxsize, waits + _SPARE_THREADS)

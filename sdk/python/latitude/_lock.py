@@ -6,6 +6,7 @@ import random
 import threading
 from typing import Self
 
+from . import _background
 from ._call import Context
 from ._session import Session
 from ._wait import ThreadWaiter, now, run
@@ -24,7 +25,7 @@ class Guard:
         self._valid_until = sent + result.valid_ms / 1000
         self._ended = threading.Event()
         self._is_released = False
-        threading.Thread(target=self._renew, args=(sent,), name="latitude lock", daemon=True).start()
+        _background.thread(lambda: self._renew(sent), "latitude lock").start()
 
     @property
     def held(self) -> bool:
