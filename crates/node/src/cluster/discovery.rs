@@ -12,11 +12,12 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 use super::Cluster;
+use crate::cluster::liveness::round_trip_planned;
 use crate::cluster::peers::{address_from, region_addresses};
 use crate::cluster::wall_clock;
 use crate::host::Host;
 
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// How often the join list is polled while a peer is unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -43,9 +44,10 @@ pub(crate) fn identify(cluster: &Cluster) -> pb::IdentifyReply {
 
 pub(crate) async fn identify_peer(host: &Host, address: &str) -> Result<pb::IdentifyReply, String> {
     let mut client = unary_peer(host, address)?;
-    let reply = timeout(CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await;
+    let limit = call_timeout(host);
+    let reply = timeout(limit, client.identify(pb::IdentifyRequest {})).await;
     reply
-        .map_err(|_| format!("no reply within {CALL_TIMEOUT:?}"))?
+        .map_err(|_| format!("no reply within {limit:?}"))?
         .map(tonic::Response::into_inner)
         .map_err(|status| cause_of(&status))
 }
@@ -78,8 +80,13 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
+/// The timeout of a call on a new connection. TCP and TLS need one round trip each before it.
+pub(crate) fn call_timeout(host: &Host) -> Duration {
+    CALL_TIMEOUT_MIN.max(4 * round_trip_planned(host))
+}
+
 /// A client for calls to a node that may be in no cluster yet.
 pub(crate) fn unary_peer(host: &Host, address: &str) -> Result<PeerClient<Channel>, String> {
-    let channel = net::channel(Arc::clone(&host.net), address, Duration::from_secs(2));
+    let channel = net::channel(Arc::clone(&host.net), address, call_timeout(host));
     Ok(PeerClient::new(channel.map_err(|error| format!("invalid address {address}: {error}"))?))
 }
