@@ -17,5 +17,5 @@ mod touch;
 pub(crate) mod transaction;
 mod typed;
 pub(crate) mod url;
-mod warnings;
+pub(crate) mod warnings;
 pub(crate) mod watch;

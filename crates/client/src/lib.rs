@@ -60,6 +60,7 @@ mod fuzz;
 mod model;
 mod net;
 mod recipes;
+pub mod testing;
 
 pub use api::admin::Admin;
 pub use api::aggregate::{Missing, Reduce};

@@ -1,6 +1,7 @@
 //! Links to nodes, routes, write ids and timing. This layer knows no client or keyspace handle.
 
 pub(crate) mod connection;
+pub(crate) mod distance;
 pub(crate) mod feature;
 pub(crate) mod ids;
 pub(crate) mod link;

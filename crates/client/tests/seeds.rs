@@ -107,6 +107,15 @@ async fn the_first_call_of_any_kind_waits_for_a_slow_handshake() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_that_resumes_a_cancelled_handshake_gets_its_whole_timeout() {
+    let cluster = Cluster::start().await;
+    let client = distant_client(&cluster);
+    timeout(SECOND / 2, client.status_of(&address(1))).await.unwrap_err();
+    sleep(2 * SECOND).await;
+    assert_eq!(client.status_of(&address(1)).await.unwrap().node, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_call_cancelled_during_the_handshake_does_not_fail_a_later_one() {
     let cluster = Cluster::start().await;
     let client = distant_client(&cluster);

@@ -23,6 +23,7 @@ use crate::api::keyspace::Keyspace;
 use crate::api::run::{Budget, RetryBudget};
 use crate::model::session::Session;
 use crate::net::connection::OwnCluster;
+use crate::net::distance::Distance;
 use crate::net::ids::{Ids, system_rng};
 use crate::net::link::{Link, attempt_timeout, opening_timeout};
 use crate::net::race::race;
@@ -126,20 +127,38 @@ impl Client {
     /// Returns the identity of the cluster, from the first node that replies within the timeout.
     pub async fn cluster(&self) -> Result<Cluster> {
         let links = self.inner.candidate_links()?;
-        let greeted = race(
-            links
-                .iter()
-                .map(|link| link.hello(attempt_timeout(link, 0).max(self.inner.timeout)))
-                .collect(),
-        )
-        .await;
-        match greeted {
+        let mut hellos = Vec::new();
+        for link in &links {
+            hellos.push(link.hello(attempt_timeout(link, 0).max(self.inner.timeout)));
+        }
+        match race(hellos).await {
             Ok(reply) => Cluster::from_hello(reply),
             Err(failures) => {
                 let last = failures.into_iter().next_back();
                 Err(last.expect("at least one node was tried").into_read())
             }
         }
+    }
+
+    /// Whether both clients are known to use the same cluster.
+    pub(crate) fn shares_cluster(&self, other: &Self) -> bool {
+        let own = self.inner.transport.cluster.id();
+        Arc::ptr_eq(&self.inner, &other.inner)
+            || own.is_some() && own == other.inner.transport.cluster.id()
+    }
+
+    /// Fails if the client of a transaction's keyspace handle uses another cluster. It connects if necessary.
+    pub(crate) async fn check_same_cluster(&self, other: &Self) -> Result<()> {
+        for client in [self, other] {
+            if !self.shares_cluster(other) && !client.inner.transport.cluster.is_known() {
+                Box::pin(client.cluster()).await?;
+            }
+        }
+        if self.shares_cluster(other) {
+            return Ok(());
+        }
+        let message = "a keyspace handle belongs to another cluster: use handles of the client that runs the transaction";
+        Err(Error::new(Reason::ArgumentInvalid, message))
     }
 
     /// Waits until an operation of this client backs off before a retry, and returns the error that caused
@@ -366,6 +385,7 @@ impl Builder {
                 net: self.net,
                 credentials: self.credentials,
                 cluster: OwnCluster::default(),
+                distance: Distance::default(),
                 timeout: self.timeout,
                 in_flight_max: self.in_flight_max,
             },
@@ -400,7 +420,7 @@ pub(crate) struct Inner {
     seeds: Vec<String>,
     pub(crate) region: String,
     pub(crate) timeout: Duration,
-    transport: Transport,
+    pub(crate) transport: Transport,
     pub(crate) ids: Arc<Ids>,
     /// Whether the client must read no clock but Tokio's.
     is_simulated: bool,

@@ -27,6 +27,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 #[must_use]
 pub struct Commit {
     wire: v1::Commit,
+    /// The clients of its keyspace handles.
+    clients: Vec<Client>,
     /// The error of the first invalid argument.
     invalid: Option<Error>,
 }
@@ -92,7 +94,7 @@ impl Commit {
     }
 
     /// Adds conditions and writes in a keyspace. The writes get the TTL of this handle. Its other options, such as
-    /// its session, do not apply.
+    /// its session, do not apply. The commit fails if the handle belongs to another cluster.
     pub fn on(mut self, keyspace: &Keyspace, part: Transaction) -> Self {
         if let Err(error) = self.add_part(keyspace, part) {
             self.invalid.get_or_insert(error);
@@ -102,6 +104,9 @@ impl Commit {
 
     fn add_part(&mut self, keyspace: &Keyspace, part: Transaction) -> Result<()> {
         let (part, ttl_ms) = (part.into_wire()?, keyspace.ttl_ms()?);
+        if !self.clients.iter().any(|client| client.shares_cluster(keyspace.client())) {
+            self.clients.push(keyspace.client().clone());
+        }
         let pinned = keyspace.options().pin.as_ref().and_then(|pin| pin.get());
         let (name, keyspace_id) = (keyspace.full_name(), pinned.map_or(0, |id| id.0));
         for condition in part.conditions {
@@ -164,6 +169,9 @@ impl Keyspace {
     /// strict.
     pub async fn commit(&self, commit: Commit) -> Result<Answer<CommitOutcome>> {
         let (name, key) = commit.check()?;
+        for client in &commit.clients {
+            self.client().check_same_cluster(client).await?;
+        }
         let operation = |_: &_| Wire::Commit(commit.wire.clone());
         let started = Instant::now();
         let (deadline, mut conflicts) = (self.deadline(started), 0);

@@ -51,6 +51,8 @@ pub(crate) struct Options {
     pub(crate) staleness_max: Option<Duration>,
     /// The fallback levels, in order of preference.
     pub(crate) accept: Arc<[Level]>,
+    /// The levels of `with_accept`, including those that a later `with_level` has made useless.
+    accept_given: Arc<[Level]>,
     /// The number of replicas that must persist a write before it is acknowledged. 0: the level's minimum.
     pub(crate) ack_replicas: u32,
     /// Set for a pinned handle: the keyspace that served its first request.
@@ -91,6 +93,7 @@ impl Keyspace {
             session: client.session().cloned(),
             staleness_max: None,
             accept: Arc::new([]),
+            accept_given: Arc::new([]),
             ack_replicas: 0,
             pin: None,
             ttl: None,
@@ -114,9 +117,15 @@ impl Keyspace {
     }
 
     /// Sets the consistency level. Without it, requests use the keyspace's default level.
+    ///
+    /// Of the levels of an earlier [`Keyspace::with_accept`], only the weaker ones apply.
     #[must_use]
     pub fn with_level(mut self, level: Level) -> Self {
         self.options.level = Some(level);
+        if !self.options.accept_given.is_empty() {
+            let given = self.options.accept_given.iter().copied();
+            self.options.accept = given.filter(|accepted| *accepted > level).collect();
+        }
         self
     }
 
@@ -212,6 +221,7 @@ impl Keyspace {
     #[must_use]
     pub fn with_accept(mut self, levels: impl IntoIterator<Item = Level>) -> Self {
         self.options.accept = levels.into_iter().collect();
+        self.options.accept_given = Arc::clone(&self.options.accept);
         self
     }
 

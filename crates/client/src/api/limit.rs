@@ -78,7 +78,8 @@ impl Keyspace {
         if link.round_trip().is_none() {
             let mut hellos = Vec::new();
             for link in &links {
-                hellos.push(async move { link.hello(opening_timeout(link)).await.map(|_| link) });
+                let timeout = self.client().inner.transport.contact_timeout(opening_timeout(link));
+                hellos.push(async move { link.hello(timeout).await.map(|_| link) });
             }
             link = race(hellos).await.map_err(|mut failures| failures.remove(0))?;
         }

@@ -16,6 +16,8 @@ use crate::net::routes::{Route, Target};
 
 /// How often the timeout of a lookup doubles while all nodes are slow. Other lookups wait for it, so it stays short.
 const DOUBLINGS_MAX: u32 = 2;
+/// The same before any node has replied, when the nodes may be at any distance.
+const FIRST_DOUBLINGS_MAX: u32 = 4;
 /// A node that replies within this time is in the client's region. The first reply includes the handshakes.
 const NEIGHBOUR_ROUND_TRIP: Duration = Duration::from_millis(30);
 
@@ -86,7 +88,9 @@ impl Inner {
         let timed_out = began.elapsed() >= ATTEMPT_TIMEOUT_MIN
             && failures.is_some_and(|failures| failures.iter().all(is_unreachable));
         let timeouts = if timed_out { self.lookup_timeouts.load(Relaxed) + 1 } else { 0 };
-        self.lookup_timeouts.store(timeouts.min(DOUBLINGS_MAX), Relaxed);
+        let most =
+            if self.transport.distance.is_known() { DOUBLINGS_MAX } else { FIRST_DOUBLINGS_MAX };
+        self.lookup_timeouts.store(timeouts.min(most), Relaxed);
     }
 
     async fn locate_at(&self, link: &Link, keyspace: &str, target: &Target) -> Result<Arc<Route>> {

@@ -210,6 +210,16 @@ impl Session {
         }
     }
 
+    /// Returns a new session that has seen all that this one has. Unlike those of a clone, its operations do not
+    /// affect this session.
+    ///
+    /// # Errors
+    /// As [`Session::join`].
+    pub fn fork(&self) -> Result<Self> {
+        let fork = Self::new();
+        fork.join(self).map(|()| fork)
+    }
+
     /// Checks that the session is usable. Operations of a broken session fail with the same error before they
     /// are sent.
     ///

@@ -16,12 +16,13 @@ use latitude_types::{Error, NodeId, Reason, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::net::transport::{Channel, OPEN_TIMEOUT, Transport};
+use crate::net::transport::{Channel, Transport};
 
 /// A connection to one address, opened by its first call. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Connection {
     channel: Channel,
+    open_timeout: Duration,
     traffic: net::Progress,
     state: Arc<Mutex<State>>,
 }
@@ -48,7 +49,8 @@ impl Connection {
             state: Arc::clone(&state),
             traffic: traffic.clone(),
         };
-        Ok(Self { channel: transport.channel(Arc::new(dialer), address)?, traffic, state })
+        let channel = transport.channel(Arc::new(dialer), address)?;
+        Ok(Self { channel, open_timeout: transport.open_timeout(), traffic, state })
     }
 
     pub(crate) fn channel(&self) -> Channel {
@@ -75,7 +77,7 @@ impl Connection {
             Some(socket) => state.redialed || socket.strong_count() == 0,
             // A channel suspends a dial whose call is cancelled. The next call would resume it after its timeout,
             // or after the node has closed the socket.
-            None => state.dialed_at.is_some_and(|began| began.elapsed() >= OPEN_TIMEOUT),
+            None => state.dialed_at.is_some_and(|began| began.elapsed() >= self.open_timeout),
         }
     }
 
@@ -140,6 +142,10 @@ impl OwnCluster {
     /// Binds the client to a seed's cluster, unless it is already bound.
     pub(crate) fn adopt(&self, id: &[u8]) {
         self.id.get_or_init(|| Bytes::copy_from_slice(id));
+    }
+
+    pub(crate) fn id(&self) -> Option<&Bytes> {
+        self.id.get()
     }
 
     pub(crate) fn is_known(&self) -> bool {

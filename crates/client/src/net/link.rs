@@ -39,7 +39,7 @@ pub(crate) use self::window::{Permit, Window};
 use crate::net::connection::Connection;
 use crate::net::ids::Ids;
 use crate::net::pace::Pace;
-use crate::net::transport::{Channel, OPEN_TIMEOUT, Transport};
+use crate::net::transport::{Channel, Transport};
 
 /// How often an active link measures the round-trip time.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
@@ -69,14 +69,14 @@ pub(crate) struct Link {
 /// retries do not flood a slow cluster.
 pub(crate) fn attempt_timeout(link: &Link, timeouts: u32) -> Duration {
     let round_trips = link.round_trip().unwrap_or_default() * 4;
-    (round_trips + SERVER_TIME).max(ATTEMPT_TIMEOUT_MIN)
-        * 2u32.pow(timeouts.min(TIMEOUT_DOUBLINGS_MAX))
+    let least = link.shared.transport.distance.stretch(ATTEMPT_TIMEOUT_MIN);
+    (round_trips + SERVER_TIME).max(least) * 2u32.pow(timeouts.min(TIMEOUT_DOUBLINGS_MAX))
 }
 
 /// The timeout of a call that gets no longer attempt later. It may have to open the connection, which is silent
 /// for three round trips with TLS.
 pub(crate) fn opening_timeout(link: &Link) -> Duration {
-    attempt_timeout(link, 0).max(OPEN_TIMEOUT)
+    attempt_timeout(link, 0).max(link.shared.transport.open_timeout())
 }
 
 /// Whether an address leads to a given node.
@@ -168,8 +168,12 @@ impl Link {
         if checked_at.is_some_and(|at| at.elapsed() < MEASURE_INTERVAL) {
             return;
         }
-        *checked_at = Some(Instant::now());
-        let (shared, timeout) = (Arc::clone(&self.shared), attempt_timeout(self, 0));
+        // An operation may wait for the result of the first check, so only that one is short.
+        let timeout = match checked_at.replace(Instant::now()) {
+            None => attempt_timeout(self, 0),
+            Some(_) => opening_timeout(self),
+        };
+        let shared = Arc::clone(&self.shared);
         tokio::spawn(async move {
             let _ = shared.hello(&shared.connection(), timeout).await;
         });

@@ -12,9 +12,12 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
 
 use crate::net::connection::OwnCluster;
+use crate::net::distance::Distance;
 
-/// The timeout for opening a connection.
-pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout for opening a connection to a node that is not distant.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest wait for a client's first reply, whatever its timeout is.
+const FIRST_REPLY_MAX: Duration = Duration::from_secs(30);
 
 /// A channel to one node.
 pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Authorization>;
@@ -25,6 +28,7 @@ pub(crate) struct Transport {
     pub(crate) net: Arc<dyn Net>,
     pub(crate) credentials: Option<Credentials>,
     pub(crate) cluster: OwnCluster,
+    pub(crate) distance: Distance,
     /// How long a unary call waits on a connection that is not silent.
     pub(crate) timeout: Duration,
     /// The most commands in flight on one link.
@@ -32,6 +36,19 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
+    /// How long a new connection may be silent.
+    pub(crate) fn open_timeout(&self) -> Duration {
+        self.distance.stretch(OPEN_TIMEOUT)
+    }
+
+    /// The limit of a step that may be the client's first contact, and so must allow for any distance.
+    pub(crate) fn contact_timeout(&self, usual: Duration) -> Duration {
+        match self.distance.is_known() {
+            true => self.distance.stretch(usual),
+            false => usual.max(self.timeout.min(FIRST_REPLY_MAX)),
+        }
+    }
+
     /// A channel that connects through `dialer` when it is first used.
     pub(crate) fn channel(&self, dialer: Arc<dyn Net>, address: &str) -> Result<Channel> {
         if may_hold_password(address) {
@@ -40,7 +57,8 @@ impl Transport {
             ));
         }
         let authorization = Authorization(self.header()?);
-        let channel = net::channel(dialer, address, OPEN_TIMEOUT);
+        // A call may resume a cancelled dial that is one timeout old, and then needs its own.
+        let channel = net::channel(dialer, address, self.contact_timeout(2 * self.open_timeout()));
         let channel = channel.map_err(|error| {
             invalid(format!("{address:?} is not an address (host:port): {error}"))
         })?;

@@ -17,12 +17,21 @@ use crate::api::client::Client;
 use crate::api::commit::{Commit, CommitOutcome};
 use crate::api::keyspace::Keyspace;
 use crate::api::transaction::Transaction;
+use crate::api::warnings::log_once;
 use crate::model::edit::Edit;
 use crate::model::operation::Operation;
 use crate::model::typed::{TypedValue, wrong_type};
 
-/// The reads and writes of one run of a [transaction](Client::transaction). Writes are ignored once the function
-/// has returned.
+const USED_LATE: &str =
+    "the transaction is used after its function has returned: await each read and each task";
+
+tokio::task_local! {
+    /// The transactions whose functions are running, from the outermost one.
+    static RUNNING: Vec<Tx>;
+}
+
+/// The reads and writes of one run of a [transaction](Client::transaction). The transaction fails if its function
+/// returns while a read is in flight. Once the commit is sent, a read fails, and a write only logs a warning.
 ///
 /// Writes are buffered, and get the TTL of their keyspace handle. A put or a delete replaces an earlier put or delete
 /// of its key. The transaction fails if a key is written twice in any other way, or if an argument is invalid.
@@ -38,9 +47,21 @@ struct Buffer {
     reads: BTreeMap<Address, TypedValue>,
     /// One for each key that was read.
     conditions: Commit,
+    /// The key of each condition.
+    checked: Vec<Address>,
     writes: BTreeMap<Address, Write>,
     written_twice: Option<Address>,
+    reads_in_flight: usize,
+    /// Whether the function has returned.
+    is_closed: bool,
+    /// Whether a part of the function was still running then.
+    is_unfinished: bool,
+    /// Whether a transaction inside the function has sent writes.
+    has_nested_writes: bool,
 }
+
+/// Counts a read as in flight, until it ends or is cancelled.
+struct Reading<'a>(&'a Mutex<Buffer>);
 
 /// A key in a keyspace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +84,9 @@ impl Client {
     /// If another client changes a key that the function has read, the function runs again, until the timeout. So it
     /// must have no other effects, and must not panic if two reads disagree. It never runs again after an unknown
     /// outcome. If it fails, nothing is written.
+    ///
+    /// A transaction inside the function commits separately, and cannot write a key that the function has read.
+    /// After its writes, a conflict is an error instead of another run.
     ///
     /// ```no_run
     /// # async fn example(client: latitude_client::Client) -> latitude_client::Result<()> {
@@ -108,20 +132,30 @@ impl Keyspace {
     ) -> Result<T, E> {
         // Each request has the whole timeout. A commit that is cut short would have an unknown outcome.
         let (deadline, mut conflicts) = (self.deadline(Instant::now()), 0);
+        let enclosing = RUNNING.try_with(Vec::clone).unwrap_or_default();
         loop {
             let tx = Tx { handle: self.clone(), buffer: Arc::default() };
-            let result = function(tx.clone()).await;
-            let buffer = std::mem::take(&mut *tx.buffer.lock());
-            let reads_hold = match result.is_ok() {
-                true => buffer.commit(self).await?,
+            let mut running = enclosing.clone();
+            running.push(tx.clone());
+            let result = RUNNING.scope(running, function(tx.clone())).await;
+            let buffer = tx.close().await;
+            let changed = match result.is_ok() {
+                true => buffer.commit(self, &enclosing).await?,
                 false => buffer.validate(self).await?,
             };
-            if reads_hold {
-                return result;
+            let Some(changed) = changed else { return result };
+            if buffer.has_nested_writes {
+                let message = format!(
+                    "{changed} has changed, and another run would repeat the writes of a nested transaction, which \
+                     stay: pass `tx` on instead of nesting"
+                );
+                return Err(Error::new(Reason::ArgumentInvalid, message).into());
             }
             if !self.client().pause_after(conflicts, Duration::ZERO, deadline).await {
-                let message = "other writes changed a key during every run of the transaction: retry, or use a \
-                               bounded add, which needs no read";
+                let message = format!(
+                    "other writes changed a key during every run of the transaction, last {changed}: retry, or use \
+                     a bounded add, which needs no read"
+                );
                 return Err(Error::new(Reason::DeadlineExceeded, message).into());
             }
             conflicts += 1;
@@ -154,10 +188,13 @@ impl Tx {
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Result<Vec<TypedValue>> {
         let addresses: Vec<_> = keys.into_iter().map(|key| Address::new(keyspace, key)).collect();
+        let _reading = Reading::begin(&self.buffer)?;
+        self.handle.client().check_same_cluster(keyspace.client()).await?;
         let unread = self.buffer.lock().unread(&addresses);
         let reader = self.handle.strict_in(keyspace.full_name());
         let states = reader.get_states(unread.clone()).await?.value;
         let mut buffer = self.buffer.lock();
+        buffer.check_open()?;
         for (key, state) in unread.iter().zip(states) {
             let address = Address::new(keyspace, key);
             // A concurrent read may have come first.
@@ -166,6 +203,7 @@ impl Tx {
             }
             let unchanged = Transaction::new().if_changed_at(key, state.changed);
             buffer.conditions = std::mem::take(&mut buffer.conditions).on(keyspace, unchanged);
+            buffer.checked.push(address.clone());
             buffer.reads.insert(address, state.held.value);
         }
         addresses.iter().map(|address| buffer.value(address)).collect()
@@ -218,28 +256,72 @@ impl Tx {
         let part = Transaction::new().edit(key, edit);
         self.buffer.lock().insert(key, Write { keyspace, part, register: None });
     }
+
+    /// Ends the run, and returns its reads and writes.
+    async fn close(self) -> Buffer {
+        self.buffer.lock().close();
+        if Arc::strong_count(&self.buffer) > 1 {
+            // A task that the function has only spawned can show itself before the commit.
+            tokio::task::yield_now().await;
+        }
+        let closed = Buffer { is_closed: true, ..Buffer::default() };
+        std::mem::replace(&mut *self.buffer.lock(), closed)
+    }
+}
+
+impl<'a> Reading<'a> {
+    fn begin(buffer: &'a Mutex<Buffer>) -> Result<Self> {
+        let mut locked = buffer.lock();
+        locked.check_open()?;
+        locked.reads_in_flight += 1;
+        Ok(Self(buffer))
+    }
+}
+
+impl Drop for Reading<'_> {
+    fn drop(&mut self) {
+        let mut buffer = self.0.lock();
+        if !buffer.is_closed {
+            buffer.reads_in_flight -= 1;
+        }
+    }
 }
 
 impl Buffer {
+    fn close(&mut self) {
+        (self.is_closed, self.is_unfinished) = (true, self.reads_in_flight > 0);
+    }
+
+    fn check_open(&mut self) -> Result<()> {
+        self.is_unfinished |= self.is_closed;
+        if self.is_closed { Err(Error::new(Reason::ArgumentInvalid, USED_LATE)) } else { Ok(()) }
+    }
+
     fn unread(&self, addresses: &[Address]) -> Vec<Bytes> {
         let unread = addresses.iter().filter(|address| !self.reads.contains_key(address));
         unread.map(|address| address.key.clone()).collect()
     }
 
     fn value(&self, address: &Address) -> Result<TypedValue> {
-        let problem = match (self.reads.get(address), self.writes.get(address)) {
+        match (self.reads.get(address), self.writes.get(address)) {
             (Some(value), None)
             | (Some(TypedValue::Register(_)), Some(Write { register: Some(value), .. })) => {
-                return Ok(value.clone());
+                Ok(value.clone())
             }
-            (Some(_), Some(_)) => "after writing it, which only registers allow: read it first",
-            (None, _) => "after its function has returned",
-        };
-        let message = format!("the transaction reads {address} {problem}");
-        Err(Error::new(Reason::ArgumentInvalid, message))
+            _ => {
+                let message = format!(
+                    "the transaction reads {address} after writing it, which only registers allow: read it first"
+                );
+                Err(Error::new(Reason::ArgumentInvalid, message))
+            }
+        }
     }
 
     fn insert(&mut self, key: &[u8], write: Write) {
+        if let Err(error) = self.check_open() {
+            log_once(error.message);
+            return;
+        }
         let (address, replaces) = (Address::new(&write.keyspace, key), write.register.is_some());
         let earlier = self.writes.insert(address.clone(), write);
         if earlier.is_some_and(|earlier| !replaces || earlier.register.is_none()) {
@@ -247,30 +329,60 @@ impl Buffer {
         }
     }
 
-    /// Applies the writes. Returns false if a key has changed since it was read.
-    async fn commit(&self, handle: &Keyspace) -> Result<bool> {
+    /// Applies the writes, or else returns a key that has changed since it was read.
+    async fn commit(&self, handle: &Keyspace, enclosing: &[Tx]) -> Result<Option<&Address>> {
+        if self.is_unfinished {
+            return Err(Error::new(Reason::ArgumentInvalid, USED_LATE));
+        }
         if self.writes.is_empty() {
             return self.validate(handle).await;
         }
+        self.announce_writes(handle.client(), enclosing)?;
         let error = match self.to_commit() {
             Ok(commit) => match handle.commit(commit).await?.value {
-                CommitOutcome::Applied { .. } => return Ok(true),
-                CommitOutcome::Failed { .. } => return Ok(false),
                 CommitOutcome::OutOfBounds { write } => self.out_of_bounds(write),
+                outcome => return Ok(self.changed_key(outcome)),
             },
             Err(error) => error,
         };
         // With current values, the function might not have made these writes.
-        if self.validate(handle).await? { Err(error) } else { Ok(false) }
+        self.validate(handle).await?.map(Some).ok_or(error)
     }
 
-    /// Returns whether all reads are still current, and so agree with each other.
-    async fn validate(&self, handle: &Keyspace) -> Result<bool> {
+    /// Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict.
+    fn announce_writes(&self, client: &Client, enclosing: &[Tx]) -> Result<()> {
+        for outer in enclosing.iter().filter(|outer| outer.handle.client().shares_cluster(client)) {
+            let outer = outer.buffer.lock();
+            if let Some(address) =
+                self.writes.keys().find(|address| outer.reads.contains_key(address))
+            {
+                let message = format!(
+                    "a nested transaction writes {address}, which the outer one has read: pass `tx` on instead"
+                );
+                return Err(Error::new(Reason::ArgumentInvalid, message));
+            }
+        }
+        for outer in enclosing {
+            log_once(
+                "a nested transaction commits separately from the outer one: pass `tx` on instead",
+            );
+            outer.buffer.lock().has_nested_writes = true;
+        }
+        Ok(())
+    }
+
+    fn changed_key(&self, outcome: CommitOutcome) -> Option<&Address> {
+        let CommitOutcome::Failed { condition } = outcome else { return None };
+        Some(&self.checked[condition])
+    }
+
+    /// Returns a key that has changed since it was read. Without one, all reads agree with each other.
+    async fn validate(&self, handle: &Keyspace) -> Result<Option<&Address>> {
         if self.reads.is_empty() {
-            return Ok(true);
+            return Ok(None);
         }
         match handle.commit(self.conditions.clone()).await {
-            Ok(answer) => Ok(answer.value.is_applied()),
+            Ok(answer) => Ok(self.changed_key(answer.value)),
             // The request has no writes.
             Err(error) => Err(Error { outcome: Outcome::NotApplied, ..error }),
         }

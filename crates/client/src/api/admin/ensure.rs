@@ -5,6 +5,7 @@ use latitude_types::{Error, Kind, Reason, Result};
 use tokio::time::{Instant, sleep};
 
 use super::{Admin, BACKOFF_MAX, RETRY_INTERVAL};
+use crate::api::warnings::log_once;
 
 impl Admin {
     /// Creates a keyspace, or returns the existing one. Any number of processes may call it at the same time. If the
@@ -12,7 +13,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`Reason::KeyspaceExists`] if the keyspace has another type, group separator or `log_only`. The other
-    /// settings of an existing keyspace are neither compared nor changed.
+    /// settings of an existing keyspace stay as they are. Another placement than the requested one is logged as a warning.
     pub async fn ensure_keyspace(
         &self,
         request: v1::CreateKeyspaceRequest,
@@ -24,7 +25,11 @@ impl Admin {
             let listed =
                 self.keyspaces().await.map_err(|error| unknown.clone().unwrap_or(error))?;
             if let Some(found) = listed.into_iter().find(|found| found.name == request.name) {
-                return check_match(&found, &request).map(|()| found);
+                check_match(&found, &request)?;
+                if let Some(warning) = placement_warning(&found, &request) {
+                    log_once(warning);
+                }
+                return Ok(found);
             }
             let error = match self.create_keyspace(request.clone()).await {
                 Ok(created) => return Ok(created),
@@ -44,6 +49,23 @@ impl Admin {
             pause = pause.saturating_mul(2);
         }
     }
+}
+
+fn placement_warning(
+    found: &v1::KeyspaceStatus,
+    wanted: &v1::CreateKeyspaceRequest,
+) -> Option<String> {
+    let shown = |place: &[v1::RegionReplicas]| {
+        let regions: Vec<_> =
+            place.iter().map(|voters| format!("{}={}", voters.region, voters.replicas)).collect();
+        if regions.is_empty() { "automatic".to_owned() } else { regions.join(",") }
+    };
+    (!wanted.place.is_empty() && wanted.place != found.place).then(|| {
+        format!(
+            "the placement of the keyspace {:?} is {}, not {}: change it with `latitude admin keyspace set`",
+            found.name, shown(&found.place), shown(&wanted.place)
+        )
+    })
 }
 
 fn check_match(found: &v1::KeyspaceStatus, wanted: &v1::CreateKeyspaceRequest) -> Result<()> {
@@ -67,4 +89,22 @@ fn check_match(found: &v1::KeyspaceStatus, wanted: &v1::CreateKeyspaceRequest) -
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_requested_placement_that_differs_gives_a_warning() {
+        let eu = [v1::RegionReplicas { region: "eu".into(), replicas: 3 }];
+        let warning = |found: &[v1::RegionReplicas], wanted: &[v1::RegionReplicas]| {
+            placement_warning(
+                &v1::KeyspaceStatus { place: found.to_vec(), ..Default::default() },
+                &v1::CreateKeyspaceRequest { place: wanted.to_vec(), ..Default::default() },
+            )
+        };
+        assert_eq!((warning(&eu, &eu), warning(&eu, &[])), (None, None));
+        assert!(warning(&[], &eu).unwrap().contains("is automatic, not eu=3"));
+    }
 }

@@ -172,7 +172,8 @@ impl<'a> Pump<'a> {
     fn probe(&self, connection: &Connection) -> BoxFuture<'static, Result<()>> {
         let (shared, connection) = (Arc::clone(self.shared), connection.clone());
         Box::pin(async move {
-            shared.hello_within(&connection, PROBE_TIMEOUT, Duration::MAX).await.map(drop)
+            let timeout = shared.transport.distance.stretch(PROBE_TIMEOUT);
+            shared.hello_within(&connection, timeout, Duration::MAX).await.map(drop)
         })
     }
 

@@ -17,7 +17,6 @@ use tracing::debug;
 use super::flight::Job;
 use super::pump::{Pump, Stream};
 use super::{Contact, Shared, client};
-use crate::net::transport::OPEN_TIMEOUT;
 
 const RECONNECT_WAIT_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -97,8 +96,9 @@ impl Shared {
         let frames = futures::stream::poll_fn(move |cx| frames.poll_recv(cx));
         let connection = self.connection();
         let mut client = client(&connection);
-        let checked = self.check(&connection, OPEN_TIMEOUT);
-        let opened = self.unary(&connection, OPEN_TIMEOUT, client.stream(frames));
+        let timeout = self.transport.open_timeout();
+        let checked = self.check(&connection, timeout);
+        let opened = self.unary(&connection, timeout, client.stream(frames));
         let ((), incoming) = futures::future::try_join(checked, opened).await?;
         let node = connection.node().ok_or_else(|| {
             let message = format!("the node at {} has not joined the cluster", self.address);

@@ -183,6 +183,7 @@ impl Shared {
         let node = connection.node().filter(|_| reply.is_ok());
         *self.contact.lock() = node.map_or(Contact::Failed, Contact::Node);
         let reply = reply?;
+        self.transport.distance.observe(sent_at.elapsed());
         *self.greeted.lock() = connection.clone();
         let mut round_trips = self.round_trips.lock();
         // A later reply has waited behind a transfer. As a sample, it would delay the next failover.

@@ -17,7 +17,6 @@ use super::progress::BYTES_PER_SECOND_MIN;
 use super::{Link, Shared, client};
 use crate::net::connection::Connection;
 use crate::net::feature::{VERSIONS_LEVEL, not_enabled};
-use crate::net::transport::OPEN_TIMEOUT;
 
 /// The most watches on one connection.
 const WATCHES_MAX: usize = 512;
@@ -51,9 +50,10 @@ impl Link {
     /// Finds or opens a connection that has room for a watch.
     pub(crate) async fn watch_slot(&self) -> Result<WatchSlot> {
         let slot = WatchSlot { shared: Arc::clone(&self.shared), pooled: self.shared.pooled()? };
-        let checked = timeout(OPEN_TIMEOUT, async {
+        let limit = self.shared.transport.open_timeout();
+        let checked = timeout(limit, async {
             let _turn = slot.pooled.checking.lock().await;
-            self.shared.check(&slot.pooled.connection, OPEN_TIMEOUT).await
+            self.shared.check(&slot.pooled.connection, limit).await
         });
         match checked.await {
             Ok(checked) => checked?,
