@@ -1,9 +1,10 @@
 """The client of the Latitude key-value database. `latitude.aio` has the same calls for asyncio."""
 
-from . import aio, ops
+from . import aio, ops, testing
 from ._blocking import Client, Guard, Observer, Transaction, Watch, connect
 from ._keyspaces import KeyspaceInfo, KeyspaceSettings, ValueType
 from ._options import Defaults, Options
+from ._version import parse_version
 from .errors import LatitudeError, LatitudeWarning, LockLostError, UnknownOutcomeError
 from .results import Aggregate, Entry, Event, Leader, Level, Part, Receipt, Taken, Version, Written
 
@@ -38,4 +39,6 @@ __all__ = [
     "aio",
     "connect",
     "ops",
+    "parse_version",
+    "testing",
 ]

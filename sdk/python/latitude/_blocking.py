@@ -256,8 +256,8 @@ class Client(_Handle):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _name_and_ttl(self) -> tuple[str, Seconds | None]:
-        return self._inner._name_and_ttl()
+    def _name_and_ttl(self, cluster_id: bytes) -> tuple[str, Seconds | None]:
+        return self._inner._name_and_ttl(cluster_id)
 
 
 def connect(

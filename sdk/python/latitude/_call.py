@@ -129,6 +129,7 @@ class Call:
             raise LatitudeError(
                 "NOT_ENABLED", f"{link.connection.address} is too old for this call: upgrade the cluster"
             )
+        self._patience = max(self._patience, link.patience)
         waiter, prepare = context.waiters(), self._take_id if self._is_write else None
         attempt = Attempt(command, session, waiter, now(), self._deadline, self._patience, self._timeout(link), prepare)
         if link.send(attempt, is_urgent=context.is_urgent):

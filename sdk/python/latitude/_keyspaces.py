@@ -1,12 +1,13 @@
 """Creates, lists and drops keyspaces."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, TypedDict, cast, get_args
 
 from . import _options, _unary
 from ._call import Context
 from ._wait import now
+from ._warn import warn
 from .errors import LatitudeError, UnknownOutcomeError, invalid
 from .ops import Data, Seconds, encode, milliseconds
 from .results import Level, level_name
@@ -43,6 +44,8 @@ class KeyspaceInfo:
     default_level: Level
     default_ttl: float | None
     ranges: int
+    place: Mapping[str, int] = field(default_factory=dict, compare=False)
+    """The number of voters in each region. Empty: the cluster chooses."""
 
 
 def request(name: str, value_type: ValueType, settings: KeyspaceSettings) -> admin.CreateKeyspaceRequest:
@@ -100,6 +103,11 @@ def _check_match(existing: KeyspaceInfo, wanted: KeyspaceInfo) -> None:
         if found != expected:
             message = f"the keyspace {existing.name!r} exists with {setting}={found!r} instead of {expected!r}"
             raise LatitudeError("KEYSPACE_EXISTS", message)
+    if wanted.place and list(wanted.place.items()) != list(existing.place.items()):
+        warn(
+            f"the placement of the keyspace {existing.name!r} is {existing.place or 'automatic'}, not {wanted.place}: "
+            "change it with `latitude admin keyspace set`"
+        )
 
 
 def _info(status: admin.KeyspaceStatus | admin.CreateKeyspaceRequest) -> KeyspaceInfo:
@@ -112,4 +120,5 @@ def _info(status: admin.KeyspaceStatus | admin.CreateKeyspaceRequest) -> Keyspac
         default_level=level_name(status.default_level) if status.default_level else "strict",
         default_ttl=status.default_ttl_ms / 1000 or None,
         ranges=status.ranges,
+        place={voters.region: voters.replicas for voters in status.place},
     )

@@ -4,7 +4,9 @@ import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from ._connection import Connection, Outcome
+from . import _background
+from ._connection import Outcome
+from ._greeting import Greeted
 from ._progress import Progress
 from ._retries import Budget
 from ._session import Session
@@ -33,7 +35,8 @@ class Shared:
 
 
 class Link:
-    def __init__(self, connection: Connection, hello: pb.HelloReply, shared: Shared, *, is_detour: bool) -> None:
+    def __init__(self, node: Greeted, shared: Shared, *, is_detour: bool) -> None:
+        connection, hello, self._greeting_seconds = node
         self.connection = connection
         self.node, self.region, self.feature_level = hello.node, hello.region, hello.feature_level
         self.is_detour = is_detour
@@ -47,7 +50,17 @@ class Link:
         self._is_sender_idle = self._is_leaving = False
         self._ended = threading.Event()
         connection.stream("Latitude/Stream", self._frames(), self._receive)
-        threading.Thread(target=self._run_timers, name="latitude", daemon=True).start()
+        _background.thread(self._run_timers).start()
+
+    @property
+    def round_trip(self) -> float:
+        """An upper bound, from the fastest reply."""
+        return min(self._greeting_seconds, self.window.fastest)
+
+    @property
+    def patience(self) -> float:
+        """The least time that an attempt gets at this distance."""
+        return max(PATIENCE_SECONDS, 2 * self.round_trip)
 
     def send(self, attempt: Attempt, *, is_urgent: bool) -> bool:
         """Queues a command. Returns False if the link has failed."""
@@ -60,7 +73,7 @@ class Link:
     def probe(self) -> None:
         """Makes the link fail soon if the node is silent. Any command in flight has that effect."""
         if not self.window.in_flight:
-            join, at, seconds = pb.Command(join=pb.Join()), now(), PATIENCE_SECONDS
+            join, at, seconds = pb.Command(join=pb.Join()), now(), self.patience
             self.send(Attempt(join, Session(), None, at, at + seconds, seconds, seconds), is_urgent=True)
 
     def abandon(self, attempt: Attempt) -> types.Error:

@@ -4,14 +4,15 @@ Calls use the *home* link, which is replaced only for a fault of its node. A cal
 the *detour* link to another node, so that it moves no other session out of its region.
 """
 
+import functools
 import math
 import threading
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from . import _fork
-from ._greeting import Greeted, choose
+from . import _background, _fork
+from ._greeting import Greeted, Limit, choose
 from ._ids import Ids
 from ._link import Link, Shared
 from ._pool import Pool
@@ -51,12 +52,13 @@ class _Route:
 class Nodes:
     """The state that all handles of one client share."""
 
-    def __init__(self, url: Url, in_flight_max: int) -> None:
+    def __init__(self, url: Url, in_flight_max: int, timeout: float = 10) -> None:
         _fork.check()
         self.url = url
         self.ids = Ids()
         self.budget = Budget()
         self._in_flight_max = in_flight_max
+        self._search_limit = Limit(timeout)
         # Until when each address counts as full.
         self._full_until: dict[str, float] = {}
         # When each address has last failed as the detour.
@@ -76,6 +78,10 @@ class Nodes:
         # Until when each kind of call that needs the log begins on the detour.
         self.detour_until: dict[tuple[str, str], float] = {}
         self._home, self._detour = _Route(), _Route()
+
+    @property
+    def cluster_id(self) -> bytes:
+        return self._cluster[0] if self._cluster else b""
 
     def usable_link(self) -> Link | None:
         """The home link, if it is open."""
@@ -171,7 +177,7 @@ class Nodes:
             if route.waiting is None:
                 route.waiting, route.searched_at = [], now()
                 # In a thread, so that no cancelled caller interrupts it.
-                threading.Thread(target=self._replace, args=(route, open_link), name="latitude", daemon=True).start()
+                _background.thread(functools.partial(self._replace, route, open_link)).start()
             if waiter is not None:
                 route.waiting.append(waiter)
 
@@ -207,7 +213,7 @@ class Nodes:
             address = node.connection.address
             return address == last, self._is_full(address), self._is_distant(node.hello.region)
 
-        chosen = choose(self.url, self.url.seeds, objection, rank)
+        chosen = choose(self.url, self._search_limit, self.url.seeds, objection, rank)
         self.is_replaced = sum(foreign) == len(self.url.seeds)
         if isinstance(chosen, types.Error):
             return old if old is not None and old.failure is None else chosen
@@ -236,7 +242,7 @@ class Nodes:
             return avoid_for, self._is_full(address), self._is_distant(node.hello.region)
 
         others = [address for address in self.url.seeds if address != home.connection.address]
-        chosen = choose(self.url, others or self.url.seeds, objection, rank)
+        chosen = choose(self.url, self._search_limit, others or self.url.seeds, objection, rank)
         if isinstance(chosen, Greeted):
             return self._link(chosen, is_detour=True)
         if old is not None and old.node == home.node:
@@ -248,7 +254,7 @@ class Nodes:
         with self.lock:
             self.ids.observe(node.hello.clock)
         shared = Shared(self.lock, self.budget, self.ids.observe, self._in_flight_max, self._has_alternative)
-        return Link(node.connection, node.hello, shared, is_detour=is_detour)
+        return Link(node, shared, is_detour=is_detour)
 
     def _is_foreign(self, hello: pb.HelloReply) -> bool:
         return self._cluster is not None and hello.cluster_id not in (b"", self._cluster[0])

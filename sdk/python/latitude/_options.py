@@ -98,7 +98,9 @@ def apply(command: pb.Command, defaults: Defaults, given: Defaults) -> None:
     needs_log = _is_conditional(command)
     command.level = level(given.get("level", "strict") if needs_log else options.get("level"))
     if "accept" in options and not needs_log:
-        command.accept.extend(level(name) for name in listed(options["accept"]))
+        accepted = map(level, listed(options["accept"]))
+        # The fallbacks of a handle apply only to calls at a stronger level.
+        command.accept.extend(weaker for weaker in accepted if "accept" in given or weaker > command.level)
     if "max_staleness" in options:
         command.max_staleness_ms = min(milliseconds(options["max_staleness"], "max_staleness"), 2**32 - 1)
     if "ack_replicas" in options:

@@ -4,8 +4,10 @@ A transaction's function takes no locks. Each key that it reads becomes a condit
 writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
 """
 
+import inspect
 import random
 from collections.abc import Awaitable, Callable, Iterable
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
@@ -13,6 +15,7 @@ from . import _options, ops
 from ._call import Call, Context
 from ._options import Defaults
 from ._wait import now
+from ._warn import warn
 from .errors import LatitudeError, UnknownOutcomeError, invalid
 from .ops import Data, Seconds, encode_each, milliseconds
 from .results import Entry, Receipt, Version, Written, written
@@ -23,12 +26,13 @@ T = TypeVar("T")
 _Address = tuple[str, bytes]
 # The first and the longest pause before a function runs again.
 _PAUSE_MIN_SECONDS, _PAUSE_MAX_SECONDS = 0.002, 0.5
+_USED_LATE = "the transaction is used after its function has returned: wait for each read, task and thread"
 
 
 class Keyspace(Protocol):
     """A handle from `connect` or `keyspace`."""
 
-    def _name_and_ttl(self) -> tuple[str, Seconds | None]: ...
+    def _name_and_ttl(self, cluster_id: bytes) -> tuple[str, Seconds | None]: ...
 
 
 Changes = tuple[Keyspace, Iterable[ops.Condition], Iterable[ops.Operation]]
@@ -44,10 +48,10 @@ def to_write(operation: ops.Operation, default_ttl: Seconds | None = None) -> pb
     return pb.TransactWrite(ttl_ms=ttl_ms, **{kind: getattr(operation, kind)})
 
 
-def to_commit(changes: Iterable[Changes]) -> pb.Commit:
+def to_commit(sender: "Sender", changes: Iterable[Changes]) -> pb.Commit:
     commit = pb.Commit()
     for keyspace, conditions, writes in changes:
-        name, ttl = _name_and_ttl(keyspace)
+        name, ttl = sender.name_and_ttl(keyspace)
         commit.conditions.extend(pb.CommitCondition(keyspace=name, condition=condition) for condition in conditions)
         commit.writes.extend(pb.CommitWrite(keyspace=name, write=to_write(write, ttl)) for write in writes)
     return commit
@@ -60,6 +64,11 @@ class Sender:
     context: Context
     options: Defaults
     timeout: float
+
+    def name_and_ttl(self, keyspace: Keyspace) -> tuple[str, Seconds | None]:
+        if not hasattr(keyspace, "_name_and_ttl"):
+            raise TypeError(f"expected a handle such as `db.keyspace(name)`, not {type(keyspace).__name__}")
+        return keyspace._name_and_ttl(self.context.nodes.cluster_id)
 
     async def commit(self, commit: pb.Commit) -> Written:
         if not (items := commit.conditions or commit.writes):
@@ -76,15 +85,24 @@ class Buffer:
     """The reads and writes of one run of a function."""
 
     def __init__(self, sender: Sender) -> None:
-        self._is_open = True
-        self._sender = sender
+        self.sender = sender
+        self.is_open = True
+        self.has_nested_writes = False
+        # Whether a part of the function was still running when it returned.
+        self._is_unfinished = False
+        # The keys of each read in flight. Unlike a counter, a list needs no lock among threads.
+        self._in_flight: list[list[bytes]] = []
         self._reads: dict[_Address, Entry] = {}
         self._writes: dict[_Address, pb.TransactWrite] = {}
 
     async def read(self, name: str, keys: list[bytes]) -> list[Entry]:
         self._check_open()
         if unread := [key for key in keys if (name, key) not in self._reads]:
-            reply = await self._sender.send(pb.Command(keyspace=name, get_many=pb.GetMany(keys=unread)))
+            self._in_flight.append(unread)
+            try:
+                reply = await self.sender.send(pb.Command(keyspace=name, get_many=pb.GetMany(keys=unread)))
+            finally:
+                self._in_flight.remove(unread)
             self._check_open()
             for key, result in zip(unread, reply.get_many.results, strict=True):
                 # A concurrent read may have come first.
@@ -98,27 +116,56 @@ class Buffer:
             raise invalid(f"the transaction writes {_shown(address)} twice: use one add or one edit")
         self._writes[address] = write
 
-    async def commit(self) -> bool:
-        """Applies the writes. Returns False if a key has changed since it was read."""
-        self._is_open = False
+    @property
+    def is_empty(self) -> bool:
+        return not (self._reads or self._writes)
+
+    def close(self) -> None:
+        self.is_open = False
+        self._is_unfinished |= bool(self._in_flight)
+
+    async def commit(self) -> _Address | None:
+        """Applies the writes, or else returns a key that has changed since it was read."""
+        # A task that the function has only created can show itself before the commit.
+        await self.sender.context.sleep(0)
+        if self._is_unfinished:
+            raise invalid(_USED_LATE)
         if not self._writes:
             return await self.validate()
+        self._announce_writes()
         writes = [pb.CommitWrite(keyspace=name, write=write) for (name, _), write in self._writes.items()]
-        result = await self._sender.commit(pb.Commit(conditions=self._conditions(), writes=writes))
+        result = await self.sender.commit(pb.Commit(conditions=self._conditions(), writes=writes))
+        if result.failed_bound is None:
+            return self._changed_key(result)
         # With current values, the function might not have made the add.
-        if result.failed_bound is not None and await self.validate():
-            counter = _shown(list(self._writes)[result.failed_bound])
-            raise LatitudeError("OUT_OF_BOUNDS", f"the add would take {counter} out of bounds: nothing was written")
-        return result.applied
+        if changed := await self.validate():
+            return changed
+        counter = _shown(list(self._writes)[result.failed_bound])
+        raise LatitudeError("OUT_OF_BOUNDS", f"the add would take {counter} out of bounds: nothing was written")
 
-    async def validate(self) -> bool:
-        """Whether all reads are still current, and so agree with each other."""
-        self._is_open = False
+    async def validate(self) -> _Address | None:
+        """Returns a key that has changed since it was read. Without one, all reads agree with each other."""
+        if not self._reads:
+            return None
         try:
-            return not self._reads or (await self._sender.commit(pb.Commit(conditions=self._conditions()))).applied
+            return self._changed_key(await self.sender.commit(pb.Commit(conditions=self._conditions())))
         except UnknownOutcomeError as error:
             # The request has no writes.
             raise LatitudeError(error.reason, error.message) from None
+
+    def _changed_key(self, result: Written) -> _Address | None:
+        return None if result.applied else list(self._reads)[result.failed_condition or 0]
+
+    def _announce_writes(self) -> None:
+        """Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict."""
+        for outer in _enclosing():
+            shared = self._writes.keys() & outer._reads.keys()
+            if shared and outer.sender.context.nodes.cluster_id == self.sender.context.nodes.cluster_id:
+                key = _shown(min(shared))
+                raise invalid(f"a nested transaction writes {key}, which the outer one has read: pass `tx` on instead")
+        for outer in _enclosing():
+            warn("a nested transaction commits separately from the outer one: pass `tx` on instead")
+            outer.has_nested_writes = True
 
     def _conditions(self) -> list[pb.CommitCondition]:
         reads = self._reads.items()
@@ -134,8 +181,9 @@ class Buffer:
         return Entry(entry.key, result, entry.receipt)
 
     def _check_open(self) -> None:
-        if not self._is_open:
-            raise invalid("the transaction is used after its function has returned")
+        if not self.is_open:
+            self._is_unfinished = True
+            raise invalid(_USED_LATE)
 
 
 class Writes:
@@ -167,7 +215,7 @@ class Writes:
 
     def write(self, keyspace: Keyspace, operation: ops.Operation) -> None:
         """Adds a write from `ops`. Except for puts and deletes, a key can have only one."""
-        name, ttl = _name_and_ttl(keyspace)
+        name, ttl = self._buffer.sender.name_and_ttl(keyspace)
         self._buffer.write(name, to_write(operation, ttl))
 
 
@@ -184,7 +232,7 @@ class Transaction(Writes):
 
     async def get_many(self, keyspace: Keyspace, keys: Iterable[Data]) -> list[Entry]:
         """Reads keys of any type in one request. Only a register can be read after this transaction has written it."""
-        return await self._buffer.read(_name_and_ttl(keyspace)[0], encode_each(keys, "get_many"))
+        return await self._buffer.read(self._buffer.sender.name_and_ttl(keyspace)[0], encode_each(keys, "get_many"))
 
     async def _get(self, keyspace: Keyspace, key: Data, wanted: str) -> Entry:
         [entry] = await self.get_many(keyspace, [key])
@@ -193,28 +241,69 @@ class Transaction(Writes):
         return entry
 
 
+# The runs whose functions have called the current code, from the outermost one.
+_running: ContextVar[tuple[Buffer, ...]] = ContextVar("latitude_transactions", default=())
+
+
 async def run(sender: Sender, function: Callable[[Transaction], Awaitable[T]]) -> T:
     deadline, pause = now() + sender.timeout, _PAUSE_MIN_SECONDS
     while True:
         buffer = Buffer(sender)
         try:
-            result = await function(Transaction(buffer))
+            result = await _run_once(function, buffer)
         except Exception:
-            if await buffer.validate():
+            if (changed := await buffer.validate()) is None:
                 raise
         else:
-            if await buffer.commit():
+            if (changed := await buffer.commit()) is None:
                 return result
+        if buffer.has_nested_writes:
+            raise invalid(
+                f"{_shown(changed)} has changed, and another run would repeat the writes of a nested transaction, "
+                "which stay: pass `tx` on instead of nesting"
+            )
         if now() + pause >= deadline:
-            raise LatitudeError("DEADLINE_EXCEEDED", "other writes changed a key during every run of the transaction")
+            message = f"other writes changed a key during every run of the transaction, last {_shown(changed)}"
+            raise LatitudeError("DEADLINE_EXCEEDED", message)
         await sender.context.sleep(pause * random.uniform(0.5, 1))
         pause = min(2 * pause, _PAUSE_MAX_SECONDS)
 
 
-def _name_and_ttl(keyspace: Keyspace) -> tuple[str, Seconds | None]:
-    if not hasattr(keyspace, "_name_and_ttl"):
-        raise TypeError(f"expected a handle such as `db.keyspace(name)`, not {type(keyspace).__name__}")
-    return keyspace._name_and_ttl()
+async def _run_once(function: Callable[[Transaction], Awaitable[T]], buffer: Buffer) -> T:
+    enclosing = _enclosing()
+    _running.set((*enclosing, buffer))
+    try:
+        started = function(Transaction(buffer))
+        if not inspect.isawaitable(started):
+            _reject_suspended(started, buffer)
+            raise TypeError("the client of `latitude.aio` needs an `async def` function: nothing was written")
+        result = await started
+        _reject_suspended(result, buffer)
+        return result
+    finally:
+        buffer.close()
+        _running.set(enclosing)
+
+
+def _enclosing() -> tuple[Buffer, ...]:
+    # A task inherits the variable, and may outlive the function that has started it.
+    return tuple(buffer for buffer in _running.get() if buffer.is_open)
+
+
+def _reject_suspended(result: object, buffer: Buffer) -> None:
+    """Rejects a result whose code has not run yet, unless it only processes the values of a finished function."""
+    if inspect.isgenerator(result):
+        frame, problem = result.gi_frame, "a generator, whose code has not run: remove `yield`, or make a list"
+    elif inspect.isasyncgen(result):
+        frame, problem = result.ag_frame, "an async generator, whose code has not run: remove `yield`"
+    elif inspect.iscoroutine(result):
+        frame, problem = result.cr_frame, "a coroutine, whose code has not run: add `await`"
+    else:
+        return
+    if buffer.is_empty or (frame and any(isinstance(value, Writes) for value in frame.f_locals.values())):
+        if inspect.iscoroutine(result):
+            result.close()
+        raise TypeError(f"the transaction's function returned {problem}")
 
 
 def _replaces(write: pb.TransactWrite) -> bool:

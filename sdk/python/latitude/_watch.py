@@ -20,6 +20,8 @@ from .v1 import types_pb2 as types
 
 # A node sends a frame at least once a second.
 _SILENCE_SECONDS = 4.0
+# The wait for the first frame. It takes four round trips on a new connection with TLS.
+_OPENING_ROUND_TRIPS = 6
 # How long a watch waits while the frames of others arrive. They may fill a slow link, or this watch may be stuck.
 _CROWDED_SECONDS = 40.0
 # How long a watch stays with a node that cannot reach some of its keys.
@@ -43,6 +45,7 @@ class _Frames:
         self._is_cancelled = False
         # The later of the times when a frame was wanted and when a part arrived.
         self._quiet_since = now()
+        self._silence = max(_SILENCE_SECONDS, _OPENING_ROUND_TRIPS * link.round_trip)
         self.flowed_at = now()
         self._parts: list[bytes] = []
         self._waiters = context.waiters
@@ -90,12 +93,12 @@ class _Frames:
                 return unreachable(f"{self.link.connection.address} sends no frames", was_sent=False)
             if now() >= deadline:
                 return None
-        self._is_taken = True
+        self._is_taken, self._silence = True, _SILENCE_SECONDS
         return outcome
 
     def _silent_at(self) -> float:
         heard_at = max(self._quiet_since, self.pooled.heard_at)
-        return min(heard_at + _SILENCE_SECONDS, self._quiet_since + _CROWDED_SECONDS)
+        return min(heard_at + self._silence, self._quiet_since + _CROWDED_SECONDS)
 
 
 class Watch:
@@ -210,8 +213,9 @@ class Watch:
         frame = self._frame
         # A read after an event must not be older than that event.
         if frame.events and (token := frame.token or self._request.token):
+            least = self._frames.link.patience if self._frames else 1
             try:
-                await self._context.join([token], min(now() + self._timeout, max(deadline, now() + 1)))
+                await self._context.join([token], min(now() + self._timeout, max(deadline, now() + least)))
             except LatitudeError as error:
                 self._failure = unreachable(error.message, was_sent=False)
                 # If the join was only slow, the frame is kept.

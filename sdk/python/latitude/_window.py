@@ -62,6 +62,7 @@ class Window:
         self.in_flight: dict[int, Attempt] = {}
         # The moving average of the seconds to a successful reply.
         self.latency = 0.0
+        self.fastest = float("inf")
         self._in_flight_max, self._slots = in_flight_max, None if slots is None else Slots(slots)
         self._queued: OrderedDict[Attempt, None] = OrderedDict()
         self._urgent: OrderedDict[Attempt, None] = OrderedDict()
@@ -111,6 +112,7 @@ class Window:
             self._bytes -= attempt.size
             if not reply.HasField("error"):
                 self.latency += (at - attempt.sent_at - self.latency) / 8
+                self.fastest = min(self.fastest, at - attempt.sent_at)
             self._answer(attempt, reply, at)
 
     def fail(self, failure: types.Error, at: float) -> None:

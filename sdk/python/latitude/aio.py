@@ -8,6 +8,7 @@ import copy
 import dataclasses
 import json
 import random
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Self, TypeVar, Unpack
 
@@ -60,24 +61,35 @@ class Client:
 
     @classmethod
     async def open(
-        cls, text: str, token: str | None, given: Defaults, waiters: Waiters, max_in_flight: int = IN_FLIGHT_MAX
+        cls,
+        text: str,
+        token: str | None,
+        given: Defaults | Seconds | None = None,
+        waiters: Waiters = TaskWaiter,
+        max_in_flight: int = IN_FLIGHT_MAX,
+        *,
+        timeout: Seconds = 10,
     ) -> Self:
-        """Use `connect` instead."""
+        """Use `connect` instead. `given` has the defaults of all calls, or only their timeout."""
+        if not isinstance(given, Mapping):
+            given = Defaults(timeout=timeout if given is None else given)
         if max_in_flight < 1:
             raise invalid("`max_in_flight` must be at least 1")
-        url, options = _url.parse(text, token), Defaults(timeout=10)
+        url, options = _url.parse(text, token), Defaults(timeout=timeout)
         if url.level is not None:
             options["level"] = url.level  # type: ignore[typeddict-item]
         options |= check_defaults("connect", given)
         _options.level(options.get("level"))
-        client = cls(Context(Nodes(url, max_in_flight), Session(resets=True), waiters), url.keyspace, options)
+        earlier_threads = threading.enumerate()
+        nodes = Nodes(url, max_in_flight, milliseconds(options["timeout"], "timeout") / 1000)
+        client = cls(Context(nodes, Session(resets=True), waiters), url.keyspace, options)
         try:
             await client._context.join([], client._deadline({}))
         except BaseException:
             client.close()
             raise
         if _fork.is_expected():
-            _connection.close_all()
+            _connection.close_all(earlier_threads)
         return client
 
     def close(self) -> None:
@@ -365,7 +377,8 @@ class Client:
 
         Each item of `changes` has a keyspace handle, its conditions and its writes.
         """
-        return await self._sender(timeout).commit(_transaction.to_commit(changes))
+        sender = self._sender(timeout)
+        return await sender.commit(_transaction.to_commit(sender, changes))
 
     async def transaction(
         self, function: Callable[[Transaction], Awaitable[T]], *, timeout: Seconds | None = None
@@ -475,7 +488,9 @@ class Client:
         """Permanently deletes a keyspace and all its keys."""
         await _keyspaces.drop(self._context, name, self._admin_deadline(timeout))
 
-    def _name_and_ttl(self) -> tuple[str, Seconds | None]:
+    def _name_and_ttl(self, cluster_id: bytes) -> tuple[str, Seconds | None]:
+        if cluster_id != self._context.nodes.cluster_id:
+            raise invalid("a keyspace handle belongs to another cluster: use handles of the transaction's client")
         return self._keyspace or "default", self._options.get("ttl")
 
     def _sender(self, timeout: Seconds | None) -> _transaction.Sender:

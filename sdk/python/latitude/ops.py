@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from typing import Any
 
+from ._version import warn_of_text
 from .errors import invalid
 from .results import Entry, Version
 from .v1 import latitude_pb2 as pb
@@ -86,6 +87,7 @@ def compare_and_set(
     elif isinstance(expected, Version):
         swap.version.CopyFrom(expected)
     else:
+        warn_of_text(expected)
         swap.value = encode(expected)
     return pb.Command(compare_and_set=swap, ttl_ms=_ttl(ttl))
 
@@ -174,6 +176,7 @@ def equals(key: Data, expected: Data | Version) -> Condition:
     """A register has this value or this version."""
     if isinstance(expected, Version):
         return pb.Condition(key=encode(key), version=expected)
+    warn_of_text(expected)
     return pb.Condition(key=encode(key), value=encode(expected))
 
 

@@ -1,0 +1,175 @@
+"""Ordinary mistakes end in an error or a warning. It starts its nodes from LATITUDE_BIN."""
+
+import asyncio
+import http.client
+import os
+import tempfile
+import unittest
+import warnings
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+from unittest.mock import patch
+
+import latitude
+from latitude import LatitudeError, LatitudeWarning, Transaction, _greeting, aio, ops
+from latitude._wait import TaskWaiter
+
+
+class Slips(unittest.IsolatedAsyncioTestCase):
+    node: latitude.testing.Node
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.node = cls.enterClassContext(latitude.testing.node())
+
+    async def asyncSetUp(self) -> None:
+        self.db = self.enterContext(latitude.connect(self.node.url, timeout=60))
+        self.aio = await self.enterAsyncContext(await aio.connect(self.node.url, timeout=60))
+
+    def tearDown(self) -> None:
+        self.assertFalse(self.db.get("never"))
+
+    def append(self, handle: latitude.Client, key: str) -> None:
+        self.db.transaction(lambda tx: tx.put(handle, key, (tx.get(handle, key) or b"") + b"x"))
+
+    def test_only_handles_of_the_same_cluster_work(self) -> None:
+        with latitude.testing.node() as node, latitude.connect(node.url, timeout=60) as foreign:
+            self.assertRaisesRegex(LatitudeError, "another cluster", self.append, foreign, "never")
+            with self.assertRaisesRegex(LatitudeError, "another cluster"):
+                self.db.commit([(foreign, [], [ops.put("never", "v")])])
+        with latitude.connect(self.node.url, timeout=60) as same:
+            self.append(same, "shared")
+
+    async def test_a_function_that_leaves_a_task_behind_fails(self) -> None:
+        tasks = []
+
+        async def creates(tx: aio.Transaction) -> None:
+            tx.put(self.aio, "never", "v")
+            tasks.append(asyncio.create_task(tx.get(self.aio, "k")))
+
+        async def starts(tx: aio.Transaction) -> None:
+            await creates(tx)
+            # With its node's reply already there, the read would not suspend.
+            with patch("latitude._link.Link._wake_sender"):
+                await asyncio.sleep(0)
+
+        for function in creates, starts:
+            with self.assertRaisesRegex(LatitudeError, "has returned"):
+                await self.aio.transaction(function)
+        await self.aio.get("k")
+        await asyncio.gather(*tasks, return_exceptions=True)
+        leaked = self.db.transaction(lambda tx: tx)
+        self.assertRaisesRegex(LatitudeError, "has returned", leaked.put, self.db, "never", "v")
+
+    async def test_the_wrong_kind_of_function_fails(self) -> None:
+        def plain(tx: Any) -> None:
+            tx.put(self.db, "never", "v")
+
+        def generator(tx: Any) -> Iterator[None]:
+            yield
+
+        def lazy(tx: Any) -> Any:
+            plain(tx)
+            return (tx.delete(self.db, key) for key in "ab")
+
+        async def async_generator(tx: Any) -> AsyncIterator[None]:
+            yield
+
+        async def lacks_await(tx: Any) -> Any:
+            plain(tx)
+            return lacks_await(tx)
+
+        wrong: list[Any] = [generator, lazy, async_generator, lacks_await]
+        for function in wrong:
+            self.assertRaises(TypeError, self.db.transaction, function)
+        wrong.append(plain)
+        for function in wrong:
+            with self.assertRaisesRegex(TypeError, "has not run|async def"):
+                await self.aio.transaction(function)
+        keys = self.db.transaction(lambda tx: (entry.key for entry in tx.get_many(self.db, ["a"])))
+        self.assertEqual(list(keys), [b"a"])
+
+    def test_nested_writes_are_not_repeated(self) -> None:
+        def nest(read: str, nested: str) -> None:
+            def outer(tx: Transaction) -> None:
+                tx.get(self.db, read)
+                self.append(self.db, nested)
+                self.db.put("hot", "v")
+
+            self.db.transaction(outer)
+
+        self.assertRaisesRegex(LatitudeError, "the outer one has read", nest, "never", "never")
+        self.assertWarnsRegex(LatitudeWarning, "separately", nest, "cold", "log")
+        self.assertRaisesRegex(LatitudeError, "would repeat", nest, "hot", "log")
+        self.assertEqual(self.db.get("log").value, b"xx")
+
+    def test_a_lost_transaction_names_the_key(self) -> None:
+        with self.assertRaisesRegex(LatitudeError, "'hot' in keyspace"):
+            self.db.transaction(lambda tx: (tx.get_many(self.db, ["warm", "hot"]), self.db.put("hot", "v")), timeout=3)
+
+    def test_another_placement_warns(self) -> None:
+        place = {self.db.get("k").receipt.region: 1}
+        with warnings.catch_warnings(action="error"):
+            for wanted in place, place, {}:
+                self.db.ensure_keyspace("placed", place=wanted)
+        with self.assertWarnsRegex(LatitudeWarning, "placement.*'mars': 3"):
+            self.assertEqual(self.db.ensure_keyspace("placed", place={"mars": 3}).place, place)
+
+    def test_a_handle_allows_the_levels_that_it_accepts(self) -> None:
+        handle = self.db.keyspace("default", accept=["causal"])
+        self.assertEqual(handle.get("k", level="causal").receipt.level, "causal")
+        self.assertEqual(handle.get("k", level="eventual").receipt.level, "eventual")
+        self.assertRaisesRegex(LatitudeError, "weaker", handle.get, "k", level="causal", accept=["strict"])
+
+    def test_a_version_has_the_text_of_http(self) -> None:
+        web = http.client.HTTPConnection(self.node.address)
+        self.addCleanup(web.close)
+        for level in "strict", "causal":
+            text = str(self.db.put("tagged", "v", level=level).version)
+            self.db.get("tagged", level="strict")
+            web.request("GET", "/v1/kv/default/tagged")
+            with web.getresponse() as response:
+                self.assertEqual((response.read(), response.headers["ETag"]), (b"v", f'"{text}"'))
+            self.assertTrue(self.db.compare_and_set("tagged", latitude.parse_version(text), "w"))
+        self.assertWarnsRegex(LatitudeWarning, "parse_version", ops.equals, "tagged", text)
+        highest = "4398046511103.4194303@n4294967295#18446744073709551615"
+        self.assertEqual(str(latitude.parse_version(highest)), highest)
+        for text in "", "1.0@n1", "4398046511104.0@n1#0", "1.4194304@n1#0", "1.0@n4294967296#0", f"1.0@n1#{2**64}":
+            self.assertRaisesRegex(LatitudeError, "not a version", latitude.parse_version, text)
+
+    def test_a_sliding_login_leaves_the_session_as_it_is(self) -> None:
+        logins, key = self.db.keyspace("default", level="causal"), "login"
+        user = logins.session()
+        user.put(key, "ada")
+        before = user.token
+        self.assertTrue(logins.session(user.token).touch(key, 1800))
+        self.assertEqual(user.token, before)
+
+    async def test_open_takes_the_parameters_of_every_release(self) -> None:
+        for opening in (
+            aio.Client.open(self.node.url, None, 50, TaskWaiter),
+            aio.Client.open(self.node.url, None, timeout=50, waiters=TaskWaiter),
+            aio.Client.open(self.node.url, None, given={"timeout": 50}, waiters=TaskWaiter),
+        ):
+            async with await opening as db:
+                self.assertEqual(db._timeout(), 50)
+
+    def test_searches_wait_longer_after_silence(self) -> None:
+        limit, waits = _greeting.Limit(15), []
+        for elapsed in 0, 5, 10, 15, 0:
+            waits.append(limit.begin())
+            limit.end(None, elapsed)
+        self.assertEqual(waits, [15, 5, 10, 15, 15])
+
+    def test_the_fixture_leaves_no_files_and_explains_failures(self) -> None:
+        directory = self.enterContext(tempfile.TemporaryDirectory())
+        self.enterContext(patch("tempfile.tempdir", directory))
+        with patch.dict(os.environ, LATITUDE_MEMORY="invalid"), latitude.testing.node():
+            self.assertTrue(os.listdir(directory))
+        for program, words in (f"{directory}/none", "set LATITUDE_BIN"), ("false", "did not start"):
+            with patch.dict(os.environ, LATITUDE_BIN=program), self.assertRaisesRegex(RuntimeError, words):
+                self.enterContext(latitude.testing.node())
+        self.assertEqual(os.listdir(directory), [])
+
+
+unittest.main()
