@@ -229,6 +229,7 @@ class Call {
     }
     if (signal?.aborted) throw cancelled(signal);
     const started = now();
+    this.#patienceMs = Math.max(this.#patienceMs, link.patienceMs);
     const timeoutMs = Math.max(Math.floor(Math.min(this.#timeoutMsAt(link), deadline - started)), 1);
     this.#token = session.token;
     this.#generation = session.generation;
@@ -238,7 +239,10 @@ class Call {
     try {
       const outcome = await this.#outcome(link, sent, started, timeoutMs);
       if (outcome) {
-        if (!(outcome instanceof Failure)) nodes.window.observe(now() - started);
+        if (!(outcome instanceof Failure)) {
+          nodes.window.observe(now() - started);
+          link.roundTripMs = Math.min(link.roundTripMs, now() - started);
+        }
         this.#link = link;
         return outcome;
       }
@@ -333,7 +337,7 @@ class Call {
 
   /** Leaving would restart a long transfer. Transfers may never cease, so a call stays only for its first timeout. */
   #sparesTransfer(link: Link): boolean {
-    return this.#patienceMs === PATIENCE_MS && now() - link.progress.transferred < PATIENCE_MS;
+    return this.#patienceMs < 2 * link.patienceMs && now() - link.progress.transferred < PATIENCE_MS;
   }
 
   get #scope(): string {

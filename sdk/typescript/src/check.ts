@@ -58,19 +58,20 @@ const APPLIED = {
 
 export type CallName = keyof typeof APPLIED;
 
-// Programs share one object with these among calls. Where a call does not apply one, it cannot change the result.
-const SHARED = DEFAULTS.filter((name) => name !== "timeoutMs");
+const KNOWN = new Set(Object.values(APPLIED).flat());
+// These calls ignore only the listed options.
 const HARMLESS: Partial<Record<CallName, string[]>> = {
-  get: [...SHARED, "context"],
-  count: [...SHARED, "reverse", "keysOnly"],
-  aggregate: [...SHARED, "reverse", "keysOnly"],
   touch: ["maxStalenessMs"],
   persist: ["maxStalenessMs"],
   commit: ["level", "accept", "maxStalenessMs"],
   transaction: ["level", "accept", "maxStalenessMs"],
   createKeyspace: [],
   ensureKeyspace: [],
+  watchKey: DEFAULTS,
 };
+// A write that ignored such an option would never expire, lose its condition, or reach another keyspace.
+const EXPIRY = /^(ttl|expires?_?(in|after)|[ep]x$)/i;
+const RESTRICTION = /^(least|most|where|keyspace|[nx]x|[NX]X|if[A-Z_].*)$/;
 const ALIASES: Record<string, string> = {
   min: "least",
   max: "most",
@@ -79,19 +80,36 @@ const ALIASES: Record<string, string> = {
   ttlMs: "defaultTtlMs",
 };
 
-/** Rejects an option that the call does not apply, or warns if it cannot change the result. */
+/** Programs share one object among calls, so an option of another call only warns, unless it would change the data. */
 export function checkOptions(call: CallName, options: object): void {
+  check(call, options, (name) => KNOWN.has(name));
+}
+
+/** Like `checkOptions`, for an object that may have any other properties: a configuration, an item or an entry. */
+export function checkRecord(call: CallName, record: object): void {
+  check(call, record, () => true);
+}
+
+function check(call: CallName, options: object, mayBeUnrelated: (name: string) => boolean): void {
   if (typeof options !== "object" || options === null) throw invalid(`the options of \`${call}\` must be an object`);
   const applied = APPLIED[call];
   for (const [name, value] of Object.entries(options)) {
     if (applied.includes(name) || value === undefined || value === null) continue;
-    if ((HARMLESS[call] ?? SHARED).includes(name)) {
-      warn(`the option \`${name}\` has no effect on \`${call}\``);
-    } else {
-      const near = applied.find((other) => other === `${name}Ms` || other === ALIASES[name]);
-      throw invalid(`\`${call}\` has no option \`${name}\`${near ? `: use \`${near}\`` : ""}`);
-    }
+    const near = applied.find((other) => other === `${name}Ms` || other === ALIASES[name]);
+    const advice = near ? `: use \`${near}\`` : "";
+    const isHarmless = HARMLESS[call]?.includes(name) ?? (mayBeUnrelated(name) && !changesData(call, near ?? name));
+    if (!isHarmless) throw invalid(`\`${call}\` has no option \`${name}\`${advice}`);
+    warn(`the option \`${name}\` has no effect on \`${call}\`${advice}`);
   }
+}
+
+function changesData(call: CallName, name: string): boolean {
+  const applied = APPLIED[call];
+  if (EXPIRY.test(name)) return applied.includes("ttlMs");
+  // A configuration often has the name that the program then passes to `keyspace`.
+  if (name === "keyspace" && (call === "connect" || call === "keyspace")) return false;
+  const isWrite = applied.includes("ackReplicas");
+  return isWrite && RESTRICTION.test(name);
 }
 
 /** A transaction is one command, so its writes cannot have their own limits or level. */

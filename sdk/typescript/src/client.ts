@@ -3,7 +3,7 @@
 import { addPage, type Aggregate, emptyAggregate } from "./aggregate.js";
 import { level, merge, milliseconds, natural, ttl } from "./arguments.js";
 import { type Command, Context } from "./call.js";
-import { type CallName, checkOptions } from "./check.js";
+import { type CallName, checkOptions, checkRecord } from "./check.js";
 import { copy, type Data, encode, encodeAll, span } from "./data.js";
 import { invalid, LatitudeError } from "./errors.js";
 import type * as pb from "./generated/latitude/v1/latitude_pb.js";
@@ -55,12 +55,13 @@ const WITHOUT_TTL = ["get", "getMany", "getPart", "scan", "query", "delete", "to
 
 /** The URL is `latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]`. */
 export async function connect(url: string, options: ConnectOptions = {}): Promise<Client> {
-  checkOptions("connect", options);
+  checkRecord("connect", options);
   const { token, maxInFlight, signal, ...defaults } = options;
   level(defaults.level);
   if (natural(maxInFlight ?? 1, "maxInFlight") < 1) throw invalid("`maxInFlight` must be at least 1");
   const parsed = parse(url, token);
-  const context = new Context(new Nodes(parsed, maxInFlight), new Session(true));
+  const nodes = new Nodes(parsed, maxInFlight, milliseconds(defaults.timeoutMs ?? TIMEOUT_MS, "timeoutMs"));
+  const context = new Context(nodes, new Session(true));
   const client = new Client(context, parsed.keyspace, merge({ level: parsed.level }, defaults));
   try {
     await client.join([], { signal });
@@ -138,6 +139,7 @@ export class Client {
   }
 
   async get(key: Data, options: Options = {}): Promise<Entry> {
+    checkOptions("get", options);
     const name = typeof key === "string" ? encode(key) : copy(key);
     const reply = await this.#execute(ops.get(name, options), options);
     return entry(name, resultOf(reply, "get"), reply);
@@ -254,6 +256,7 @@ export class Client {
 
   /** Writes a register, or replaces the siblings that `context` names. */
   async put(key: Data, value: Data, options: Options & Expiring & Replacing = {}): Promise<Written> {
+    checkOptions("put", options);
     return written(await this.#execute(ops.put(key, value, options), options));
   }
 
@@ -273,6 +276,7 @@ export class Client {
   }
 
   async delete(key: Data, options: Options & Replacing = {}): Promise<Written> {
+    checkOptions("delete", options);
     return written(await this.#execute(ops.delete(key, options), options));
   }
 
@@ -283,6 +287,7 @@ export class Client {
     next: Data | undefined,
     options: Options & Expiring = {},
   ): Promise<Written> {
+    checkOptions("compareAndSet", options);
     return written(await this.#execute(ops.compareAndSet(key, expected, next, options), options));
   }
 
@@ -292,41 +297,50 @@ export class Client {
 
   /** Adds to a counter, unless the sum would leave the bounds. */
   async add(key: Data, amount: bigint, options: Options & Bounds & Expiring = {}): Promise<Written> {
+    checkOptions("add", options);
     return written(await this.#execute(ops.add(key, amount, options), options));
   }
 
   /** Sets a counter to zero. */
   async reset(key: Data, options: Options & Expiring = {}): Promise<Written> {
+    checkOptions("reset", options);
     return written(await this.#execute(ops.reset(key, options), options));
   }
 
   async setAdd(key: Data, element: Data, options: Options & Expiring = {}): Promise<Written> {
+    checkOptions("setAdd", options);
     return written(await this.#execute(ops.setAdd(key, element, options), options));
   }
 
   async setRemove(key: Data, element: Data, options: Options & Expiring = {}): Promise<Written> {
+    checkOptions("setRemove", options);
     return written(await this.#execute(ops.setRemove(key, element, options), options));
   }
 
   async mapPut(key: Data, field: Data, value: Data, options: Options & Expiring = {}): Promise<Written> {
+    checkOptions("mapPut", options);
     return written(await this.#execute(ops.mapPut(key, field, value, options), options));
   }
 
   async mapRemove(key: Data, field: Data, options: Options & Expiring = {}): Promise<Written> {
+    checkOptions("mapRemove", options);
     return written(await this.#execute(ops.mapRemove(key, field, options), options));
   }
 
   /** Changes several elements or fields in one write. Readers see all changes or none. */
   async edit(key: Data, changes: ops.Edit, options: Options & Expiring = {}): Promise<Written> {
+    checkOptions("edit", options);
     return written(await this.#execute(ops.edit(key, changes, options), options));
   }
 
   /** Turns a flag on. */
   async enable(key: Data, options: Options & Expiring = {}): Promise<Written> {
+    checkOptions("enable", options);
     return written(await this.#execute(ops.enable(key, options), options));
   }
 
   async disable(key: Data, options: Options & Expiring = {}): Promise<Written> {
+    checkOptions("disable", options);
     return written(await this.#execute(ops.disable(key, options), options));
   }
 
@@ -445,10 +459,15 @@ export class Client {
   #sender(call: CallName, limits: Limits): Sender {
     checkOptions(call, limits);
     const options = { ...limits, level: "strict", accept: [] } as const;
+    const { nodes } = this.#context;
     return {
       limits,
+      nodes,
       describe(handle) {
         if (!(handle instanceof Client)) throw invalid("a keyspace must be a handle, such as `db.keyspace(name)`");
+        if (!nodes.sharesCluster(handle.#context.nodes)) {
+          throw invalid("a keyspace handle belongs to another cluster: use handles of the transaction's client");
+        }
         return { name: handle.#keyspace || "default", ttlMs: ttl(handle.#defaults.ttlMs) };
       },
       send: (keyspace, operation) => this.keyspace(keyspace).#execute({ operation }, options),
@@ -491,14 +510,17 @@ export class Client {
       operation.case === "transact" ||
       operation.case === "counterReset" ||
       (operation.case === "counterAdd" && (operation.value.least ?? operation.value.most) !== undefined);
+    const chosen = level(options.level ?? (isConditional ? "strict" : defaults.level));
+    // The fallbacks of a handle apply only to calls at a stronger level.
+    const accept = options.accept?.map(level) ?? defaults.accept?.map(level).filter((weaker) => weaker > chosen);
     return {
       operation,
       ttlMs: ttlMs ?? (WITHOUT_TTL.includes(operation.case ?? "") ? undefined : ttl(options.ttlMs ?? defaults.ttlMs)),
       keyspace: this.#keyspace,
       region: this.#context.nodes.url.region,
-      level: level(options.level ?? (isConditional ? "strict" : defaults.level)),
+      level: chosen,
       hasDefaultLevel: !options.level,
-      accept: isConditional ? undefined : (options.accept ?? defaults.accept)?.map(level),
+      accept: isConditional ? undefined : accept,
       maxStalenessMs:
         stalenessMs === undefined ? undefined : Math.min(milliseconds(stalenessMs, "maxStalenessMs"), 2 ** 32 - 1),
       ackReplicas: options.ackReplicas ?? defaults.ackReplicas,

@@ -14,6 +14,7 @@ import type { KeyspaceSettings, Level, ValueType } from "./options.js";
 import { levelName } from "./results.js";
 import { Session } from "./session.js";
 import { now, sleep, within } from "./wait.js";
+import { warn } from "./warn.js";
 
 // In the order of their numbers in the protocol, from 1.
 const TYPES: ValueType[] = ["register", "siblings", "counter", "set", "map", "flag"];
@@ -60,7 +61,8 @@ export class Keyspaces {
         if (!mayExist || now() + PAUSE_MS >= this.deadline) throw unknown ?? error;
       }
     }
-    return matching(found, settings);
+    warnOfPlacement(matching(found, settings), settings);
+    return found;
   }
 
   async list(): Promise<KeyspaceInfo[]> {
@@ -124,6 +126,13 @@ function matching(found: KeyspaceInfo, { type = "register", group = "", logOnly 
   if (!setting) return found;
   const values = `${JSON.stringify(found[setting])}, not ${JSON.stringify(wanted[setting])}`;
   throw new LatitudeError("KEYSPACE_EXISTS", `the keyspace "${found.name}" exists with \`${setting}\` ${values}`);
+}
+
+function warnOfPlacement({ name, place }: KeyspaceInfo, settings: KeyspaceSettings): void {
+  const [found, wanted] = [JSON.stringify(place), JSON.stringify(settings.place ?? {})];
+  if (wanted === "{}" || wanted === found) return;
+  const difference = `${found === "{}" ? "automatic" : found}, not ${wanted}`;
+  warn(`the placement of the keyspace "${name}" is ${difference}: change it with \`latitude admin keyspace set\``);
 }
 
 function info(raw: pb.KeyspaceStatus): KeyspaceInfo {

@@ -55,7 +55,7 @@ export async function take(nodes: Nodes, request: Uint8Array, deadline: number, 
 /** The request shares the connection with commands, and may be behind a long transfer. */
 async function send(link: Link, request: Uint8Array, deadline: number): Promise<Uint8Array | Failure> {
   const reply = link.connection.unary("Limiter/Take", request, Math.ceil(deadline - now()) + GRACE_MS);
-  let outcome = await within(reply, SILENCE_MS);
+  let outcome = await within(reply, Math.max(SILENCE_MS, link.patienceMs));
   while (!outcome && link.isAlive) outcome = await within(reply, GRACE_MS);
   return outcome ?? Failure.unanswered(`no reply in time from ${link.connection.address}`);
 }

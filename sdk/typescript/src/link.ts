@@ -68,6 +68,8 @@ export class Link {
     readonly connection: Connection,
     hello: pb.HelloReply,
     ids: Ids,
+    /** An upper bound, from the fastest reply. */
+    public roundTripMs = 0,
     /** A detour uses no slots, because they merge the tokens of only one stream. */
     readonly isDetour = false,
   ) {
@@ -87,6 +89,11 @@ export class Link {
   /** Whether the link works, and the node has just sent a frame. */
   get isAlive(): boolean {
     return !this.hasFailed && now() - this.progress.heard < PATIENCE_MS + GRACE_MS;
+  }
+
+  /** The least time that an attempt gets at this distance. */
+  get patienceMs(): number {
+    return Math.max(PATIENCE_MS, 2 * this.roundTripMs);
   }
 
   get isIdle(): boolean {

@@ -12,6 +12,7 @@ import * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { Ids } from "./ids.js";
 import { Link } from "./link.js";
 import { Pool } from "./pool.js";
+import { GRACE_MS } from "./progress.js";
 import type { Url } from "./url.js";
 import { now, onAbort, within } from "./wait.js";
 import { Window } from "./window.js";
@@ -25,6 +26,8 @@ const FOREIGN = "it belongs to another cluster than the node that this client ha
 interface Candidate {
   connection: Connection;
   hello: pb.HelloReply;
+  /** The time of the handshakes and the call. */
+  elapsedMs: number;
 }
 
 /** The state that all handles of one client share. */
@@ -43,14 +46,21 @@ export class Nodes {
   #cluster: pb.HelloReply | undefined;
   #search: Promise<Link | Failure> | undefined;
   #searched = 0;
+  /** How long a search waits for silent addresses, which may only be distant. Undefined before the first one. */
+  #helloMs: number | undefined;
   /** Until when each address counts as full. */
   readonly #fullUntil = new Map<string, number>();
 
   constructor(
     readonly url: Url,
     maxInFlight: number | undefined,
+    readonly timeoutMs = HELLO_MS,
   ) {
     this.window = new Window(maxInFlight ?? IN_FLIGHT);
+  }
+
+  sharesCluster(other: Nodes): boolean {
+    return other === this || !Buffer.compare(this.#cluster!.clusterId, other.#cluster!.clusterId);
   }
 
   usableLink(): Link | undefined {
@@ -92,7 +102,7 @@ export class Nodes {
     if (chosen instanceof Failure) return undefined;
     if (this.closed.aborted) return void chosen.connection.close();
     this.ids.observe(chosen.hello.clock);
-    return new Link(chosen.connection, chosen.hello, this.ids, true);
+    return new Link(chosen.connection, chosen.hello, this.ids, chosen.elapsedMs, true);
   }
 
   /** Leaves a node without room, but only once in a while, because all may be full. Returns whether it is left. */
@@ -142,7 +152,7 @@ export class Nodes {
     this.#cluster = hello;
     this.detour.scopes.clear();
     this.ids.observe(hello.clock);
-    return (this.#link = new Link(connection, hello, this.ids));
+    return (this.#link = new Link(connection, hello, this.ids, chosen.elapsedMs));
   }
 
   /** Greets all seeds at once. Prefers an untried node, then one with room, the own region, an early reply. */
@@ -150,8 +160,11 @@ export class Nodes {
     if (this.closed.aborted) return Failure.unsent("the client is closed");
     const rank = ({ connection: { address }, hello }: Candidate) =>
       (wasTried(address) ? 4 : 0) + (this.#isFull(address) ? 2 : 0) + (this.#isNear(hello) ? 0 : 1);
+    const [began, usualMs] = [now(), this.#helloMs ?? HELLO_MS];
+    // The first search knows no distance, so it may use the whole timeout.
+    const limitMs = this.#helloMs ?? Math.max(HELLO_MS, this.timeoutMs);
     const connections = seeds.map((address) => new Connection(this.url, address));
-    const greetings = new Map(connections.map((of) => [of, this.#greet(of).then((hello) => ({ of, hello }))]));
+    const greetings = new Map(connections.map((of) => [of, this.#greet(of, limitMs + GRACE_MS).then((hello) => ({ of, hello }))]));
     const forget = onAbort(this.closed, () => connections.forEach((of) => of.close()));
     const failures: Failure[] = [];
     let best: Candidate | undefined;
@@ -163,12 +176,17 @@ export class Nodes {
       greetings.delete(connection);
       if (hello instanceof Failure) {
         failures.push(hello);
+        // This node may soon be usable, and so deserves the next search.
+        if (!best) until = began + usualMs + CHOICE_MS;
       } else if (hello.node !== exceptNode) {
-        if (!best || rank({ connection, hello }) < rank(best)) best = { connection, hello };
+        const candidate = { connection, hello, elapsedMs: now() - began };
+        if (!best || rank(candidate) < rank(best)) best = candidate;
         until = Math.min(until, now() + CHOICE_MS);
       }
     }
     forget();
+    if (best) this.#helloMs = Math.max(HELLO_MS, Math.ceil(2 * best.elapsedMs));
+    else this.#helloMs = Math.max(usualMs, now() - began < usualMs ? 0 : Math.min(2 * usualMs, this.timeoutMs));
     connections.filter((of) => of !== best?.connection).forEach((of) => of.close());
     const refusal = failures.find((of) => of.reason === "UNAUTHENTICATED");
     const unreachable = Failure.unsent(failures.map(({ message }) => message).join("; "));
@@ -176,9 +194,9 @@ export class Nodes {
     return best ?? refusal ?? unreachable;
   }
 
-  async #greet(connection: Connection): Promise<pb.HelloReply | Failure> {
+  async #greet(connection: Connection, limitMs: number): Promise<pb.HelloReply | Failure> {
     const request = serialize(pb.HelloRequestSchema, { region: this.url.region });
-    const outcome = await connection.unary("Latitude/Hello", request, HELLO_MS);
+    const outcome = await connection.unary("Latitude/Hello", request, limitMs);
     if (outcome instanceof Failure) return Object.assign(outcome, { mayHaveApplied: false });
     try {
       const hello = fromBinary(pb.HelloReplySchema, outcome);

@@ -3,13 +3,14 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 
 import { ttl } from "./arguments.js";
-import { type CallName, checkOptions } from "./check.js";
+import { type CallName, checkRecord } from "./check.js";
 import { type Data, encode, encodeAll } from "./data.js";
 import { invalid } from "./errors.js";
 import type * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { versionFromJson, type VersionJson } from "./json.js";
 import type { Bounds, Expiring, Options, Replacing } from "./options.js";
 import type { Entry, Version } from "./results.js";
+import { warnOfText } from "./version.js";
 import { warn } from "./warn.js";
 
 export interface Operation {
@@ -35,7 +36,7 @@ export interface Edit {
 type WriteOptions = Options & Expiring;
 
 function checked(call: CallName, operation: Operation["operation"], options: WriteOptions): Operation {
-  checkOptions(call, options);
+  checkRecord(call, options);
   const ttlMs = call === "get" || call === "delete" ? undefined : ttl(options.ttlMs);
   return { operation, ttlMs, options };
 }
@@ -46,6 +47,7 @@ function notIndex(options: WriteOptions | number = {}): WriteOptions {
 }
 
 function valueOrVersion(expected: Data | Version | VersionJson) {
+  warnOfText(expected);
   return typeof expected === "object" && expected !== null && "time" in expected
     ? { case: "version" as const, value: "writer" in expected ? expected : versionFromJson(expected) }
     : { case: "value" as const, value: encode(expected) };

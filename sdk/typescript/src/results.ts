@@ -7,6 +7,7 @@ import * as pb from "./generated/latitude/v1/latitude_pb.js";
 import * as types from "./generated/latitude/v1/types_pb.js";
 import { serializable } from "./json.js";
 import type { Level } from "./options.js";
+import { printable } from "./version.js";
 
 export type Version = types.Version;
 
@@ -125,7 +126,7 @@ function stored(key: Uint8Array, exists: boolean, raw: Partial<pb.GetResult | pb
     key: copy(key),
     exists,
     value: exists && !typed ? copy(raw.value ?? "") : undefined,
-    version: serializable(raw.version),
+    version: printable(raw.version),
     ttlMs: raw.expiry && Number(raw.expiry.remainingMs),
     counter: typed?.case === "counter" ? typed.value : 0n,
     elements: typed?.case === "set" ? typed.value.elements.map(copy) : [],
@@ -163,7 +164,7 @@ export function written(reply: pb.Reply): Written {
   const { case: kind, value } = reply.result;
   if (kind === "touch") return serializable({ applied: value.exists, version: undefined, receipt: receipt(reply) });
   const isConditional = kind === "compareAndSet" || kind === "counterAdd" || kind === "transact" || kind === "commit";
-  const version = serializable((isConditional || kind === "edit" ? value : resultOf(reply, "write")).version);
+  const version = printable((isConditional || kind === "edit" ? value : resultOf(reply, "write")).version);
   const result: Written = serializable({ applied: !isConditional || value.applied, version, receipt: receipt(reply) });
   if ((kind === "edit" || kind === "transact") && value.existed.length) result.existed = value.existed;
   if (kind === "counterAdd") result.sum = value.sum;

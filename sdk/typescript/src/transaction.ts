@@ -5,6 +5,10 @@
  * its writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
  */
 
+import { AsyncLocalStorage } from "node:async_hooks";
+import { setImmediate } from "node:timers/promises";
+import { types } from "node:util";
+
 import { create } from "@bufbuild/protobuf";
 
 import { checkTransactWrite } from "./check.js";
@@ -12,13 +16,19 @@ import type { Client } from "./client.js";
 import { copy, type Data, encodeAll, text } from "./data.js";
 import { invalid, LatitudeError, UnknownOutcomeError } from "./errors.js";
 import * as pb from "./generated/latitude/v1/latitude_pb.js";
+import type { Nodes } from "./nodes.js";
 import * as ops from "./ops.js";
 import type { Bounds, Expiring, Limits } from "./options.js";
 import { type Entry, entry, resultOf, type Written, written } from "./results.js";
 import { now, sleep } from "./wait.js";
+import { warn } from "./warn.js";
 
 // The first and the longest pause before a function runs again.
 const [PAUSE_MS_MIN, PAUSE_MS_MAX] = [2, 500];
+const USED_LATE = "the transaction is used after its function has returned: await each read, and avoid `forEach(async …)`";
+
+// The runs whose functions have called the current code, from the outermost one.
+const running = new AsyncLocalStorage<Transaction[]>();
 
 /** The conditions and writes of a commit in one keyspace. */
 export interface Changes {
@@ -31,6 +41,7 @@ export interface Changes {
 /** The parts of a client that a transaction needs. */
 export interface Sender {
   limits: Limits;
+  nodes: Nodes;
   describe(keyspace: Client): { name: string; ttlMs: bigint | undefined };
   /** Sends a strict request with the whole timeout. A commit that is cut short would have an unknown outcome. */
   send(keyspace: string, operation: ops.Operation["operation"]): Promise<pb.Reply>;
@@ -49,6 +60,10 @@ export class Transaction {
   readonly #reads = new Map<string, Read>();
   readonly #writes = new Map<string, pb.CommitWrite>();
   #isOpen = true;
+  #readsInFlight = 0;
+  /** Whether a part of the function was still running when it returned. */
+  #isUnfinished = false;
+  #hasNestedWrites = false;
 
   private constructor(sender: Sender) {
     this.#sender = sender;
@@ -58,12 +73,19 @@ export class Transaction {
   static async run<T>(sender: Sender, work: (tx: Transaction) => T | Promise<T>, deadline: number): Promise<T> {
     for (let pauseMs = PAUSE_MS_MIN; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
       const tx = new Transaction(sender);
-      const [outcome] = await Promise.allSettled([Promise.resolve(tx).then(work)]);
-      tx.#isOpen = false;
-      if (outcome.status === "fulfilled" && (await tx.#commit())) return outcome.value;
-      if (outcome.status === "rejected" && (await tx.#validate())) throw outcome.reason;
+      const started = running.run([...Transaction.#enclosing(), tx], () => Promise.resolve(tx).then(work));
+      const [outcome] = await Promise.allSettled([started]);
+      [tx.#isOpen, tx.#isUnfinished] = [false, tx.#readsInFlight > 0];
+      if (outcome.status === "fulfilled") await tx.#checkFinished(outcome.value);
+      const changed = await (outcome.status === "fulfilled" ? tx.#commit() : tx.#validate());
+      if (!changed) return started;
+      if (tx.#hasNestedWrites) {
+        const problem = "another run would repeat the writes of a nested transaction, which stay";
+        throw invalid(`${shown(changed)} has changed, and ${problem}: pass \`tx\` on instead of nesting`);
+      }
       if (now() + pauseMs >= deadline) {
-        throw new LatitudeError("DEADLINE_EXCEEDED", "other writes changed a key during every run of the transaction");
+        const message = `other writes changed a key during every run of the transaction, last ${shown(changed)}`;
+        throw new LatitudeError("DEADLINE_EXCEEDED", message);
       }
       await sleep((pauseMs * (1 + Math.random())) / 2, sender.limits.signal);
     }
@@ -129,7 +151,9 @@ export class Transaction {
   }
 
   async #fetch(keyspace: string, keys: Uint8Array[]): Promise<void> {
-    const reply = await this.#sender.send(keyspace, { case: "getMany", value: { keys } });
+    const sent = this.#sender.send(keyspace, { case: "getMany", value: { keys } });
+    this.#readsInFlight++;
+    const reply = await sent.finally(() => this.#readsInFlight--);
     this.#checkOpen();
     resultOf(reply, "getMany").results.forEach((result, index) => {
       const key = keys[index]!;
@@ -139,21 +163,60 @@ export class Transaction {
     });
   }
 
-  /** Applies the writes. Returns false if a key has changed since it was read. */
-  async #commit(): Promise<boolean> {
+  /** Rejects a function that has returned before all its code has run. */
+  async #checkFinished(result: unknown): Promise<void> {
+    // After reads alone, a generator may only process their values.
+    if (types.isGeneratorObject(result) && (this.#writes.size || !this.#reads.size)) {
+      throw invalid("the transaction's function returned a generator, whose code has not run: use an async function");
+    }
+    // A promise that waits for no request can show itself before the commit.
+    await setImmediate();
+    if (this.#isUnfinished) throw invalid(USED_LATE);
+  }
+
+  /** Applies the writes, or else returns a read whose key has changed. */
+  async #commit(): Promise<Read | undefined> {
     const writes = [...this.#writes.values()];
     if (!writes.length) return this.#validate();
-    const { applied, failedBound } = await send(this.#sender, this.#conditions(), writes);
+    this.#announceWrites();
+    const result = await send(this.#sender, this.#conditions(), writes);
+    if (result.failedBound === undefined) return this.#changedRead(result);
     // With current values, the function might not have made the add.
-    if (failedBound === undefined || !(await this.#validate())) return applied;
-    const counter = shown(writes[failedBound]!);
+    const changed = await this.#validate();
+    if (changed) return changed;
+    const counter = shown(writes[result.failedBound]!);
     throw new LatitudeError("OUT_OF_BOUNDS", `the add would take ${counter} out of bounds: nothing was written`);
   }
 
-  /** Whether all reads are still current, and so agree with each other. */
-  async #validate(): Promise<boolean> {
+  /** Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict. */
+  #announceWrites(): void {
+    for (const outer of Transaction.#enclosing()) {
+      const [, write] = [...this.#writes].find(([target]) => outer.#reads.has(target)) ?? [];
+      if (!write || !outer.#sender.nodes.sharesCluster(this.#sender.nodes)) continue;
+      throw invalid(`a nested transaction writes ${shown(write)}, which the outer one has read: pass \`tx\` on instead`);
+    }
+    for (const outer of Transaction.#enclosing()) {
+      warn("a nested transaction commits separately from the outer one: pass `tx` on instead");
+      outer.#hasNestedWrites = true;
+    }
+  }
+
+  /** A callback inherits the list, and may outlive the function that has scheduled it. */
+  static #enclosing(): Transaction[] {
+    return running.getStore()?.filter((outer) => outer.#isOpen) ?? [];
+  }
+
+  #changedRead({ applied, failedCondition = 0 }: Written): Read | undefined {
+    if (applied) return undefined;
+    const read = [...this.#reads.values()][failedCondition];
+    if (!read) throw new Error("the node reported a failed condition that the transaction does not have");
+    return read;
+  }
+
+  /** Returns a read whose key has changed. Without one, all reads agree with each other. */
+  async #validate(): Promise<Read | undefined> {
     try {
-      return !this.#reads.size || (await send(this.#sender, this.#conditions(), [])).applied;
+      return this.#reads.size ? this.#changedRead(await send(this.#sender, this.#conditions(), [])) : undefined;
     } catch (error) {
       if (!(error instanceof UnknownOutcomeError)) throw error;
       // The request has no writes.
@@ -168,7 +231,9 @@ export class Transaction {
   }
 
   #checkOpen(): void {
-    if (!this.#isOpen) throw invalid("the transaction is used after its function has returned: await each read");
+    if (this.#isOpen) return;
+    this.#isUnfinished = true;
+    throw invalid(USED_LATE);
   }
 }
 
@@ -224,6 +289,6 @@ function address(keyspace: string, key: Uint8Array): string {
   return `${Buffer.from(key).toString("hex")} ${keyspace}`;
 }
 
-function shown(write: pb.CommitWrite): string {
-  return `${JSON.stringify(text(keyOf(write)))} in keyspace "${write.keyspace}"`;
+function shown(step: Read | pb.CommitWrite): string {
+  return `${JSON.stringify(text("key" in step ? step.key : keyOf(step)))} in keyspace "${step.keyspace}"`;
 }

@@ -19,6 +19,8 @@ import { now, onAbort, sleep, within } from "./wait.js";
 
 // A node sends a frame at least once a second.
 const SILENCE_MS = 4000;
+// The wait for the first frame. It takes four round trips on a new connection with TLS.
+const OPENING_ROUND_TRIPS = 6;
 // How long a watch stays with a node that cannot reach some of its keys.
 const STALLED_MS = 5000;
 const PAUSE_MS = 100;
@@ -179,7 +181,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
     const { nodes } = this.#context;
     const [shared, call] = [nodes.pool.acquire(nodes.url, link.connection.address), new AbortController()];
     try {
-      const failure = await this.#read(shared, call.signal);
+      const failure = await this.#read(shared, link.roundTripMs, call.signal);
       if (leavesNode(failure) && !this.#closing.signal.aborted) {
         nodes.pool.retire(shared);
         if (link.isDetour) nodes.detour.leave(link);
@@ -193,13 +195,14 @@ export class Watch implements AsyncIterable<WatchEvent> {
   }
 
   /** Reads a frame only after the events of the last one were returned. */
-  async #read(shared: Pooled, ended: AbortSignal): Promise<Failure> {
+  async #read(shared: Pooled, roundTripMs: number, ended: AbortSignal): Promise<Failure> {
     const { token, marks: position } = this.#received;
     const request = serialize(pb.WatchRequestSchema, { ...this.#request, token, position, reportProgress: true });
     const frames = shared.connection.watch(request, ended);
     const parts = new Parts((bytes) => fromBinary(pb.WatchFrameSchema, bytes));
-    for (let flowed = now(); ; ) {
-      const outcome = await this.#unlessSilent(frames.next(), shared);
+    let silenceMs = Math.max(SILENCE_MS, OPENING_ROUND_TRIPS * roundTripMs);
+    for (let flowed = now(); ; silenceMs = SILENCE_MS) {
+      const outcome = await this.#unlessSilent(frames.next(), shared, silenceMs);
       if (outcome instanceof Failure) return outcome;
       const frame = parts.add(parts.decode(outcome));
       if (!frame) {
@@ -220,9 +223,13 @@ export class Watch implements AsyncIterable<WatchEvent> {
     }
   }
 
-  async #unlessSilent(next: Promise<{ value: Uint8Array | Failure }>, shared: Pooled): Promise<Uint8Array | Failure> {
+  async #unlessSilent(
+    next: Promise<{ value: Uint8Array | Failure }>,
+    shared: Pooled,
+    silenceMs: number,
+  ): Promise<Uint8Array | Failure> {
     for (let periods = 0; periods <= BUSY_PERIODS_MAX; periods++) {
-      const result = await within(next, SILENCE_MS, this.#closing.signal);
+      const result = await within(next, silenceMs, this.#closing.signal);
       if (result) return result.value;
       if (now() - shared.lastPart >= SILENCE_MS) break;
     }

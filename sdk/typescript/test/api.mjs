@@ -20,7 +20,7 @@ test("an option that a call cannot apply is rejected by name", async () => {
   assert.throws(() => ops.persist("k", { ttlMs: 1 }), /no option `ttlMs`/);
   assert.throws(() => ops.edit("k", { add: ["a"], ttlMs: 1 }), /not `ttlMs`/);
   assert.throws(() => ops.edit("k", { add: "abc" }), /must be a list/);
-  await assert.rejects(connect("", { region: "eu" }), /no option `region`/);
+  await assert.rejects(connect("", { ttl: 600 }), /no option `ttl`/);
 });
 
 test("absent options and the index of `map` are accepted", () => {

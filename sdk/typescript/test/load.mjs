@@ -41,7 +41,7 @@ class Scene {
     this.link = new Link({ commands: () => this.#stream, close() {} }, { sessionSlots: 2 }, this.nodes.ids);
     this.nodes.usableLink = () => (this.link.hasFailed ? undefined : this.link);
     this.nodes.connect = () => Failure.unsent("no node");
-    const other = { isDetour: true, progress: this.link.progress };
+    const other = { isDetour: true, progress: this.link.progress, patienceMs: this.link.patienceMs };
     other.send = () => ({ tag: ++this.diverted, outcome: new Promise(() => {}) });
     this.nodes.detour.usableLink = this.nodes.detour.connect = () => other;
     const send = this.link.send.bind(this.link);

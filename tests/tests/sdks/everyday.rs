@@ -28,6 +28,9 @@ async fn check(sdk: Sdk, url: &str) -> Result<()> {
     let mut failures = Vec::new();
     // A Rust program cannot express the steps with the mark `thin`.
     for step in steps.iter().filter(|step| sdk != Sdk::Rust || step[2] != "thin") {
+        if sdk == Sdk::TypeScript && step[3] == "TypeScript warns" {
+            continue;
+        }
         let mut call = step[0].clone();
         let names_keyspace = call["op"].as_str().is_some_and(|op| op.ends_with("_keyspace"));
         if let Some(Value::String(name)) =

@@ -1,0 +1,138 @@
+// Ordinary mistakes end in an error or a warning. It starts its nodes from LATITUDE_BIN.
+
+import assert from "node:assert/strict";
+import process from "node:process";
+import { after, afterEach, test } from "node:test";
+
+import { connect, ops, parseVersion, text } from "latitude";
+import * as testing from "latitude/testing";
+
+const node = await testing.node();
+const open = ({ url }) => connect(url, { timeoutMs: 60_000 });
+const db = await open(node);
+const warnings = [];
+process.emitWarning = (warning) => warnings.push(warning);
+const warned = (pattern) => assert.match(warnings.splice(0).join("\n"), pattern);
+const append = (handle, key) => db.transaction(async (tx) => tx.put(handle, key, `${text(await tx.get(handle, key)) ?? ""}x`));
+
+afterEach(async () => assert(!(await db.get("never")).exists));
+after(() => db.close());
+
+test("only handles of the same cluster work, and a stopped fixture is gone", async () => {
+  const other = await testing.node();
+  const [foreign, same] = [await open(other), await open(node)];
+  await assert.rejects(append(foreign, "never"), /another cluster/);
+  await assert.rejects(db.commit([{ keyspace: foreign, writes: [ops.put("never", "v")] }]), /another cluster/);
+  await append(same, "shared");
+  await other.stop();
+  await assert.rejects(foreign.get("k", { timeoutMs: 100 }));
+  for (const client of [foreign, same]) client.close();
+});
+
+test("a function that returns before its reads fails", async () => {
+  for (const key of ["unread", "cached"]) {
+    const forgotten = async (tx) => {
+      for (let count = 0; count < 20; count++) await tx.get(db, key);
+    };
+    const work = async (tx) => {
+      await tx.get(db, "cached");
+      tx.put(db, "never", "v");
+      forgotten(tx).catch(() => {});
+    };
+    await assert.rejects(db.transaction(work), /has returned/);
+  }
+  const leaked = await db.transaction((tx) => tx);
+  assert.throws(() => leaked.put(db, "never", "v"), /has returned/);
+});
+
+test("a generator fails, unless it follows reads alone", async () => {
+  const generator = function* () {};
+  for (const work of [generator, async function* () {}, (tx) => generator(tx.put(db, "never", "v"))]) {
+    await assert.rejects(db.transaction(work), /generator/);
+  }
+  await db.transaction(async (tx) => generator(await tx.get(db, "k")));
+});
+
+test("nested writes are not repeated", async () => {
+  const nest = (read, nested) =>
+    db.transaction(async (tx) => {
+      await tx.get(db, read);
+      await append(db, nested);
+      await db.put("hot", "v");
+    });
+  await assert.rejects(nest("never", "never"), /the outer one has read/);
+  await assert.rejects(nest("hot", "log"), /would repeat/);
+  await nest("cold", "log");
+  warned(/separately/);
+  assert.equal(text((await db.get("log")).value), "xx");
+});
+
+test("a lost transaction names the key", async () => {
+  const work = (tx) => tx.getMany(db, ["warm", "hot"]).then(() => db.put("hot", "v"));
+  await assert.rejects(db.transaction(work, { timeoutMs: 3000 }), /"hot" in keyspace/);
+});
+
+test("another placement warns", async () => {
+  const own = { [(await db.get("k")).receipt.region]: 1 };
+  for (const place of [own, own, undefined]) await db.ensureKeyspace("placed", { place });
+  warned(/^$/);
+  await db.ensureKeyspace("placed", { place: { mars: 3 } });
+  warned(/placement.*"mars":3/);
+});
+
+test("a handle allows the levels that it accepts", async () => {
+  const handle = db.keyspace("default", { accept: ["causal"] });
+  for (const level of ["causal", "eventual"]) assert.equal((await handle.get("k", { level })).receipt.level, level);
+  await assert.rejects(handle.get("k", { level: "causal", accept: ["strict"] }), /weaker/);
+});
+
+test("a version has the text of HTTP", async () => {
+  for (const level of ["strict", "causal"]) {
+    const tag = String((await db.put("tagged", "v", { level })).version);
+    assert.equal(`${(await db.get("tagged")).version}`, tag);
+    assert.equal((await globalThis.fetch(`http://${node.address}/v1/kv/default/tagged`)).headers.get("etag"), `"${tag}"`);
+    assert((await db.compareAndSet("tagged", parseVersion(tag), "w")).applied);
+  }
+  const highest = "4398046511103.4194303@n4294967295#18446744073709551615";
+  assert.equal(String(parseVersion(highest)), highest);
+  ops.equals("tagged", highest);
+  warned(/parseVersion/);
+  for (const tag of ["", "1.0@n1", "4398046511104.0@n1#0", "1.4194304@n1#0", "1.0@n4294967296#0", `1.0@n1#${2n ** 64n}`]) {
+    assert.throws(() => parseVersion(tag), /not a version/);
+  }
+});
+
+test("a sliding login leaves the session as it is", async () => {
+  const [logins, key] = [db.keyspace("default", { level: "causal" }), "login"];
+  const user = logins.session();
+  await user.put(key, "ada");
+  const before = user.token;
+  assert(await logins.session(user.token).touch(key, 1_800_000));
+  assert.equal(user.token, before);
+});
+
+test("the options that version 0.2.0 ignored only warn", async () => {
+  const config = { url: node.url, keyspace: "shop", timeoutMs: 60_000 };
+  (await connect(config.url, config)).close();
+  warned(/`url` has no effect on `connect`/);
+  const item = { key: "item/1", value: "v", ttlMs: 600_000 };
+  await db.batch([ops.put(item.key, item.value, item)]);
+  const entry = await db.get(item.key);
+  await db.transact([], [ops.put("item/2", entry.value, entry)]);
+  assert((await db.get("item/2")).ttlMs > 0);
+  warned(/`key` has no effect on `put`/);
+  assert.equal(await db.count("item/", { limit: 1 }), 2);
+  warned(/`limit`/);
+  await (await db.tryLock("job", { waitMs: 1, ttlMs: 60_000 })).release();
+  warned(/`waitMs`/);
+  await db.keyspace("default", { signal: globalThis.AbortSignal.abort() }).get("k");
+  warned(/`signal`/);
+});
+
+test("an option that would change the data is rejected, and so is a misspelt one", async () => {
+  for (const name of ["ttl", "ttlSeconds", "expiresIn", "least", "ifAbsent", "keyspace"]) {
+    assert.throws(() => ops.put("never", "v", { [name]: 1 }), /has no option/);
+  }
+  await assert.rejects(db.delete("k", { where: "/a>1" }), /has no option/);
+  await assert.rejects(db.put("never", "v", { levl: "causal" }), /has no option/);
+});
