@@ -26,6 +26,7 @@ func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Erro
 	}
 	sent := time.Now()
 	left := c.deadline.Sub(sent)
+	c.patience = max(c.patience, l.seen().patience())
 	c.timeout = c.timeoutAt(l, sent)
 	c.command.TimeoutMs = uint32(max(min(c.timeout, left).Milliseconds(), 1))
 	a, failure := l.send(c.command, c.session)
@@ -126,7 +127,8 @@ func (c *call) hasAlternative(l *link) bool {
 // sparesTransfer reports whether to stay with a node after a timeout, because leaving would restart
 // a long upload or download. Transfers may never cease, so a call stays only for its first timeout.
 func (c *call) sparesTransfer(l *link) bool {
-	return c.patience == patienceFirst && time.Since(l.seen().transferred) < patienceFirst
+	seen := l.seen()
+	return c.patience < 2*seen.patience() && time.Since(seen.transferred) < patienceFirst
 }
 
 // leaveAfterUpload keeps the place of an abandoned command while its bytes occupy the link.

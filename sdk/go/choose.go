@@ -2,6 +2,7 @@ package latitude
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -20,6 +21,8 @@ type candidate struct {
 	conn    *connection
 	hello   *pb.HelloReply
 	failure *pb.Error
+	// The time of the handshakes and the call.
+	elapsed time.Duration
 	// Whether the failure is that the nodes belong to another cluster.
 	isForeign bool
 }
@@ -35,7 +38,10 @@ func (c candidate) discard() {
 // rejects the node of except, unless that is nil.
 func (n *nodes) choose(seeds []string, wasTried func(string) bool, known *pb.HelloReply, except *link) candidate {
 	t := n.target
-	ctx, cancel := context.WithTimeout(n.ctx, helloTimeout)
+	began, limit := time.Now(), time.Duration(n.helloLimit.Load())
+	usual := cmp.Or(limit, helloTimeout)
+	// The first search knows no distance, so it may use the whole timeout.
+	ctx, cancel := context.WithTimeout(n.ctx, cmp.Or(limit, max(helloTimeout, n.timeout)))
 	defer cancel()
 	candidates := make(chan candidate)
 	for _, address := range seeds {
@@ -59,6 +65,9 @@ func (n *nodes) choose(seeds []string, wasTried func(string) bool, known *pb.Hel
 	for range seeds {
 		switch c := <-candidates; {
 		case c.failure != nil:
+			// This node may soon be usable, and so deserves the next search.
+			left := usual - time.Since(began)
+			defer time.AfterFunc(left, cancel).Stop()
 			messages = append(messages, c.failure.Message)
 			if c.failure.Reason == "UNAUTHENTICATED" {
 				refused = c
@@ -78,6 +87,12 @@ func (n *nodes) choose(seeds []string, wasTried func(string) bool, known *pb.Hel
 			c.discard()
 		}
 	}
+	if best.conn != nil {
+		usual = max(helloTimeout, 2*best.elapsed)
+	} else if time.Since(began) >= usual {
+		usual = max(usual, min(2*usual, n.timeout))
+	}
+	n.helloLimit.Store(int64(usual))
 	switch {
 	case best.conn != nil:
 		return best
@@ -88,6 +103,7 @@ func (n *nodes) choose(seeds []string, wasTried func(string) bool, known *pb.Hel
 }
 
 func greet(ctx context.Context, t *target, address string, known *pb.HelloReply) candidate {
+	began := time.Now()
 	conn, failure := dial(t, address)
 	if failure != nil {
 		return candidate{failure: failure}
@@ -110,7 +126,7 @@ func greet(ctx context.Context, t *target, address string, known *pb.HelloReply)
 	case hello.ClusterIncarnation < known.GetClusterIncarnation():
 		failure = unsent("%s has missed a recovery of the cluster", address)
 	default:
-		return candidate{conn: conn, hello: hello}
+		return candidate{conn: conn, hello: hello, elapsed: time.Since(began)}
 	}
 	go conn.Close()
 	return candidate{failure: failure, isForeign: isForeign}

@@ -46,6 +46,7 @@ func Connect(ctx context.Context, url string, opts ...Option) (*Client, error) {
 		defaults.level = cmp.Or(defaults.level, level)
 	}
 	shared := newNodes(t, defaults.inFlightMax)
+	shared.timeout = defaults.timeout
 	c := &Client{nodes: shared, session: &session{resets: true}, keyspace: t.keyspace, defaults: defaults}
 	if err := c.Join(ctx); err != nil {
 		c.Close()
@@ -98,7 +99,7 @@ func (c *Client) run(ctx context.Context, op Op) (*pb.Reply, error) {
 
 func (c *Client) runWith(ctx context.Context, command *pb.Command, o *options) (*pb.Reply, error) {
 	command.Keyspace, command.Region = c.keyspace, c.nodes.target.region
-	command.Level, command.Accept, command.TtlMs = o.level, o.accept, o.ttl
+	command.Level, command.Accept, command.TtlMs = o.level, o.fallbacks(), o.ttl
 	command.MaxStalenessMs, command.AckReplicas, command.Receipt = o.maxStaleness, o.ackReplicas, o.receipt
 	command.Traceparent = o.traceparent
 	o.warnOfUnused(command)

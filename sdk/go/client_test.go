@@ -107,6 +107,17 @@ func TestCloseEndsCalls(t *testing.T) {
 	expect(t, err, ErrClosed, NotApplied)
 }
 
+func TestATransactionFailsIfItsFunctionReturnsDuringARead(t *testing.T) {
+	db, received := connectToSilentNode(t)
+	err := db.Transaction(t.Context(), func(tx *Tx) error {
+		tx.Put(db, "never", nil)
+		go tx.Get(t.Context(), db, "k")
+		<-received
+		return nil
+	})
+	expect(t, err, Reason("ARGUMENT_INVALID"), NotApplied)
+}
+
 func TestWrongArgumentsAreRejected(t *testing.T) {
 	db, _ := connectToSilentNode(t)
 	ctx := context.Background()

@@ -40,15 +40,15 @@ func (c *Client) Commit(ctx context.Context, changes []Changes, opts ...Option) 
 	}
 	commit := &pb.Commit{}
 	for _, part := range changes {
-		if err := part.addTo(commit); err != nil {
+		if err := c.addChanges(commit, part); err != nil {
 			return Committed{}, err
 		}
 	}
 	return c.commit(ctx, commit, o)
 }
 
-func (part Changes) addTo(commit *pb.Commit) error {
-	name, err := keyspaceName(part.Keyspace)
+func (c *Client) addChanges(commit *pb.Commit, part Changes) error {
+	name, err := c.keyspaceName(part.Keyspace)
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (part Changes) addTo(commit *pb.Commit) error {
 		commit.Conditions = append(commit.Conditions, &pb.CommitCondition{Keyspace: name, Condition: condition.raw})
 	}
 	for _, op := range part.Writes {
-		write, err := commitWrite(part.Keyspace, op)
+		write, err := c.commitWrite(part.Keyspace, op)
 		if err != nil {
 			return err
 		}
@@ -90,11 +90,17 @@ func (c *Client) commit(ctx context.Context, commit *pb.Commit, o *options) (Com
 	case *pb.CommitResult_FailedBound:
 		result.FailedBound = int(cause.FailedBound)
 	}
+	isExplained := result.FailedCondition >= 0 || result.FailedBound >= 0
+	if !result.Applied && !isExplained || result.FailedCondition >= len(commit.Conditions) || result.FailedBound >= len(commit.Writes) {
+		failed := newError("INTERNAL", "the node's reply does not fit the transaction: report this bug")
+		failed.Outcome = Unknown
+		return Committed{}, failed
+	}
 	return result, nil
 }
 
-func commitWrite(keyspace *Client, op Op) (*pb.CommitWrite, error) {
-	name, err := keyspaceName(keyspace)
+func (c *Client) commitWrite(keyspace *Client, op Op) (*pb.CommitWrite, error) {
+	name, err := c.keyspaceName(keyspace)
 	if err != nil {
 		return nil, err
 	}
@@ -106,9 +112,12 @@ func commitWrite(keyspace *Client, op Op) (*pb.CommitWrite, error) {
 	return &pb.CommitWrite{Keyspace: name, Write: write}, nil
 }
 
-func keyspaceName(keyspace *Client) (string, error) {
+func (c *Client) keyspaceName(keyspace *Client) (string, error) {
 	if keyspace == nil {
 		return "", invalid("the keyspace is nil: pass a handle such as db.Keyspace(name)")
+	}
+	if !c.nodes.sharesCluster(keyspace.nodes) {
+		return "", invalid("a keyspace handle belongs to another cluster: use handles of the transaction's client")
 	}
 	return cmp.Or(keyspace.keyspace, "default"), keyspace.err
 }

@@ -13,6 +13,8 @@ import (
 const (
 	// A node sends a frame at least once a second.
 	watchSilenceMax = 4 * time.Second
+	// The wait for the first frame. It takes four round trips on a new connection with TLS.
+	watchOpeningRoundTrips = 6
 	// How long a watch stays with a node that cannot reach some of its keys.
 	watchStallMax = 5 * time.Second
 	// How many periods of silence a watch waits behind the large frames of others.
@@ -124,7 +126,7 @@ func (f *feed) follow(ctx context.Context) *pb.Error {
 	if failure != nil {
 		return failure
 	}
-	failure = f.receive(ctx, conn)
+	failure = f.receive(ctx, conn, l.seen().roundTrip)
 	leaves := isTemporary(failure) && failure.Reason != "RATE_LIMITED" && ctx.Err() == nil
 	nodes.pool.release(conn, leaves)
 	if leaves {
@@ -138,11 +140,11 @@ func (f *feed) follow(ctx context.Context) *pb.Error {
 }
 
 // receive passes on frames until the call fails.
-func (f *feed) receive(ctx context.Context, conn *pooled) *pb.Error {
+func (f *feed) receive(ctx context.Context, conn *pooled, roundTrip time.Duration) *pb.Error {
 	call, cancel := context.WithCancel(conn.login(ctx))
 	defer cancel()
 	var received atomic.Uint64
-	silence := time.AfterFunc(watchSilenceMax, func() {
+	silence := time.AfterFunc(max(watchSilenceMax, watchOpeningRoundTrips*roundTrip), func() {
 		before := received.Load()
 		for range watchBusyPeriodsMax {
 			if !conn.isBusy() || !sleep(call, watchSilenceMax) {

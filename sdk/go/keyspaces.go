@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 	"unicode/utf8"
@@ -72,7 +73,8 @@ func (c *Client) CreateKeyspace(ctx context.Context, name string, settings Keysp
 }
 
 // EnsureKeyspace creates a keyspace unless it exists. It changes no settings, and fails with the
-// reason KEYSPACE_EXISTS if Type, Group or LogOnly differ. It takes [Timeout].
+// reason KEYSPACE_EXISTS if Type, Group or LogOnly differ. Another Place is logged as a warning. It
+// takes [Timeout].
 func (c *Client) EnsureKeyspace(ctx context.Context, name string, settings KeyspaceSettings, opts ...Option) (KeyspaceInfo, error) {
 	_, invalidSettings := settings.request(name)
 	deadline, err := c.adminDeadline(ctx, opts)
@@ -89,6 +91,7 @@ func (c *Client) EnsureKeyspace(ctx context.Context, name string, settings Keysp
 			return KeyspaceInfo{}, cmp.Or(unknown, err)
 		}
 		if at := slices.IndexFunc(all, func(found KeyspaceInfo) bool { return found.Name == name }); at >= 0 {
+			all[at].warnOfPlacement(settings.Place)
 			return all[at], all[at].match(settings)
 		}
 		created, err := c.CreateKeyspace(ctx, name, settings, opts...)
@@ -203,6 +206,17 @@ func (s KeyspaceSettings) request(name string) (request *pb.CreateKeyspaceReques
 		request.Place = append(request.Place, &pb.RegionReplicas{Region: voters.Region, Replicas: voters.Count})
 	}
 	return request, cmp.Or(err, checkKeyspaceName(name))
+}
+
+func (k KeyspaceInfo) warnOfPlacement(wanted []Replicas) {
+	if len(wanted) == 0 || slices.Equal(k.Place, wanted) {
+		return
+	}
+	found := "automatic"
+	if len(k.Place) > 0 {
+		found = fmt.Sprint(k.Place)
+	}
+	warn(fmt.Sprintf("the placement of the keyspace %q is %s, not %v: change it with `latitude admin keyspace set`", k.Name, found, wanted))
 }
 
 // match compares the settings that cannot be changed.

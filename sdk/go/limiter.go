@@ -57,8 +57,9 @@ func (c *Client) takeOnce(ctx context.Context, request *pb.TakeRequest, deadline
 	}
 	attempt, cancel := context.WithCancel(l.conn.login(ctx))
 	defer cancel()
+	silence := max(takeSilenceMax, l.seen().patience())
 	// The request shares the connection with commands, and may be behind a long transfer.
-	defer time.AfterFunc(takeSilenceMax, func() {
+	defer time.AfterFunc(silence, func() {
 		defer cancel()
 		for l.isAlive() && sleep(attempt, replyGrace) {
 		}
@@ -72,7 +73,7 @@ func (c *Client) takeOnce(ctx context.Context, request *pb.TakeRequest, deadline
 	failure = l.conn.failure(err)
 	if ctx.Err() != nil || time.Until(deadline) < 10*time.Millisecond {
 		// One short timeout is no reason to leave the node.
-		l.noteSilence(sent, takeSilenceMax)
+		l.noteSilence(sent, silence)
 	} else if failure.Reason == "UNREACHABLE" || failure.Reason == "SHUTTING_DOWN" {
 		l.leave()
 	}

@@ -27,7 +27,8 @@ type slot struct {
 
 // An attempt is a command in flight. It gets exactly one reply, unless it is abandoned.
 type attempt struct {
-	tag uint64
+	tag  uint64
+	sent time.Time
 	// The number of its frame in the stream, from 1.
 	frame   uint64
 	session *session
@@ -83,7 +84,7 @@ func newLink(conn *connection, hello *pb.HelloReply, mu *sync.Mutex, ids *ids) *
 
 // send queues a command with the token and the slot of its session.
 func (l *link) send(command *pb.Command, s *session) (*attempt, *pb.Error) {
-	a := &attempt{session: s, reply: make(chan *pb.Reply, 1)}
+	a := &attempt{sent: time.Now(), session: s, reply: make(chan *pb.Reply, 1)}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.failure != nil {
@@ -307,6 +308,9 @@ func (l *link) receive(frame *pb.ReplyFrame, large *parts) error {
 		// An error shows the session nothing, and may come from a node whose clock is wrong.
 		if reply.GetError() == nil {
 			clock, l.served = max(clock, reply.Clock), l.heard
+			if attempts[i] != nil {
+				l.roundTrip = min(l.roundTrip, l.heard.Sub(attempts[i].sent))
+			}
 		}
 	}
 	l.ids.observe(clock, l.heard)

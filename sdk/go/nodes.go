@@ -17,6 +17,10 @@ const returnInterval = 30 * time.Second
 // replaces the link only when that node fails.
 type nodes struct {
 	target *target
+	// The timeout of Connect.
+	timeout time.Duration
+	// How long a search waits for silent addresses, which may only be distant. 0 before the first one.
+	helloLimit atomic.Int64
 	// It ends when the client is closed.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -130,7 +134,7 @@ func (n *nodes) replace(old *link, s *search, isFaulty bool) {
 func (n *nodes) open(found candidate, isDetour bool) *link {
 	n.ids.observe(found.hello.Clock, time.Now())
 	l := newLink(found.conn, found.hello, &n.mu, n.ids)
-	l.isDetour = isDetour
+	l.isDetour, l.roundTrip = isDetour, found.elapsed
 	go l.run()
 	return l
 }
@@ -175,6 +179,16 @@ func (n *nodes) leaveFull(l *link) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return l.failure != nil
+}
+
+func (n *nodes) sharesCluster(other *nodes) bool {
+	return n == other || n.clusterID() == other.clusterID()
+}
+
+func (n *nodes) clusterID() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return string(n.hello.GetClusterId())
 }
 
 func (n *nodes) isFull(address string) bool {

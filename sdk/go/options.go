@@ -106,6 +106,14 @@ func (o options) with(more []Option, allowed optionKind) (*options, error) {
 	return &o, nil
 }
 
+// fallbacks returns the accepted levels. Those of a handle apply only to calls at a stronger level.
+func (o *options) fallbacks() []pb.Level {
+	if o.given&acceptOption != 0 {
+		return o.accept
+	}
+	return slices.DeleteFunc(slices.Clone(o.accept), func(level pb.Level) bool { return level <= o.level })
+}
+
 // warnOfUnused names the given options that have no effect on a command.
 func (o *options) warnOfUnused(command *pb.Command) {
 	if o.given&stalenessOption != 0 && isWrite(command) {

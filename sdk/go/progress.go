@@ -19,7 +19,12 @@ type progress struct {
 	transferred time.Time
 	// When the first part of an incomplete frame arrived, or zero.
 	partsSince time.Time
+	// An upper bound, from the fastest reply.
+	roundTrip time.Duration
 }
+
+// patience is the least time that an attempt gets at this distance.
+func (p progress) patience() time.Duration { return max(patienceFirst, 2*p.roundTrip) }
 
 func (p *progress) observe(frame *pb.ReplyFrame, now time.Time) {
 	p.heard, p.framesRead = now, max(p.framesRead, frame.FramesRead)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -21,22 +22,31 @@ const (
 	rerunPauseMax   = 500 * time.Millisecond
 )
 
-// A Tx is one run of the function of [Client.Transaction]. It is safe for concurrent use. A write
-// after the function has returned has no effect.
+const usedLate = "the transaction is used after its function has returned: wait for each goroutine"
+
+// A Tx is one run of the function of [Client.Transaction]. It is safe for concurrent use. The
+// transaction fails if its function returns while a read is in flight. Once the commit is sent, a
+// read fails, and a write only logs a warning.
 //
 // It takes no locks. Each key that it reads becomes a condition on that key's last change, and its
 // writes are buffered. An invalid write fails the transaction.
 type Tx struct {
 	client  *Client
 	options *options
+	// Only the goroutine of the function uses these two.
+	outer           *Tx
+	hasNestedWrites bool
 
 	mu         sync.Mutex
 	reads      map[address]*pb.GetResult
 	conditions []*pb.CommitCondition
 	writes     []*pb.CommitWrite
 	// The index of each key's write.
-	written map[address]int
-	// The error of the first invalid write.
+	written       map[address]int
+	readsInFlight int
+	// Whether the function has returned.
+	isClosed bool
+	// The error of the first invalid write or late use.
 	err error
 }
 
@@ -50,6 +60,9 @@ func (a address) String() string { return fmt.Sprintf("%q in keyspace %q", a.key
 // The function runs again if another client changes a key that it has read. So it must have no
 // other effects, and must not panic if two reads disagree. It never runs again after an unknown
 // outcome.
+//
+// A transaction inside the function commits separately, and cannot write a key that the function
+// has read. After its writes, a conflict is an error instead of another run.
 func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts ...Option) error {
 	o, err := c.options(opts, commitOptions)
 	if err != nil {
@@ -59,13 +72,49 @@ func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts
 	deadline := deadlineOf(ctx, o.timeout)
 	for pause := rerunPauseFirst; ; pause = min(2*pause, rerunPauseMax) {
 		tx := &Tx{client: c, options: o, reads: map[address]*pb.GetResult{}, written: map[address]int{}}
-		if isStale, err := tx.finish(ctx, function(tx)); !isStale {
+		failure := tx.run(function)
+		// A goroutine that the function has only started can show itself before the commit.
+		runtime.Gosched()
+		changed, err := tx.finish(ctx, failure)
+		if changed == nil {
 			return err
 		}
+		if tx.hasNestedWrites {
+			return invalid("%v has changed, and another run would repeat the writes of a nested transaction, which stay: "+
+				"pass tx on instead of nesting", changed)
+		}
 		if time.Until(deadline) <= pause || !sleep(ctx, pause/2+rand.N(pause/2)) {
-			return gaveUp(ctx, refusal("DEADLINE_EXCEEDED", "other writes changed a key during every run of the transaction"))
+			message := "other writes changed a key during every run of the transaction, last " + changed.String()
+			return gaveUp(ctx, refusal("DEADLINE_EXCEEDED", message))
 		}
 	}
+}
+
+func (tx *Tx) run(function func(*Tx) error) error {
+	defer tx.enter()()
+	defer tx.close()
+	return function(tx)
+}
+
+func (tx *Tx) close() {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.isClosed = true
+	if tx.readsInFlight > 0 {
+		tx.err = invalid(usedLate)
+	}
+}
+
+// countReads changes the number of reads in flight. It fails once the function has returned.
+func (tx *Tx) countReads(change int) error {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if tx.isClosed {
+		tx.err = invalid(usedLate)
+		return tx.err
+	}
+	tx.readsInFlight += change
+	return nil
 }
 
 // Get reads a register, or returns the value that this transaction has written to it. The value is
@@ -125,7 +174,11 @@ func (tx *Tx) Write(keyspace *Client, op Op) {
 }
 
 func (tx *Tx) buffer(keyspace *Client, op Op) error {
-	write, err := commitWrite(keyspace, op)
+	if tx.isClosed {
+		warn(usedLate)
+		return invalid(usedLate)
+	}
+	write, err := tx.client.commitWrite(keyspace, op)
 	if err != nil {
 		return err
 	}
@@ -146,11 +199,14 @@ func (tx *Tx) buffer(keyspace *Client, op Op) error {
 
 // read returns copies, which the caller may change.
 func (tx *Tx) read(ctx context.Context, keyspace *Client, keys []string) ([]*pb.GetResult, error) {
-	name, err := keyspaceName(keyspace)
+	name, err := tx.client.keyspaceName(keyspace)
 	if err != nil {
 		return nil, err
 	}
-	if err := tx.fetch(ctx, name, keys); err != nil {
+	if err := tx.countReads(1); err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(tx.fetch(ctx, name, keys), tx.countReads(-1)); err != nil {
 		return nil, err
 	}
 	tx.mu.Lock()
@@ -186,7 +242,7 @@ func (tx *Tx) fetch(ctx context.Context, name string, keys []string) error {
 	defer tx.mu.Unlock()
 	for i, result := range reply.GetGetMany().Results {
 		// A concurrent read may have come first.
-		if key := unread[i]; !isRead(key) {
+		if key := unread[i]; !isRead(key) && !tx.isClosed {
 			tx.reads[address{name, key}] = result
 			unchanged := &pb.Condition{Key: []byte(key), Expected: &pb.Condition_Changed{Changed: result.Changed}}
 			tx.conditions = append(tx.conditions, &pb.CommitCondition{Keyspace: name, Condition: unchanged})
@@ -195,24 +251,30 @@ func (tx *Tx) fetch(ctx context.Context, name string, keys []string) error {
 	return nil
 }
 
-// finish applies the writes unless the function has failed. It reports whether a key has changed
-// since it was read, in which case nothing was written.
-func (tx *Tx) finish(ctx context.Context, failure error) (isStale bool, err error) {
+// finish applies the writes unless the function has failed. If a key has changed since it was
+// read, it writes nothing and returns that key.
+func (tx *Tx) finish(ctx context.Context, failure error) (changed *address, err error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	if failure == nil {
 		failure = tx.err
 	}
 	if failure == nil && len(tx.writes) > 0 {
+		if err := tx.announceWrites(); err != nil {
+			return nil, err
+		}
 		result, err := tx.client.commit(ctx, &pb.Commit{Conditions: tx.conditions, Writes: tx.writes}, tx.options)
-		if err != nil || result.FailedBound < 0 {
-			return err == nil && !result.Applied, err
+		if err != nil {
+			return nil, err
+		}
+		if result.FailedBound < 0 {
+			return tx.changedKey(result), nil
 		}
 		counter := addressOf(tx.writes[result.FailedBound])
 		failure = newError(ErrOutOfBounds, "the add would take %v out of bounds: nothing was written", counter)
 	}
 	if len(tx.conditions) == 0 {
-		return false, failure
+		return nil, failure
 	}
 	// A result or a failure counts only if the reads that led to it agree.
 	result, err := tx.client.commit(ctx, &pb.Commit{Conditions: tx.conditions}, tx.options)
@@ -220,9 +282,17 @@ func (tx *Tx) finish(ctx context.Context, failure error) (isStale bool, err erro
 		if failed, ok := errors.AsType[*Error](err); ok {
 			failed.Outcome = NotApplied // The request has no writes.
 		}
-		return false, err
+		return nil, err
 	}
-	return !result.Applied, failure
+	return tx.changedKey(result), failure
+}
+
+func (tx *Tx) changedKey(result Committed) *address {
+	if result.Applied {
+		return nil
+	}
+	failed := tx.conditions[result.FailedCondition]
+	return &address{failed.Keyspace, string(failed.Condition.Key)}
 }
 
 func addressOf(write *pb.CommitWrite) address {

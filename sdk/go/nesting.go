@@ -1,0 +1,51 @@
+package latitude
+
+import (
+	"runtime"
+	"strings"
+	"sync"
+)
+
+// running has the innermost *Tx whose function each goroutine is in. A function gets no context
+// from its transaction, so only its goroutine shows that it nests another.
+var running sync.Map
+
+// goroutineID returns the number in the first line of a stack trace: "goroutine 7 [running]:".
+func goroutineID() string {
+	trace := make([]byte, 40)
+	id, _, _ := strings.Cut(strings.TrimPrefix(string(trace[:runtime.Stack(trace, false)]), "goroutine "), " ")
+	return id
+}
+
+// enter makes tx the goroutine's innermost transaction until leave is called.
+func (tx *Tx) enter() (leave func()) {
+	id := goroutineID()
+	if outer, isNested := running.Swap(id, tx); isNested {
+		tx.outer = outer.(*Tx)
+		return func() { running.Store(id, outer) }
+	}
+	return func() { running.Delete(id) }
+}
+
+// announceWrites keeps the enclosing functions from running again. It fails if the writes would
+// make one of them conflict.
+func (tx *Tx) announceWrites() error {
+	for outer := tx.outer; outer != nil; outer = outer.outer {
+		for target := range tx.written {
+			if outer.hasRead(target) && outer.client.nodes.sharesCluster(tx.client.nodes) {
+				return invalid("a nested transaction writes %v, which the outer one has read: pass tx on instead", target)
+			}
+		}
+	}
+	for outer := tx.outer; outer != nil; outer = outer.outer {
+		warn("a nested transaction commits separately from the outer one: pass tx on instead")
+		outer.hasNestedWrites = true
+	}
+	return nil
+}
+
+func (tx *Tx) hasRead(target address) bool {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return tx.reads[target] != nil
+}
