@@ -15,13 +15,16 @@
 //! [`wire`] checks the rules of `docs/guide/grpc.md` against scripted nodes. The other modules use real nodes.
 
 mod calls;
+mod distance;
 mod everyday;
 mod guides;
 mod histories;
 mod install;
+mod logins;
 mod outages;
 mod python;
 mod rust;
+mod slips;
 mod slots;
 mod slow_link;
 mod transactions;
