@@ -14,7 +14,7 @@ import grpc
 from google.protobuf import any_pb2, empty_pb2, unknown_fields
 from google.protobuf.message import DecodeError
 
-from . import _fork, _gevent, _wait
+from . import _background, _fork, _gevent, _wait
 from ._url import Url
 from .errors import unreachable
 from .v1 import types_pb2 as types
@@ -149,7 +149,7 @@ def start_thread(target: Callable[[], None]) -> None:
         finally:
             _threads.discard(thread)
 
-    thread = threading.Thread(target=run, name="latitude", daemon=True)
+    thread = _background.thread(run)
     with _opening:
         _threads.add(thread)
         _gevent.prepare(len(_threads))
@@ -161,16 +161,27 @@ def _before_fork() -> None:
     _opening.acquire()
     for connection in list(_open):
         connection.close()
-    until = _wait.now() + 2
-    for thread in list(_threads):
-        thread.join(max(until - _wait.now(), 0))
+    _join(list(_threads))
     _gevent.settle()
 
 
-def close_all() -> None:
-    """Prepares for a fork that will run no hook."""
+def _join(threads: list[threading.Thread]) -> None:
+    until = _wait.now() + 2
+    for thread in threads:
+        thread.join(max(until - _wait.now(), 0))
+
+
+def close_all(earlier_threads: list[threading.Thread]) -> None:
+    """Prepares for a fork that will run no hook.
+
+    Such a fork does not take the GIL, and the child hangs if a thread holds it. So this also waits for the timers and
+    for gRPC's own threads: all but those that ran before the client connected.
+    """
+    threads = threading.enumerate()
     _before_fork()
     _opening.release()
+    threads += threading.enumerate()
+    _join([thread for thread in threads if thread not in earlier_threads and thread.is_alive()])
 
 
 def _in_child() -> None:

@@ -88,6 +88,23 @@ class Servers(unittest.TestCase):
         )
         self.check("-c", "import pyuwsgi; pyuwsgi.run()", "--http-socket", f"fd://{LISTENER.fileno()}", *flags.split())
 
+    def test_no_thread_of_the_client_receives_a_signal(self) -> None:
+        program = """import latitude, os, signal, threading, time
+db = latitude.connect(os.environ["URL"], timeout=30)
+with db.lock("signals"), db.watch_key("signals"):
+    db.add("signals", 1)
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(1))
+    time.sleep(0.2)
+    threads = [thread for thread in threading.enumerate() if thread.name.startswith("latitude")]
+    assert len(threads) >= 3
+    for thread in threads:
+        signal.pthread_kill(thread.ident, signal.SIGTERM)
+    db.add("signals", 1)
+    time.sleep(0.2)
+assert not signal.pthread_sigmask(signal.SIG_BLOCK, ())"""
+        with python("-c", program) as process:
+            self.assertEqual(process.wait(SECONDS), 0)
+
     def test_uvicorn(self) -> None:
         self.check("-m", "uvicorn", f"--fd={LISTENER.fileno()}", "--log-level=warning", "web_app:asgi")
 

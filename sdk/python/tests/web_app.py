@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import sys
+import threading
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -10,6 +12,8 @@ from wsgiref.types import StartResponse, WSGIEnvironment
 import latitude
 
 db = latitude.connect(os.environ["URL"], timeout=30)
+# uWSGI forks next, and a thread that holds the GIL then would block the worker.
+assert "uwsgi" not in sys.modules or threading.active_count() == 1, threading.enumerate()
 
 
 def wsgi(request: WSGIEnvironment, respond: StartResponse) -> Iterable[bytes]:
