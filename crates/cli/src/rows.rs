@@ -7,7 +7,7 @@
 //!
 //!   a key that expires has the time as `expires_at`: a third cell `expires_at=…`, a field, or a column
 //!
-//!   file ─▶ source (UTF-8) ─▶ pieces (one per row) ─▶ parser (table │ jsonl │ tsv) ─▶ key, value
+//!   file ─▶ source (UTF-8) ─▶ pieces (one per row) ─▶ parser (table │ jsonl │ tsv │ postgres) ─▶ key, value
 //! ```
 //!
 //! Invariants:
@@ -22,9 +22,11 @@ mod formula;
 #[cfg(test)]
 mod fuzz;
 mod jsonl;
+mod mongodb;
 mod object;
 mod parser;
 mod pieces;
+mod postgres;
 mod shape;
 mod source;
 mod splitter;
@@ -172,7 +174,7 @@ pub(crate) enum RowError {
     /// A closing quote is followed by more text in its cell.
     #[error(
         "text follows a closing quote{}: close each quoted cell at its end, and write a quote inside it as \"\"; for \
-         \\\" pass --backslash-escapes",
+         \\\" pass --backslash-escapes, and for the text format of PostgreSQL --postgres-text",
         .last.map_or_else(String::new, |last| format!(", and the row runs on to line {last}"))
     )]
     StrayQuote {
@@ -203,14 +205,17 @@ pub(crate) enum RowError {
     /// There is more than one tab.
     #[error(
         "the line has more than one tab: write \\t for a tab in a key or a value; if the first line is a header, \
-         select the key column with --key-column"
+         select the key column with --key-column; for the text format of PostgreSQL, also pass --postgres-text"
     )]
     TwoTabs,
     /// The line contains a carriage return, as in a file with mixed line endings.
     #[error("the line contains a carriage return: write \\r, or in CSV put quotes around the cell")]
     CarriageReturn,
     /// A backslash starts an unknown escape.
-    #[error("{found:?} is not a valid escape: use \\\\, \\t, \\n, \\r and \\xNN")]
+    #[error(
+        "{found:?} is not a valid escape: use \\\\, \\t, \\n, \\r and \\xNN; for the text format of PostgreSQL, pass \
+         --postgres-text"
+    )]
     Escape {
         /// The backslash and the characters after it.
         found: String,
@@ -224,6 +229,30 @@ pub(crate) enum RowError {
         }
     )]
     Cells { found: usize, columns: usize },
+    /// Like [`Self::Cells`], in a format without quotes.
+    #[error(
+        "expected {columns} cells, found {found}: check the header or --columns, and --separator"
+    )]
+    PostgresCells { found: usize, columns: usize },
+    /// A backslash has no character to escape.
+    #[error("the line ends in a backslash: write \\\\ for a backslash, and \\n for a newline")]
+    FinalBackslash,
+    /// The bytes of numeric escapes are not text.
+    #[error(
+        "the octal or hexadecimal escapes of a cell are not valid UTF-8: dump the table again in UTF-8"
+    )]
+    EscapedNotUtf8,
+    /// The line is PostgreSQL's end mark, but the file is read in another format.
+    #[error(
+        "\\. ends a table in the text format of PostgreSQL: import the file again with --postgres-text"
+    )]
+    EndMark {
+        /// The name of the line's error in that other format.
+        name: &'static str,
+    },
+    /// The line follows PostgreSQL's end mark.
+    #[error("the line follows the end mark \\. of the table: put each table in its own file")]
+    AfterEndMark,
     /// The line is not a valid JSON object.
     #[error("invalid JSON row: {0}")]
     Json(String),
@@ -241,7 +270,7 @@ pub(crate) enum RowError {
     #[error("the text that ends here has no array or object in a field {path:?}: check --rows")]
     NoRows { path: String },
     /// A required field is `null`.
-    #[error("{name} is null: remove the row, or write \"\" for an empty value")]
+    #[error("{name} is null: remove the row, or give it a value, which may be empty")]
     Null { name: String },
     /// A `_base64` field is not valid base64.
     #[error("{name:?} is not base64: {why}")]
@@ -298,11 +327,13 @@ impl RowError {
             Self::Truncated => "LINE_CUT_OFF",
             Self::QuoteOpen | Self::StrayQuote { .. } => "LINE_QUOTE",
             Self::RepeatedHeader => "LINE_HEADER",
-            Self::NotUtf8 { .. } => "LINE_NOT_UTF8",
+            Self::NotUtf8 { .. } | Self::EscapedNotUtf8 => "LINE_NOT_UTF8",
             Self::NoTab | Self::TwoTabs => "LINE_TABS",
             Self::CarriageReturn => "LINE_CARRIAGE_RETURN",
-            Self::Escape { .. } => "LINE_ESCAPE",
-            Self::Cells { .. } => "LINE_CELLS",
+            Self::Escape { .. } | Self::FinalBackslash => "LINE_ESCAPE",
+            Self::Cells { .. } | Self::PostgresCells { .. } => "LINE_CELLS",
+            Self::EndMark { name } => name,
+            Self::AfterEndMark => "LINE_AFTER_END",
             Self::Json(_) => "LINE_JSON",
             Self::Field { .. } | Self::NoRows { .. } | Self::Null { .. } => "LINE_FIELDS",
             Self::Base64 { .. } => "LINE_BASE64",

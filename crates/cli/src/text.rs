@@ -79,10 +79,15 @@ pub(crate) fn date(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
-/// Parses an RFC 3339 time to Unix milliseconds, limited to the years 1970 to 9999. The offset can also be
-/// `+0100` or `+01`, as `strftime` and PostgreSQL write it.
+/// Like [`parse_unix_ms`], limited to the years 1970 to 9999.
 pub(crate) fn parse_date(text: &str) -> Option<u64> {
-    const LAST_MS: i128 = 253_402_300_799_999;
+    const LAST_MS: i64 = 253_402_300_799_999;
+    Some(parse_unix_ms(text)?.clamp(0, LAST_MS).cast_unsigned())
+}
+
+/// Parses an RFC 3339 time to Unix milliseconds. The offset can also be `+0100` or `+01`, as `strftime` and PostgreSQL
+/// write it.
+pub(crate) fn parse_unix_ms(text: &str) -> Option<i64> {
     let text = match text.rfind(['+', '-']).map(|sign| text.len() - sign) {
         Some(3) => format!("{text}:00"),
         Some(5) => {
@@ -90,8 +95,8 @@ pub(crate) fn parse_date(text: &str) -> Option<u64> {
         }
         _ => text.to_string(),
     };
-    let ms = OffsetDateTime::parse(&text, &Rfc3339).ok()?.unix_timestamp_nanos() / 1_000_000;
-    Some(ms.clamp(0, LAST_MS) as u64)
+    let nanos = OffsetDateTime::parse(&text, &Rfc3339).ok()?.unix_timestamp_nanos();
+    nanos.div_euclid(1_000_000).try_into().ok()
 }
 
 /// Parses a timestamp: `MILLISECONDS.COUNTER`.

@@ -171,6 +171,7 @@ pub(super) async fn run(
         args.file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
     let unpacked = if is_gzip { args.file.with_extension("") } else { args.file.clone() };
     let format = args.format.or_else(|| RowFormat::of_path(&unpacked));
+    let format = format.or(args.dump.postgres_text.then_some(RowFormat::Tsv));
     let format = format.ok_or_else(|| format_unknown(&args.file))?;
     let is_stdin = args.file == Path::new("-");
     let name = if is_stdin { "stdin".into() } else { one_line(args.file.as_os_str().as_bytes()) };
@@ -294,8 +295,10 @@ async fn inspect<R: AsyncRead + Unpin>(
     }
     let has_header = layout.dump.columns.is_empty();
     let lacks_escapes = !layout.dump.backslash_escapes;
+    let may_be_cqlsh =
+        has_header && layout.format != RowFormat::Jsonl && !layout.dump.postgres_text;
     let escaped_cells =
-        Shape::escaped_cells(&mut source).await.map_err(cannot)?.filter(|_| has_header);
+        if may_be_cqlsh { Shape::escaped_cells(&mut source).await.map_err(cannot)? } else { None };
     Parser::open(source, layout).await.map_err(|why| match why {
         OpenError::Source(error) => cannot(error),
         OpenError::Table(why) => {

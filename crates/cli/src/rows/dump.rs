@@ -30,6 +30,12 @@ pub(crate) struct Dump {
     /// In a table, a backslash escapes a quote or a backslash, as in the files of cqlsh
     #[arg(long)]
     pub backslash_escapes: bool,
+    /// Read a table in the text format of PostgreSQL's COPY, with its NULLs, escapes and end mark
+    #[arg(long, conflicts_with = "backslash_escapes")]
+    pub postgres_text: bool,
+    /// In CSV, keep the apostrophe before a formula even if the file looks like an export
+    #[arg(long)]
+    pub keep_apostrophes: bool,
 }
 
 /// A part of a row.
@@ -56,6 +62,11 @@ impl Dump {
                 "--columns and --backslash-escapes apply only to tables: omit them, or pass --format csv",
             );
         }
+        if is_json && (self.postgres_text || self.keep_apostrophes) {
+            return Err(
+                "--postgres-text and --keep-apostrophes do not apply to JSON: omit them, or change --format",
+            );
+        }
         if whole_rows && self.has_base64_values() {
             return Err("--base64 cannot decode a whole row: select the value with --value");
         }
@@ -71,16 +82,26 @@ impl Dump {
         if self.has_base64_values() { ValueType::Register } else { value_type }
     }
 
-    /// Parses an object as a row.
+    /// Parses an object as a row. The warning is about its tags.
     pub(super) fn read_json(
         &self,
         line: &[u8],
         columns: &Columns,
         value_type: ValueType,
+    ) -> Result<(Cells, Option<RowWarning>), RowError> {
+        let Some(tags) = self.untag else {
+            return Ok((self.read_untagged(line, columns, value_type)?, None));
+        };
+        let (json, warning) = tags.remove(super::text(line, RowFormat::Jsonl)?, &columns.key)?;
+        Ok((self.read_untagged(json.as_bytes(), columns, value_type)?, warning))
+    }
+
+    fn read_untagged(
+        &self,
+        line: &[u8],
+        columns: &Columns,
+        value_type: ValueType,
     ) -> Result<Cells, RowError> {
-        let untagged = self.untag.map(|tags| tags.remove(super::text(line, RowFormat::Jsonl)?));
-        let untagged = untagged.transpose()?;
-        let line = untagged.as_ref().map_or(line, String::as_bytes);
         if let Some(name) = columns.value.as_ref().filter(|_| self.has_base64_values()) {
             // For an empty value, Consul's API writes null, and etcd omits the field.
             let object = Object::parse(super::text(line, RowFormat::Jsonl)?)?;
@@ -124,6 +145,9 @@ impl Dump {
         if *columns == Columns::default() {
             return object.has("_id").then_some(RowWarning::UnusedId);
         }
-        key.starts_with(b"{\"").then_some(RowWarning::ObjectKey)
+        key.starts_with(b"{\"").then_some(match self.untag {
+            Some(_) => RowWarning::UntaggedObjectKey,
+            None => RowWarning::ObjectKey,
+        })
     }
 }

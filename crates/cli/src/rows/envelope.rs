@@ -22,6 +22,10 @@ pub(super) struct Envelope {
     is_selected: bool,
     /// Whether a document has begun, and its rows have not.
     lacks_rows: bool,
+    /// Whether the document has a field other than `header`.
+    has_body: bool,
+    /// Whether the document has the header of etcd.
+    has_raft_term: bool,
     /// Whether the last document says that more rows exist.
     pub(super) is_partial: bool,
 }
@@ -34,6 +38,15 @@ pub(super) enum Found {
     Rows,
     /// It ends a document that has no rows at the path.
     NoRows,
+    /// It ends a reply of etcd that has only its header. etcd omits an empty list of rows.
+    EmptyEtcd,
+}
+
+/// Whether the text is a reply of etcd without rows.
+pub(super) fn is_empty_etcd(document: &[u8]) -> bool {
+    let mut envelope = Envelope::new("kvs");
+    let mut found = document.iter().map(|byte| envelope.scan(*byte));
+    found.find(|found| *found != Found::Nothing) == Some(Found::EmptyEtcd)
 }
 
 impl Envelope {
@@ -47,6 +60,8 @@ impl Envelope {
             name: Vec::new(),
             is_selected: false,
             lacks_rows: false,
+            has_body: false,
+            has_raft_term: false,
             is_partial: false,
         }
     }
@@ -73,7 +88,11 @@ impl Envelope {
             self.name.clear();
         }
         match byte {
-            b':' => self.is_selected = self.depth == self.entered + 1 && self.name == wanted,
+            b':' => {
+                self.is_selected = self.depth == self.entered + 1 && self.name == wanted;
+                self.has_body |= self.depth == 1 && self.name != b"header";
+                self.has_raft_term |= self.depth == 2 && self.name == b"raft_term";
+            }
             b',' => self.is_selected = false,
             b'{' | b'[' => return self.open(),
             b'}' | b']' => {
@@ -85,10 +104,17 @@ impl Envelope {
         }
         // Text between documents ends with its line.
         let ends_document = self.depth == 0 && matches!(byte, b'}' | b']' | b'\r' | b'\n');
-        if ends_document && std::mem::take(&mut self.lacks_rows) {
-            return Found::NoRows;
-        }
-        Found::Nothing
+        if ends_document { self.end_document() } else { Found::Nothing }
+    }
+
+    fn end_document(&mut self) -> Found {
+        let found = match self.lacks_rows {
+            true if self.has_raft_term && !self.has_body => Found::EmptyEtcd,
+            true => Found::NoRows,
+            false => Found::Nothing,
+        };
+        (self.lacks_rows, self.has_body, self.has_raft_term) = (false, false, false);
+        found
     }
 
     fn open(&mut self) -> Found {

@@ -46,22 +46,25 @@ pub(super) fn write(key: &[u8], value: &Value, expiry: Option<&str>, to: &mut Ve
 }
 
 /// Removes the escapes from the `cells` of `line`, if it is marked. `ends_in_cr`: the line ends in CR LF, and the
-/// header does not.
-pub(super) fn restore(line: &[u8], ends_in_cr: bool, cells: &mut [&[u8]]) {
+/// header does not. Returns whether it removed any.
+pub(super) fn restore(line: &[u8], ends_in_cr: bool, cells: &mut [&[u8]]) -> bool {
     let (key, value, expiry_len) = match cells {
         [key, value] => (key, value, 0),
         [key, value, expiry] => (key, value, 1 + expiry.len()),
-        _ => return,
+        _ => return false,
     };
     let quoted_len =
         |cell: &[u8]| cell.len() + cell.iter().filter(|byte| **byte == b'"').count() + 2;
     let is_quoted = line.len() == quoted_len(key) + 1 + quoted_len(value) + expiry_len;
+    let mut has_changed = false;
     if is_quoted && (ends_in_cr || !needs_quotes(key) || !needs_quotes(value)) {
         for cell in [key, value] {
             let escaped = *cell;
             *cell = escaped.strip_prefix(b"'").filter(|rest| needs_escape(rest)).unwrap_or(escaped);
+            has_changed |= cell.len() < escaped.len();
         }
     }
+    has_changed
 }
 
 fn escape(cell: &[u8], in_marked_row: bool) -> Cow<'_, [u8]> {

@@ -136,3 +136,44 @@ fn dumps_of_other_databases() {
         holds_rows
     });
 }
+
+#[test]
+fn tables_of_postgres() {
+    let columns = Columns { key: "id".into(), value: None };
+    let dump = Dump { postgres_text: true, ..Dump::default() };
+    let layout = Layout { dump, ..Layout::plain(RowFormat::Tsv, Some(columns)) };
+    let seeds = ["id\tnote\n1\t\\N\n2\t\"a\\n\\\\\n\\.\n", "id\r\n\\101\\x41\\\té\r\n"];
+    fuzz(seeds, |file| {
+        if file.len() > LEN_MAX {
+            return false;
+        }
+        // Any text survives a round trip as a cell.
+        let text = String::from_utf8_lossy(file).into_owned();
+        let cell = text
+            .replace('\\', r"\\")
+            .replace('\t', r"\t")
+            .replace('\n', r"\n")
+            .replace('\r', r"\r");
+        assert_eq!(postgres::cells(cell.as_bytes(), b'\t'), Ok(vec![Some(text)]));
+        let value_type = [ValueType::Register, ValueType::Map][file.len() % 2];
+        let parsed = read(file, &layout, value_type, None, 64 << 10);
+        assert_eq!(parsed, read(file, &layout, value_type, None, 7));
+        parsed.unwrap_or_default().iter().any(|(_, row)| matches!(row, Ok(Some(_))))
+    });
+}
+
+#[test]
+fn documents_of_mongodb() {
+    let seeds = [
+        r#"{"_id":{"$binary":{"base64":"ABEiM0RVRneImaq7zN3u/w==","subType":"04"}}}"#,
+        r#"{"a":[{"$date":{"$numberLong":"-5"}},{"$date":"2030-01-31T12:00:00.07+0100"}]}"#,
+    ];
+    fuzz(seeds, |row| {
+        let row = String::from_utf8_lossy(&row[..row.len().min(LEN_MAX)]);
+        [tags::Tags::Mongodb, tags::Tags::MongodbText].into_iter().all(|tags| {
+            let Ok((json, _)) = tags.remove(&row, "_id") else { return false };
+            assert!(object::parse(&json).is_ok(), "{json}");
+            true
+        })
+    });
+}

@@ -12,7 +12,10 @@ use super::pieces::{Ending, Piece, Pieces};
 use super::source::Source;
 use super::splitter::Splitter;
 use super::table::{Header, HeaderError, Table};
-use super::{Columns, Dump, LINE_LEN_MAX, Row, RowError, RowFormat, RowWarning, ValueType, tsv};
+use super::{
+    Columns, Dump, LINE_LEN_MAX, Row, RowError, RowFormat, RowWarning, ValueType, envelope,
+    postgres, tsv,
+};
 use crate::message::excerpt;
 use crate::text::parse_date;
 
@@ -62,6 +65,11 @@ enum Kind {
         /// The original header line.
         names: Vec<u8>,
     },
+    Postgres {
+        reader: postgres::Reader,
+        /// The original header line.
+        names: Vec<u8>,
+    },
 }
 
 /// The reason why a file cannot be opened for import.
@@ -88,7 +96,8 @@ impl Parser {
         let is_table = columns.is_some()
             || separator.is_some()
             || !dump.columns.is_empty()
-            || dump.backslash_escapes;
+            || dump.backslash_escapes
+            || dump.postgres_text;
         let separator = separator.or((format == RowFormat::Tsv).then_some(b'\t'));
         let columns = columns.unwrap_or_default();
         let mut line = 1;
@@ -113,8 +122,13 @@ impl Parser {
                 let (names, header) = found.await?.unwrap_or(Err(HeaderError::Empty))?;
                 source.consume(header.ends);
                 line = header.next_line;
-                let splitter = header.table.splitter(line_end);
-                (Kind::Table { table: header.table, names }, splitter)
+                if dump.postgres_text {
+                    let reader = postgres::Reader::new(header.table);
+                    (Kind::Postgres { reader, names }, Splitter::lines(line_end))
+                } else {
+                    let splitter = header.table.splitter(line_end);
+                    (Kind::Table { table: header.table, names }, splitter)
+                }
             }
         };
         let pieces = Pieces::new(source, splitter, line, LINE_LEN_MAX);
@@ -144,6 +158,19 @@ impl Parser {
 
     /// Parses a piece as a row. Returns `None` for a blank line.
     pub(crate) fn read(&mut self, piece: &Piece) -> Result<Option<Row>, RowError> {
+        let line = piece.bytes.trim_ascii_end();
+        self.parse(piece).or_else(|error| match (&self.kind, &error) {
+            (Kind::Json { .. }, RowError::Field { .. }) if envelope::is_empty_etcd(line) => {
+                Ok(None)
+            }
+            (_, RowError::NoTab | RowError::Cells { .. }) if line == postgres::END_MARK => {
+                Err(RowError::EndMark { name: error.name() })
+            }
+            _ => Err(error),
+        })
+    }
+
+    fn parse(&mut self, piece: &Piece) -> Result<Option<Row>, RowError> {
         self.warning = None;
         match (piece.ending, &self.kind) {
             (Ending::Limit, _) => return Err(RowError::TooLong),
@@ -157,7 +184,7 @@ impl Parser {
             return Err(RowError::NoRows { path: path.clone() });
         }
         let value_type = self.dump.encoded_type(self.value_type);
-        let row = match &self.kind {
+        let row = match &mut self.kind {
             // A spreadsheet saves an empty row as tabs only.
             Kind::Tsv if line.iter().all(|byte| *byte == b'\t') => None,
             Kind::Tsv if line.iter().all(|byte| *byte == b' ') => None,
@@ -167,12 +194,13 @@ impl Parser {
                 Some(tsv::read(line, value_type)?)
             }
             Kind::Json { columns } => {
-                let cells = self.dump.read_json(line, columns, value_type)?;
+                let (cells, tag_warning) = self.dump.read_json(line, columns, value_type)?;
                 if std::mem::replace(&mut self.checks_shape, !self.dump.is_plain()) {
-                    self.warning = self.dump.warning(line, &cells.0, columns);
+                    self.warning = self.dump.warning(line, &cells.0, columns).or(tag_warning);
                 }
                 Some(cells)
             }
+            Kind::Postgres { reader, .. } => reader.read(line, value_type)?,
             Kind::Table { table, .. } if table.has_stray_quote(line) => {
                 let last = (piece.last > piece.number).then_some(piece.last);
                 return Err(RowError::StrayQuote { last });
@@ -208,7 +236,7 @@ impl Parser {
     /// The header for a file of rows that are copied from this one.
     pub(crate) fn header(&self) -> &[u8] {
         match &self.kind {
-            Kind::Table { names, .. } => names,
+            Kind::Table { names, .. } | Kind::Postgres { names, .. } => names,
             _ => &[],
         }
     }

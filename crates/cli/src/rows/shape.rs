@@ -8,7 +8,7 @@ use super::object::Object;
 use super::splitter::{Separators, Splitter};
 use super::table::unescaped_cells;
 use super::tags::Tags;
-use super::{Columns, Source, jsonl};
+use super::{Columns, LINE_LEN_MAX, Source, jsonl};
 
 /// A dump that needs more options.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,6 +30,17 @@ impl Shape {
         let found = source.peek(|head, is_all| {
             let document = first_row(head, None);
             (document.is_some() || is_all).then(|| Self::find(head, document, columns))
+        });
+        if let Some(shape) = found.await?.flatten() {
+            return Ok(Some(shape));
+        }
+        // The first row may be longer than the usual lookahead. Each byte is scanned once until the document ends.
+        let (mut splitter, mut scanned) = (Splitter::items(b'\n', None), 0);
+        let found = source.peek_up_to(LINE_LEN_MAX, |head, is_all| {
+            let has_ended = splitter.step(&head[scanned..]).ends.is_some();
+            scanned = head.len();
+            let document = if has_ended { first_row(head, None) } else { None };
+            (has_ended || is_all).then(|| Self::find(head, document, columns))
         });
         Ok(found.await?.flatten())
     }
@@ -69,7 +80,7 @@ impl Shape {
             }
             if columns.is_none() && row.has("_id") {
                 let description = "MongoDB, whose keys are in the field _id";
-                return shape(description, &["--untag", "mongodb"], vec!["_id".to_string()]);
+                return shape(description, &["--untag", "mongodb-text"], vec!["_id".to_string()]);
             }
         }
         if nested("kvs").and_then(object).is_some_and(|row| is_from_etcd(&row)) {
@@ -77,7 +88,8 @@ impl Shape {
             return shape(description, &["--rows", "kvs", "--base64", "key,value"], vec![]);
         }
         ["Items", "Item"].into_iter().find_map(|path| {
-            let row = Tags::Dynamodb.remove(std::str::from_utf8(nested(path)?).ok()?).ok()?;
+            let (row, _) =
+                Tags::Dynamodb.remove(std::str::from_utf8(nested(path)?).ok()?, "").ok()?;
             let names =
                 object(row.as_bytes())?.fields().map(|(name, _)| name.to_string()).collect();
             let description = "DynamoDB, whose rows are nested and have type tags";

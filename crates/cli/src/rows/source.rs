@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// The size of one read.
 const READ_BYTES: usize = 256 << 10;
 
-/// The maximum lookahead for detecting the layout of a file.
+/// The usual lookahead for detecting the layout of a file.
 pub(super) const HEAD_BYTES: usize = 64 << 10;
 
 /// Replaces bytes that are invalid in the file's encoding. It is invalid in UTF-8 too, so the parser rejects
@@ -92,11 +92,20 @@ impl<R: AsyncRead + Unpin> Source<R> {
     /// true on the last call: at the end of the file, or at [`HEAD_BYTES`].
     pub(super) async fn peek<T>(
         &mut self,
+        find: impl FnMut(&[u8], bool) -> Option<T>,
+    ) -> io::Result<Option<T>> {
+        self.peek_up_to(HEAD_BYTES, find).await
+    }
+
+    /// Like [`Self::peek`], with a lookahead of `limit` bytes.
+    pub(super) async fn peek_up_to<T>(
+        &mut self,
+        limit: usize,
         mut find: impl FnMut(&[u8], bool) -> Option<T>,
     ) -> io::Result<Option<T>> {
         loop {
             let head = &self.text[self.at..];
-            let is_all = self.ended || head.len() >= HEAD_BYTES;
+            let is_all = self.ended || head.len() >= limit;
             let found = find(head, is_all);
             if found.is_some() || is_all {
                 return Ok(found);

@@ -206,7 +206,7 @@ fn items(
                         let ends = if is_line_end { EndedBy::LineEnd } else { EndedBy::Itself };
                         return Step { ends: Some(ends), ..step };
                     }
-                    _ if found == Found::Nothing => {}
+                    _ if found != Found::Rows => {}
                     b' ' | b'\t' | b'\r' | b'\n' | b',' => {}
                     b'[' if !*in_array => *in_array = true,
                     b']' if *in_array => *in_array = false,

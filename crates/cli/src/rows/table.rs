@@ -10,7 +10,7 @@ use super::source::HEAD_BYTES;
 use super::splitter::{Cell, Separators, Splitter};
 use super::{
     Cells, Columns, Dump, EXPIRES_AT, KEY_JOINER, RowError, RowFormat, RowWarning, Value,
-    ValueType, formula,
+    ValueType, formula, postgres,
 };
 use crate::message::excerpt;
 
@@ -33,6 +33,9 @@ pub(super) struct Table {
     separators: Separators,
     /// Whether the header is spelled as `export` writes it. Only such a table can have escaped formulas.
     is_export: bool,
+    keeps_apostrophes: bool,
+    /// Whether an earlier row began without a quote. Until then, the file may be from a program that quotes every cell.
+    has_unquoted_row: bool,
 }
 
 /// A row of a table.
@@ -79,12 +82,18 @@ pub(crate) enum HeaderError {
     /// The header does not end in the part of the file that is searched for it.
     #[error(
         "line {line} does not end within the first {HEAD_BYTES} bytes, so it is not a header: check that the file is \
-         a table"
+         a table, or name its columns with --columns"
     )]
     TooLong { line: u64 },
     /// A required name belongs to two columns.
     #[error("line {line}: two columns are named {}: rename one of them", quoted(.name))]
     Duplicate { line: u64, name: String },
+    /// The file has more than the rows of one table.
+    #[error(
+        "it looks like a script or an archive of pg_dump: save one table with psql's `\\copy TABLE to FILE`, or keep \
+         only the lines between its COPY and \\., and name the columns with --columns"
+    )]
+    PgDump,
     /// A line is malformed.
     #[error("line {line}: {error}")]
     Malformed { line: u64, error: RowError },
@@ -101,6 +110,11 @@ impl Header {
         dump: &Dump,
         line_end: u8,
     ) -> Option<Result<Self, HeaderError>> {
+        if dump.postgres_text {
+            let separator = separator.unwrap_or(b'\t');
+            return (is_all || head.contains(&line_end))
+                .then(|| postgres::header(head, columns, &dump.columns, separator, line_end));
+        }
         if !dump.columns.is_empty() {
             let has_row = is_all || head.trim_ascii_start().contains(&line_end);
             return has_row.then(|| Self::given(head, columns, separator, dump, line_end));
@@ -114,6 +128,7 @@ impl Header {
             match Self::separated(head, is_all, columns, separator, line_end)? {
                 Ok(mut header) => {
                     header.table.separators.has_escapes = dump.backslash_escapes;
+                    header.table.keeps_apostrophes = dump.keep_apostrophes;
                     return Some(Ok(header));
                 }
                 Err((width, failure)) => {
@@ -217,7 +232,7 @@ impl Header {
 }
 
 impl Table {
-    fn new(
+    pub(super) fn new(
         header: &[u8],
         names: Vec<String>,
         separators: Separators,
@@ -248,7 +263,24 @@ impl Table {
         let is_export = [false, true].into_iter().any(|has_expiry| {
             header.trim_ascii_end() == RowFormat::Csv.header(has_expiry).trim_ascii_end()
         });
-        Ok(Self { names, key, value, expiry, separators, is_export })
+        Ok(Self {
+            names,
+            key,
+            value,
+            expiry,
+            separators,
+            is_export,
+            keeps_apostrophes: false,
+            has_unquoted_row: false,
+        })
+    }
+
+    pub(super) fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    pub(super) fn separator(&self) -> u8 {
+        self.separators.separator
     }
 
     /// A splitter for the rows of this table.
@@ -280,7 +312,7 @@ impl Table {
     /// Parses a row. Returns `None` if all cells are blank; quoted spaces are not blank. `ends_in_cr`: the
     /// line ended in CR LF, and the header did not.
     pub(super) fn read(
-        &self,
+        &mut self,
         line: &[u8],
         ends_in_cr: bool,
         value_type: ValueType,
@@ -297,23 +329,40 @@ impl Table {
             return Err(RowError::Cells { found: cells.len(), columns: self.names.len() });
         }
         let mut cells: Vec<&[u8]> = cells.iter().take(self.names.len()).collect();
-        let warning = self.warning(line, &cells);
-        if self.is_export {
-            formula::restore(line, ends_in_cr, &mut cells);
-        } else if warning == Some(RowWarning::Header) {
+        let mut warning = self.warning(line, &cells);
+        if !self.is_export && warning == Some(RowWarning::Header) {
             return Err(RowError::RepeatedHeader);
         }
-        let cell = |column: usize| Bytes::copy_from_slice(cells[column]);
+        if self.is_export && !self.keeps_apostrophes {
+            if formula::restore(line, ends_in_cr, &mut cells) && !self.has_unquoted_row {
+                warning = Some(RowWarning::Apostrophe);
+            }
+            self.has_unquoted_row |= !line.starts_with(b"\"");
+        }
+        Ok(Some(Row { cells: self.select(|column| Some(cells[column]), value_type)?, warning }))
+    }
+
+    /// Selects the key, the value and the expiry of a row. `cell` returns the text in a column, or `None` for NULL.
+    pub(super) fn select<'a>(
+        &self,
+        cell: impl Fn(usize) -> Option<&'a [u8]>,
+        value_type: ValueType,
+    ) -> Result<Cells, RowError> {
+        let required = |column: usize| {
+            cell(column).ok_or_else(|| RowError::Null { name: quoted(&self.names[column]) })
+        };
+        let key = self.key.iter().map(|column| required(*column)).collect::<Result<Vec<_>, _>>()?;
         let value = match self.value {
-            Some(column) => Value::from_cell(value_type, cell(column))?,
+            Some(column) => {
+                Value::from_cell(value_type, Bytes::copy_from_slice(required(column)?))?
+            }
             None => {
                 let named = self.names.iter().enumerate().filter(|(_, name)| !name.is_empty());
                 whole(named.map(|(column, name)| (name.as_str(), cell(column))), value_type)
             }
         };
-        let key =
-            self.key.iter().map(|column| cells[*column]).collect::<Vec<_>>().join(&KEY_JOINER);
-        Ok(Some(Row { cells: (key.into(), value, self.expiry.map(cell)), warning }))
+        let expiry = self.expiry.and_then(cell).map(Bytes::copy_from_slice);
+        Ok((key.join(&KEY_JOINER).into(), value, expiry))
     }
 
     /// The warning for a row that looks like a mistake. `cells` has one cell per column.
@@ -321,7 +370,13 @@ impl Table {
         if cells.iter().zip(&self.names).all(|(cell, name)| cell.trim_ascii() == name.as_bytes()) {
             return Some(RowWarning::Header);
         }
+        let separator = self.separator();
         if cells.iter().any(|cell| cell.contains(&b'\\')) {
+            // With another separator, a backslash is usually data.
+            let may_be_postgres = separator == b'\t' || postgres::has_null(line, separator);
+            if !self.is_export && may_be_postgres && postgres::has_escapes(line, separator) {
+                return Some(RowWarning::PostgresEscape);
+            }
             if self.separators.has_escapes {
                 return Some(RowWarning::Backslash);
             }
@@ -339,24 +394,39 @@ impl Table {
         {
             return Some(RowWarning::Title);
         }
-        let is_row = |part: &[u8]| {
-            part.iter().filter(|byte| **byte == self.separators.separator).count() == others.len()
-        };
+        let is_row =
+            |part: &[u8]| part.iter().filter(|byte| **byte == separator).count() == others.len();
         let is_joined = line.contains(&b'\n') && line.split(|byte| *byte == b'\n').all(is_row);
-        (is_joined && !others.is_empty()).then_some(RowWarning::JoinedRows)
+        if is_joined && !others.is_empty() {
+            return Some(RowWarning::JoinedRows);
+        }
+        (separator == b'\t' && has_needless_quotes(line)).then_some(RowWarning::PostgresQuotes)
     }
 }
 
-/// Converts a whole row to a value: the fields of a map, or a JSON object of strings for a register.
-fn whole<'a>(cells: impl Iterator<Item = (&'a str, Bytes)>, value_type: ValueType) -> Value {
+/// Whether a cell between tabs has quotes that it does not need, while another cell has none.
+fn has_needless_quotes(line: &[u8]) -> bool {
+    let cells = || line.split(|byte| *byte == b'\t');
+    let is_plain = |text: &[u8]| !text.iter().any(|byte| b"\"\r\n".contains(byte));
+    cells().any(|cell| matches!(cell, [b'"', text @ .., b'"'] if is_plain(text)))
+        && cells().any(is_plain)
+}
+
+/// Converts a whole row to a value: the fields of a map, or a JSON object of strings for a register. NULL becomes
+/// `null` in the object, and no field in the map.
+fn whole<'a, 'b>(
+    cells: impl Iterator<Item = (&'a str, Option<&'b [u8]>)>,
+    value_type: ValueType,
+) -> Value {
     if value_type == ValueType::Map {
+        let copy = Bytes::copy_from_slice;
         return Value::Map(
-            cells.map(|(name, cell)| (Bytes::copy_from_slice(name.as_bytes()), cell)).collect(),
+            cells.filter_map(|(name, cell)| Some((copy(name.as_bytes()), copy(cell?)))).collect(),
         );
     }
-    let text = |cell: &Bytes| Json::String(String::from_utf8_lossy(cell).into_owned());
+    let text = |cell: &[u8]| Json::String(String::from_utf8_lossy(cell).into_owned());
     let object: Map<String, Json> =
-        cells.map(|(name, cell)| (name.to_string(), text(&cell))).collect();
+        cells.map(|(name, cell)| (name.to_string(), cell.map_or(Json::Null, text))).collect();
     Value::Register(Json::Object(object).to_string().into())
 }
 

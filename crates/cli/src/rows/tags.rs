@@ -2,8 +2,8 @@
 
 use serde_json::value::RawValue;
 
-use super::RowError;
 use super::object::{Object, parse};
+use super::{RowError, RowWarning, mongodb};
 use crate::message::excerpt;
 
 /// The deepest nesting that is converted. Both databases allow less.
@@ -16,24 +16,36 @@ pub(crate) enum Tags {
     Dynamodb,
     /// Extended JSON, like {"$oid":"65a1"}. Ids, dates and numbers are converted.
     Mongodb,
+    /// Like mongodb, but all dates and UUIDs become text, each in one form.
+    MongodbText,
 }
 
 impl Tags {
-    /// Returns a row without its tags.
-    pub(super) fn remove(self, row: &str) -> Result<String, RowError> {
-        let mut plain = Plain { tags: self, json: String::new() };
+    /// Returns a row without its tags, and a warning if its dates or UUIDs may have several forms. `key` is the
+    /// argument of `--key-column`.
+    pub(super) fn remove(
+        self,
+        row: &str,
+        key: &str,
+    ) -> Result<(String, Option<RowWarning>), RowError> {
+        let mut plain =
+            Plain { tags: self, key, is_in_key: false, json: String::new(), warning: None };
         plain.object(&Object::parse(row)?, 0)?;
-        Ok(plain.json)
+        Ok((plain.json, plain.warning))
     }
 }
 
 /// Writes plain JSON.
-struct Plain {
+struct Plain<'a> {
     tags: Tags,
+    key: &'a str,
+    /// Whether the key comes from the current field of the row.
+    is_in_key: bool,
     json: String,
+    warning: Option<RowWarning>,
 }
 
-impl Plain {
+impl Plain<'_> {
     fn value(&mut self, json: &str, depth: usize) -> Result<(), RowError> {
         if depth > DEPTH_MAX {
             return Err(RowError::Json(format!("it is nested more than {DEPTH_MAX} levels deep")));
@@ -49,7 +61,7 @@ impl Plain {
             (Tags::Dynamodb, Some(("NULL", _))) => self.json.push_str("null"),
             (Tags::Dynamodb, Some(("N", inner)))
             | (
-                Tags::Mongodb,
+                Tags::Mongodb | Tags::MongodbText,
                 Some(("$numberInt" | "$numberLong" | "$numberDouble" | "$numberDecimal", inner)),
             ) => self.number(inner),
             (Tags::Dynamodb, Some(("NS", inner))) => self.array(inner, |plain, element| {
@@ -66,11 +78,23 @@ impl Plain {
                     "{found} has no type tag of DynamoDB: check --rows, or omit --untag"
                 )));
             }
-            (Tags::Mongodb, Some(("$oid" | "$date" | "$uuid", inner))) => {
-                self.value(inner, depth)?
+            (Tags::MongodbText, Some(("$date", inner))) => {
+                let unix_ms = mongodb::unix_ms(inner).ok_or_else(|| {
+                    let found = excerpt(inner.as_bytes());
+                    RowError::Json(format!(
+                        "{found} is not a valid $date: write milliseconds, or a time like \"2030-01-31T12:00:00Z\""
+                    ))
+                })?;
+                self.string(&mongodb::date_text(unix_ms));
             }
-            (Tags::Mongodb, _) => match &object {
-                Some(object) => self.object(object, depth)?,
+            (_, Some((tag @ ("$oid" | "$date" | "$uuid"), inner))) => {
+                if tag == "$date" && !inner.starts_with('"') {
+                    self.warning = Some(RowWarning::NumericDate);
+                }
+                self.value(inner, depth)?;
+            }
+            (Tags::Mongodb | Tags::MongodbText, _) => match &object {
+                Some(object) => self.uuid_or_object(object, depth)?,
                 None if json.starts_with('[') => {
                     self.array(json, |plain, element| plain.value(element, depth))?;
                 }
@@ -78,6 +102,21 @@ impl Plain {
             },
         }
         Ok(())
+    }
+
+    fn uuid_or_object(&mut self, object: &Object<'_>, depth: usize) -> Result<(), RowError> {
+        if let Some(uuid) = mongodb::uuid(object) {
+            if self.is_in_key || self.tags == Tags::MongodbText {
+                self.string(&uuid);
+                return Ok(());
+            }
+            self.warning = Some(RowWarning::BinaryUuid);
+        }
+        self.object(object, depth)
+    }
+
+    fn string(&mut self, text: &str) {
+        self.json.push_str(&serde_json::Value::from(text).to_string());
     }
 
     /// Writes a quoted number without its quotes. `NaN` and the like stay strings, because JSON has no such numbers.
@@ -94,7 +133,12 @@ impl Plain {
             if index > 0 {
                 self.json.push(',');
             }
-            self.json.push_str(&serde_json::Value::from(name).to_string());
+            if depth == 0 {
+                // A path into the tag needs the tag.
+                let mut paths = self.key.split(',').filter(|path| !path.contains(".$binary"));
+                self.is_in_key = paths.any(|path| path.split('.').next() == Some(name));
+            }
+            self.string(name);
             self.json.push(':');
             self.value(value.get(), depth)?;
         }

@@ -17,12 +17,24 @@ pub(crate) enum RowWarning {
     Lease,
     /// The key is a JSON object.
     ObjectKey,
+    /// The key is a JSON object even with `--untag`.
+    UntaggedObjectKey,
+    /// A date of MongoDB became a number.
+    NumericDate,
+    /// A UUID of MongoDB kept its tag.
+    BinaryUuid,
     /// The row has a field `_id`, and also `key` and `value`.
     UnusedId,
     /// An unquoted cell has a backslash before a quote.
     EscapedQuote,
     /// A cell has a backslash after its escapes are removed.
     Backslash,
+    /// A cell looks like a NULL or an escape of PostgreSQL.
+    PostgresEscape,
+    /// A cell between tabs lost quotes that it did not need.
+    PostgresQuotes,
+    /// A formula lost its apostrophe, in a file that may not be an export.
+    Apostrophe,
 }
 
 impl RowWarning {
@@ -50,6 +62,29 @@ impl RowWarning {
             }
             Self::ObjectKey => {
                 "has a JSON object as its key: select a field inside it, as in --key-column id.S, or pass --untag"
+            }
+            Self::UntaggedObjectKey => {
+                "has a JSON object as its key: select fields inside it, as in --key-column _id.user,_id.day or \
+                 --key-column '_id.$binary.base64'"
+            }
+            Self::NumericDate => {
+                "has a date that became a number, while other dates may be text: for one form, pass --untag \
+                 mongodb-text"
+            }
+            Self::BinaryUuid => {
+                "has a UUID that stays in base64: to store it as text, pass --untag mongodb-text"
+            }
+            Self::PostgresEscape => {
+                "has \\N or an escape, which was stored as written: if the file is in the text format of PostgreSQL, \
+                 import it again with --postgres-text"
+            }
+            Self::PostgresQuotes => {
+                "has quotes around a cell, which were removed: if the file is in the text format of PostgreSQL, \
+                 import it again with --postgres-text"
+            }
+            Self::Apostrophe => {
+                "has an apostrophe before a formula, which was removed: unless `latitude export` wrote the file, \
+                 import it again with --keep-apostrophes"
             }
             Self::EscapedQuote => {
                 "has a backslash before a quote, and both were stored: if it is an escape, pass --backslash-escapes"

@@ -115,7 +115,11 @@ async fn the_suggested_flags_read_each_dump() {
         (r#"[{"LockIndex":0,"Key":"a","Value":"MQ==","ModifyIndex":7}]"#.to_string(), "", "a=1"),
         (format!("{{\n\"Items\": [{item}],\n\"Count\": 1\n}}"), "--key pk,sk", plain),
         (format!("{{\"Item\":{item}}}\n"), "--key pk,sk", plain),
-        (mongo.to_string(), "--key _id", r#"65={"_id":"65","a":["NaN",{"S":1}],"t":-5}"#),
+        (
+            mongo.to_string(),
+            "--key _id",
+            r#"65={"_id":"65","a":["NaN",{"S":1}],"t":"1969-12-31T23:59:59.995Z"}"#,
+        ),
     ] {
         let flags = recognized(&file).await.expect(&file);
         assert_eq!(read(&file, &format!("{flags} {key}")).await, [row]);
@@ -166,5 +170,146 @@ async fn backslash_escapes_are_recognized() {
         let mut source = Source::open(file.as_bytes(), None).await.unwrap();
         let cells = Shape::escaped_cells(&mut source).await.unwrap();
         assert_eq!(cells.map(|cells| cells.len()), count, "{file}");
+    }
+}
+
+#[tokio::test]
+async fn a_large_first_row_is_recognized_like_a_small_one() {
+    for (file, is_dump) in [
+        (r#"{"kvs":[{"key":"YQ==","create_revision":2,"mod_revision":2,"value":"TEXT"}]}"#, true),
+        (r#"[{"key":"a","flags":0,"value":"TEXT"}]"#, true),
+        (r#"{"Items":[{"text":{"S":"TEXT"},"pk":{"S":"a"}}]}"#, true),
+        (r#"{"text":"TEXT","_id":1}"#, true),
+        (r#"{"_id":1,"value":"TEXT","key":"a"}"#, false),
+    ] {
+        let flags = recognized(&file.replace("TEXT", &"TEXT".repeat(3 * HEAD_BYTES))).await;
+        assert_eq!(flags.is_some(), is_dump, "{file}");
+        assert_eq!(flags, recognized(file).await);
+    }
+}
+
+#[tokio::test]
+async fn an_empty_etcd_dump_has_no_rows() {
+    let header = r#""header":{"cluster_id":1,"member_id":2,"revision":1,"raft_term":2}"#;
+    let empty = format!("{{{header}}}\n");
+    assert_eq!(recognized(&empty).await, None);
+    for flags in ["", "--rows kvs --base64 key,value"] {
+        assert_eq!(read(&empty, flags).await, [""; 0]);
+        for other in [&format!(r#"{{{header},"count":3}}"#), r#"{"header":{}}"#, "{}"] {
+            assert_eq!(read(&format!("{empty}{other}\n{empty}"), flags).await, ["2 LINE_FIELDS"]);
+        }
+    }
+    let full = format!(r#"{{{header},"kvs":[{ETCD_ROW}]}}"#);
+    assert_eq!(read(&full, "--rows typo").await, ["1 LINE_FIELDS"]);
+}
+
+#[tokio::test]
+async fn a_uuid_of_mongodb_is_text_in_the_key_and_elsewhere_on_request() {
+    let (uuid, base64) = ("00112233-4455-4677-8899-aabbccddeeff", "ABEiM0RVRneImaq7zN3u/w==");
+    let tagged = format!(r#"{{"$binary":{{"base64":"{base64}","subType":"04"}}}}"#);
+    for id in [&tagged, &format!(r#"{{"$binary":"{base64}","$type":"4"}}"#)] {
+        let file = format!(r#"{{"_id":{id},"owner":{id}}}"#);
+        let row = format!(r#"{uuid}={{"_id":"{uuid}","owner":{id}}}"#);
+        assert_eq!(read(&file, "--untag mongodb --key _id").await, [row.as_str(), "BinaryUuid"]);
+        let found = read(&file, "--untag mongodb-text --key _id --value owner").await;
+        assert_eq!(found, [format!("{uuid}={uuid}")]);
+    }
+    let file = format!(r#"{{"_id":{tagged},"n":1}}"#);
+    let found = read(&file, "--untag mongodb --key _id.$binary.base64 --value n").await;
+    assert_eq!(found[0], format!("{base64}=1"));
+    for other in [file.replace("04", "03"), file.replace(base64, "YQ==")] {
+        assert_eq!(read(&other, "--untag mongodb-text --key _id").await[1], "UntaggedObjectKey");
+    }
+}
+
+#[tokio::test]
+async fn the_dates_of_mongodb_have_one_form_on_request() {
+    let file = |date: &str| format!(r#"{{"key":"a","value":{{"$date":{date}}}}}"#);
+    for (date, text) in [
+        (r#""1970-01-01T00:00:00Z""#, "1970-01-01T00:00:00.000Z"),
+        (r#""1960-02-29T13:00:00.5+0100""#, "1960-02-29T12:00:00.500Z"),
+        (r#"{"$numberLong":"-1"}"#, "1969-12-31T23:59:59.999Z"),
+        ("-62135596800000", "0001-01-01T00:00:00.000Z"),
+        ("253402300800000", "+010000-01-01T00:00:00.000Z"),
+        ("-9223372036854775808", "-292275055-05-16T16:47:04.192Z"),
+    ] {
+        assert_eq!(read(&file(date), "--untag mongodb-text").await, [format!("a={text}")]);
+    }
+    assert_eq!(read(&file(r#""today""#), "--untag mongodb-text").await, ["1 LINE_JSON"]);
+    let early = file(r#"{"$numberLong":"-1"}"#);
+    assert_eq!(read(&early, "--untag mongodb").await, ["a=-1", "NumericDate"]);
+    let late = file(r#""1970-01-01T00:00:00Z""#);
+    assert_eq!(read(&late, "--untag mongodb").await, ["a=1970-01-01T00:00:00Z"]);
+}
+
+#[tokio::test]
+async fn a_fully_quoted_table_warns_about_apostrophes_or_keeps_them() {
+    let file = "key,value\n\"a\",\"1\"\n\"b\",\"'=1+2\"\n";
+    assert_eq!(read(file, "--format csv").await, ["a=1", "b==1+2", "Apostrophe"]);
+    assert_eq!(read(file, "--format csv --keep-apostrophes").await, ["a=1", "b='=1+2"]);
+    let export = "key,value\na,1\n\"b\",\"'=1+2\"\n";
+    assert_eq!(read(export, "--format csv").await, ["a=1", "b==1+2"]);
+}
+
+#[tokio::test]
+async fn the_text_of_postgres_is_read_exactly() {
+    for (cell, json) in [
+        (r"\N", "null"),
+        ("", r#""""#),
+        (r"\\N", r#""\\N""#),
+        (r"C:\\new\\", r#""C:\\new\\""#),
+        (r"\b\f\n\r\t\v", r#""\b\f\n\r\t\u000b""#),
+        (r"\1011\x411\x9\xz\303\251\501\é\N", r#""A1A1\txzéAéN""#),
+        ("a\\\tb", r#""a\tb""#),
+        (r#""open "#, r#""\"open ""#),
+    ] {
+        let row = format!(r#"1={{"note":{json},"id":"1"}}"#);
+        for (header, flags) in [("note\tid\n", ""), ("", "--columns note,id")] {
+            for line_end in ["\n", "\r\n", "\r"] {
+                let file = format!("{header}{cell}\t1\n\\.\n\n").replace('\n', line_end);
+                let flags = format!("--format tsv --postgres-text --key id {flags}");
+                assert_eq!(read(&file, &flags).await, [row.as_str()], "{file:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_bad_line_of_postgres_is_rejected() {
+    for (lines, error) in [
+        ("\\N\t1", "2 LINE_FIELDS"),
+        ("a\t\\N", "2 LINE_FIELDS"),
+        ("a", "2 LINE_CELLS"),
+        ("a\t1\t", "2 LINE_CELLS"),
+        ("a\t1\\", "2 LINE_ESCAPE"),
+        ("a\t\\377", "2 LINE_NOT_UTF8"),
+        ("a\t1\r2", "2 LINE_CARRIAGE_RETURN"),
+        ("key\tvalue", "2 LINE_HEADER"),
+        ("\\.\na\t1", "3 LINE_AFTER_END"),
+    ] {
+        let file = format!("key\tvalue\n{lines}\n");
+        assert_eq!(read(&file, "--format tsv --postgres-text").await, [error], "{lines:?}");
+    }
+    let endless = "a".repeat(HEAD_BYTES);
+    for (file, why) in [("", "empty"), ("--\n", "pg_dump"), (endless.as_str(), "does not end")] {
+        let source = Source::open(file.as_bytes(), None).await.unwrap();
+        let opened = Parser::open(source, layout("--format tsv --postgres-text")).await;
+        assert!(opened.is_err_and(|error| error.to_string().contains(why)), "{why}");
+    }
+}
+
+#[tokio::test]
+async fn the_text_of_postgres_gets_a_warning_without_its_flag() {
+    for (line, found) in [
+        ("a\t\\N", &[r"a=\N", "PostgresEscape"][..]),
+        ("a\t1\\n2", &[r"a=1\n2", "PostgresEscape"]),
+        ("a,\\N", &[r"a=\N", "PostgresEscape"]),
+        ("a\t\"1\"", &["a=1", "PostgresQuotes"]),
+        ("a\tC:\\temp\\docs", &[r"a=C:\temp\docs"]),
+        ("a,1\\n2", &[r"a=1\n2"]),
+        ("\"a\"\t\"1\"", &["a=1"]),
+        ("a\t1\n\\.", &["a=1", "2 LINE_CELLS"]),
+    ] {
+        assert_eq!(read(line, "--format csv --columns key,value").await, found, "{line:?}");
     }
 }
