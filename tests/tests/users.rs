@@ -1,6 +1,7 @@
 //! Passwords, tokens and limits, on real processes with TLS.
 
 mod features;
+mod holds;
 mod hot_keys;
 mod http_api;
 mod limits;

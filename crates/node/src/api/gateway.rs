@@ -209,7 +209,7 @@ impl Gateway {
             parsed => parsed?,
         };
         labels.set_level(request.level_asked);
-        authorize(&self.auth, principal, &request, &keyspace.name)?;
+        authorize(&self.auth, principal, &request, &keyspace)?;
         let result = kv.execute(command, &mut request, &keyspace, started).await;
         if result.is_ok() && !principal.is_node() {
             self.host.metrics.keyspaces.count(keyspace.id, request.operation.is_write());
@@ -249,7 +249,7 @@ impl Gateway {
         let keyspace = locks::record(keyspace_of(command)).filter(|_| is_lock).ok_or(unknown)?;
         let kv = self.kv.get()?;
         let request = router::parse(&kv.cluster, command.clone(), &keyspace, started)?;
-        authorize(&self.auth, principal, &request, &keyspace.name)?;
+        authorize(&self.auth, principal, &request, &keyspace)?;
         let deadline = give_up_at(&kv.cluster, request.deadline, started);
         locks::create(kv, keyspace, &self.creating_locks, deadline).await?;
         kv.parse(command, started).await

@@ -1,11 +1,11 @@
 //! Reads the states that runners store in the keyspace `consumers`. Clients write them, so a row may contain anything.
 
 use bytes::Bytes;
-use latitude_range::Position;
+use latitude_range::{LockOp, Op, Position};
 use latitude_rpc::consumer::{State, is_name, position_parts};
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
-use latitude_types::{Error, KeySpan, Level, Reason, Timestamp};
+use latitude_types::{Error, KEY_LEN_MAX, Key, KeySpan, Level, Reason, Timestamp};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -44,6 +44,20 @@ pub(super) async fn read_all(kv: &Kv) -> Result<Vec<Consumer>, Error> {
         });
     }
     Ok(consumers)
+}
+
+/// The keyspace and the keys whose deletions a write in the keyspace `consumers` can hold.
+pub(crate) fn held_by(key: &Key, op: &Op) -> Option<(String, KeySpan)> {
+    let (Op::Put { value }
+    | Op::CompareAndSet { new_value: Some(value), .. }
+    | Op::Lock(LockOp::Take { value })) = op
+    else {
+        return None;
+    };
+    let (_, "state") = split(key.as_bytes())? else { return None };
+    let State { keyspace, prefix, .. } = State::decode(value.clone()).ok()?;
+    // The keyspace need not exist yet, but no keyspace has a name of another length.
+    (1..=KEY_LEN_MAX).contains(&keyspace.len()).then(|| (keyspace, KeySpan::prefix(&prefix)))
 }
 
 fn split(key: &[u8]) -> Option<(&str, &str)> {
@@ -85,8 +99,10 @@ fn decode(kv: &Kv, name: &str, row: &v1::Row, is_running: bool) -> Option<Consum
 fn marks(kv: &Kv, state: &State, stored: Timestamp) -> Option<Vec<(KeySpan, Timestamp)>> {
     // The runner may have scanned keys whose marks it has not stored yet.
     let began = if state.began > 0 { Timestamp(state.began) } else { stored };
+    // The writer's right to read was checked only for the prefix, and a position can cover more.
+    let span = KeySpan::prefix(&state.prefix);
     let position = match position_parts(&state.position).unwrap_or_default() {
-        (_, []) => return Some(vec![(KeySpan::prefix(&state.prefix), began)]),
+        (_, []) => return Some(vec![(span, began)]),
         (_, marks) => Position::decode(marks).ok()?,
     };
     let directory = kv.cluster.catalog.current();
@@ -94,6 +110,6 @@ fn marks(kv: &Kv, state: &State, stored: Timestamp) -> Option<Vec<(KeySpan, Time
     if Some(position.cluster) != kv.cluster.id() || position.keyspace != keyspace.id {
         return None;
     }
-    let pieces = position.within(position.span()).into_iter();
+    let pieces = position.within(&span).into_iter();
     Some(pieces.map(|(span, since)| (span, since.mark().unwrap_or(began))).collect())
 }

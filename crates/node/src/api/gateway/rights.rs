@@ -1,11 +1,14 @@
 //! The rights that a request needs for each of its keys.
 
+use latitude_directory::KeyspaceRecord;
 use latitude_directory::Right::{self, Read, Write};
 use latitude_range::Op;
-use latitude_types::{Error, Key, KeySpan};
+use latitude_types::{Error, Key, KeySpan, Level};
 
 use crate::auth::access::{self, DataAccess, Principal};
 use crate::auth::{Auth, access_log};
+use crate::kv::consumers;
+use crate::kv::lookup::CONSUMERS;
 use crate::kv::request::commit::Commit;
 use crate::kv::request::{Operation, Request};
 
@@ -30,11 +33,58 @@ pub(super) fn authorize_commit(
         // Bounds reveal the counter's value.
         Op::AddWithin { .. } => check(&keyspace.name, &write.key, &[Write, Read]),
         _ => check(&keyspace.name, &write.key, &[Write]),
+    })?;
+    commit.writes.iter().try_for_each(|(keyspace, write)| {
+        authorize_hold(auth, principal, keyspace, &write.key, &write.op)
     })
 }
 
 /// Checks and logs the access to each key, up to the first denial.
 pub(super) fn authorize(
+    auth: &Auth,
+    principal: &Principal,
+    request: &Request,
+    keyspace: &KeyspaceRecord,
+) -> Result<(), Error> {
+    authorize_keys(auth, principal, request, &keyspace.name)?;
+    let check = |key: &Key, op: &Op| authorize_hold(auth, principal, keyspace, key, op);
+    match &request.operation {
+        Operation::Write { transaction: Some(transaction), .. } => {
+            transaction.writes.iter().try_for_each(|write| check(&write.key, &write.op))
+        }
+        Operation::Write { key, op, .. } => check(key, op),
+        Operation::Get { .. } | Operation::GetMany { .. } | Operation::Scan(_) => Ok(()),
+    }
+}
+
+/// The state of a consumer makes nodes keep the deletions in its prefix, so its writer needs `read` there, at any level.
+/// The right `admin` also suffices, because a restore writes the states of all consumers.
+fn authorize_hold(
+    auth: &Auth,
+    principal: &Principal,
+    keyspace: &KeyspaceRecord,
+    key: &Key,
+    op: &Op,
+) -> Result<(), Error> {
+    if !keyspace.log_only || keyspace.name != CONSUMERS {
+        return Ok(());
+    }
+    let Some((followed, span)) = consumers::held_by(key, op) else { return Ok(()) };
+    let directory = auth.cluster.catalog.current();
+    let command = DataAccess {
+        operation: "consume",
+        keyspace: &followed,
+        span: &|| span.clone(),
+        level: Level::Eventual,
+        rights: &[Read],
+    };
+    let allowed = access::check_admin(principal, &directory)
+        .or_else(|_| access::check_command(principal, &command, &directory));
+    access_log::command(principal, &command, &allowed);
+    allowed
+}
+
+fn authorize_keys(
     auth: &Auth,
     principal: &Principal,
     request: &Request,
