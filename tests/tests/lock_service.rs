@@ -34,7 +34,7 @@ async fn concurrent_first_locks_create_one_keyspace_and_keep_older_nodes_out() -
     // Versions below feature level 5 send none.
     let who = IdentifyReply { store_id: vec![7; 16].into(), ..IdentifyReply::default() };
     let mut peer = PeerClient::new(Raw::to(fixture.cluster().node(0).address())?.channel());
-    for feature_level in [0, 5] {
+    for feature_level in [0, 5, 6] {
         let joined = peer.join(JoinRequest { who: Some(who.clone()), feature_level }).await;
         let joined = joined.map_err(|status| error_from_status(&status));
         ensure_refused("the join of an older node", joined, Reason::NotEnabled)?;

@@ -50,7 +50,7 @@ async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
     // `init` has enabled all features.
     let first = fixture.cluster().node(0);
     ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
-    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 6 is enabled."));
+    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 7 is enabled."));
     restart_in_turn(&fixture, &mut load).await?;
     versions_are(&fixture, [env!("CARGO_PKG_VERSION"); 3]).await?;
     load.finish().await?;
@@ -75,6 +75,8 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     let (first, new) = (fixture.cluster().node(0), env!("CARGO_PKG_VERSION"));
     let old = fixture.client("eu").status_of(&first.address().to_string()).await?.version;
     let has_level_5 = old != "0.1.0";
+    // From 0.3.0 on, `init` has enabled it.
+    let has_level_6 = has_level_5 && old != "0.2.0";
     install(binary()?.as_ref())?;
     restart(&fixture, &mut load, 0, false).await?;
     restart(&fixture, &mut load, 1, false).await?;
@@ -88,7 +90,7 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     versions_are(&fixture, [new; 3]).await?;
     features::work(&fixture).await.context("after the upgrade")?;
     if has_level_5 {
-        // The first use of those features has enabled only level 5, so a rollback still works.
+        // The first use of those features has enabled no level that the release lacks, so a rollback still works.
         for version in [released.as_ref(), binary()?.as_ref()] {
             install(version)?;
             restart(&fixture, &mut load, 2, true).await?;
@@ -96,7 +98,10 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
         }
     }
     ensure!(admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
-    features::wait_for_level_6(&fixture).await?;
+    match has_level_6 {
+        true => features::level_6_works(&fixture).await?,
+        false => features::wait_for_level_6(&fixture).await?,
+    }
     admin(first, "upgrade finish", 0)?;
     ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
     // Restart again, now that every node is new, with stores that the new version has written.

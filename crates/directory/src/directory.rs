@@ -5,10 +5,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_types::{Epoch, Error, Key, KeySpan, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
+use latitude_types::{
+    Epoch, Error, Key, KeySpan, KeyspaceId, NodeId, RangeId, Reason, ReplicaId, Timestamp,
+};
 
 use crate::backups::BackupRecord;
-use crate::format::{EXPIRY_LEVEL, REGIONS_LEVEL};
+use crate::format::{EXPIRY_LEVEL, REGIONS_LEVEL, RETRIES_LEVEL};
 use crate::homes::HomeIndex;
 use crate::moves::Move;
 use crate::options::KeyspaceOptions;
@@ -85,7 +87,9 @@ impl Directory {
                 let range = RangeRecord::decode(value)?;
                 ranges.insert(range.id, range);
             } else if starts(key::NEXT)
-                || [key::SPLITS, key::EXPIRY, key::REGIONS].map(str::as_bytes).contains(&row)
+                || [key::SPLITS, key::EXPIRY, key::REGIONS, key::RETRIES]
+                    .map(str::as_bytes)
+                    .contains(&row)
             {
                 // A user or role record from a later version grants nothing.
                 if starts(key::USER) {
@@ -102,10 +106,14 @@ impl Directory {
             }
         }
         directory.read_options();
-        directory.enabled_level = [(REGIONS_LEVEL, key::REGIONS), (EXPIRY_LEVEL, key::EXPIRY)]
-            .into_iter()
-            .find(|(_, marker)| directory.other_rows.contains_key(marker.as_bytes()))
-            .map_or(0, |(level, _)| level);
+        directory.enabled_level = [
+            (RETRIES_LEVEL, key::RETRIES),
+            (REGIONS_LEVEL, key::REGIONS),
+            (EXPIRY_LEVEL, key::EXPIRY),
+        ]
+        .into_iter()
+        .find(|(_, marker)| directory.other_rows.contains_key(marker.as_bytes()))
+        .map_or(0, |(level, _)| level);
         let meta_row = ranges.remove(&RangeId::META);
         directory.has_meta_row = meta_row.is_some();
         directory.add_range(meta_row.unwrap_or(meta));
@@ -199,6 +207,11 @@ impl Directory {
     /// lower level can run in the cluster. Only a recovery can lower it.
     pub fn enabled_level(&self) -> u32 {
         self.enabled_level
+    }
+
+    /// The birth from which an `Idempotency-Key` gets the ids of [`RETRIES_LEVEL`], if that level is enabled.
+    pub fn retries_since(&self) -> Option<Timestamp> {
+        self.text_row(&key::retries())?.parse().ok().map(Timestamp)
     }
 
     fn add_range(&mut self, range: RangeRecord) {
@@ -547,6 +560,16 @@ mod tests {
         assert_eq!(enabled(&["feature/expiry"]), (5, true));
         assert_eq!(enabled(&["feature/regions"]), (6, true));
         assert_eq!(enabled(&["feature/expiry", "feature/regions"]), (6, true));
+        assert_eq!(enabled(&["feature/retries"]), (7, true));
+        assert_eq!(enabled(&["feature/regions", "feature/retries"]), (7, true));
+    }
+
+    #[test]
+    fn the_marker_of_level_7_holds_a_time() {
+        let rows = [(b"feature/retries".as_slice(), b"1234".as_slice())];
+        let directory = Directory::from_rows(1, range(1, 1, b"", None, &[1]), rows).unwrap();
+        assert_eq!(directory.retries_since(), Some(Timestamp(1234)));
+        assert_eq!(Directory::default().retries_since(), None);
     }
 
     #[test]

@@ -35,8 +35,11 @@ pub const EXPIRY_LEVEL: u32 = 5;
 /// The first feature level whose formats wait for `init` or `admin upgrade finish`, and not for a first use.
 pub const REGIONS_LEVEL: u32 = 6;
 
+/// The first feature level at which an `Idempotency-Key` is bound to all writes of its request.
+pub const RETRIES_LEVEL: u32 = 7;
+
 /// The highest feature level that this version knows.
-pub const LEVEL: u32 = REGIONS_LEVEL;
+pub const LEVEL: u32 = RETRIES_LEVEL;
 
 /// Serializes a field that version 3 lacks as zero bytes, and fails unless it has its default value. A node's
 /// own store holds some records without a version byte, which must keep the layout of version 3.

@@ -39,7 +39,9 @@ mod users;
 pub use backups::BackupRecord;
 pub use change::{Change, ChangeError, Members, Placement};
 pub use directory::{Directory, DirectoryError};
-pub use format::{CHANGES_LEVEL, EXPIRY_LEVEL, LEVEL, META_LEVEL, REGIONS_LEVEL, SPLIT_LEVEL};
+pub use format::{
+    CHANGES_LEVEL, EXPIRY_LEVEL, LEVEL, META_LEVEL, REGIONS_LEVEL, RETRIES_LEVEL, SPLIT_LEVEL,
+};
 pub use homes::{Home, Homes, is_home_scope};
 pub use moves::{Ending, Move, Stage};
 pub use options::KeyspaceOptions;

@@ -66,6 +66,14 @@ pub mod key {
         make(REGIONS, "")
     }
 
+    pub(crate) const RETRIES: &str = "feature/retries";
+
+    /// The key of the marker row that enables [`crate::RETRIES_LEVEL`] and the levels of [`regions`]. It holds
+    /// [`crate::Directory::retries_since`] as a decimal number. An older version rejects a directory with this row.
+    pub fn retries() -> Key {
+        make(RETRIES, "")
+    }
+
     // The keys below share the prefix of the counters, because every version ignores unknown keys with that
     // prefix.
 

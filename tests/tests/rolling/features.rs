@@ -103,6 +103,15 @@ pub(super) async fn wait_for_level_6(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
+/// Checks that the operations of level 6 do not wait for a later level.
+pub(super) async fn level_6_works(fixture: &Fixture) -> Result<()> {
+    let client = fixture.client("eu");
+    let keys = client.keyspace("default");
+    client.commit(Commit::new().on(&keys, Transaction::new().put("a", "1").put("z", "1"))).await?;
+    keys.touch("a", TTL).await?;
+    Ok(())
+}
+
 /// Uses each feature once.
 pub(super) async fn work(fixture: &Fixture) -> Result<()> {
     let client = fixture.client("eu");

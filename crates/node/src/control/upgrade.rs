@@ -4,37 +4,47 @@
 //! possibility of a rollback.
 
 use futures::future::join_all;
-use latitude_directory::{LEVEL, NodeRecord, REGIONS_LEVEL, key};
+use latitude_directory::{LEVEL, NodeRecord, RETRIES_LEVEL, key};
 use latitude_rpc::pb::peer::IdentifyRequest;
-use latitude_types::{Error, Reason};
+use latitude_types::{Error, Reason, Timestamp};
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::discovery::CALL_TIMEOUT;
+use crate::cluster::discovery::call_timeout;
 use crate::cluster::{Cluster, liveness};
 use crate::kv::{Kv, meta};
 
-const _: () = assert!(LEVEL == REGIONS_LEVEL, "a new feature level needs a marker of its own");
+const _: () = assert!(LEVEL == RETRIES_LEVEL, "a new feature level needs a marker of its own");
 
-/// Checks that all these nodes run this version now. An earlier greeting proves nothing, because the node may have
-/// been rolled back since.
+/// The time for all nodes to read the marker, before the ids of HTTP writes change.
+///
+/// HAZARD: a node that replies to [`check_nodes`], and then cannot read the directory for this long, still derives the
+/// ids of level 6. A write that reaches both it and another node may apply twice.
+const NOTICE_MS: u64 = 600_000;
+
+/// Checks that all these nodes support level `needed` now, and returns the highest level that they all support.
+/// An earlier greeting proves nothing, because the node may have been rolled back since.
 ///
 /// # Errors
 /// [`Reason::NotEnabled`] for an older node, and [`Reason::Unreachable`] for a node that does not reply.
-pub(super) async fn check_nodes(cluster: &Cluster, nodes: &[NodeRecord]) -> Result<(), Error> {
+pub(super) async fn check_nodes(
+    cluster: &Cluster,
+    nodes: &[NodeRecord],
+    needed: u32,
+) -> Result<u32, Error> {
     let own = cluster.node()?;
     let others = nodes.iter().filter(|node| node.id != own);
-    let checks: Vec<_> = others.map(|node| check_node(cluster, node)).collect();
-    join_all(checks).await.into_iter().collect()
+    let checks: Vec<_> = others.map(|node| check_node(cluster, node, needed)).collect();
+    join_all(checks).await.into_iter().try_fold(LEVEL, |lowest, level| Ok(lowest.min(level?)))
 }
 
-async fn check_node(cluster: &Cluster, node: &NodeRecord) -> Result<(), Error> {
+async fn check_node(cluster: &Cluster, node: &NodeRecord, needed: u32) -> Result<u32, Error> {
     let level = async {
         let mut client = cluster.peers.client(node.id).ok()?;
         let reply = client.identify(IdentifyRequest {}).await.ok()?.into_inner();
         (reply.store_id == node.store.0.as_slice()).then_some(reply.feature_level)
     };
-    match timeout(CALL_TIMEOUT, level).await.ok().flatten() {
-        Some(LEVEL..) => Ok(()),
+    match timeout(call_timeout(&cluster.host), level).await.ok().flatten() {
+        Some(level) if level >= needed => Ok(level),
         Some(_) => {
             let message = format!("{} runs an older version: upgrade it first", node.id);
             Err(Error::new(Reason::NotEnabled, message))
@@ -43,9 +53,18 @@ async fn check_node(cluster: &Cluster, node: &NodeRecord) -> Result<(), Error> {
     }
 }
 
-/// Writes the marker. [`check_nodes`] has succeeded.
-pub(super) async fn enable(kv: &Kv, deadline: Instant) -> Result<(), Error> {
-    meta::compare_and_set(kv, &key::regions(), None, b"true".to_vec(), deadline).await.map(drop)
+/// Writes the marker of a level that [`check_nodes`] has returned.
+pub(super) async fn enable(
+    kv: &Kv,
+    level: u32,
+    retries_since: Timestamp,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let (marker, row) = match level {
+        RETRIES_LEVEL => (key::retries(), retries_since.0.to_string()),
+        _ => (key::regions(), "true".to_owned()),
+    };
+    meta::compare_and_set(kv, &marker, None, row.into_bytes(), deadline).await.map(drop)
 }
 
 /// Enables the features if every node supports them, and returns their level. Safe to repeat.
@@ -53,8 +72,9 @@ pub(crate) async fn finish(kv: &Kv) -> Result<u32, Error> {
     let directory = meta::newest_with_quorum(&kv.replicas).await?;
     if directory.enabled_level() < LEVEL {
         let nodes: Vec<_> = directory.nodes().cloned().collect();
-        check_nodes(&kv.cluster, &nodes).await?;
-        enable(kv, Instant::now() + meta::WRITE_WITHIN).await?;
+        check_nodes(&kv.cluster, &nodes, LEVEL).await?;
+        let retries_since = kv.host.clock.now().await?.plus_ms(NOTICE_MS);
+        enable(kv, LEVEL, retries_since, Instant::now() + meta::WRITE_WITHIN).await?;
         // So that this node's next status shows the result.
         kv.replicas.refresh_catalog().await;
     }

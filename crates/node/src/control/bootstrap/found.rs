@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_directory::{
-    Change, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, RangeRecord, key as directory_key,
+    Change, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, REGIONS_LEVEL, RangeRecord,
+    key as directory_key,
 };
 use latitude_placement::{PerRegion, Policy, place};
 use latitude_range::ValueType;
@@ -20,13 +21,13 @@ use latitude_rpc::error_from_status;
 use latitude_rpc::pb::{peer as pb, v1};
 use latitude_types::{
     ClusterId, ClusterIdentity, Epoch, Error, KeySpan, KeyspaceId, Level, NodeId, RangeId, Reason,
-    StoreId,
+    StoreId, Timestamp,
 };
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Bootstrap, RETRY_INTERVAL, decode_node, decode_range, parse_id, record_of};
-use crate::cluster::discovery::{self, CALL_TIMEOUT, cause_of, identify, identify_peer};
+use crate::cluster::discovery::{self, call_timeout, cause_of, identify, identify_peer};
 use crate::cluster::identity::{Membership, Plan};
 use crate::cluster::startup::StartupPhase;
 use crate::cluster::{Cluster, status};
@@ -257,7 +258,7 @@ async fn init_elsewhere(
 ) -> Result<v1::InitReply, Error> {
     let unreachable =
         |message: String| Error::new(Reason::Unreachable, format!("{address}: {message}"));
-    let channel = latitude_rpc::net::channel(Arc::clone(&host.net), address, CALL_TIMEOUT)
+    let channel = latitude_rpc::net::channel(Arc::clone(&host.net), address, call_timeout(host))
         .map_err(|error| unreachable(error.to_string()))?;
     let left = deadline.saturating_duration_since(Instant::now());
     let request = v1::InitRequest { timeout_ms: (left.as_millis() as u32).max(1) };
@@ -350,19 +351,23 @@ async fn write_first_records(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<
     wait_until_founded(kv, deadline).await
 }
 
-/// Enables the features of this version, unless a node is older or has failed. `admin status` reports that.
+/// Enables the features that all nodes support, unless one is below level 6 or has failed. `admin status` reports that.
 async fn enable_features(kv: &Kv, deadline: Instant) -> Result<(), Error> {
     // More nodes than the founders may have joined, if this founding is resumed.
     let nodes: Vec<_> = meta::newest(&kv.replicas, deadline).await?.nodes().cloned().collect();
     let give_up = Instant::now() + ADOPTION_TIMEOUT;
-    while let Err(error) = upgrade::check_nodes(&kv.cluster, &nodes).await {
+    loop {
+        let error = match upgrade::check_nodes(&kv.cluster, &nodes, REGIONS_LEVEL).await {
+            // A new cluster has no earlier writes to retry.
+            Ok(level) => return upgrade::enable(kv, level, Timestamp::ZERO, deadline).await,
+            Err(error) => error,
+        };
         if error.reason == Reason::NotEnabled || Instant::now() >= give_up {
             tracing::warn!(%error, "the cluster begins without the features of this version");
             return Ok(());
         }
         sleep(RETRY_INTERVAL).await;
     }
-    upgrade::enable(kv, deadline).await
 }
 
 /// The last record of a founding is the keyspace `default`.
