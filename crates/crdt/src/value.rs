@@ -126,6 +126,27 @@ impl State {
         self.content.elements()
     }
 
+    /// Whether the state has data under the id of a local write which `op` would not have written. Missing data
+    /// proves nothing, because it may have expired or been removed.
+    pub fn contradicts(&self, id: &OperationId, op: &Op) -> bool {
+        if let Content::Plain(stored) = &self.content {
+            let is_same = matches!(op, Op::Put { value } if value == stored);
+            return !is_same && self.version == Some(WriteTime::of_local_write(id));
+        }
+        let added: Vec<_> = match op {
+            Op::Edit(edit) => edit.added().collect(),
+            _ => op.added_element().into_iter().collect(),
+        };
+        self.elements().iter().any(|element| {
+            let index = match element.id.kind {
+                OperationKind::Part(index) => usize::from(index),
+                OperationKind::Local | OperationKind::Log => 0,
+            };
+            let is_own = element.logged.is_none() && element.id.part(0) == id.part(0);
+            is_own && added.get(index) != Some(&(&element.name, &element.value))
+        })
+    }
+
     /// The ids that a write removes, if its node sees this state.
     ///
     /// - A remove, delete or disable: all visible ids of its element, field or key.

@@ -25,6 +25,8 @@ pub(crate) const TOUCHED: u16 = 20;
 pub(crate) const STEP: u16 = 21;
 /// In a finished row that a reader has merged with deltas: its last change, as 8 big-endian bytes. Never stored.
 pub(crate) const CHANGED: u16 = 22;
+/// In an operation: the tag of a request that claims its client id, as 8 big-endian bytes. Since feature level 7.
+pub(crate) const CLAIM: u16 = 23;
 
 /// Data that an operation, a delta or a row may have in addition to its fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -59,6 +61,11 @@ impl Extension {
     /// The fingerprint of a log write, which distinguishes a retry from another write with the same id.
     pub fn fingerprint(fingerprint: u64) -> Self {
         Self::of_number(FINGERPRINT, fingerprint)
+    }
+
+    /// Reserves the client id of a log write for the request with this tag.
+    pub fn claim(tag: u64) -> Self {
+        Self::of_number(CLAIM, tag)
     }
 
     pub(crate) fn touched(time: WriteTime) -> Self {

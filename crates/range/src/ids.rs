@@ -19,6 +19,10 @@
 //!
 //! Forked processes may share a client id and its sequences. So a write counts as a retry only if it also has
 //! the birth and the fingerprint of the stored one.
+//!
+//! An HTTP request *claims* its client id. Its first write in a range stores the request's tag as the fingerprint of
+//! sequence 1, and the range then refuses the new writes of any other request with that client id. So a write cannot
+//! return in another batch under another sequence. An untagged request begins with sequence 1, and so collides too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -169,6 +173,20 @@ impl IdTable {
         }
         self.by_expiry.insert((window.expires_at(), id.client));
         self.dirty.insert(id.client);
+    }
+
+    /// Whether the client id of `id` is free, or belongs to the request with this tag.
+    pub fn may_claim(&self, id: &OperationId, tag: u64) -> bool {
+        matches!(
+            self.look_up(&OperationId { sequence: 1, ..*id }, Some(tag)),
+            Lookup::New | Lookup::Known(_)
+        )
+    }
+
+    /// Reserves the client id of `id` for the request with this tag. [`Self::may_claim`] has allowed it.
+    pub fn claim(&mut self, id: &OperationId, tag: u64) {
+        let unwritten = StoredResult { done: WriteResult::Mismatch { found: None } };
+        self.record(&OperationId { sequence: 1, ..*id }, Some(tag), 1, unwritten);
     }
 
     /// The outcome of a transaction without a record, at the commit timestamp `now`. An id that is no longer accepted

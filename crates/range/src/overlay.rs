@@ -221,6 +221,11 @@ impl Overlay {
         self.by_id.get(id)
     }
 
+    /// Whether a write is new here, and an unfolded write of another request has its client id.
+    pub fn has_rival(&self, id: &OperationId) -> bool {
+        id.rivals().any(|ids| self.by_id.range(ids).next().is_some()) && self.of_id(id).is_none()
+    }
+
     /// The origin timestamp of the first delta of an origin.
     pub fn first_of(&self, origin: NodeId) -> Option<Timestamp> {
         Some(self.by_origin.get(&origin)?.deltas.front()?.origin_ts)

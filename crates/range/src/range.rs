@@ -129,8 +129,13 @@ impl Range {
             Body::Write(write) => &write.operations,
             _ => &[],
         };
-        let known =
-            [extension::TTL, extension::TRANSACTION, extension::FINGERPRINT, extension::STEP];
+        let known = [
+            extension::TTL,
+            extension::TRANSACTION,
+            extension::FINGERPRINT,
+            extension::STEP,
+            extension::CLAIM,
+        ];
         let is_known =
             |of: &Operation| extension::check("operation", &of.extensions, &known).is_ok();
         if !operations.iter().all(is_known) {
@@ -396,6 +401,10 @@ impl Range {
         if !self.meta.span.contains(operation.key.as_bytes()) {
             return Ok(Reply::refused(Refusal::Moved));
         }
+        let claim = extension::number(&operation.extensions, extension::CLAIM);
+        if claim.is_some_and(|tag| !self.ids.may_claim(id, tag)) {
+            return Ok(Reply::refused(Refusal::IdReused));
+        }
         if let Some(holder) = self.holder_against(context, operation, staged)? {
             return Ok(Reply::refused(Refusal::Locked(holder)));
         }
@@ -413,6 +422,9 @@ impl Range {
             // The key's tombstone may have been dropped. The commit timestamps of such tombstones are below
             // the entry's.
             deps.join(&self.meta.gc_deps);
+        }
+        if let Some(tag) = claim {
+            self.ids.claim(id, tag);
         }
         self.ids.record(
             id,

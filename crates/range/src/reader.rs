@@ -265,6 +265,30 @@ impl<'a> Reader<'a> {
         Ok(ids.status(id)?.is_some())
     }
 
+    /// Whether the base shows that another request has written this key with the client id of a local write.
+    pub fn knows_rival(&self, key: &Key, id: &OperationId) -> Result<bool, ApplyError> {
+        for ids in id.rivals() {
+            let is_known = if self.meta.value_type == ValueType::Register {
+                let [start, end] = [&ids.start, &ids.end].map(WriteTime::of_local_write);
+                self.stored(key)?.is_some_and(|row| (start..end).contains(&row.version))
+            } else {
+                let row = |id| key::base::id_key(self.meta.keyspace, key, id);
+                let scan =
+                    Scan { start: row(&ids.start), end: Some(row(&ids.end)), reverse: false };
+                self.view.scan(Column::Base, scan).next().transpose()?.is_some()
+            };
+            if is_known {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the base has data under the id of a local write which its operation would not have written.
+    pub fn contradicts(&self, key: &Key, id: &OperationId, op: &Op) -> Result<bool, ApplyError> {
+        Ok(self.stored(key)?.is_some_and(|row| row.state().contradicts(id, op)))
+    }
+
     /// Plans a sweep of the snapshot's rows at this time, without changing them. A later sweep drops at least
     /// as much.
     pub fn plan_sweep(&self, now: Timestamp, sweep: &Sweep) -> Result<SweepPlan, ApplyError> {

@@ -33,6 +33,7 @@
 //! - `must_fold=2:40`: the writes of node 2 up to 40 must be folded first.
 //! - `birth=`: the id's birth; by default the commit timestamp's time.
 //! - `fingerprint=7`: the hash of the command; by default none.
+//! - `claim=7`: the tag of a request that claims the client id.
 //! - `below=`: the client has its replies to all sequences below this; by default 0.
 //!
 //! An id is `c1/7`: client and sequence. An operation without one gets an id that is never retried, and whose
@@ -447,6 +448,7 @@ impl Script {
                 (_, Some(("fingerprint", hash))) => {
                     extensions.push(Extension::fingerprint(hash.parse()?))
                 }
+                (_, Some(("claim", tag))) => extensions.push(Extension::claim(tag.parse()?)),
                 (_, Some(("below", sequence))) => answered_below = sequence.parse()?,
                 _ => return Err(format!("{text}: unknown argument {word}").into()),
             }

@@ -1,6 +1,7 @@
 //! The id of a write, and the version that orders writes to a register.
 
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -38,7 +39,32 @@ pub struct OperationId {
     pub kind: OperationKind,
 }
 
+/// A tagged sequence has 16 bits of this mark, 37 bits of its request's hash, and its place in the request.
+/// A client that counts its writes never reaches the mark. The layout is part of the stored format.
+const TAG_MARK: u64 = 0x7a67;
+const MARK_SHIFT: u32 = 48;
+const PLACE_BITS: u32 = 11;
+
 impl OperationId {
+    /// The tag for a request that has a client id of its own. Its writes, at most 2,047, have the sequences after the tag.
+    pub fn tag_for(request_hash: u64) -> u64 {
+        (TAG_MARK << MARK_SHIFT) | ((request_hash << PLACE_BITS) % (1 << MARK_SHIFT))
+    }
+
+    /// The [tag](Self::tag_for) of the write's request, if it has one.
+    pub fn tag(&self) -> Option<u64> {
+        (self.sequence >> MARK_SHIFT == TAG_MARK)
+            .then_some(self.sequence >> PLACE_BITS << PLACE_BITS)
+    }
+
+    /// The ids of all other requests with this client id and birth. Empty for an id without a tag.
+    pub fn rivals(&self) -> impl Iterator<Item = Range<Self>> {
+        let at = move |sequence| Self { sequence, ..*self };
+        self.tag()
+            .into_iter()
+            .flat_map(move |tag| [at(0)..at(tag), at(tag + (1 << PLACE_BITS))..at(u64::MAX)])
+    }
+
     /// The id of one element that this write adds among several. It has the write's birth and version, but can be
     /// removed on its own.
     #[must_use]

@@ -67,6 +67,11 @@ fn the_layouts_of_a_transaction_and_of_its_failure_never_change() {
 }
 
 #[test]
+fn the_layout_of_a_claim_never_changes() {
+    assert_eq!(hex_of(&Extension::claim(0x1122_3344_5566_7788)), "17081122334455667788");
+}
+
+#[test]
 fn the_layout_of_a_fingerprint_never_changes() {
     assert_eq!(hex_of(&Extension::fingerprint(0x1122_3344_5566_7788)), "13081122334455667788");
 }

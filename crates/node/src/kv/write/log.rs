@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_directory::REGIONS_LEVEL;
+use latitude_directory::{REGIONS_LEVEL, RETRIES_LEVEL};
 use latitude_probe::InjectedBug;
 use latitude_range::{Extension, Op, Operation as LogOperation, Reader, Refusal};
 use latitude_rpc::pb::v1;
@@ -68,7 +68,7 @@ impl Serving<'_> {
         let written = loop {
             if meets_locks {
                 // Boxed, so that this rare path does not enlarge the future of every command.
-                break Box::pin(self.propose_in_turn(operation(), false)).await?;
+                break Box::pin(self.write_in_turn(operation())).await?;
             }
             let (attempt, deadline) = (self.attempt(id)?, self.give_up_at());
             let proposal =
@@ -192,6 +192,11 @@ impl Serving<'_> {
         {
             extensions.extend(self.request.fingerprint.map(Extension::fingerprint));
         }
+        if let Some(tag) = self.request.id.and_then(|write| write.id.tag())
+            && self.kv.cluster.catalog.current().enabled_level() >= RETRIES_LEVEL
+        {
+            extensions.push(Extension::claim(tag));
+        }
         extensions
     }
 
@@ -224,9 +229,9 @@ impl Serving<'_> {
     }
 }
 
-/// Rejects the write of a client that does not confirm its replies.
+/// Rejects the write of a client that does not confirm its replies. A tag limits its writes by itself.
 pub(super) fn check_unanswered(WriteId { id, answered_below }: WriteId) -> Result<(), Error> {
-    if id.sequence - answered_below > UNANSWERED_MAX {
+    if id.tag().is_none() && id.sequence - answered_below > UNANSWERED_MAX {
         return Err(Error::new(
             Reason::TooManyRequests,
             format!(
