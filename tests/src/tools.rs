@@ -1,8 +1,11 @@
 //! Programs that only some tests need. Without them, plain `cargo test` skips those tests.
 
 use std::env;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+
+use anyhow::{Context, Result, ensure};
 
 /// A set of programs.
 pub struct Tools {
@@ -45,6 +48,35 @@ impl Tools {
         crate::notices::skipped(&format!("needs {}", self.names));
         true
     }
+}
+
+/// Installs `NAME=VERSION` from conda-forge into the cache, and returns the path of its program. Without an installer,
+/// it reports the calling test as skipped.
+///
+/// # Errors
+/// If the installation fails, or if CI has no installer.
+pub fn from_conda(package: &str, program: &str) -> Result<Option<PathBuf>> {
+    let home = || Some(Path::new(&env::var_os("HOME")?).join(".cache"));
+    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
+    let name = package.split_once('=').map_or(package, |(name, _)| name);
+    let prefix = cache.context("HOME is not set")?.join("latitude/tools").join(name);
+    let program = prefix.join(program);
+    for installer in ["micromamba", "conda"] {
+        if program.is_file() {
+            break;
+        }
+        let mut command = Command::new(installer);
+        command.args("create --quiet --yes --override-channels --channel conda-forge".split(' '));
+        if let Ok(output) = command.arg("--prefix").arg(&prefix).arg(package).output() {
+            ensure!(output.status.success(), "cannot install {package}: {output:?}");
+        }
+    }
+    if program.is_file() {
+        return Ok(Some(program));
+    }
+    ensure!(env::var_os("CI").is_none_or(|ci| ci != "true"), "CI needs micromamba or conda");
+    crate::notices::skipped(&format!("needs micromamba or conda to install {name}"));
+    Ok(None)
 }
 
 /// Skips the rest of a test unless the named [`Tools`] are installed.

@@ -1,9 +1,8 @@
 //! Backups in a real S3 server on loopback: SeaweedFS, from conda-forge.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use latitude_testbed::{Bandwidth, Binary, Link, LinkOptions, Process};
 use latitude_tests::eventually;
 use latitude_tests::single::Single;
@@ -19,32 +18,6 @@ const PACKAGE: &str = "seaweedfs=4.18";
 /// The login of the test's own server.
 const KEYS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "test-only")];
-
-/// Installs the server into the cache. Returns `None` if there is no program that can install it.
-fn install() -> Result<Option<PathBuf>> {
-    let home = || Some(Path::new(&std::env::var_os("HOME")?).join(".cache"));
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
-    let prefix = cache.context("HOME is not set")?.join("latitude/tools/seaweedfs");
-    let weed = prefix.join("bin/weed");
-    for installer in ["micromamba", "conda"] {
-        if weed.is_file() {
-            break;
-        }
-        let mut command = Command::new(installer);
-        command.args([
-            "create",
-            "--quiet",
-            "--yes",
-            "--override-channels",
-            "--channel",
-            "conda-forge",
-        ]);
-        if let Ok(output) = command.arg("--prefix").arg(&prefix).arg(PACKAGE).output() {
-            ensure!(output.status.success(), "cannot install {PACKAGE}: {output:?}");
-        }
-    }
-    Ok(weed.is_file().then_some(weed))
-}
 
 /// Starts the server with the bucket `backups`, and all its ports on loopback. Returns its endpoint.
 async fn start(weed: &Path, dir: &Path) -> Result<(Process, String)> {
@@ -83,14 +56,7 @@ async fn start(weed: &Path, dir: &Path) -> Result<(Process, String)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_comes_back_through_a_bucket() -> Result<()> {
-    let Some(weed) = install()? else {
-        ensure!(
-            std::env::var_os("CI").is_none_or(|ci| ci != "true"),
-            "CI needs micromamba or conda"
-        );
-        latitude_tests::notices::skipped("needs micromamba or conda to install an S3 server");
-        return Ok(());
-    };
+    let Some(weed) = latitude_tests::tools::from_conda(PACKAGE, "bin/weed")? else { return Ok(()) };
     with_node("backup-bucket", async |cli, node| {
         let (_server, endpoint) = start(&weed, &cli.dir).await?;
         let with_bucket = |cli: &Cli, secret: &str| {
