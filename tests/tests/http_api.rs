@@ -1,17 +1,24 @@
 //! The HTTP API of real nodes. The commands of `docs/guide/http.md` run too, in `guide.rs`.
 
+mod clients;
 mod histories;
+mod memory;
+mod nginx;
 mod refusals;
+mod retries;
+
+use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use latitude_client::Position;
-use latitude_client::wire::ValueType;
+use latitude_client::wire::{CreateKeyspaceRequest, ValueType};
 use latitude_testbed::EU;
 use latitude_tests::Fixture;
-use latitude_tests::fixture::TIMEOUT;
+use latitude_tests::fixture::{RunDir, TIMEOUT};
+use latitude_tests::single::Single;
 use reqwest::header::HeaderMap;
 use reqwest::{Certificate, Client, RequestBuilder};
 use serde_json::{Value, json};
@@ -37,6 +44,11 @@ impl Api {
             client,
             root: format!("{scheme}://{}/v1", fixture.cluster().node(node).address()),
         })
+    }
+
+    fn at(address: SocketAddr) -> Result<Self> {
+        let client = Client::builder().no_proxy().tls_certs_only(None).timeout(TIMEOUT).build()?;
+        Ok(Self { client, root: format!("http://{address}/v1") })
     }
 
     /// Builds a request from `METHOD PATH [BODY]`.
@@ -69,6 +81,21 @@ impl Api {
         Ok(self.expect(200, line, &[]).await?.json())
     }
 
+    async fn new_key(&self) -> Result<String> {
+        Ok(self.json("POST /ids").await?["id"].as_str().context("no id")?.to_owned())
+    }
+
+    /// Returns the status of each operation.
+    async fn batch(&self, level: &str, operations: &[Value], key: &str) -> Result<Vec<u64>> {
+        let line = format!(
+            "POST /batch?level={level}&timeout=60s {}",
+            json!({ "operations": operations })
+        );
+        let body = self.expect(200, &line, &[("idempotency-key", key)]).await?.json();
+        let results = body["results"].as_array().context("no results")?;
+        Ok(results.iter().filter_map(|result| result["status"].as_u64()).collect())
+    }
+
     /// Reads a watch up to a message that contains `until`. Returns all text, and the last id.
     async fn watch(&self, line: &str, last_id: &str, until: &str) -> Result<(String, String)> {
         let mut response = self.request(line, &[("last-event-id", last_id)])?.send().await?;
@@ -91,6 +118,22 @@ impl Reply {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
+}
+
+/// Starts a cluster of one node, with the keyspaces `counter` and `set`.
+async fn single(dir: &RunDir, flags: &[&str]) -> Result<(Single, Api)> {
+    let node = Single::start(&dir.path().join("store"), Single::free_address()?, flags)?;
+    node.serves().await?;
+    for (name, value_type) in [("counter", ValueType::Counter), ("set", ValueType::Set)] {
+        let request = CreateKeyspaceRequest {
+            name: name.into(),
+            r#type: value_type as i32,
+            ..Default::default()
+        };
+        node.client().admin().create_keyspace(request).await?;
+    }
+    let api = Api::at(node.address())?;
+    Ok((node, api))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,7 +36,8 @@ impl EventStream {
 
     /// The status and the headers of the stream.
     pub fn head() -> Response {
-        let mut head = response::new(StatusCode::OK, "text/event-stream", Bytes::new());
+        let mut head =
+            response::new(StatusCode::OK, "text/event-stream; charset=utf-8", Bytes::new());
         // nginx would otherwise delay the messages.
         response::set(&mut head, "x-accel-buffering", "no");
         head
@@ -57,6 +58,7 @@ impl EventStream {
             let spans = frame.stalled.iter().map(|keys| span(&keys.start, keys.end.as_ref()));
             data["stalled"] = spans.collect();
         }
+        let data = one_line(&data);
         if frame.position.is_empty() && frame.token.is_empty() && frame.events.is_empty() {
             return format!("data: {data}\n\n").into_bytes();
         }
@@ -67,7 +69,11 @@ impl EventStream {
     /// The message that ends a stream.
     pub fn last_message(error: &Error) -> Bytes {
         let (status, body) = response::failure(&error_to_pb(error));
-        format!("event: error\ndata: {}\n\n", with(body, "status", Some(status.as_u16()))).into()
+        format!(
+            "event: error\ndata: {}\n\n",
+            one_line(&with(body, "status", Some(status.as_u16())))
+        )
+        .into()
     }
 
     fn id(&self) -> String {
@@ -76,6 +82,19 @@ impl EventStream {
         id.extend(crc32c::crc32c(&id).to_le_bytes());
         URL_SAFE_NO_PAD.encode(id)
     }
+}
+
+/// Also escapes the characters that JSON allows in a string, but at which Python splits lines.
+fn one_line(data: &Json) -> String {
+    let mut text = data.to_string();
+    for (separator, escape) in
+        [('\u{85}', r"\u0085"), ('\u{2028}', r"\u2028"), ('\u{2029}', r"\u2029")]
+    {
+        if text.contains(separator) {
+            text = text.replace(separator, escape);
+        }
+    }
+    text
 }
 
 /// Makes a watch continue after the message with this `id`.

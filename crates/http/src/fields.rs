@@ -15,6 +15,8 @@ const DEPTH_MAX: usize = 8;
 const VALUES_MAX: usize = 16_384;
 /// The parameters that a query may repeat.
 const LISTS: [&str; 2] = ["accept", "where"];
+/// Windows tools put it before UTF-8.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 const UNITS_MS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
@@ -44,6 +46,7 @@ impl Fields {
     }
 
     pub(crate) fn of_body(body: &[u8]) -> Result<Self> {
+        let body = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
         let fields_sent = check_size(body)?;
         let json = serde_json::from_slice(body)
             .map_err(|error| malformed(format!("the body is not JSON: {error}")))?;
@@ -59,9 +62,9 @@ impl Fields {
         Some(Self { unread, known: Vec::new(), is_query: false })
     }
 
-    /// Fails if a name was not read. Generated clients send an empty list for each list that they do not use.
+    /// Fails if a name was not read. Generated clients send `[]` or `null` for each list that they do not use.
     pub(crate) fn finish(&self) -> Result<()> {
-        let is_unused = |json: &Json| json.as_array().is_some_and(Vec::is_empty);
+        let is_unused = |json: &Json| json.is_null() || json.as_array().is_some_and(Vec::is_empty);
         let Some((name, _)) = self.unread.iter().find(|(_, json)| !is_unused(json)) else {
             return Ok(());
         };
@@ -120,7 +123,9 @@ impl Fields {
 
     pub(crate) fn boolean(&mut self, name: &'static str) -> Result<Option<bool>> {
         match self.is_query {
-            true => self.parsed(name, "true or false", |text| text.parse().ok()),
+            true => {
+                self.parsed(name, "true or false", |text| text.to_ascii_lowercase().parse().ok())
+            }
             false => self.take(name, "true or false", |json| json.as_bool()),
         }
     }
@@ -143,6 +148,10 @@ impl Fields {
         expected: &str,
         convert: impl FnMut(Json) -> Option<T>,
     ) -> Result<Option<Vec<T>>> {
+        // Go encodes an empty list as `null`. Any other `null` is an error, because it could drop a bound or a TTL.
+        if self.unread.get(name).is_some_and(Json::is_null) {
+            self.unread.remove(name);
+        }
         self.take(name, expected, |json| match json {
             Json::Array(items) => items.into_iter().map(convert).collect(),
             _ => None,

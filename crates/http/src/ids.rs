@@ -9,6 +9,10 @@
 //!
 //! A range forgets an id ten minutes after its birth, and refuses it from then on. So a key must contain a time.
 //! The birth of a local write is also its version: with the time of a slow clock, the write would lose to older ones.
+//!
+//! The user and the key give the client id, and a write's place in the request gives its sequence. From feature level 7
+//! on, the sequences begin at a *tag*, which is a hash of all writes of the request. A replica that knows one tag of a
+//! client id refuses all others. So a retry has either the ids of the first attempt, or no effect where that had any.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +21,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use latitude_rpc::OperationClass;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, OPERATION_ID_LIFETIME, Reason, Result, Timestamp};
+use latitude_types::{Error, OPERATION_ID_LIFETIME, OperationId, Reason, Result, Timestamp};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -37,20 +41,35 @@ pub fn issue_key(joined: &v1::Reply, random: u128) -> Response {
     response::with_json(StatusCode::OK, &json!({ "id": key }))
 }
 
-/// Gives each write an id.
+/// Gives each write an id. A key that was born before `tags_since` gets no tag.
 ///
 /// HAZARD: a retry may reach a node of another release, so every release must derive the same ids.
-pub(crate) fn assign(commands: &mut [v1::Command], key: &str, user: &str) -> Result<()> {
+pub(crate) fn assign(
+    commands: &mut [v1::Command],
+    header: &str,
+    user: &str,
+    tags_since: Option<Timestamp>,
+) -> Result<()> {
+    let key = header.trim_matches('"');
     let issued = key.strip_prefix("id-").and_then(leading_number).map(Timestamp);
     let chosen = || Some(Timestamp::from_unix_ms(unix_ms(key)?.saturating_sub(CLOCK_LEAD_MS)));
-    let client = Bytes::copy_from_slice(&Sha256::digest(format!("{user}\0{key}"))[..16]);
-    for (command, sequence) in commands.iter_mut().filter(|command| is_write(command)).zip(1..) {
-        let birth = issued.or_else(chosen).ok_or_else(|| {
-            invalid(
-                "`Idempotency-Key` must contain its time: use UNIX_SECONDS-RANDOM with at least 16 \
-                 random characters, a UUIDv7, or the result of POST /v1/ids",
-            )
-        })?;
+    let writes: Vec<_> = commands.iter_mut().filter(|command| is_write(command)).collect();
+    let Some(first) = writes.first() else { return Ok(()) };
+    let birth = issued.or_else(chosen).ok_or_else(|| {
+        invalid(
+            "`Idempotency-Key` must contain its time: use UNIX_SECONDS-RANDOM with at least 16 \
+             random characters, a UUIDv7, or the result of POST /v1/ids",
+        )
+    })?;
+    let is_level_7 = tags_since.is_some_and(|since| birth >= since);
+    // At level 6, the quotes are part of a key that the client has chosen.
+    let hashed = if is_level_7 || issued.is_some() { key } else { header };
+    let client = Bytes::copy_from_slice(&Sha256::digest(format!("{user}\0{hashed}"))[..16]);
+    // The fingerprint of a single log write already covers its whole request.
+    let is_commit = matches!(first.operation, Some(v1::command::Operation::Commit(_)));
+    let is_one_log_write = writes.len() == 1 && (issued.is_none() || is_commit);
+    let tag = if is_level_7 && !is_one_log_write { tag(&writes) } else { 0 };
+    for (command, sequence) in writes.into_iter().zip(tag + 1..) {
         if issued.is_none() && is_local(command) {
             return Err(invalid(
                 "a causal or eventual write needs an `Idempotency-Key` from POST /v1/ids",
@@ -66,14 +85,29 @@ pub(crate) fn assign(commands: &mut [v1::Command], key: &str, user: &str) -> Res
     Ok(())
 }
 
+/// Hashes the fields that a retry must repeat.
+fn tag(writes: &[&mut v1::Command]) -> u64 {
+    let mut hash = Sha256::new();
+    for write in writes {
+        let keyspace = if write.keyspace.is_empty() { "default" } else { &write.keyspace };
+        let mut bytes = format!("{keyspace}\0{}\0", write.ttl_ms.unwrap_or(0)).into_bytes();
+        if let Some(operation) = &write.operation {
+            operation.encode(&mut bytes);
+        }
+        hash.update(bytes);
+    }
+    let first_bytes = hash.finalize()[..8].try_into().expect("the hash has 32 bytes");
+    OperationId::tag_for(u64::from_be_bytes(first_bytes))
+}
+
 /// The time in a key that the client has chosen.
 fn unix_ms(key: &str) -> Option<u64> {
-    match key.trim_matches('"').split('-').collect::<Vec<_>>()[..] {
+    match key.split('-').collect::<Vec<_>>()[..] {
         [high, low, version, _, _] if (high.len(), low.len()) == (8, 4) => {
             let time = u64::from_str_radix(&format!("{high}{low}"), 16).ok();
             time.filter(|_| version.starts_with('7'))
         }
-        [seconds, ..] if seconds.len() == 10 => Some(leading_number(key.trim_matches('"'))? * 1000),
+        [seconds, ..] if seconds.len() == 10 => Some(leading_number(key)? * 1000),
         _ => None,
     }
 }
@@ -122,12 +156,13 @@ impl RecentKeys {
             self.writes -= oldest.remove();
         }
         let log_writes = commands.iter().filter(|command| !is_local(command));
-        let last = log_writes.rev().find_map(|command| command.id.as_ref());
+        let mut ids = log_writes.filter_map(|command| command.id.as_ref());
         // The node refuses an id from the far future, which would never expire here.
-        let Some(id) = last.filter(|id| Timestamp(id.birth) < now.plus_ms(LIFETIME_MS)) else {
+        let Some(id) = ids.next().filter(|id| Timestamp(id.birth) < now.plus_ms(LIFETIME_MS))
+        else {
             return Ok(None);
         };
-        let (key, writes) = ((id.birth, id.client.clone()), id.sequence as usize);
+        let (key, writes) = ((id.birth, id.client.clone()), 1 + ids.count());
         let counted = self.by_key.get(&key).copied().unwrap_or(0);
         if writes <= counted {
             return Ok(None);

@@ -10,6 +10,9 @@ use latitude_types::{Timestamp, WriteTime};
 use serde_json::{Value as Json, json};
 use time::{Duration, OffsetDateTime};
 
+/// JavaScript reads integers exactly up to this size.
+const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
+
 /// An object of byte strings. One that is not UTF-8 gets the suffix `_base64`.
 pub(crate) fn object(fields: &[(&str, Option<&Bytes>)]) -> Json {
     let mut object = json!({});
@@ -26,6 +29,17 @@ pub(crate) fn object(fields: &[(&str, Option<&Bytes>)]) -> Json {
 pub(crate) fn with(mut object: Json, name: &str, value: Option<impl Into<Json>>) -> Json {
     if let Some(value) = value {
         object[name] = value.into();
+    }
+    object
+}
+
+/// Like [`with`]. An integer that JavaScript would round is repeated as a string, in `NAME_text`.
+pub(crate) fn with_exact(object: Json, name: &str, value: Option<impl Into<Json>>) -> Json {
+    let mut object = with(object, name, value);
+    if let Some(large) =
+        object[name].as_i64().filter(|number| number.unsigned_abs() > SAFE_INTEGER_MAX)
+    {
+        object[format!("{name}_text")] = large.to_string().into();
     }
     object
 }
@@ -54,7 +68,7 @@ pub(crate) fn entry(
     if let Some(typed) = typed.and_then(|typed| typed.value.as_ref()) {
         let (name, value) = typed_value(typed);
         entry["type"] = name.into();
-        entry["value"] = value;
+        entry = with_exact(entry, "value", Some(value));
         if let Value::Siblings(siblings) = typed {
             entry["context"] = STANDARD.encode(&siblings.context).into();
         }
@@ -108,11 +122,11 @@ pub(crate) fn page(page: &v1::ScanResult, keys_only: bool) -> Json {
 
 fn aggregate(totals: &v1::Aggregate) -> Json {
     let ranked = |ranked: &v1::Ranked| {
-        with(object(&[("key", Some(&ranked.key))]), "value", number(ranked.number.as_ref()))
+        with_exact(object(&[("key", Some(&ranked.key))]), "value", number(ranked.number.as_ref()))
     };
     let mut json = json!({ "count": totals.count });
     for (name, figure) in [("sum", &totals.sum), ("min", &totals.min), ("max", &totals.max)] {
-        json = with(json, name, number(figure.as_ref()));
+        json = with_exact(json, name, number(figure.as_ref()));
     }
     let top: Vec<_> = totals.top.iter().map(ranked).collect();
     with(json, "top", (!top.is_empty()).then_some(top))

@@ -7,6 +7,8 @@
 //!
 //! Nothing here does I/O, reads a clock or knows how a command is served. `openapi.json` describes the routes.
 
+mod chunks;
+mod etags;
 mod events;
 mod fields;
 mod guard;
@@ -18,6 +20,7 @@ mod response;
 #[cfg(test)]
 mod tests;
 
+pub use chunks::Chunks;
 pub use events::EventStream;
 pub use guard::{HEAD_LEN_MAX, check_head, check_local};
 pub use ids::{RecentKeys, issue_key};
@@ -30,6 +33,8 @@ pub const ROOT: &str = "/v1";
 /// The path of the API's description, which needs no credentials.
 pub const OPENAPI_PATH: &str = "/v1/openapi.json";
 
+/// The header that makes the retry of a write safe.
+pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// The header with the session token, in requests and responses.
 const SESSION: &str = "latitude-session";
 

@@ -97,6 +97,19 @@ pub(crate) fn put_or_delete(
     Ok(Operation::CompareAndSet(v1::CompareAndSet { key, expected, new_value: value }))
 }
 
+/// A put or a delete of an existing key. Only a transaction can have that condition.
+pub(crate) fn if_exists(
+    fields: &mut Fields,
+    key: Bytes,
+    value: Option<Bytes>,
+) -> Result<Operation> {
+    let write =
+        into_commit_write(put_or_delete(fields, key.clone(), value, None)?, String::new(), None)?;
+    let condition = Some(v1::Condition { key, expected: Some(condition::Expected::Exists(true)) });
+    let conditions = vec![v1::CommitCondition { condition, ..Default::default() }];
+    Ok(Operation::Commit(v1::Commit { conditions, writes: vec![write] }))
+}
+
 fn expectation(fields: &mut Fields) -> Result<condition::Expected> {
     use condition::Expected::{Changed, Exists, Value, Version};
     let version = fields.parsed("version", "a version, such as 7.0@n1#0", WriteTime::parse)?;
@@ -126,10 +139,18 @@ pub(crate) fn commit(body: &mut Fields) -> Result<Operation> {
 }
 
 fn commit_write(item: &mut Fields) -> Result<v1::CommitWrite> {
-    use transact_write::Operation as Write;
     let keyspace = item.text("keyspace")?.unwrap_or_default();
     let (key, ttl_ms) = (item.required_bytes("key")?, item.duration_ms("ttl")?);
-    let operation = Some(match on_key(item, key, ttl_ms)? {
+    into_commit_write(on_key(item, key, ttl_ms)?, keyspace, ttl_ms)
+}
+
+fn into_commit_write(
+    operation: Operation,
+    keyspace: String,
+    ttl_ms: Option<u64>,
+) -> Result<v1::CommitWrite> {
+    use transact_write::Operation as Write;
+    let operation = Some(match operation {
         Operation::Put(put) => Write::Put(put),
         Operation::Delete(delete) => Write::Delete(delete),
         Operation::CounterAdd(add) => Write::CounterAdd(add),

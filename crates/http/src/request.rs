@@ -5,14 +5,19 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use latitude_rpc::pb::v1::{self, command::Operation, condition::Expected};
 use latitude_rpc::{COMMANDS_MAX, ToWire};
-use latitude_types::{Error, Level, Reason, Result, WriteTime};
+use latitude_types::{Error, Level, Reason, Result, Timestamp};
 
+use crate::etags::Etags;
 use crate::fields::{Fields, from_base64, unescape};
 use crate::response::Shape;
-use crate::{Format, OPENAPI_PATH, Refusal, SESSION, events, ids, invalid, operation};
+use crate::{
+    Format, IDEMPOTENCY_KEY, OPENAPI_PATH, Refusal, SESSION, events, ids, invalid, operation,
+};
 
 /// The length of the fields of a `traceparent` that the node reads.
 const TRACEPARENT_LEN: usize = 55;
+/// Each ETag in the `If-Match` of a write costs one write.
+const ETAGS_MAX: usize = 8;
 const LEVELS: &str = "strict, sequential, causal or eventual";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,18 +58,24 @@ pub enum Call {
 }
 
 impl Call {
-    /// Translates the request of a user.
+    /// Translates the request of a user. Idempotency keys that were born from `tags_since` on get the ids of feature
+    /// level 7.
     ///
     /// # Errors
     /// If any part of it is unknown or malformed.
-    pub fn parse(head: &Parts, body: Bytes, user: &str) -> Result<Self, Refusal> {
+    pub fn parse(
+        head: &Parts,
+        body: Bytes,
+        user: &str,
+        tags_since: Option<Timestamp>,
+    ) -> Result<Self, Refusal> {
         let mut request = Request::new(head, body)?;
         let mut call = request.call()?;
         request.query.finish()?;
         if let Self::Commands(commands, _) = &mut call
-            && let Some(key) = header(head, "idempotency-key")?
+            && let Some(key) = header(head, IDEMPOTENCY_KEY)?
         {
-            ids::assign(commands, key, user)?;
+            ids::assign(commands, key, user, tags_since)?;
         }
         Ok(call)
     }
@@ -94,6 +105,7 @@ impl<'a> Request<'a> {
         if !methods.split(", ").any(|method| method == head.method.as_str()) {
             return Err(Refusal::wrong_method(methods));
         }
+        check_whole(head)?;
         check_content(head, &body)?;
         let (mut query, mut key) = (Fields::of_query(query)?, Bytes::from(unescape(key)?));
         if has_key && route == Route::Key {
@@ -107,9 +119,12 @@ impl<'a> Request<'a> {
     }
 
     fn call(&mut self) -> Result<Call> {
-        let expected = self.precondition()?;
+        let alternatives = self.precondition()?;
         let (command, shape) = match self.route {
-            Route::Key => self.on_key(expected)?,
+            Route::Key if matches!(self.head.method, Method::PUT | Method::DELETE) => {
+                return self.put_or_delete(alternatives);
+            }
+            Route::Key => self.on_key()?,
             Route::Scan => {
                 let keys_only = self.query.is_set("keys_only")?;
                 let operation = Some(operation::scan(&mut self.query, keys_only)?);
@@ -131,24 +146,36 @@ impl<'a> Request<'a> {
         Ok(Call::Commands(commands, format))
     }
 
-    fn on_key(&mut self, expected: Option<Expected>) -> Result<(v1::Command, Shape)> {
+    /// One write for each alternative. At most one of them applies, because it gives the key a new version.
+    fn put_or_delete(&mut self, alternatives: Vec<Option<Expected>>) -> Result<Call> {
+        let options = self.options()?;
+        let value = (self.head.method == Method::PUT).then(|| self.body.clone());
+        let mut commands = Vec::new();
+        for expected in alternatives {
+            let (query, key, value) = (&mut self.query, self.key.clone(), value.clone());
+            let operation = Some(match expected {
+                Some(Expected::Exists(true)) => operation::if_exists(query, key, value)?,
+                _ => operation::put_or_delete(query, key, value, expected)?,
+            });
+            commands.push(v1::Command { operation, ..options.clone() });
+        }
+        let shape = if value.is_some() { Shape::Stored } else { Shape::Object };
+        let format = Format::new(shape, &commands);
+        Ok(Call::Commands(commands, format))
+    }
+
+    fn on_key(&mut self) -> Result<(v1::Command, Shape)> {
         let (mut command, key) = (self.options()?, self.key.clone());
         let (operation, shape) = match self.head.method {
-            Method::PUT => {
-                let value = Some(self.body.clone());
-                (operation::put_or_delete(&mut self.query, key, value, expected)?, Shape::Stored)
-            }
-            Method::DELETE => {
-                (operation::put_or_delete(&mut self.query, key, None, expected)?, Shape::Object)
-            }
             Method::POST => {
                 let mut body = self.json()?;
                 command.ttl_ms = body.duration_ms("ttl")?.or(command.ttl_ms);
                 (operation::on_key(&mut body, key, command.ttl_ms)?, Shape::Object)
             }
             _ => {
-                let cached = header(self.head, "if-none-match")?.map(str::to_owned);
-                (Operation::Get(v1::Get { key }), Shape::Value { cached })
+                let cached = header(self.head, "if-none-match")?.map(Etags::parse);
+                let required = header(self.head, "if-match")?.map(Etags::parse);
+                (Operation::Get(v1::Get { key }), Shape::Value { required, cached })
             }
         };
         command.operation = Some(operation);
@@ -255,19 +282,32 @@ impl<'a> Request<'a> {
         Fields::of_body(if self.body.is_empty() { b"{}".as_slice() } else { &self.body[..] })
     }
 
-    /// The condition of a write. A condition that would have no effect is an error.
-    fn precondition(&self) -> Result<Option<Expected>> {
+    /// The conditions of a write, one of which must hold. A condition that would have no effect is an error.
+    fn precondition(&self) -> Result<Vec<Option<Expected>>> {
         let is_write = matches!(self.head.method, Method::PUT | Method::DELETE);
-        match (header(self.head, "if-match")?, header(self.head, "if-none-match")?) {
-            (None, None) => Ok(None),
-            (None, Some(_)) if self.head.method.is_safe() => Ok(None),
-            (None, Some("*")) if is_write => Ok(Some(Expected::Exists(false))),
-            (Some(tag), None) if is_write => match WriteTime::parse(tag.trim_matches('"')) {
-                Some(version) => Ok(Some(Expected::Version(version.to_wire()))),
-                None => Err(invalid("`If-Match` must be one ETag, such as \"7.0@n1#0\"")),
-            },
+        let is_read = self.head.method.is_safe();
+        let required = header(self.head, "if-match")?.map(Etags::parse);
+        match (required, header(self.head, "if-none-match")?) {
+            (None, None) => Ok(vec![None]),
+            (required, _) if is_read && (required.is_none() || self.route == Route::Key) => {
+                Ok(vec![None])
+            }
+            (None, Some("*")) if is_write => Ok(vec![Some(Expected::Exists(false))]),
+            (Some(Etags::Any), None) if is_write => Ok(vec![Some(Expected::Exists(true))]),
+            (Some(Etags::Versions(versions)), None) if is_write => {
+                if !(1..=ETAGS_MAX).contains(&versions.len()) {
+                    return Err(invalid(format!(
+                        "`If-Match` must be `*`, one ETag such as \"7.0@n1#0\", or a list of up to {ETAGS_MAX}"
+                    )));
+                }
+                Ok(versions
+                    .iter()
+                    .map(|version| Some(Expected::Version(version.to_wire())))
+                    .collect())
+            }
             _ => Err(invalid(
-                "only PUT and DELETE take a condition: either `If-Match` or `If-None-Match: *`",
+                "only GET, PUT and DELETE of a key take a condition, and a write takes either `If-Match` or \
+                 `If-None-Match: *`",
             )),
         }
     }
@@ -284,6 +324,19 @@ fn match_path<'a>(pattern: &str, path: &'a str, has_key: bool) -> Option<(&'a st
         None => (after.is_empty() || has_key).then_some((rest, "")),
     };
     parts.filter(|(keyspace, _)| !keyspace.is_empty())
+}
+
+/// Refuses a body that is only a part of the value, or that is still encoded.
+fn check_whole(head: &Parts) -> Result<()> {
+    if head.headers.contains_key("content-range") {
+        return Err(invalid("`Content-Range` is not supported: send the whole value"));
+    }
+    // The HTTP library removes the last coding, which must be `chunked`, and ignores the others.
+    let codings = header(head, "transfer-encoding")?.unwrap_or_default();
+    if codings.rsplit(',').skip(1).any(|coding| !coding.trim().eq_ignore_ascii_case("identity")) {
+        return Err(invalid("`Transfer-Encoding` must be `chunked` alone"));
+    }
+    Ok(())
 }
 
 fn check_content(head: &Parts, body: &[u8]) -> Result<(), Refusal> {

@@ -4,16 +4,20 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
-use latitude_rpc::error_to_pb;
 use latitude_rpc::pb::v1::{self, command::Operation, commit_result::Failed, reply};
-use latitude_types::{Error, Kind, Reason};
+use latitude_rpc::{FromWire, error_to_pb};
+use latitude_types::{Error, Kind, Reason, WriteTime};
 use serde_json::{Value as Json, json};
 
-use crate::json::{self, with, with_version};
+use crate::chunks::{self, Chunks};
+use crate::etags::Etags;
+use crate::json::{self, with, with_exact, with_version};
 use crate::{SESSION, invalid};
 
 const JSON: &str = "application/json";
 const CONDITION_FAILED: &str = "CONDITION_FAILED";
+const KEY_REUSED: &str = "another request has used this `Idempotency-Key`: to retry that request, send it whole \
+                          and unchanged; for other writes, use a new key";
 /// With these, a browser neither renders nor stores a response, and passes it to no page.
 const BROWSER_HEADERS: [(&str, &str); 4] = [
     ("x-content-type-options", "nosniff"),
@@ -65,13 +69,15 @@ pub struct Format {
     shape: Shape,
     /// The key of each command, or all keys of a `GetMany`.
     keys: Vec<Bytes>,
+    wants_receipts: bool,
 }
 
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Shape {
-    /// The `GET` of a key, with its `If-None-Match`.
+    /// The `GET` of a key, with its `If-Match` and its `If-None-Match`.
     Value {
-        cached: Option<String>,
+        required: Option<Etags>,
+        cached: Option<Etags>,
     },
     /// The `PUT` of a key.
     Stored,
@@ -91,60 +97,85 @@ impl Format {
                 other => keys.push(other.first_key().cloned().unwrap_or_default()),
             }
         }
-        Self { shape, keys }
+        let wants_receipts =
+            commands.iter().any(|command| command.receipt() != v1::ReceiptDetail::None);
+        Self { shape, keys, wants_receipts }
     }
 
     /// Builds the response from one reply for each command. `token` covers all replies, and `has_registers` tells
-    /// the type of the first command's keyspace.
-    pub fn response(&self, replies: &[v1::Reply], token: &[u8], has_registers: bool) -> Response {
-        let mut response = match replies {
-            [reply] if self.shape != Shape::Batch => self.single(reply, has_registers),
-            _ => {
-                let results = replies.iter().enumerate().map(|(index, reply)| {
-                    let (status, body) = self.result(reply, index);
-                    let body = with(body, "status", Some(status.as_u16()));
-                    with(body, "receipt", reply.receipt.as_ref().map(json::receipt))
-                });
-                listed(results)
-            }
+    /// the type of the first command's keyspace. The body of a long list continues in the chunks.
+    pub fn response(
+        self,
+        replies: Vec<v1::Reply>,
+        token: &[u8],
+        has_registers: bool,
+    ) -> (Response, Option<Chunks>) {
+        let (mut response, rest) = match self.shape {
+            Shape::Batch => listed(replies.into_iter().enumerate().map(move |(index, reply)| {
+                let (status, body) = self.result(&reply, index);
+                with(with(body, "status", Some(status.as_u16())), "receipt", self.receipt(&reply))
+            })),
+            _ => self.single(decisive(replies), has_registers),
         };
         if !token.is_empty() {
             set(&mut response, SESSION, &STANDARD.encode(token));
         }
-        response
+        (response, rest)
     }
 
-    fn single(&self, reply: &v1::Reply, has_registers: bool) -> Response {
-        let mut response = match (&self.shape, &reply.result) {
-            (Shape::Value { cached }, Some(reply::Result::Get(got))) if got.value.is_some() => {
-                register(got, cached.as_deref())
-            }
-            (_, Some(reply::Result::GetMany(many))) => {
-                let results = self.keys.iter().zip(&many.results).map(|(key, got)| {
+    fn single(self, reply: v1::Reply, has_registers: bool) -> (Response, Option<Chunks>) {
+        let receipt = self.receipt(&reply);
+        let (mut response, rest) = match reply.result {
+            Some(reply::Result::GetMany(many)) => {
+                listed(self.keys.into_iter().zip(many.results).map(|(key, got)| {
                     // A causal or eventual read has no `changed`, and 0 would mean an absent key.
                     let is_known = got.changed != 0 || got.version.is_none();
                     let changed = is_known.then(|| json::timestamp(got.changed));
-                    with(json::got(Some(key), got), "changed", changed)
-                });
-                listed(results)
+                    with(json::got(Some(&key), &got), "changed", changed)
+                }))
             }
-            _ => {
-                let (status, body) = self.result(reply, 0);
-                let mut response = with_json(status, &body);
-                // In other types, a late write can change the value and keep the version.
-                if let Some(version) = body["version"].as_str()
-                    && has_registers
-                    && self.shape == Shape::Stored
-                {
-                    set(&mut response, "etag", &format!("\"{version}\""));
-                }
-                response
-            }
+            _ => (self.whole(&reply, has_registers), None),
         };
-        if let Some(receipt) = &reply.receipt {
-            set(&mut response, "latitude-receipt", &json::receipt(receipt).to_string());
+        if let Some(receipt) = receipt {
+            set(&mut response, "latitude-receipt", &receipt.to_string());
+        }
+        (response, rest)
+    }
+
+    fn whole(&self, reply: &v1::Reply, has_registers: bool) -> Response {
+        if let (Shape::Value { required, cached }, Some(reply::Result::Get(got))) =
+            (&self.shape, &reply.result)
+            && let Some(version) = &got.version
+        {
+            let etag = WriteTime::from_wire(version).ok().filter(|_| got.value.is_some());
+            if required.as_ref().is_some_and(|etags| !etags.matches(etag)) {
+                let body = with_version(json!({}), Some(version));
+                let body = with_error(
+                    body,
+                    CONDITION_FAILED,
+                    "NOT_APPLIED",
+                    "the key has no ETag of `If-Match`",
+                );
+                return with_json(StatusCode::PRECONDITION_FAILED, &body);
+            }
+            if got.value.is_some() {
+                return register(got, cached.as_ref().is_some_and(|etags| etags.matches(etag)));
+            }
+        }
+        let (status, body) = self.result(reply, 0);
+        let mut response = with_json(status, &body);
+        // In other types, a late write can change the value and keep the version.
+        if let Some(version) = body["version"].as_str()
+            && has_registers
+            && self.shape == Shape::Stored
+        {
+            set(&mut response, "etag", &format!("\"{version}\""));
         }
         response
+    }
+
+    fn receipt(&self, reply: &v1::Reply) -> Option<Json> {
+        reply.receipt.as_ref().filter(|_| self.wants_receipts).map(json::receipt)
     }
 
     /// The status and the body for the reply to the command at `index`.
@@ -165,7 +196,7 @@ impl Format {
             }
             Some(Wire::Write(write)) => written(&write.version),
             Some(Wire::CompareAndSet(cas)) => written(&cas.version),
-            Some(Wire::CounterAdd(add)) => with(written(&add.version), "sum", add.sum),
+            Some(Wire::CounterAdd(add)) => with_exact(written(&add.version), "sum", add.sum),
             Some(Wire::Edit(v1::EditResult { version, existed })) => {
                 with(written(version), "existed", (!existed.is_empty()).then(|| existed.clone()))
             }
@@ -196,6 +227,17 @@ impl Format {
     }
 }
 
+/// The reply that stands for all alternatives of a conditional write. Its condition has failed only if all theirs have.
+fn decisive(replies: Vec<v1::Reply>) -> v1::Reply {
+    let rank = |reply: &v1::Reply| match &reply.result {
+        Some(reply::Result::Error(error)) if error.outcome() != v1::Outcome::NotApplied => 1,
+        Some(reply::Result::Error(_)) => 2,
+        Some(result) if unmet(result).is_none() => 0,
+        _ => 3,
+    };
+    replies.into_iter().min_by_key(rank).unwrap_or_default()
+}
+
 /// The status, reason and message for a result that gRPC reports without an error.
 fn unmet(result: &reply::Result) -> Option<(StatusCode, &'static str, &'static str)> {
     use reply::Result as Wire;
@@ -220,12 +262,9 @@ fn unmet(result: &reply::Result) -> Option<(StatusCode, &'static str, &'static s
     }
 }
 
-/// The bytes of a register, unless `cached` lists their version.
-fn register(got: &v1::GetResult, cached: Option<&str>) -> Response {
+/// The bytes of a register, unless the client has them.
+fn register(got: &v1::GetResult, is_cached: bool) -> Response {
     let version = json::version(got.version.as_ref()).unwrap_or_default();
-    let mut tags = cached.into_iter().flat_map(|list| list.split(',')).map(str::trim);
-    let is_cached =
-        tags.any(|tag| tag == "*" || tag.trim_start_matches("W/").trim_matches('"') == version);
     let (status, body) = match is_cached {
         true => (StatusCode::NOT_MODIFIED, Bytes::new()),
         false => (StatusCode::OK, got.value.clone().unwrap_or_default()),
@@ -268,7 +307,8 @@ pub(crate) fn failure(error: &v1::Error) -> (StatusCode, Json) {
         (_, Kind::Internal) => StatusCode::INTERNAL_SERVER_ERROR,
     };
     let outcome = if is_known { "NOT_APPLIED" } else { "UNKNOWN" };
-    let body = with_error(json!({}), &error.reason, outcome, &error.message);
+    let message = if reason == Reason::IdReused { KEY_REUSED } else { &error.message };
+    let body = with_error(json!({}), &error.reason, outcome, message);
     (status, with(body, "retry_after_ms", Some(error.retry_after_ms).filter(|ms| *ms > 0)))
 }
 
@@ -279,14 +319,11 @@ fn with_error(mut body: Json, reason: &str, outcome: &str, message: &str) -> Jso
     body
 }
 
-/// Encodes one result at a time, because a tree of values is many times larger than its text.
-fn listed(results: impl Iterator<Item = Json>) -> Response {
-    let mut body = String::from("{\"results\":[");
-    for (index, result) in results.enumerate() {
-        body += if index == 0 { "" } else { "," };
-        body += &result.to_string();
-    }
-    new(StatusCode::OK, JSON, (body + "]}\n").into())
+fn listed(
+    results: impl ExactSizeIterator<Item = Json> + Send + 'static,
+) -> (Response, Option<Chunks>) {
+    let (first, rest) = chunks::list(results);
+    (new(StatusCode::OK, JSON, first), rest)
 }
 
 /// A JSON response. An error also gets its headers.

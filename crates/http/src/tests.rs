@@ -1,3 +1,5 @@
+mod retries;
+
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -27,7 +29,7 @@ fn head(text: &str) -> Parts {
 }
 
 fn commands(text: &str, body: &str, user: &str) -> Vec<v1::Command> {
-    match Call::parse(&head(text), body.to_owned().into(), user) {
+    match Call::parse(&head(text), body.to_owned().into(), user, None) {
         Ok(Call::Commands(commands, _)) => commands,
         other => panic!("{text}: {other:?}"),
     }
@@ -65,7 +67,14 @@ fn a_bad_request_gets_its_status_and_cause() {
     let (deep, wide) = ("[".repeat(100_000), format!("[{}0]", "0,".repeat(100_000)));
     let long = format!("{PUT}\nname: {}", "x".repeat(HEAD_LEN_MAX));
     let uuid_v4 = format!("{PUT}\nidempotency-key: 12345678-1234-4234-8234-123456789012");
+    let etags = format!("{PUT}\nif-match: {}", ["7.0@n1#0"; 9].join(","));
     for (text, body, status, cause) in [
+        (etags.as_str(), "", 400, "up to 8"),
+        ("GET /v1/kv/a\nif-match: *", "", 400, "of a key"),
+        ("PUT /v1/kv/a/k\ncontent-range: bytes 6-9/10", "6789", 400, "whole value"),
+        ("PUT /v1/kv/a/k\ntransfer-encoding: gzip, chunked", "", 400, "alone"),
+        ("PUT /v1/kv/a/k\ntransfer-encoding: gzip\ntransfer-encoding: chunked", "", 400, "once"),
+        (POST, r#"{"add":1,"least":null}"#, 400, "integer"),
         ("GET /v1/kv/a/k?levl=causal", "", 400, "unknown parameter `levl`"),
         ("GET /v1/kv/a/k?level=causal&level=strict", "", 400, "twice"),
         ("GET /v1/kv/a/100%", "", 400, "%25"),
@@ -95,7 +104,8 @@ fn a_bad_request_gets_its_status_and_cause() {
         (POST, wide.as_str(), 413, "values"),
     ] {
         let head = head(text);
-        let call = check_head(&head).and_then(|()| Call::parse(&head, body.to_owned().into(), ""));
+        let call =
+            check_head(&head).and_then(|()| Call::parse(&head, body.to_owned().into(), "", None));
         let response = call.expect_err(text).into_response();
         let has_cause = String::from_utf8_lossy(response.body()).contains(cause);
         assert!(response.status().as_u16() == status && has_cause, "{cause}: {response:?}");
@@ -107,6 +117,43 @@ fn empty_lists_beside_an_operation_are_ignored() {
     for operation in [r#""add":1"#, r#""insert":["a"]"#] {
         let generated = format!(r#"{{{operation},"remove":[],"part":[]}}"#);
         assert_eq!(commands(POST, &generated, ""), commands(POST, &format!("{{{operation}}}"), ""));
+    }
+}
+
+#[test]
+fn the_notations_of_other_languages_are_accepted() {
+    let commit = POST.replace("kv/a/k", "commit");
+    assert_eq!(commands(&commit, "\u{feff}{\"conditions\":null}", ""), commands(&commit, "{}", ""));
+    assert_eq!(commands(POST, r#"{"add":1,"part":null}"#, ""), commands(POST, r#"{"add":1}"#, ""));
+    let scan = |flag| commands(&format!("GET /v1/kv/a?reverse={flag}"), "", "");
+    assert_eq!([scan("True"), scan("False")], [scan("true"), scan("false")]);
+}
+
+#[test]
+fn an_event_names_its_charset_and_has_no_unicode_line_breaks() {
+    let value = "\u{85}\\\u{2028}\u{2029}";
+    let event =
+        v1::Event { kind: v1::EventKind::Put.into(), value: value.into(), ..Default::default() };
+    let frame = v1::WatchFrame { events: vec![event], ..Default::default() };
+    let message = String::from_utf8(EventStream::new(&Default::default()).message(&frame)).unwrap();
+    let data: Json =
+        serde_json::from_str(&message.lines().next().unwrap()["data:".len()..]).unwrap();
+    assert!(message.is_ascii() && data["events"][0]["value"] == value, "{message}");
+    assert_eq!(EventStream::head().headers()["content-type"], "text/event-stream; charset=utf-8");
+}
+
+#[test]
+fn a_list_of_etags_reports_a_failed_condition_only_if_no_write_can_have_applied() {
+    use v1::reply::Result::{CompareAndSet, Error as Failed};
+    let cas = |applied| CompareAndSet(v1::CompareAndSetResult { applied, version: None });
+    let shed = Failed(error_to_pb(&Error::new(Reason::TooManyRequests, "")));
+    let unknown = Failed(error_to_pb(&Error::unknown(Reason::DeadlineExceeded, "")));
+    let mut replies = Vec::new();
+    for (result, status) in [(cas(false), 412), (shed, 429), (unknown, 504), (cas(true), 200)] {
+        replies.push(v1::Reply { result: Some(result), ..Default::default() });
+        let (response, _) =
+            Format::new(response::Shape::Stored, &[]).response(replies.clone(), &[], true);
+        assert_eq!(response.status().as_u16(), status);
     }
 }
 
@@ -170,8 +217,10 @@ fn the_openapi_file_has_exactly_the_routes_and_only_known_parameters() {
             for reference in lists.into_iter().flatten().flatten() {
                 let parameter = file.pointer(&reference["$ref"].as_str().unwrap()[1..]).unwrap();
                 let name = parameter["name"].as_str().unwrap();
+                // A generated Java client would send the address of an array.
+                assert_ne!(parameter["schema"]["format"], "byte", "{name}");
                 let text = format!("{method} {url}?{name}=\ncontent-type: application/json");
-                let call = format!("{:?}", Call::parse(&head(&text), Bytes::new(), ""));
+                let call = format!("{:?}", Call::parse(&head(&text), Bytes::new(), "", None));
                 assert!(parameter["in"] != "query" || !call.contains("unknown"), "{text}: {call}");
             }
         }

@@ -129,8 +129,17 @@ impl Unsent {
 
     /// Reserves memory for the reply to a command. `None` if the budget does not allow it.
     pub(crate) fn reserve(self: &Arc<Self>, command: &v1::Command) -> Option<Held> {
+        self.reserve_at_least(command, 0)
+    }
+
+    /// Like [`Self::reserve`], with a lower bound for the estimate of a read.
+    pub(crate) fn reserve_at_least(
+        self: &Arc<Self>,
+        command: &v1::Command,
+        bytes: usize,
+    ) -> Option<Held> {
         let Some(expected) = self.expected(command) else { return Some(self.hold(0)) };
-        let expected = expected.0.load(Ordering::Relaxed);
+        let expected = expected.0.load(Ordering::Relaxed).max(bytes);
         let has_room = match self.held.load(Ordering::Relaxed) {
             0 => !self.budget.is_exhausted(),
             held => held + expected <= self.budget.max.saturating_sub(self.budget.held()) / 2,

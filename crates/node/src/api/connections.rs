@@ -29,7 +29,6 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
-use tonic::transport::server::Connected;
 
 pub(crate) use self::activity::Activity;
 use crate::api::backpressure::{ReplyBudget, Unsent};
@@ -161,17 +160,14 @@ impl Connections {
     }
 
     /// The stream of accepted connections. It continues after a failed `accept`.
-    pub(crate) fn accept(
-        self: &Arc<Self>,
-        incoming: Incoming,
-    ) -> BoxStream<'static, io::Result<GuardedIo>> {
+    pub(crate) fn accept(self: &Arc<Self>, incoming: Incoming) -> BoxStream<'static, GuardedIo> {
         let state = (Arc::clone(self), incoming);
         futures::stream::unfold(state, |(connections, mut incoming)| async move {
             loop {
                 match incoming.next().await? {
                     Ok(connection) => {
                         if let Some(guarded) = connections.admit(connection) {
-                            return Some((Ok(guarded), (connections, incoming)));
+                            return Some((guarded, (connections, incoming)));
                         }
                     }
                     Err(error) if is_connection_error(&error) => {}
@@ -274,6 +270,10 @@ pub(crate) struct GuardedIo {
 }
 
 impl GuardedIo {
+    pub(super) fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
     /// Resolves with an error when the connection must close.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         self.connection.0.reader.register(cx.waker());
@@ -361,14 +361,6 @@ impl AsyncWrite for GuardedIo {
 
     fn is_write_vectored(&self) -> bool {
         self.io.is_write_vectored()
-    }
-}
-
-impl Connected for GuardedIo {
-    type ConnectInfo = Connection;
-
-    fn connect_info(&self) -> Connection {
-        self.connection.clone()
     }
 }
 

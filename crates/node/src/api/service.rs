@@ -1,5 +1,6 @@
 //! The gRPC services of a node, and the server that runs them beside the HTTP paths.
 
+mod batch;
 mod data;
 mod exchange;
 mod forwarded;
@@ -9,6 +10,7 @@ mod middleware;
 mod operators;
 mod parts;
 mod peers;
+mod server;
 mod slots;
 mod stream;
 mod watch;
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::middleware::{from_fn_with_state, map_response, map_response_with_state};
-use latitude_rpc::net::{self, Incoming};
+use latitude_rpc::net::Incoming;
 use latitude_rpc::pb::peer::peer_server::PeerServer;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::admin_server::AdminServer;
@@ -27,14 +29,12 @@ use latitude_rpc::{FILE_DESCRIPTOR_SET, MESSAGE_LEN_MAX, status_from_error};
 use latitude_types::Error;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
-use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
 use crate::api::backpressure::{Held, Unsent};
 use crate::api::connections::{Connection, Connections, STUCK_INTERVAL};
 use crate::api::gateway::Gateway;
 use crate::api::metrics::Exporter;
-use crate::api::watches::CONNECTION_WATCHES_MAX;
 use crate::api::{console, http, readiness};
 use crate::auth::Auth;
 use crate::auth::access::Principal;
@@ -47,9 +47,6 @@ use crate::host::Host;
 use crate::host::ports::Console;
 use crate::host::tasks::spawn_detached;
 use crate::replica::Replicas;
-
-/// The concurrent calls of one connection, in addition to its watches.
-const CALLS_MAX: usize = 1024;
 
 /// The layers that the handlers call.
 pub(crate) struct Services {
@@ -80,25 +77,11 @@ impl Services {
             stopped.await;
             watches.close_before_stop();
         };
-        let server = Server::builder()
-            .accept_http1(true)
-            .max_concurrent_streams((CALLS_MAX + CONNECTION_WATCHES_MAX) as u32)
-            // A log entry arrives in one frame, and so leaves with one system call.
-            .max_frame_size(256 << 10)
-            .initial_stream_window_size(16 << 20)
-            .initial_connection_window_size(32 << 20)
-            // Above the limit of the HTTP API, which explains its refusal.
-            .http2_max_header_list_size(2 * latitude_http::HEAD_LEN_MAX as u32)
-            .http2_max_pending_accept_reset_streams(Some(64))
-            .http2_keepalive_interval(Some(net::KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(net::KEEPALIVE_TIMEOUT))
-            .add_routes(self.routes(console)?)
-            .serve_with_incoming_shutdown(self.connections.accept(incoming), stopped);
-        Ok(spawn_detached("server", async move {
-            if let Err(error) = server.await {
-                host.tasks.fail(format!("the server stopped: {error}"));
-            }
-        }))
+        let routes = self.routes(console)?;
+        Ok(spawn_detached(
+            "server",
+            server::serve(self.connections.accept(incoming), routes, stopped),
+        ))
     }
 
     /// The health of the cluster, from reports that are at most `age_max` old. `None` if this node cannot judge it.
@@ -115,7 +98,7 @@ impl Services {
     fn routes(
         self: &Arc<Self>,
         console: Option<Console>,
-    ) -> Result<Routes, tonic_reflection::server::Error> {
+    ) -> Result<axum::Router, tonic_reflection::server::Error> {
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
@@ -145,7 +128,7 @@ impl Services {
         if let Some(build) = console {
             routes = console::add(routes.clone(), build(guarded(routes)), &self.host);
         }
-        Ok(guarded(http_api::add(routes, self)).into())
+        Ok(guarded(http_api::add(routes, self)))
     }
 }
 

@@ -55,11 +55,7 @@ pub(crate) fn fit_batch(replies: Vec<v1::Reply>) -> Vec<v1::Reply> {
     if replies.iter().map(len).sum::<usize>() <= MESSAGE_LEN_MAX {
         return replies;
     }
-    let message = format!(
-        "the replies to the batch exceed the message limit of {MESSAGE_LEN_MAX} bytes: retry this read in a \
-         smaller batch"
-    );
-    let no_room = Error::new(Reason::BatchTooLarge, message);
+    let no_room = batch_is_full();
     let least = |reply: &v1::Reply| {
         if is_read(reply) { len(&refused(reply, &no_room)) } else { len(reply) }
     };
@@ -75,9 +71,18 @@ pub(crate) fn fit_batch(replies: Vec<v1::Reply>) -> Vec<v1::Reply> {
     replies.into_iter().map(fit).collect()
 }
 
-fn is_read(reply: &v1::Reply) -> bool {
-    use reply::Result::{Get, GetMany, Scan};
-    matches!(reply.result, Some(Get(_) | GetMany(_) | Scan(_)))
+/// The error for a read that does not fit into the reply to its batch.
+pub(crate) fn batch_is_full() -> Error {
+    let message = format!(
+        "the replies to the batch exceed the message limit of {MESSAGE_LEN_MAX} bytes: retry this read in a \
+         smaller batch"
+    );
+    Error::new(Reason::BatchTooLarge, message)
+}
+
+pub(crate) fn is_read(reply: &v1::Reply) -> bool {
+    use reply::Result::{Get, GetMany, GetPart, Scan};
+    matches!(reply.result, Some(Get(_) | GetMany(_) | GetPart(_) | Scan(_)))
 }
 
 /// Replaces a reply with an error. The client's session does not advance.

@@ -14,14 +14,16 @@ use prost::Message as _;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Services, connection, holding, principal, slots, status, stream, unsent, watch};
+use super::{
+    Services, batch, connection, holding, principal, slots, status, stream, unsent, watch,
+};
 use crate::admin::locate;
 use crate::api::backpressure::{Held, Unsent};
 use crate::api::gateway::Gateway;
 use crate::api::http::parse_timeout;
 use crate::auth::access::Principal;
 use crate::host::Host;
-use crate::host::frames::{fit_batch, fit_reply, refused};
+use crate::host::frames::{fit_reply, refused};
 use crate::host::metrics::shedding::Cause;
 
 /// The maximum encoded size of a batch.
@@ -63,17 +65,10 @@ impl Latitude for Services {
             );
             return Err(status(Error::new(Reason::BatchTooLarge, message)));
         }
-        // Commands of a batch do not wait for the reply budget: they would wait for each other.
-        let replies = batch
-            .commands
-            .into_iter()
-            .map(|command| execute(&self.gateway, &principal, command, unsent.hold(0)));
-        let (replies, held): (Vec<_>, Vec<_>) =
-            futures::future::join_all(replies).await.into_iter().unzip();
-        let reply = v1::BatchReply { replies: fit_batch(replies) };
-        drop(held);
-        let held = unsent.hold(reply.encoded_len());
-        Ok(holding(reply, held))
+        let (replies, held) =
+            batch::execute(&self.gateway, &principal, &unsent, batch.commands, Instant::now())
+                .await;
+        Ok(holding(v1::BatchReply { replies }, held))
     }
 
     type StreamStream = BoxStream<'static, Result<v1::ReplyFrame, Status>>;

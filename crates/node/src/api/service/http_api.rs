@@ -1,33 +1,40 @@
 //! Serves the HTTP API. [`latitude_http`] translates, and the commands and watches take the path of those of gRPC.
 
 mod body;
+mod shed_writes;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
+use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, Version};
 use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
-use futures::future::join_all;
-use latitude_http::{Call, Format, OPENAPI_PATH, ROOT, RecentKeys, Refusal};
+use futures::stream;
+use latitude_http::{
+    Call, Chunks, Format, IDEMPOTENCY_KEY, OPENAPI_PATH, ROOT, RecentKeys, Refusal,
+};
 use latitude_range::ValueType;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Reason};
+use latitude_types::{Error, Reason, Timestamp};
 use parking_lot::Mutex;
 use rand::RngExt;
+use tokio::time::Instant;
 
 use self::body::Bodies;
 use super::data::{execute, reserve_reply};
-use super::{Services, watch};
+use super::{Services, batch, watch};
+use crate::api::backpressure::{Held, Unsent};
 use crate::api::connections::Connection;
 use crate::api::host_names::HostNames;
 use crate::auth::access::Principal;
 use crate::auth::access_log;
-use crate::host::frames::fit_batch;
+use crate::kv::lookup;
+use crate::kv::request::timeout_of;
 
 /// The most log writes with an idempotency key that a node accepts in ten minutes.
 const KEYED_WRITES_MAX: u64 = 200_000;
@@ -65,16 +72,17 @@ impl HttpApi {
         let (connection, principal) =
             sender.ok_or_else(|| Error::new(Reason::Internal, "the request has no connection"))?;
         self.check_sender(&head, principal)?;
-        if head.version < Version::HTTP_2 {
-            connection.expect_no_pings();
-        }
         // A client without credentials gets no memory for a body.
         let body = if head.uri.path() == OPENAPI_PATH { Body::empty() } else { body };
-        let (body, _held) = self.bodies.read(body).await?;
+        let (body, _held) = self.bodies.read(body, head.version).await?;
+        let tags_since = match head.headers.contains_key(IDEMPOTENCY_KEY) {
+            true => Box::pin(self.tags_since()).await?,
+            false => None,
+        };
         // Boxed, so that a request allocates only the future of its own kind.
-        let response = match Call::parse(&head, body, principal.name())? {
+        let response = match Call::parse(&head, body, principal.name(), tags_since)? {
             Call::Commands(commands, format) => {
-                Box::pin(self.run(connection, principal, commands, &format)).await?
+                return Ok(Box::pin(self.run(connection, principal, commands, format)).await?);
             }
             Call::NewKey(join) => Box::pin(self.new_key(connection, principal, *join)).await?,
             Call::OpenApi => latitude_http::openapi(),
@@ -108,18 +116,29 @@ impl HttpApi {
         access_log::call(&self.services.auth, principal, ROOT, Some(error));
     }
 
+    /// A node that has not read the directory yet waits for it, or it would derive other ids than its peers.
+    async fn tags_since(&self) -> Result<Option<Timestamp>, Error> {
+        let Services { host, cluster, control, replicas, .. } = &*self.services;
+        if cluster.catalog.current().keyspaces().next().is_none() {
+            control.wait_briefly().await;
+            control.get()?;
+            let until = || Instant::now() + host.config.limits.default_timeout;
+            lookup::keyspace_until(replicas, lookup::DEFAULT, None, until).await?;
+        }
+        Ok(cluster.catalog.current().retries_since())
+    }
+
     /// Executes one command, or a batch.
     async fn run(
         &self,
         connection: &Connection,
         principal: &Principal,
         mut commands: Vec<v1::Command>,
-        format: &Format,
-    ) -> Result<latitude_http::Response, Error> {
+        format: Format,
+    ) -> Result<Response, Error> {
         let Services { host, cluster, gateway, .. } = &*self.services;
         let unsent = connection.unsent();
-        // Commands of a batch do not wait for the reply budget: they would wait for each other.
-        let mut reserved = match &mut commands[..] {
+        let reserved = match &mut commands[..] {
             [command] => Some(reserve_reply(host, unsent, command).await?),
             _ => None,
         };
@@ -128,11 +147,13 @@ impl HttpApi {
             false => None,
         };
         let (keyspace, sent_token) = (commands[0].keyspace.clone(), commands[0].token.clone());
-        let running = commands.into_iter().map(|command| {
-            execute(gateway, principal, command, reserved.take().unwrap_or_else(|| unsent.hold(0)))
-        });
-        let (replies, _held): (Vec<_>, Vec<_>) = join_all(running).await.into_iter().unzip();
-        let replies = fit_batch(replies);
+        let (replies, held) = match reserved {
+            Some(reserved) => {
+                let (reply, held) = execute(gateway, principal, commands.remove(0), reserved).await;
+                (vec![reply], held)
+            }
+            None => self.run_batch(principal, unsent, commands).await,
+        };
         if let Some(id) = new_key {
             self.keys.lock().settle(id, &replies);
         }
@@ -141,10 +162,37 @@ impl HttpApi {
         let has_registers = directory
             .keyspace(&keyspace, None)
             .is_ok_and(|record| record.value_type == ValueType::Register);
-        let mut response = format.response(&replies, &token, has_registers);
-        let held = Arc::new(unsent.hold(response.body().len()));
-        response.extensions_mut().insert(held);
-        Ok(response)
+        let (mut response, rest) = format.response(replies, &token, has_registers);
+        let encoded = Arc::new(unsent.hold(response.body().len()));
+        response.extensions_mut().insert(encoded);
+        Ok(match rest {
+            Some(rest) => response.map(|first| streamed(first, rest, held)),
+            // A body of known length would get `Content-Length: 0`, which a cache could copy to its stored value.
+            None if response.status() == StatusCode::NOT_MODIFIED => {
+                response.map(|_| Body::from_stream(stream::empty::<Result<Bytes, Infallible>>()))
+            }
+            None => response.map(Body::from),
+        })
+    }
+
+    async fn run_batch(
+        &self,
+        principal: &Principal,
+        unsent: &Arc<Unsent>,
+        commands: Vec<v1::Command>,
+    ) -> (Vec<v1::Reply>, Held) {
+        let (Services { host, gateway, .. }, arrived) = (&*self.services, Instant::now());
+        let run = |commands| batch::execute(gateway, principal, unsent, commands, arrived);
+        if commands.iter().all(|command| command.id.is_none()) {
+            return run(commands).await;
+        }
+        let (mut replies, held) = run(commands.clone()).await;
+        // The last write gets the other half of the timeout.
+        let give_up = arrived + timeout_of(&commands[0], host.config.limits.default_timeout) / 2;
+        let random: u16 = host.random.lock().random();
+        let run_writes = |writes| async move { run(writes).await.0 };
+        shed_writes::repeat(&commands, &mut replies, give_up, random.into(), run_writes).await;
+        (replies, held)
     }
 
     fn joined_token(&self, replies: &[v1::Reply]) -> Option<Bytes> {
@@ -166,4 +214,12 @@ impl HttpApi {
         let (joined, _) = execute(gateway, principal, join, connection.unsent().hold(0)).await;
         Ok(latitude_http::issue_key(&joined, host.random.lock().random()))
     }
+}
+
+/// A body that keeps its replies in the budget until it has encoded the last one.
+fn streamed(first: Bytes, rest: Chunks, replies: Held) -> Body {
+    Body::from_stream(stream::iter([first].into_iter().chain(rest).map(move |chunk| {
+        let _held = &replies;
+        Ok::<_, Infallible>(chunk)
+    })))
 }

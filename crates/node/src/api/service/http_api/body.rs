@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Version};
 use bytes::Bytes;
 use futures::StreamExt;
 use latitude_http::Refusal;
@@ -30,14 +30,24 @@ impl Bodies {
         Self { memory: Arc::new(Unsent::new(Arc::clone(budget))), bytes_max: budget.max() / 4 }
     }
 
-    /// Reads a body. Only bytes that have arrived take memory, whatever length the client announces.
-    pub(super) async fn read(&self, body: Body) -> Result<(Bytes, Held), Refusal> {
+    /// Reads a complete body. Only bytes that have arrived take memory, whatever length the client announces.
+    pub(super) async fn read(
+        &self,
+        body: Body,
+        version: Version,
+    ) -> Result<(Bytes, Held), Refusal> {
         check_len(body.size_hint().lower() as usize)?;
         let (mut chunks, deadline) = (body.into_data_stream(), Instant::now() + TIME_MAX);
         let (mut bytes, mut held) = (Vec::new(), self.memory.hold(0));
         loop {
             let next = timeout_at(deadline.min(Instant::now() + PAUSE_MAX), chunks.next()).await;
             let Some(chunk) = next.map_err(|_| too_slow())? else {
+                // The HTTP library also ends a body without an error if its stream is reset with NO_ERROR.
+                // In HTTP/1, it reports every early end.
+                if version >= Version::HTTP_2 && !chunks.is_end_stream() {
+                    let message = "the client aborted the request before the end of its body";
+                    return Err(Error::new(Reason::Malformed, message).into());
+                }
                 return Ok((bytes.into_boxed_slice().into(), held));
             };
             let chunk = chunk.map_err(|error| {
@@ -87,7 +97,8 @@ mod tests {
                 Ok::<_, Error>(vec![0_u8; chunk_len])
             });
             let began = Instant::now();
-            let refusal = bodies.read(Body::from_stream(chunks)).await.unwrap_err();
+            let refusal =
+                bodies.read(Body::from_stream(chunks), Version::HTTP_11).await.unwrap_err();
             (refusal.into_response().status().as_u16(), began.elapsed().as_secs())
         };
         assert_eq!(refusal(1 << 20, 0).await, (413, 0));
@@ -95,8 +106,8 @@ mod tests {
         assert_eq!(refusal(1, 4).await, (408, 30));
         assert_eq!(budget.held(), 0);
 
-        let _large = bodies.read(vec![0_u8; 1 << 20].into()).await.unwrap();
+        let _large = bodies.read(vec![0_u8; 1 << 20].into(), Version::HTTP_11).await.unwrap();
         assert_eq!(refusal(SMALL_LEN, 0).await, (429, 0));
-        assert!(bodies.read("small".into()).await.is_ok());
+        assert!(bodies.read("small".into(), Version::HTTP_2).await.is_ok());
     }
 }

@@ -1,0 +1,111 @@
+//! The ids of batches, against the id tables of ranges.
+
+use std::collections::BTreeSet;
+
+use latitude_range::{IdTable, Lookup, StoredResult, WriteResult};
+use latitude_rpc::pb::v1;
+use latitude_types::{ClientId, OperationId, OperationKind, Timestamp};
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::{KEY, POST, head};
+use crate::Call;
+
+/// The ids for a batch that adds 1 to each of these counters.
+fn ids(counters: &[usize], key: &str, tags_since: Option<Timestamp>) -> Vec<OperationId> {
+    let adds: Vec<_> =
+        counters.iter().map(|counter| json!({ "key": counter.to_string(), "add": 1 })).collect();
+    let head = head(&format!("{}\nidempotency-key: {key}", POST.replace("kv/a/k", "batch")));
+    let call = Call::parse(&head, json!({ "operations": adds }).to_string().into(), "", tags_since);
+    let Ok(Call::Commands(commands, _)) = call else { panic!("{call:?}") };
+    let convert = |id: v1::OperationId| OperationId {
+        birth: Timestamp(id.birth),
+        client: ClientId(id.client[..].try_into().unwrap()),
+        sequence: id.sequence,
+        kind: OperationKind::Log,
+    };
+    commands.into_iter().filter_map(|command| command.id).map(convert).collect()
+}
+
+/// Four counters in two ranges.
+#[derive(Default)]
+struct Counters {
+    ranges: [IdTable; 2],
+    sums: [usize; 4],
+}
+
+impl Counters {
+    /// Returns whether the add is confirmed.
+    fn add(&mut self, counter: usize, id: &OperationId) -> bool {
+        let (table, fingerprint) = (&mut self.ranges[counter % 2], Some(counter as u64));
+        match (table.look_up(id, fingerprint), id.tag()) {
+            (Lookup::Known(_), _) => return true,
+            (Lookup::New, None) => {}
+            (Lookup::New, Some(tag)) if table.may_claim(id, tag) => table.claim(id, tag),
+            _ => return false,
+        }
+        table.record(
+            id,
+            fingerprint,
+            1,
+            StoredResult { done: WriteResult::Mismatch { found: None } },
+        );
+        self.sums[counter] += 1;
+        true
+    }
+}
+
+proptest! {
+    /// After each attempt, the client sends the whole batch, the unconfirmed rest, or all in reverse order.
+    #[test]
+    fn retries_of_a_shed_batch_neither_double_nor_drop_a_write(
+        batch in prop::collection::vec(0..4_usize, 1..8),
+        attempts in prop::collection::vec((any::<[bool; 8]>(), any::<[bool; 8]>(), 0..3), 1..6),
+    ) {
+        let (mut counters, mut confirmed) = (Counters::default(), BTreeSet::new());
+        let mut sent: Vec<_> = (0..batch.len()).collect();
+        let mut was_changed = false;
+        for (is_shed, is_reply_lost, next) in attempts {
+            let request: Vec<_> = sent.iter().map(|place| batch[*place]).collect();
+            was_changed |= request != batch;
+            for (place, id) in sent.iter().zip(ids(&request, KEY, Some(Timestamp::ZERO))) {
+                if !is_shed[*place] {
+                    let is_confirmed = counters.add(batch[*place], &id);
+                    prop_assert!(is_confirmed || was_changed);
+                    confirmed.extend((is_confirmed && !is_reply_lost[*place]).then_some(*place));
+                }
+            }
+            for (counter, sum) in counters.sums.iter().enumerate() {
+                let least = confirmed.iter().filter(|place| batch[**place] == counter).count();
+                let most = batch.iter().filter(|added| **added == counter).count();
+                prop_assert!((least..=most).contains(sum), "{least} <= {sum} <= {most}");
+            }
+            sent = (0..batch.len()).collect();
+            match next {
+                0 if confirmed.len() < batch.len() => sent.retain(|place| !confirmed.contains(place)),
+                // A palindrome is the same request.
+                1 if !batch.iter().eq(batch.iter().rev()) => sent.reverse(),
+                _ => {}
+            }
+        }
+    }
+}
+
+#[test]
+fn only_a_key_that_is_born_after_the_upgrade_gets_a_tag() {
+    let released = ids(&[0, 1], KEY, None);
+    assert_eq!([released[0].sequence, released[1].sequence], [1, 2]);
+    let birth = released[0].birth;
+    assert_eq!(ids(&[0, 1], KEY, Some(Timestamp(birth.0 + 1))), released);
+    // Every later release must derive this sequence too.
+    assert_eq!(ids(&[0, 1], KEY, Some(birth))[1].sequence, 0x7a67_baef_58d6_b002);
+    assert_eq!(ids(&[0], KEY, Some(birth)), released[..1]);
+}
+
+#[test]
+fn quotes_are_part_of_a_key_only_where_a_release_has_hashed_them() {
+    let ignores_quotes =
+        |key: &str, since| ids(&[0], key, since) == ids(&[0], &format!("\"{key}\""), since);
+    assert!(ignores_quotes(KEY, Some(Timestamp::ZERO)) && !ignores_quotes(KEY, None));
+    assert!(ignores_quotes("id-7-0123456789abcdef", None));
+}

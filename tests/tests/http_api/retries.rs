@@ -1,0 +1,110 @@
+//! An `Idempotency-Key` neither doubles nor drops a write.
+
+use anyhow::{Result, ensure};
+use latitude_client::wire::{self, ValueType, command::Operation};
+use latitude_tests::fixture::RunDir;
+use latitude_tests::raw::{self, Raw};
+use latitude_tests::{Fixture, eventually};
+use serde_json::json;
+
+use super::{Api, single};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_node_refuses_a_changed_batch_and_confirms_the_whole_one() -> Result<()> {
+    let fixture = Fixture::start("http-retries", |builder| builder.without_wan()).await?;
+    for name in ["orders", "balance"] {
+        fixture.keyspace_of(name, 1, ValueType::Counter).await?;
+    }
+    let (first, second) = (Api::new(&fixture, 0, None)?, Api::new(&fixture, 1, None)?);
+    for level in ["strict", "causal"] {
+        let add = |keyspace: &str| json!({ "keyspace": keyspace, "key": level, "add": 1 });
+        let (whole, key) = (["orders", "balance", "balance"].map(add), first.new_key().await?);
+        let complete_at = async |api: &Api| {
+            ensure!(api.batch(level, &whole, &key).await? == [200; 3]);
+            for (keyspace, sum) in [("orders", 1), ("balance", 2)] {
+                let entry =
+                    second.json(&format!("GET /kv/{keyspace}/{level}?level={level}")).await?;
+                ensure!(entry["value"] == sum, "{entry}");
+            }
+            Ok(())
+        };
+        eventually("the batch is complete", async || complete_at(&first).await).await?;
+        for changed in [&whole[1..], &whole[2..], &["balance", "balance", "orders"].map(add)] {
+            let statuses = second.batch(level, changed, &key).await?;
+            ensure!(statuses == vec![422; changed.len()], "{changed:?}: {statuses:?}");
+        }
+        complete_at(&second).await?;
+    }
+    fixture.passed();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_with_more_writes_than_slots_completes() -> Result<()> {
+    let dir = RunDir::new("http-shed")?;
+    let (node, api) = single(&dir, &["--max-requests-in-flight", "64"]).await?;
+    let adds = vec![json!({ "keyspace": "counter", "key": "k", "add": 1 }); 1024];
+    let key = api.new_key().await?;
+    for _ in 0..2 {
+        ensure!(api.batch("strict", &adds, &key).await? == [200; 1024]);
+        ensure!(api.json("GET /kv/counter/k").await?["value"] == 1024);
+    }
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_local_write_with_a_used_key_is_refused_before_and_after_the_fold() -> Result<()> {
+    let dir = RunDir::new("http-reused")?;
+    let (node, api) = single(&dir, &[]).await?;
+    for (keyspace, write, other) in [
+        ("default", r#"{"put":"bike"}"#, r#"{"put":"tent"}"#),
+        ("counter", r#"{"add":1}"#, r#"{"add":2}"#),
+        ("set", r#"{"insert":["a"]}"#, r#"{"remove":["a"]}"#),
+    ] {
+        let key = api.new_key().await?;
+        for _ in 0..2 {
+            for (status, body) in [(200, write), (422, other)] {
+                let line = format!("POST /kv/{keyspace}/k?level=causal {body}");
+                api.expect(status, &line, &[("idempotency-key", &key)]).await?;
+            }
+            let read = format!("GET /kv/{keyspace}/k?level=strict");
+            eventually("the write is folded", async || api.json(&read).await).await?;
+        }
+    }
+
+    // An id without a tag, as from gRPC or at feature level 6.
+    let mut client = Raw::to(node.address())?.client();
+    let birth = client.hello(wire::HelloRequest::default()).await?.into_inner().clock;
+    let id =
+        wire::OperationId { birth, client: vec![7; 16].into(), sequence: 1, answered_below: 1 };
+    let insert = |element: &'static str| {
+        Operation::Edit(wire::Edit {
+            key: "raw".into(),
+            add: vec!["x".into(), element.into()],
+            ..Default::default()
+        })
+    };
+    for (keyspace, write, other) in
+        [("default", raw::put("raw", "a"), raw::put("raw", "b")), ("set", insert("a"), insert("b"))]
+    {
+        let command = |operation| wire::Command {
+            id: Some(id.clone()),
+            level: wire::Level::Causal as i32,
+            ..raw::command(keyspace, operation)
+        };
+        client.execute(command(write.clone())).await?;
+        let read = format!("GET /kv/{keyspace}/raw?level=strict");
+        eventually("the write is folded", async || api.json(&read).await).await?;
+        client.execute(command(write)).await?;
+        let reused = client.execute(command(other)).await;
+        ensure!(
+            reused.is_err_and(|status| status.message().contains("has used its id")),
+            "{keyspace}"
+        );
+    }
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}
