@@ -48,7 +48,9 @@ pub(crate) async fn list(
         for total in kv.streams.unfolded_of(handle.id()) {
             let (held_back, by) = held_back(kv, handle, total.origin, total.first);
             let origin = origins.iter().find(|origin| origin.node == total.origin);
+            let holder = kv.streams.stopping_transaction(handle.id(), total.origin, Timestamp::MAX);
             deltas.push(v1::UnfoldedDeltas {
+                transaction: holder.map(|id| id.to_string()).unwrap_or_default(),
                 folded: origin.map_or(0, |origin| origin.folded.0),
                 held_back_by: by.into_iter().map(|node| node.0).collect(),
                 ..row(&handle.record, &total, held_back)

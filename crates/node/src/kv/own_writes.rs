@@ -2,6 +2,7 @@
 //! folded before it, unless the base is known to have them. An operation without a session sees the local
 //! writes of the node that received it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consistency::Token;
@@ -76,7 +77,7 @@ impl Serving<'_> {
             };
             match timeout_at(deadline, folded).await {
                 Ok(folded) => folded?,
-                Err(_) => return Err(not_folded(missing)),
+                Err(_) => return Err(self.not_folded(missing, needed)),
             }
         }
     }
@@ -98,19 +99,33 @@ impl Serving<'_> {
 
     /// The error for a fold that is late. It names an origin that is behind.
     pub(super) fn not_folded_error(&self, needed: &OriginTimestamps) -> Error {
-        let origins = self.handle.group.origins();
-        let origins = origins.borrow();
+        let origins = Arc::clone(&self.handle.group.origins().borrow());
         let behind =
             origins.iter().find(|origin| origin.folded < origin.capped(needed.of(origin.node)));
-        not_folded(behind.map(|origin| origin.node).unwrap_or_default())
+        self.not_folded(behind.map(|origin| origin.node).unwrap_or_default(), needed)
     }
-}
 
-/// The error for an operation whose session has local writes that have not reached the leader.
-pub(crate) fn not_folded(origin: NodeId) -> Error {
-    let message = format!(
-        "the operation depends on this session's local writes at {origin}, which have not \
-         reached the range's leader or wait for a transaction: retry when {origin} is reachable, or begin a new session"
-    );
-    Error::new(Reason::NotFolded, message)
+    /// The error for an operation whose session has local writes at `origin` that the leader cannot fold.
+    fn not_folded(&self, origin: NodeId, needed: &OriginTimestamps) -> Error {
+        let message = self.explain_stopped_fold(needed).unwrap_or_else(|| {
+            format!(
+                "the operation depends on this session's local writes at {origin}, which have not \
+                 reached the range's leader: retry when {origin} is reachable, or begin a new session"
+            )
+        });
+        Error::new(Reason::NotFolded, message)
+    }
+
+    /// An error message that names the transaction, if a lock stops the fold up to `needed`.
+    pub(super) fn explain_stopped_fold(&self, needed: &OriginTimestamps) -> Option<String> {
+        let (range, origins) =
+            (self.handle.id(), Arc::clone(&self.handle.group.origins().borrow()));
+        origins.iter().map(|origin| origin.node).find_map(|origin| {
+            let id = self.kv.streams.stopping_transaction(range, origin, needed.of(origin))?;
+            Some(format!(
+                "the operation depends on local writes at {origin}, whose fold waits for a lock of transaction \
+                 {id} in range {range}: retry, and see `latitude admin transactions` if that lasts"
+            ))
+        })
+    }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use latitude_range::Locks;
-use latitude_types::{NodeId, RangeId, Timestamp};
+use latitude_types::{NodeId, OperationId, RangeId, Timestamp};
 
 use super::{State, Streams};
 
@@ -34,6 +34,23 @@ impl Streams {
             // The folder may continue.
             self.notify();
         }
+    }
+
+    /// The transaction with the first lock that stops a fold of an origin's deltas up to `needed`.
+    pub(crate) fn stopping_transaction(
+        &self,
+        range: RangeId,
+        origin: NodeId,
+        needed: Timestamp,
+    ) -> Option<OperationId> {
+        let mut state = self.state();
+        let State { locks, overlays, .. } = &mut *state;
+        let (locks, overlay) = (locks.get(&range)?, overlays.get_mut(&range)?);
+        let stops = locks.keys().filter_map(|key| {
+            let first = overlay.first_with_key(origin, std::iter::once(key))?;
+            Some((first, locks.on(key.as_bytes()).first()?.id))
+        });
+        stops.min().filter(|(first, _)| *first <= needed).map(|(_, id)| id)
     }
 
     /// The origins whose folds in a range wait at a lock.

@@ -81,6 +81,9 @@ pub fn why_unfolded(of: &UnfoldedDeltas) -> String {
     let nodes: Vec<_> = of.held_back_by.iter().map(|node| NodeId(*node).to_string()).collect();
     let nodes = nodes.join(", ");
     match of.held_back() {
+        HeldBack::BeingFolded | HeldBack::AtLeader if !of.transaction.is_empty() => {
+            format!("waits for transaction {}", of.transaction)
+        }
         HeldBack::Unspecified => "-".into(),
         HeldBack::ReplicaClosed => "unknown: the replica is not open".into(),
         HeldBack::BeingFolded => "being folded".into(),
@@ -106,6 +109,7 @@ pub fn deltas_json((node, of): &(NodeId, UnfoldedDeltas)) -> Json {
         "folded": of.folded,
         "held_back": of.held_back().as_str_name(),
         "held_back_by": of.held_back_by,
+        "transaction": (!of.transaction.is_empty()).then_some(&of.transaction),
     })
 }
 
@@ -137,5 +141,11 @@ mod tests {
         );
         assert!(table.lines().any(|line| line.ends_with("at the leader n2")), "{table}");
         assert_eq!(deltas_json(&rows[0])["held_back"], "HELD_BACK_NO_LEADER");
+
+        let locked =
+            rows.map(|(node, row)| (node, UnfoldedDeltas { transaction: "T".into(), ..row }));
+        assert_eq!(why_unfolded(&locked[0].1), "no leader: n1, n2 unreachable");
+        assert_eq!(why_unfolded(&locked[1].1), "waits for transaction T");
+        assert_eq!(deltas_json(&locked[1])["transaction"], "T");
     }
 }

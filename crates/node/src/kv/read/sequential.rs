@@ -171,7 +171,8 @@ impl Serving<'_> {
             SequentialRead::Serve { .. } => {}
             SequentialRead::Behind { up_to } => {
                 let message = format!(
-                    "the replica is only current up to {up_to}, but the session is at {session_ts}"
+                    "the replica is only current up to {}, but the session is at {}",
+                    up_to.time, session_ts.time
                 );
                 return Ok(Err(Shortfall { reason: Reason::ReplicaBehind, message }));
             }
@@ -185,9 +186,10 @@ impl Serving<'_> {
             }
         }
         if let Some(origin) = self.own_unfolded(reader).filter(|_| !without_own) {
-            let message = format!(
-                "this session's local writes at {origin} are not in this replica's log yet"
-            );
+            let stopped = session.and_then(|session| self.explain_stopped_fold(session.own()));
+            let message = stopped.unwrap_or_else(|| {
+                format!("this session's local writes at {origin} are not in this replica's log yet")
+            });
             return Ok(Err(Shortfall { reason: Reason::NotFolded, message }));
         }
         let staleness_ms = staleness.map(|bound| bound.as_micros().div_ceil(1000) as u64);

@@ -189,6 +189,12 @@ impl<'a> Search<'a> {
             self.unanswered.remove(&at);
         }
         self.unknown |= self.request.operation.is_write() && error.may_have_applied();
+        // The deadline usually interrupts the last of the retries for a fold. Only the earlier error has the cause.
+        if error.reason == Reason::DeadlineExceeded
+            && let Some(last) = self.last_error.take_if(|last| last.reason == Reason::NotFolded)
+        {
+            return Err(self.final_error(Error { leader: None, ..last }));
+        }
         // A client that sent its own route must refresh that route itself.
         let moved = error.reason == Reason::RangeMoved && self.request.routed_by.is_some();
         let lacks_room = matches!(error.reason, Reason::DiskFull | Reason::UnfoldedQuota);
