@@ -175,7 +175,9 @@ impl Outcome {
                 None => is_complete = false,
             }
         }
-        let rank = |abort: &Abort| (!abort.may_have_committed(), *abort == Abort::Asked);
+        let rank = |abort: &Abort| {
+            (!abort.may_have_committed(), !abort.may_hide_commit(), *abort == Abort::Asked)
+        };
         if let Some(abort) = aborts.into_iter().min_by_key(rank) {
             return Some(Self::Aborted(abort));
         }
@@ -189,5 +191,11 @@ impl Abort {
     /// Whether an earlier attempt may have committed, although this range no longer knows.
     pub fn may_have_committed(self) -> bool {
         matches!(self, Self::IdExpired | Self::IdRetired | Self::Lost)
+    }
+
+    /// Like [`Self::may_have_committed`], but includes an attempt with another fingerprint. A retry has a new
+    /// fingerprint once one of its keyspaces is recreated.
+    pub fn may_hide_commit(self) -> bool {
+        self.may_have_committed() || self == Self::IdReused
     }
 }

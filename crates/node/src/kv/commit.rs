@@ -8,13 +8,14 @@
 //!
 //! The node that receives the request is its [`coordinator`], and stores nothing. Any node can [`settle`] a
 //! transaction, and the [`monitor`] decides when. Both use a [`round`] for each step, whose [`delivery`] finds the
-//! leaders.
+//! leaders, if necessary through a [`relay`].
 
 mod coordinator;
 mod decision;
 mod delivery;
 pub(crate) mod message;
 pub(super) mod monitor;
+mod relay;
 mod round;
 pub(super) mod settle;
 
@@ -29,7 +30,7 @@ pub(crate) struct Transactions {
     /// The number of attempts that it coordinates.
     running: Mutex<BTreeMap<OperationId, usize>>,
     settling: Mutex<BTreeSet<OperationId>>,
-    /// The ranges that have failed the last attempt to settle a transaction, with their errors.
+    /// The ranges that have failed the last attempt to settle a transaction, with their errors. Empty after a success.
     awaited: Mutex<BTreeMap<OperationId, BTreeMap<RangeId, String>>>,
     /// The last known leaders of ranges without a replica on this node.
     leaders: Mutex<BTreeMap<RangeId, NodeId>>,
@@ -39,6 +40,10 @@ impl Transactions {
     /// The ranges that a transaction is known to wait for, with their errors.
     pub(crate) fn awaited_ranges(&self, id: &OperationId) -> BTreeMap<RangeId, String> {
         self.awaited.lock().get(id).cloned().unwrap_or_default()
+    }
+
+    fn has_settled(&self, id: &OperationId) -> bool {
+        self.awaited.lock().get(id).is_some_and(BTreeMap::is_empty)
     }
 
     fn is_running(&self, id: &OperationId) -> bool {

@@ -1,5 +1,9 @@
 //! The coordinator of a transaction, the queues at its locks, and the nodes that settle it.
 
+mod cuts;
+mod folds;
+mod retries;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -28,7 +32,7 @@ const fn ms(count: u64) -> Duration {
 }
 
 /// Counters in two ranges: one with the key "a", and one with "x".
-fn counters() -> wire::CreateKeyspaceRequest {
+pub(super) fn counters() -> wire::CreateKeyspaceRequest {
     wire::CreateKeyspaceRequest { r#type: wire::ValueType::Counter as i32, ..split_at(&["m"]) }
 }
 
@@ -80,7 +84,7 @@ fn counter_add(key: &str, amount: i64) -> wire::CounterAdd {
 }
 
 /// An add that keeps its counter at 0 or above.
-fn add(key: &str, amount: i64) -> wire::CommitWrite {
+pub(super) fn add(key: &str, amount: i64) -> wire::CommitWrite {
     write(Write::CounterAdd(counter_add(key, amount)))
 }
 
@@ -92,11 +96,11 @@ fn increment(key: &str) -> Operation {
     Operation::CounterAdd(counter_add(key, 1))
 }
 
-fn commit(writes: Vec<wire::CommitWrite>) -> wire::Command {
+pub(super) fn commit(writes: Vec<wire::CommitWrite>) -> wire::Command {
     command(Level::Strict, Operation::Commit(wire::Commit { conditions: Vec::new(), writes }))
 }
 
-/// Gives a command an id. At the same time, that of the lower client is older.
+/// Gives a command an id. At the same time, that of the lower client is lower.
 fn with_id(script: &Script, client: u8, command: wire::Command) -> wire::Command {
     let birth = Timestamp::from_unix_ms(script.host.unix_ms()).0;
     let id = wire::OperationId {
@@ -140,8 +144,8 @@ async fn until_settled(script: &Script) -> Result<()> {
         .context("a record stays")?
 }
 
-/// Leaves a transaction with a lock on "a", and without a vote from [`LONELY`]. Returns the range of that keyspace.
-async fn get_stuck(script: &Script) -> Result<RangeId> {
+/// Creates [`LONELY`], and returns its range.
+async fn create_lonely(script: &Script) -> Result<RangeId> {
     let admin = script.host.client.admin();
     let (name, place) = (LONELY.into(), place(&["us"]));
     admin
@@ -152,13 +156,22 @@ async fn get_stuck(script: &Script) -> Result<RangeId> {
             ..counters()
         })
         .await?;
-    let range = RangeId(admin.ranges(LONELY).await?[0].range_id);
-    let both = |amount| commit(vec![add("a", amount), in_keyspace(LONELY, add("k", amount))]);
+    Ok(RangeId(admin.ranges(LONELY).await?[0].range_id))
+}
+
+/// Adds to "a", and to "k" in [`LONELY`].
+fn add_to_both(amount: i64) -> wire::Command {
+    commit(vec![add("a", amount), in_keyspace(LONELY, add("k", amount))])
+}
+
+/// Leaves a transaction with a lock on "a", and without a vote from [`LONELY`]. Returns the range of that keyspace.
+async fn get_stuck(script: &Script) -> Result<RangeId> {
+    let range = create_lonely(script).await?;
     let send = script.host.connect(1)?;
-    result(send(both(0)).await)?;
+    result(send(add_to_both(0)).await)?;
     until_settled(script).await?;
     script.on(|cluster| cluster.crash(3, Crash::PowerLost)).await;
-    let sent = send(both(100)).await;
+    let sent = send(add_to_both(100)).await;
     ensure!(sent.as_ref().is_err_and(|error| error.may_have_applied()), "{sent:?}");
     Ok(range)
 }
@@ -217,8 +230,13 @@ fn the_older_transaction_of_a_deadlock_aborts_the_younger_one() {
         let both = |client, amount| {
             with_id(script, client, commit(vec![add("a", amount), add("x", amount)]))
         };
-        let (older, younger, began) = (both(1, 1), both(2, 10), Instant::now());
-        let (won, lost) = join!(script.host.send(1, older), script.host.send(2, younger.clone()));
+        // The arrival decides, although the younger transaction has the lower id.
+        let (older, younger, began) = (both(2, 1), both(1, 10), Instant::now());
+        let later = async {
+            sleep(ms(15)).await;
+            script.host.send(2, younger.clone()).await
+        };
+        let (won, lost) = join!(script.host.send(1, older), later);
         ensure!(result(won)?.applied && began.elapsed() < SECOND, "it took {:?}", began.elapsed());
         ensure_refused(&lost, Reason::Conflict)?;
         ensure_refused(&script.host.send(3, younger).await, Reason::Conflict)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use latitude_consistency::Token;
+use latitude_directory::RETRIES_LEVEL;
 use latitude_range::{Abort, Attempt, Outcome, Refusal, Vote};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Transactions;
 use super::message::{Header, keyspace_dropped};
-use super::round::{Phase, Round};
+use super::round::{Phase, Reach, Round};
 use crate::host::clock::with_deadline;
 use crate::host::stages::Stage;
 use crate::kv::request::WriteId;
@@ -100,7 +101,7 @@ impl Coordinator<'_> {
         };
         let mut round =
             Round::new(kv, header, &attempt.keys, &kv.cluster.catalog.current(), &BTreeSet::new());
-        round.check_quorums()?;
+        round.check_quorums(Reach::Direct)?;
         round.run(Phase::Commit(commit), give_up, |round| !round.has_one_part()).await;
         if !round.has_one_part() {
             let _running = Running::new(&kv.transactions, id.id);
@@ -132,10 +133,11 @@ impl Coordinator<'_> {
             return Err(Error { outcome: Unknown, ..failure(round) });
         };
         if let Outcome::Aborted(abort) = outcome {
-            self.reply(match cause {
+            let reply = match cause {
                 Some(cause) if abort == Abort::Asked => Err(Error { outcome: NotApplied, ..cause }),
-                _ => self.answer(round, outcome),
-            });
+                _ => self.answer_abort(round, abort).await,
+            };
+            self.reply(reply);
             round.finish(outcome, round.deadline()).await;
             return Ok(());
         }
@@ -150,15 +152,41 @@ impl Coordinator<'_> {
         Ok(())
     }
 
+    /// Builds the reply to an abort. A failed condition or a conflict tells the client that no attempt has committed.
+    ///
+    /// One no does not prove that, because its keyspace may have been recreated since an earlier attempt. Every range
+    /// of the other keyspaces then replies `IdReused`. So the proof is one reply from each keyspace.
+    async fn answer_abort(&self, round: &mut Round<'_>, abort: Abort) -> Result<v1::Reply, Error> {
+        let (outcome, silent) = (Outcome::Aborted(abort), round.silent_keyspaces());
+        let may_be_retry = self.commit.request.id.is_some();
+        if silent.is_empty() || !may_be_retry || abort.may_hide_commit() {
+            return self.answer(round, outcome);
+        }
+        // A Finish returns the stored outcome, and unlike a Prepare it waits for no lock.
+        round.finish(outcome, self.give_up.min(round.deadline())).await;
+        match Outcome::decide(round.votes()) {
+            Some(found @ Outcome::Aborted(cause)) if cause.may_hide_commit() => {
+                self.answer(round, found)
+            }
+            _ if round.silent_keyspaces().is_disjoint(&silent) => self.answer(round, outcome),
+            _ => Err(Error { outcome: NotApplied, ..failure(round) }),
+        }
+    }
+
     fn header(&self, WriteId { id, answered_below }: WriteId) -> Header {
         let request = &self.commit.request;
         let context = self.commit.writes.iter().flat_map(|(_, write)| &write.removed_ids);
+        // The lock queues of older releases order transactions by birth.
+        let arrival = match self.kv.cluster.catalog.current().enabled_level() >= RETRIES_LEVEL {
+            true => id.birth.max(self.kv.host.clock.estimate()),
+            false => id.birth,
+        };
         Header {
             id,
             answered_below,
             fingerprint: request.fingerprint,
             level: request.plan.level,
-            clock: context.fold(id.birth, |latest, named| latest.max(named.birth)),
+            clock: context.fold(arrival, |latest, named| latest.max(named.birth)),
             deps: Dependencies::default(),
             region: meters::region_of(&self.kv.host, &request.region, request.no_forward).into(),
             ack_replicas: request.ack_replicas,
@@ -298,7 +326,12 @@ fn result_of(outcome: Outcome) -> Result<v1::CommitResult, Error> {
         Abort::KeyspaceDropped => Err(Error { outcome: Unknown, ..keyspace_dropped() }),
         Abort::Full(_) => Err(Refusal::Full.into_error()),
         Abort::InvalidOp => Err(Refusal::InvalidOp.into_error()),
-        Abort::IdReused => Err(Refusal::IdReused.into_error()),
+        Abort::IdReused => Err(Error::new(
+            Reason::IdReused,
+            "this attempt was not applied because another write has used its id. If a keyspace of the \
+             transaction was recreated, that may be an earlier attempt: read the keys. Otherwise two processes \
+             share a client id: write again with a new one",
+        )),
         Abort::IdExpired => Err(Refusal::IdExpired.into_error()),
         Abort::IdRetired => Err(Refusal::IdRetired.into_error()),
         Abort::Lost => Err(lost()),

@@ -47,6 +47,15 @@ mod tests {
     }
 
     #[test]
+    fn an_abort_that_may_hide_a_commit_outranks_a_failed_condition() {
+        let ranked = [Abort::IdExpired, Abort::IdReused, Abort::Condition(0), Abort::Asked];
+        for pair in ranked.map(Outcome::Aborted).windows(2) {
+            let votes = [pair[1], pair[0]].map(|outcome| Some(Vote::Decided(outcome)));
+            assert_eq!(decide(&votes, Losses::default()), Some(pair[0]));
+        }
+    }
+
+    #[test]
     fn a_dropped_keyspace_aborts_once_all_other_ranges_have_replied_without_a_commit() {
         let losses = Losses { has_dropped_keyspace: true, ..Losses::default() };
         assert_eq!(decide(&[yes(), yes()], losses), Some(Outcome::Aborted(Abort::KeyspaceDropped)));

@@ -11,6 +11,7 @@ use latitude_types::{Error, Key, Kind, NodeId, Outcome, Reason};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::message::{self, Call, Message, Served, Voted, keyspace_dropped, replica_of};
+use super::relay;
 use crate::kv::{Kv, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::Written;
@@ -18,7 +19,22 @@ use crate::replica::proposer::Written;
 /// The first and the longest pause after all voters have failed.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 /// How often a call checks whether its receiver can still serve it.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// The way of a call to its receiver.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Path {
+    node: NodeId,
+    relay: Option<NodeId>,
+}
+
+/// The failed attempts since the last pause.
+#[derive(Default)]
+struct Tried {
+    paths: BTreeSet<Path>,
+    /// The receivers that have rejected the call. Another path to them is useless.
+    replied: BTreeSet<NodeId>,
+}
 
 /// Tries the voters of the call's lowest key until one serves it, or `until` passes.
 pub(super) fn deliver(
@@ -28,7 +44,7 @@ pub(super) fn deliver(
     until: Instant,
 ) -> BoxFuture<'_, Result<Served, Error>> {
     Box::pin(async move {
-        let (mut tried, mut hint, mut pause) = (BTreeSet::new(), None, PAUSE.0);
+        let (mut tried, mut hint, mut pause) = (Tried::default(), None, PAUSE.0);
         let (mut outcome, mut last) = (Outcome::NotApplied, None);
         let error = loop {
             let range = kv.cluster.catalog.current().range_of(call.keyspace, &lowest).cloned();
@@ -43,16 +59,17 @@ pub(super) fn deliver(
                 );
             }
             let here = replica_of(kv, call.keyspace, &lowest);
-            let Some(node) = next_node(kv, &range, here.as_ref(), hint.take(), &tried) else {
+            let next = next_path(kv, &call.step, &range, here.as_ref(), hint.take(), &tried);
+            let Some(path @ Path { node, .. }) = next else {
                 if let Some(error) = quorum::missing_by_record(&kv.cluster, &range) {
                     break error;
                 }
                 sleep_until(until.min(Instant::now() + pause)).await;
                 pause = PAUSE.1.min(2 * pause);
-                tried.clear();
+                tried = Tried::default();
                 continue;
             };
-            let error = match timeout_at(until, attempt(kv, node, &call, here.as_ref())).await {
+            let error = match timeout_at(until, attempt(kv, path, &call, here.as_ref())).await {
                 Ok(Ok(served)) => {
                     if here.is_none() {
                         kv.transactions.leaders.lock().insert(range.id, node);
@@ -73,7 +90,10 @@ pub(super) fn deliver(
             {
                 break error;
             }
-            tried.insert(node);
+            if error.reason != Reason::Unreachable {
+                tried.replied.insert(node);
+            }
+            tried.paths.insert(path);
             hint = error.leader.as_ref().map(|leader| leader.node);
             last = Some(error);
         };
@@ -81,43 +101,55 @@ pub(super) fn deliver(
     })
 }
 
-/// The most likely leader that is reachable, and was not tried since the last pause.
-fn next_node(
+/// An untried path to the most likely leader. Relays come last, because most unreachable nodes are down.
+fn next_path(
     kv: &Kv,
+    step: &Step,
     range: &RangeRecord,
     here: Option<&Replica>,
     hint: Option<NodeId>,
-    tried: &BTreeSet<NodeId>,
-) -> Option<NodeId> {
+    tried: &Tried,
+) -> Option<Path> {
     let known = leader_of(here).or_else(|| kv.transactions.leaders.lock().get(&range.id).copied());
     let voters = range.voters.iter().map(|voter| voter.node);
-    hint.into_iter()
-        .chain(known)
-        .chain(voters)
-        .find(|node| !tried.contains(node) && is_reachable(kv, *node))
+    let nodes = hint.into_iter().chain(known).chain(voters);
+    let nodes = nodes.filter(|node| !tried.replied.contains(node));
+    let reachable = nodes.clone().filter(|node| is_reachable(kv, *node));
+    let direct = reachable.map(|node| Path { node, relay: None });
+    let relayed = nodes.filter(|node| !is_reachable(kv, *node)).flat_map(|node| {
+        let mut relays = relay::candidates(kv, node);
+        relays.retain(|relay| relay::may_carry(*relay, step, range));
+        relays.into_iter().map(move |relay| Path { node, relay: Some(relay) })
+    });
+    direct.chain(relayed).find(|path| !tried.paths.contains(path))
 }
 
 async fn attempt(
     kv: &Kv,
-    node: NodeId,
+    Path { node, relay }: Path,
     call: &Call,
     here: Option<&Replica>,
 ) -> Result<Served, Error> {
     if kv.cluster.node()? == node {
         return message::serve(kv, call).await;
     }
+    let step = Message::Step(Box::new(call.clone()));
+    let (first_hop, message) = match relay {
+        Some(relay) => (relay, step.relayed_to(node)),
+        None => (node, step),
+    };
     let known = leader_of(here);
     let has_new_leader =
         || leader_of(here).is_some_and(|leader| leader != node && Some(leader) != known);
     let lost = async {
-        while is_reachable(kv, node) && !has_new_leader() {
+        while is_reachable(kv, first_hop) && !has_new_leader() {
             sleep(CHECK_EVERY).await;
         }
     };
     tokio::select! {
         biased;
         Some(voted) = applied_here(kv, call, here) => Ok(Served::Voted(Box::new(voted))),
-        served = message::send(kv, node, Message::Step(Box::new(call.clone()))) => served,
+        served = message::send(kv, first_hop, message) => served,
         () = lost => Err(no_reply(node)),
     }
 }
@@ -149,6 +181,6 @@ pub(super) fn is_reachable(kv: &Kv, node: NodeId) -> bool {
     kv.cluster.is_live(node) && !kv.cluster.is_suspect(node)
 }
 
-fn no_reply(node: NodeId) -> Error {
+pub(super) fn no_reply(node: NodeId) -> Error {
     Error::unknown(Reason::Unreachable, format!("{node} did not reply"))
 }

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::relay;
 use crate::host::clock::with_deadline;
 use crate::kv::Kv;
 use crate::kv::request::Request;
@@ -29,6 +30,16 @@ pub(super) enum Message {
     Step(Box<Call>),
     /// To a coordinator, which returns whether it still works on the transaction.
     IsRunning(OperationId),
+    /// To any node, which forwards the encoded message and returns its response. A node below feature level 7 fails
+    /// the call, and the sender tries the next relay.
+    Relay { target: NodeId, message: Vec<u8> },
+}
+
+impl Message {
+    /// Wraps this message for a relay.
+    pub(super) fn relayed_to(&self, target: NodeId) -> Self {
+        Self::Relay { target, message: encode(self).into() }
+    }
 }
 
 /// A step for one range.
@@ -49,7 +60,7 @@ pub(crate) struct Header {
     pub(crate) answered_below: u64,
     pub(crate) fingerprint: Option<u64>,
     pub(crate) level: Level,
-    /// The step's entry must be above this time.
+    /// The step's entry must be above this time. It is also a Prepare's arrival in the lock queues.
     pub(crate) clock: Timestamp,
     /// For a Finish: the dependencies of all votes.
     pub(crate) deps: Dependencies,
@@ -130,6 +141,10 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
     Ok(match postcard::from_bytes(body)? {
         Message::Step(call) => encode(&serve(kv, &call).await),
         Message::IsRunning(id) => encode(&Ok::<_, Error>(kv.transactions.is_running(&id))),
+        Message::Relay { target, message } => {
+            let response = relay::forward(kv, target, message.into()).await;
+            response.unwrap_or_else(|error| encode(&Err::<(), _>(error)))
+        }
     })
 }
 

@@ -30,8 +30,11 @@ pub(crate) fn job(kv: Arc<Kv>) -> impl FnMut() + Send + 'static {
                 let seen = earlier.get(&record.id).copied().unwrap_or(now);
                 first_seen.insert(record.id, seen);
                 if now - seen >= PREPARE_MAX {
-                    // A follower may reach a range that the coordinator and the leader do not.
-                    settle::start(&kv, record);
+                    // A follower may reach a range that the coordinator and the leader do not. One success is enough:
+                    // a follower that is cut off from its leader keeps the record.
+                    if handle.leads() || !kv.transactions.has_settled(&record.id) {
+                        settle::start(&kv, record);
+                    }
                 } else if seen < now && handle.leads() && checked.insert(record.id) {
                     let check = settle_if_abandoned(Arc::clone(&kv), Arc::clone(record));
                     kv.host.tasks.spawn("check coordinator", check);

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::decision::{Losses, decide};
 use super::delivery::deliver;
 use super::message::{Call, Header, Served, Voted, replica_of};
+use super::relay;
 use crate::kv::request::commit::Commit;
 use crate::kv::{Kv, quorum};
 
@@ -36,6 +37,13 @@ pub(super) enum Phase<'a> {
     Ask,
     Finish(Outcome),
     Forget,
+}
+
+/// The voters that count towards a quorum.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    Direct,
+    WithRelays,
 }
 
 /// The parts of a transaction, and their replies so far.
@@ -171,6 +179,15 @@ impl<'a> Round<'a> {
             .filter_map(|(part, reply)| Some((part, reply.as_ref()?.as_deref().ok()?)))
     }
 
+    /// The keyspaces in which no part has replied.
+    pub(super) fn silent_keyspaces(&self) -> BTreeSet<KeyspaceId> {
+        let mut silent: BTreeSet<_> = self.replies.keys().map(|part| part.keyspace).collect();
+        for (part, _) in self.voted() {
+            silent.remove(&part.keyspace);
+        }
+        silent
+    }
+
     /// The dependencies of all votes.
     pub(super) fn deps(&self) -> Dependencies {
         let mut deps = self.header.deps.clone();
@@ -194,17 +211,17 @@ impl<'a> Round<'a> {
     }
 
     /// Fails the parts whose ranges are known to have no quorum. Returns the error of one.
-    pub(super) fn check_quorums(&mut self) -> Result<(), Error> {
+    pub(super) fn check_quorums(&mut self, reach: Reach) -> Result<(), Error> {
         let (cluster, directory) = (&self.kv.cluster, self.kv.cluster.catalog.current());
         for (Part { keyspace, keys }, reply) in &mut self.replies {
+            let range = directory.range_of(*keyspace, &keys[0]);
             let missing = match replica_of(self.kv, *keyspace, &keys[0]) {
                 Some(handle) => quorum::missing(cluster, &handle),
-                None => {
-                    let range = directory.range_of(*keyspace, &keys[0]);
-                    range.and_then(|range| quorum::missing_by_record(cluster, range))
-                }
+                None => range.and_then(|range| quorum::missing_by_record(cluster, range)),
             };
-            *reply = missing.map(Err);
+            let is_behind_cut = reach == Reach::WithRelays
+                && range.is_some_and(|range| relay::completes_majority(self.kv, range));
+            *reply = missing.filter(|_| !is_behind_cut).map(Err);
         }
         self.error().map_or(Ok(()), Err)
     }

@@ -10,7 +10,7 @@ use latitude_range::{Outcome, Record};
 use latitude_types::{Dependencies, KeyspaceId, Level, RangeId};
 
 use super::message::Header;
-use super::round::{Phase, Round};
+use super::round::{Phase, Reach, Round};
 use crate::kv::Kv;
 
 /// Starts one attempt to settle a transaction, unless this node is making one.
@@ -23,11 +23,10 @@ pub(crate) fn start(kv: &Kv, record: &Arc<Record>) {
         let awaited = Box::pin(settle(&kv, &record)).await;
         if awaited.is_empty() {
             kv.host.metrics.settled_transactions.inc();
-            kv.transactions.awaited.lock().remove(&record.id);
         } else {
             tracing::debug!(id = %record.id, ?awaited, "cannot settle a transaction");
-            kv.transactions.awaited.lock().insert(record.id, awaited);
         }
+        kv.transactions.awaited.lock().insert(record.id, awaited);
         kv.transactions.settling.lock().remove(&record.id);
     });
 }
@@ -51,9 +50,13 @@ async fn settle(kv: &Kv, record: &Record) -> BTreeMap<RangeId, String> {
     let mut round = Round::new(kv, header, &record.attempt.keys, &directory, &dropped);
     round.resume(record);
     // A long outage of one range must not fill the logs of the others.
-    let has_failed = kv.transactions.awaited.lock().contains_key(&record.id);
-    if has_failed && round.check_quorums().is_err() {
-        return round.failures();
+    let awaited = kv.transactions.awaited_ranges(&record.id);
+    if !awaited.is_empty() && round.check_quorums(Reach::WithRelays).is_err() {
+        // A range that has returned may know the outcome, or need it.
+        let down = round.failures();
+        if awaited.keys().all(|range| down.contains_key(range)) {
+            return down;
+        }
     }
     round.run(Phase::Ask, round.deadline(), |_| false).await;
     if let Some(outcome) = round.outcome() {
