@@ -156,11 +156,10 @@ impl Read<'_> {
             };
             let now = kv.host.clock.estimate();
             let is_due = |row: &&Arc<Change>| row.expires.is_some_and(|expires| expires <= began);
-            let due: Vec<_> = rows.values().filter(is_due).map(|row| row.key.clone()).collect();
-            // A strict get has a register expired if it is due by the leader's clock.
+            let due: Vec<_> = rows.values().filter(is_due).cloned().collect();
             if is_strict
                 && value_type == ValueType::Register
-                && self.gets(&due, session).await?.iter().any(|got| got.result.value.is_none())
+                && !self.are_still_valid(&due, session).await?
             {
                 continue;
             }
@@ -175,6 +174,22 @@ impl Read<'_> {
             check_size(results.iter().map(prost::Message::encoded_len).sum())?;
             return Ok(results);
         }
+    }
+
+    /// Whether registers that are due by this node's clock are not due at their ranges. A strict get removes a due
+    /// register, so it proves that only if it returns the same version with the same expiry.
+    async fn are_still_valid(
+        &self,
+        due: &[Arc<Change>],
+        session: &mut Token,
+    ) -> Result<bool, Error> {
+        let keys: Vec<_> = due.iter().map(|row| row.key.clone()).collect();
+        let current = self.gets(&keys, session).await?;
+        Ok(due.iter().zip(current).all(|(row, Got { result, .. })| {
+            let expires_ms = result.expiry.map(|expiry| expiry.at_unix_ms);
+            result.version == Some(row.version.to_wire())
+                && expires_ms == row.expires.map(Timestamp::unix_ms)
+        }))
     }
 
     /// Returns a moment and the keys that exist then. `None` if a key has changed in a way that the buffer lacks.
@@ -257,6 +272,7 @@ impl Read<'_> {
                     pieces,
                     purpose,
                     budget: Budget::About(BYTES_MAX),
+                    passes_stuck: false,
                     close,
                     token: token.clone(),
                     is_session_implicit: self.request.session.is_none()
