@@ -53,6 +53,7 @@ use self::watch::keeper::{self, DeltaSignals};
 use self::write_ids::OwnIds;
 use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::host::arrivals::Arrivals;
 use crate::replica::Replicas;
 use crate::streams::Streams;
 
@@ -68,6 +69,8 @@ pub(crate) struct Kv {
     /// The last failure of a causal read whose row has a cause that this node may lack.
     pub(crate) missing_cause: Arc<Mutex<Option<(Instant, Error)>>>,
     own_ids: Arc<Mutex<OwnIds>>,
+    /// The writes in one range that wait at locks.
+    lock_arrivals: Arc<Mutex<Arrivals>>,
     expirer: Arc<Expirer>,
     /// The consumers, as this node last read them.
     pub(crate) consumers: Arc<Mutex<Vec<consumers::Consumer>>>,
@@ -86,6 +89,7 @@ impl Kv {
             meters: Arc::default(),
             transactions: Arc::default(),
             missing_cause: Arc::default(),
+            lock_arrivals: Arc::default(),
             expirer: Arc::default(),
             consumers: Arc::default(),
             delta_signals: Arc::default(),

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use latitude_rpc::pb::peer::HealthReport;
-use latitude_types::{NodeId, Timestamp};
+use latitude_types::{NodeId, OperationId};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use self::pressure::{LIMIT_MIN, Pressure, SAMPLE_INTERVAL};
 use self::queue::{Place, Queue};
 use super::Host;
+use super::arrivals::Arrivals;
 
 /// How often waiting writes are released. Those of one release share log entries.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(10);
@@ -53,7 +54,8 @@ pub(crate) struct Throttle {
 struct State {
     /// Dropping a sender admits its write.
     queues: BTreeMap<Debtor, Queue<oneshot::Sender<()>>>,
-    arrivals: u64,
+    arrivals: Arrivals,
+    attempts: u64,
     average_limit: Option<u64>,
 }
 
@@ -118,7 +120,7 @@ impl Host {
     pub(crate) async fn pass_throttle(
         &self,
         debtor: Debtor,
-        birth: Timestamp,
+        id: Option<OperationId>,
         bytes: u64,
         until: Instant,
     ) -> Result<(), Duration> {
@@ -134,14 +136,20 @@ impl Host {
             if queue.is_too_long() || waiting > self.config.limits.requests_in_flight_max / 4 * 3 {
                 return Err(Duration::from_secs(1));
             }
-            state.arrivals += 1;
-            let place = Place { birth, arrival: state.arrivals };
+            state.attempts += 1;
+            let now = self.clock.estimate();
+            let arrival = id.map_or(now, |id| state.arrivals.first(id, now));
+            let place = Place { arrival, attempt: state.attempts };
             queue.push(place, bytes, sender);
             place
         };
         let _waiter = Waiter { throttle: &self.throttle, debtor, place };
         // The retry returns to the same place, so it need not stay away for long.
-        timeout_at(until, admitted).await.map(drop).map_err(|_| Duration::from_millis(50))
+        timeout_at(until, admitted).await.map(drop).map_err(|_| Duration::from_millis(50))?;
+        if let Some(id) = id {
+            self.throttle.state.lock().arrivals.passed(&id);
+        }
+        Ok(())
     }
 
     /// Whether the throttle of some node has recently delayed writes.

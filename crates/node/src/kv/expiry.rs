@@ -13,6 +13,7 @@
 mod hints;
 mod origins;
 mod pace;
+mod turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::hints::{Budget, Due};
 use self::origins::Origins;
 use self::pace::{Pace, Settled};
+use self::turn::expire_in_turn;
 use super::{Kv, quorum};
 use crate::replica::handle::Replica;
 
@@ -44,6 +46,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 const GRACE: Duration = Duration::from_secs(5);
 /// A commit or a pause of this process that takes longer is an outage.
 const OUTAGE: Duration = Duration::from_secs(2);
+/// The longest wait at a lock. A later pass reserves the key again if it is still due.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The most keys in proposals that are in flight.
 const IN_FLIGHT_MAX: usize = 4096;
 
@@ -269,10 +273,11 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
             if must_fold != OriginTimestamps::default() {
                 kv.streams.propose_fold(handle.id(), must_fold).await?;
             }
-            // A locked key keeps its hint, so a later pass finds it again.
             let locks = Arc::clone(&handle.group.locks().borrow());
             let keys = due.into_iter().map(|due| due.key);
-            let keys: Vec<_> = keys.filter(|key| locks.on(key.as_bytes()).is_empty()).collect();
+            let (keys, locked): (Vec<_>, _) =
+                keys.partition(|key| handle.lock_queue.is_free(key, &locks));
+            start_waiting(&kv, &handle, Expire { keys: locked, replaced: replaced.clone() });
             if keys.is_empty() {
                 return Ok(());
             }
@@ -289,22 +294,34 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
     Some(settled)
 }
 
-/// On the leader: removes those of the keys that are due. First waits for the transactions that have locked them.
-pub(super) async fn expire(kv: &Kv, handle: &Replica, keys: Vec<Key>) -> Result<(), Error> {
-    let mut locks = handle.group.locks();
-    let found = Arc::clone(&locks.borrow());
-    for key in &keys {
-        for lock in found.on(key.as_bytes()) {
-            // If the replica has stopped, the proposal fails.
-            drop(locks.wait_for(|now| !now.on(key.as_bytes()).contains(lock)).await);
-        }
+/// Expires locked keys in a task of their own, so that a stuck lock delays no other key and is not taken for an outage.
+fn start_waiting(kv: &Kv, handle: &Replica, mut locked: Expire) {
+    locked.keys.retain(|key| !handle.lock_queue.is_reserved(key));
+    if locked.keys.is_empty() {
+        return;
     }
-    append(kv, handle, Expire { keys, replaced: Vec::new() }).await
+    let (tasks, kv, handle) = (&kv.host.tasks, kv.clone(), handle.clone());
+    tasks.spawn("expire locked keys", async move {
+        let began = Instant::now();
+        let may_go_on = || began.elapsed() < LOCK_WAIT_MAX && may_expire(&kv, &handle);
+        if let Err(error) = expire_in_turn(&kv, &handle, locked, may_go_on).await {
+            tracing::debug!(range = %handle.id(), %error, "cannot expire locked keys");
+        }
+    });
 }
 
-async fn append(kv: &Kv, handle: &Replica, expire: Expire) -> Result<(), Error> {
+/// On the leader: removes those of the keys that are due. First waits for the transactions that have locked them.
+pub(super) async fn expire(kv: &Kv, handle: &Replica, keys: Vec<Key>) -> Result<(), Error> {
+    expire_in_turn(kv, handle, Expire { keys, replaced: Vec::new() }, || true).await
+}
+
+/// Queues the entry at once. The result resolves when it is applied.
+fn append(kv: &Kv, handle: &Replica, expire: Expire) -> impl Future<Output = Result<(), Error>> {
     let count = expire.keys.len();
-    handle.proposer.propose_entry(Body::Expire(expire)).await?;
-    kv.host.metrics.observe_expired(count);
-    Ok(())
+    let applied = handle.proposer.propose_entry(Body::Expire(expire));
+    async move {
+        applied.await?;
+        kv.host.metrics.observe_expired(count);
+        Ok(())
+    }
 }

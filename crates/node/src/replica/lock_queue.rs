@@ -3,32 +3,54 @@
 //! A write waits for the locks on its keys, and for the Prepares in flight that will take such locks. A Prepare also
 //! waits for older writes, so that none starves. A lock whose Finish is queued blocks nothing.
 //!
-//! The queue only saves work. Apply checks the locks again.
+//! *Older* means an earlier arrival at a node. A Prepare has its arrival at the coordinator, so all ranges agree on the
+//! order. The expiry of a key goes before all Prepares, with a [`Reservation`].
+//!
+//! No safety rule depends on the queue. Apply checks the locks again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_range::Locks;
-use latitude_types::{Key, OperationId};
+use latitude_types::{Key, OperationId, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The id of a write, and a number for its attempt. Ids are ordered by birth, so a retry keeps its place.
-type Ticket = (OperationId, u64);
+/// The id of a write, and a number for its attempt.
+type Attempt = (OperationId, u64);
+
+/// The order of the fields is the order of the queue.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Ticket {
+    arrival: Timestamp,
+    attempt: Attempt,
+}
+
+/// The arrival times by which a write is ordered.
+#[derive(Clone, Copy)]
+pub(crate) struct Rank {
+    pub(crate) as_waiter: Timestamp,
+    /// Set for a Prepare. No range may have a later `as_waiter` for it, or a deadlock could go unnoticed.
+    pub(crate) as_holder: Option<Timestamp>,
+}
 
 /// The waiting writes of one replica.
 #[derive(Default)]
 pub(crate) struct LockQueue {
     state: Mutex<State>,
-    /// The transactions whose Finish is queued or in flight.
+    /// The transactions whose Finish is queued or in flight. Its receivers also wake for reserved keys.
     finishing: watch::Sender<BTreeSet<OperationId>>,
 }
 
 #[derive(Default)]
 struct State {
     attempts: u64,
-    stages: BTreeMap<Ticket, watch::Sender<Stage>>,
+    stages: BTreeMap<Attempt, watch::Sender<Stage>>,
     /// For each key its writes, and whether they need it exclusively.
     by_key: BTreeMap<Key, BTreeMap<Ticket, bool>>,
+    /// The latest [`Rank::as_holder`] among the attempts of each transaction.
+    holders: BTreeMap<OperationId, Timestamp>,
+    /// The number of reservations of each key.
+    reserved: BTreeMap<Key, usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,7 +66,7 @@ pub(crate) enum Stage {
 pub(crate) enum Blocker {
     /// Another write in the queue. The receiver reports its next stage, or its end.
     Write(watch::Receiver<Stage>),
-    /// The locks of these transactions.
+    /// The locks of these transactions, or only a reservation if there are none.
     Holders(BTreeSet<OperationId>),
 }
 
@@ -57,17 +79,18 @@ pub(crate) struct Place<'a> {
     pub(crate) stage: watch::Receiver<Stage>,
 }
 
+/// Keeps new Prepares from locking keys, until it is dropped.
+pub(crate) struct Reservation<'a> {
+    queue: &'a LockQueue,
+    keys: BTreeSet<Key>,
+}
+
 /// Marks a Finish as in flight until it is dropped.
 pub(crate) struct Finishing<'a>(&'a LockQueue, OperationId);
 
 impl LockQueue {
     /// Adds a write. Each access is a key, and whether the write needs it exclusively.
-    pub(crate) fn enter(
-        &self,
-        id: OperationId,
-        accesses: &[(Key, bool)],
-        takes_locks: bool,
-    ) -> Place<'_> {
+    pub(crate) fn enter(&self, id: OperationId, accesses: &[(Key, bool)], rank: Rank) -> Place<'_> {
         let mut merged: BTreeMap<Key, bool> = BTreeMap::new();
         for (key, is_exclusive) in accesses {
             *merged.entry(key.clone()).or_default() |= *is_exclusive;
@@ -75,12 +98,58 @@ impl LockQueue {
         let (sender, stage) = watch::channel(Stage::Waiting);
         let mut state = self.state.lock();
         state.attempts += 1;
-        let ticket = (id, state.attempts);
-        state.stages.insert(ticket, sender);
+        let ticket = Ticket { arrival: rank.as_waiter, attempt: (id, state.attempts) };
+        state.stages.insert(ticket.attempt, sender);
+        if let Some(arrival) = rank.as_holder {
+            let latest = state.holders.entry(id).or_insert(arrival);
+            *latest = arrival.max(*latest);
+        }
         for (key, is_exclusive) in &merged {
             state.by_key.entry(key.clone()).or_default().insert(ticket, *is_exclusive);
         }
-        Place { queue: self, ticket, accesses: merged, takes_locks, stage }
+        Place {
+            queue: self,
+            ticket,
+            accesses: merged,
+            takes_locks: rank.as_holder.is_some(),
+            stage,
+        }
+    }
+
+    /// Drops the ranks of the transactions that neither wait nor have a record, once they are the majority.
+    pub(crate) fn forget_ended(&self, locks: &Locks) {
+        let State { holders, stages, .. } = &mut *self.state.lock();
+        if holders.len() > 2 * (stages.len() + locks.records().len()) {
+            let waits = |id| stages.range((id, 0)..=(id, u64::MAX)).next().is_some();
+            holders.retain(|id, _| waits(*id) || locks.record(id).is_some());
+        }
+    }
+
+    pub(crate) fn reserve(&self, keys: BTreeSet<Key>) -> Reservation<'_> {
+        let mut state = self.state.lock();
+        for key in &keys {
+            *state.reserved.entry(key.clone()).or_default() += 1;
+        }
+        Reservation { queue: self, keys }
+    }
+
+    pub(crate) fn is_reserved(&self, key: &Key) -> bool {
+        self.state.lock().reserved.contains_key(key)
+    }
+
+    /// Whether an entry that is proposed now will find the key unlocked.
+    pub(crate) fn is_free(&self, key: &Key, locks: &Locks) -> bool {
+        let is_finishing = |id| self.finishing.borrow().contains(&id);
+        if !locks.on(key.as_bytes()).iter().all(|lock| is_finishing(lock.id)) {
+            return false;
+        }
+        let state = self.state.lock();
+        let mut writes = state.by_key.get(key).into_iter().flat_map(BTreeMap::keys);
+        writes.all(|write| *state.stages[&write.attempt].borrow() != Stage::Proposed)
+    }
+
+    fn wake(&self) {
+        self.finishing.send_modify(|_| {});
     }
 
     /// Releases the writes that wait for a transaction. Call it after its Finish is with the proposer.
@@ -89,8 +158,8 @@ impl LockQueue {
         Finishing(self, id)
     }
 
-    /// Reports each further Finish that is queued.
-    pub(crate) fn finishes(&self) -> watch::Receiver<BTreeSet<OperationId>> {
+    /// Reports each further Finish that is queued, and each write or reservation that leaves a reserved key.
+    pub(crate) fn releases(&self) -> watch::Receiver<BTreeSet<OperationId>> {
         self.finishing.subscribe()
     }
 
@@ -108,12 +177,24 @@ impl Place<'_> {
         if let Some(stage) = self.write_ahead() {
             return Some(Blocker::Write(stage));
         }
+        let (mut holders, mut meets_reservation) = (BTreeSet::new(), false);
+        for (key, is_exclusive) in &self.accesses {
+            // A reservation waits for shared locks too, so a deadlock can pass through them.
+            let is_reserved = self.takes_locks && self.queue.is_reserved(key);
+            meets_reservation |= is_reserved;
+            holders.extend(locks.blocking(key, *is_exclusive || is_reserved).map(|lock| lock.id));
+        }
         let finishing = self.queue.finishing.borrow();
-        let held =
-            self.accesses.iter().flat_map(|(key, is_exclusive)| locks.blocking(key, *is_exclusive));
-        let holders: BTreeSet<_> =
-            held.map(|lock| lock.id).filter(|id| !finishing.contains(id)).collect();
-        (!holders.is_empty()).then_some(Blocker::Holders(holders))
+        holders.retain(|id| !finishing.contains(id));
+        (meets_reservation || !holders.is_empty()).then_some(Blocker::Holders(holders))
+    }
+
+    /// Whether the holder of a lock may be younger than this write. After an election or a split, its rank is
+    /// unknown, but it has arrived before its vote.
+    pub(crate) fn may_precede(&self, holder: OperationId, voted: Timestamp) -> bool {
+        let Ticket { arrival, attempt: (id, _) } = self.ticket;
+        let holder_arrival = self.queue.state.lock().holders.get(&holder).copied().unwrap_or(voted);
+        (arrival, id) <= (holder_arrival, holder)
     }
 
     /// Finds the nearest conflicting write ahead. So a released lock wakes one Prepare, and not all.
@@ -124,14 +205,15 @@ impl Place<'_> {
             let nearest_first =
                 writes.range(..self.ticket).rev().chain(writes.range(self.ticket..));
             for (other, is_other_exclusive) in nearest_first {
-                let conflicts = other.0 != self.ticket.0 && (*is_exclusive || *is_other_exclusive);
-                let is_ahead = || match *state.stages[other].borrow() {
+                let conflicts = other.attempt.0 != self.ticket.attempt.0
+                    && (*is_exclusive || *is_other_exclusive);
+                let is_ahead = || match *state.stages[&other.attempt].borrow() {
                     Stage::Waiting => self.takes_locks && *other < self.ticket,
                     Stage::Proposed => true,
                     Stage::Voted => false,
                 };
                 if conflicts && is_ahead() {
-                    return Some(state.stages[other].subscribe());
+                    return Some(state.stages[&other.attempt].subscribe());
                 }
             }
         }
@@ -139,14 +221,14 @@ impl Place<'_> {
     }
 
     pub(crate) fn set_stage(&self, stage: Stage) {
-        self.queue.state.lock().stages[&self.ticket].send_replace(stage);
+        self.queue.state.lock().stages[&self.ticket.attempt].send_replace(stage);
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
-        state.stages.remove(&self.ticket);
+        state.stages.remove(&self.ticket.attempt);
         for key in self.accesses.keys() {
             let writes = state.by_key.get_mut(key).expect("a place is listed under its keys");
             writes.remove(&self.ticket);
@@ -154,6 +236,40 @@ impl Drop for Place<'_> {
                 state.by_key.remove(key);
             }
         }
+        // After a no vote, no change of the locks wakes a reservation.
+        let has_reserved_key = self.accesses.keys().any(|key| state.reserved.contains_key(key));
+        drop(state);
+        if has_reserved_key {
+            self.queue.wake();
+        }
+    }
+}
+
+impl Reservation<'_> {
+    pub(crate) fn keys(&self) -> &BTreeSet<Key> {
+        &self.keys
+    }
+
+    /// Moves the keys that are [free](LockQueue::is_free) into a reservation of their own.
+    pub(crate) fn take_free(&mut self, locks: &Locks) -> Option<Self> {
+        let (free, locked): (BTreeSet<_>, _) = std::mem::take(&mut self.keys)
+            .into_iter()
+            .partition(|key| self.queue.is_free(key, locks));
+        self.keys = locked;
+        (!free.is_empty()).then(|| Self { queue: self.queue, keys: free })
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let mut state = self.queue.state.lock();
+        for key in &self.keys {
+            if let Some((key, count @ 2..)) = state.reserved.remove_entry(key) {
+                state.reserved.insert(key, count - 1);
+            }
+        }
+        drop(state);
+        self.queue.wake();
     }
 }
 
@@ -169,7 +285,7 @@ impl Drop for Finishing<'_> {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{ClientId, OperationKind, Timestamp};
+    use latitude_types::{ClientId, OperationKind};
 
     use super::*;
 
@@ -178,8 +294,20 @@ mod tests {
         OperationId { birth, client, sequence: 1, kind: OperationKind::Log }
     }
 
+    fn key() -> Key {
+        Key::new(b"k").unwrap()
+    }
+
     fn access(is_exclusive: bool) -> [(Key, bool); 1] {
-        [(Key::new(b"k").unwrap(), is_exclusive)]
+        [(key(), is_exclusive)]
+    }
+
+    fn prepare(arrival: u64) -> Rank {
+        Rank { as_waiter: Timestamp(arrival), as_holder: Some(Timestamp(arrival)) }
+    }
+
+    fn plain(arrival: u64) -> Rank {
+        Rank { as_holder: None, ..prepare(arrival) }
     }
 
     fn waits(place: &Place<'_>) -> bool {
@@ -187,24 +315,56 @@ mod tests {
     }
 
     #[test]
-    fn prepares_go_in_the_order_of_their_births_and_a_retry_keeps_its_place() {
+    fn prepares_go_in_the_order_of_their_arrivals_and_not_of_their_births() {
         let queue = LockQueue::default();
-        let [young, old, retry] =
-            [2, 1, 1].map(|birth| queue.enter(id(birth), &access(true), true));
+        let [young, old, retry] = [(1, 20), (2, 10), (2, 10)]
+            .map(|(birth, arrival)| queue.enter(id(birth), &access(true), prepare(arrival)));
         assert_eq!([&young, &old, &retry].map(waits), [true, false, false]);
-        queue.on_voted(id(1));
+        queue.on_voted(id(2));
         assert!(!waits(&young));
         drop([young, old, retry]);
-        assert!(queue.state.lock().by_key.is_empty());
+        queue.forget_ended(&Locks::default());
+        let state = queue.state.lock();
+        assert!(state.by_key.is_empty() && state.holders.is_empty());
     }
 
     #[test]
     fn conditions_share_a_key_until_a_write_waits_for_it() {
         let queue = LockQueue::default();
-        let [first, last] = [1, 3].map(|birth| queue.enter(id(birth), &access(false), true));
+        let [first, last] =
+            [1, 3].map(|time| queue.enter(id(time), &access(false), prepare(time.into())));
         first.set_stage(Stage::Proposed);
         assert!(!waits(&last));
-        let put = queue.enter(id(2), &access(true), false);
+        let put = queue.enter(id(2), &access(true), plain(2));
         assert_eq!([&put, &last].map(waits), [true, true]);
+    }
+
+    #[test]
+    fn a_holder_is_older_only_if_all_its_attempts_are_known_to_be() {
+        let queue = LockQueue::default();
+        let waiter = queue.enter(id(2), &access(true), prepare(20));
+        let precedes = |voted| waiter.may_precede(id(1), Timestamp(voted));
+        assert_eq!([15, 25].map(precedes), [false, true], "only its vote is known");
+        for (arrival, is_younger) in [(10, false), (30, true), (10, true)] {
+            drop(queue.enter(id(1), &access(true), prepare(arrival)));
+            assert_eq!(precedes(25), is_younger);
+        }
+    }
+
+    #[test]
+    fn a_reservation_waits_for_a_prepare_in_flight_and_holds_back_only_prepares() {
+        let (queue, locks) = (LockQueue::default(), Locks::default());
+        let in_flight = queue.enter(id(1), &access(false), prepare(1));
+        in_flight.set_stage(Stage::Proposed);
+        let condition = queue.enter(id(2), &access(false), prepare(2));
+        let renewal = queue.enter(id(3), &access(false), plain(3));
+        let mut reservation = queue.reserve([key()].into());
+        drop(queue.reserve([key()].into()));
+        assert_eq!([&condition, &renewal].map(waits), [true, false]);
+        let releases = queue.releases();
+        assert!(reservation.take_free(&locks).is_none() && !releases.has_changed().unwrap());
+        drop(in_flight);
+        assert!(releases.has_changed().unwrap() && reservation.take_free(&locks).is_some());
+        assert!(!waits(&condition));
     }
 }

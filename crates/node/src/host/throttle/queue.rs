@@ -1,6 +1,6 @@
 //! The writes that wait for one limit. It has no clock and no I/O.
 //!
-//! The oldest write goes first, by the birth of its id. Some SDKs give an attempt only one second. A retry has the
+//! Writes go in the order of their first arrivals. Some SDKs give an attempt only one second. A retry has the
 //! same id, so it keeps its place, and a write that never returns has used none of the limit.
 
 use std::collections::BTreeMap;
@@ -15,9 +15,9 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Place {
-    pub(super) birth: Timestamp,
+    pub(super) arrival: Timestamp,
     /// Unique on this node.
-    pub(super) arrival: u64,
+    pub(super) attempt: u64,
 }
 
 /// It drops the `T` of a write when it admits that write.
@@ -85,17 +85,17 @@ mod tests {
 
     #[test]
     fn a_retry_keeps_its_place_and_an_abandoned_write_costs_nothing() {
-        let place = |birth, arrival| Place { birth: Timestamp(birth), arrival };
+        let place = |arrival, attempt| Place { arrival: Timestamp(arrival), attempt };
         let mut queue = Queue::new(1_000);
         queue.release(Duration::from_secs(60));
         assert!(queue.try_pass(100) && !queue.try_pass(1), "only a burst is saved");
-        (1..=6).for_each(|birth| queue.push(place(birth, birth), 1_000, birth));
+        (1..=6).for_each(|write| queue.push(place(write, write), 1_000, write));
         assert!(queue.is_too_long());
         queue.remove(place(1, 1));
         queue.remove(place(2, 2));
         queue.push(place(2, 7), 1_000, 2);
         assert!(!queue.is_too_long());
         queue.release(Duration::from_secs(2));
-        assert!(queue.writes.values().map(|(_, birth)| *birth).eq([4, 5, 6]));
+        assert!(queue.writes.values().map(|(_, write)| *write).eq([4, 5, 6]));
     }
 }

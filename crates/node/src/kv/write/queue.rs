@@ -8,17 +8,18 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use latitude_directory::RETRIES_LEVEL;
 use latitude_range::{Locks, Operation, Precondition, Refusal, ValueRow, has_folded};
 use latitude_storage::Column;
 use latitude_storage::key::base::value_key;
-use latitude_types::{Error, Key, OperationId, OriginTimestamps, Reason};
+use latitude_types::{Error, Key, OperationId, OriginTimestamps, Reason, Timestamp};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::host::stages;
 use crate::kv::commit::settle;
 use crate::kv::own_writes::WAIT_MAX;
 use crate::kv::serve::{Serving, internal};
-use crate::replica::lock_queue::{Blocker, Place, Stage};
+use crate::replica::lock_queue::{Blocker, Place, Rank, Stage};
 use crate::replica::proposer::Written;
 
 /// How often a waiting write checks that its replica still leads a quorum.
@@ -40,17 +41,37 @@ impl Serving<'_> {
         !locks.is_empty() && (!locks.on(key.as_bytes()).is_empty() || may_need_others())
     }
 
-    /// Proposes an operation after its folds, once no lock is in its way.
-    pub(super) async fn propose_in_turn(
+    /// Proposes a write that takes no lock. After a timeout, its retry keeps its place.
+    pub(super) async fn write_in_turn(&self, operation: Operation) -> Result<Written, Error> {
+        let (id, arrivals) = (operation.id, &self.kv.lock_arrivals);
+        let as_waiter = arrivals.lock().first(id, self.kv.host.clock.estimate());
+        let written = self.propose_in_turn(operation, Rank { as_waiter, as_holder: None }).await?;
+        arrivals.lock().passed(&id);
+        Ok(written)
+    }
+
+    /// Proposes the Prepare of a transaction that has arrived at its coordinator at this time.
+    pub(super) async fn prepare_in_turn(
         &self,
         operation: Operation,
-        takes_locks: bool,
+        arrival: Timestamp,
     ) -> Result<Written, Error> {
+        // HAZARD: a leader of an older release ranks holders by birth, so no waiter may rank later than that.
+        let is_enabled = self.kv.cluster.catalog.current().enabled_level() >= RETRIES_LEVEL;
+        let as_waiter = if is_enabled { arrival } else { operation.id.birth };
+        let locks = Arc::clone(&self.handle.group.locks().borrow());
+        self.handle.lock_queue.forget_ended(&locks);
+        self.propose_in_turn(operation, Rank { as_waiter, as_holder: Some(arrival) }).await
+    }
+
+    /// Proposes an operation after its folds, once no lock is in its way.
+    async fn propose_in_turn(&self, operation: Operation, rank: Rank) -> Result<Written, Error> {
+        let takes_locks = rank.as_holder.is_some();
         let mut accesses = operation.accesses().map_err(|error| internal(error.into()))?;
         let until = if takes_locks { self.give_up_at() } else { self.end_of_short_wait() };
         let mut place = None;
         loop {
-            let mut entered = self.handle.lock_queue.enter(operation.id, &accesses, takes_locks);
+            let mut entered = self.handle.lock_queue.enter(operation.id, &accesses, rank);
             // After a refusal, the old place has kept younger writes back until here.
             drop(place.take());
             self.wait_for_turn(&mut entered, &operation, until).await?;
@@ -91,7 +112,7 @@ impl Serving<'_> {
     ) -> Result<(), Error> {
         let Self { kv, handle, .. } = *self;
         let Operation { id, must_fold, .. } = operation;
-        let (mut applied, mut finishes) = (handle.group.locks(), handle.lock_queue.finishes());
+        let (mut applied, mut releases) = (handle.group.locks(), handle.lock_queue.releases());
         let (mut is_fold_queued, mut fold_waits, mut has_waited) = (false, 0, false);
         loop {
             self.attempt(*id)?;
@@ -133,20 +154,24 @@ impl Serving<'_> {
             };
             is_fold_queued = false;
             if Instant::now() >= until {
-                return Err(self.lock_timeout(until));
+                let error = self.lock_timeout(until);
+                let message = self.explain_stopped_fold(must_fold).unwrap_or(error.message);
+                return Err(Error { message, ..error });
             }
             if !std::mem::replace(&mut has_waited, true) {
                 kv.host.metrics.lock_waits.inc();
+            }
+            if let Blocker::Holders(holders) = &blocker {
+                self.settle_younger(place, holders, &locks);
             }
             let _waiting = stages::Stage::Dependency.begin();
             let changed = async {
                 match blocker {
                     Blocker::Write(mut stage) => _ = stage.changed().await,
-                    Blocker::Holders(holders) => {
-                        self.settle_younger(*id, &holders, &locks);
+                    Blocker::Holders(_) => {
                         tokio::select! {
                             biased;
-                            _ = finishes.changed() => {}
+                            _ = releases.changed() => {}
                             Ok(()) = applied.changed() => {}
                         }
                     }
@@ -186,8 +211,9 @@ impl Serving<'_> {
         (!holders.is_empty()).then_some(Blocker::Holders(holders))
     }
 
-    fn settle_younger(&self, waiter: OperationId, holders: &BTreeSet<OperationId>, locks: &Locks) {
-        for record in holders.range(waiter..).filter_map(|younger| locks.record(younger)) {
+    fn settle_younger(&self, waiter: &Place<'_>, holders: &BTreeSet<OperationId>, locks: &Locks) {
+        let records = holders.iter().filter_map(|holder| locks.record(holder));
+        for record in records.filter(|record| waiter.may_precede(record.id, record.voted.time)) {
             settle::start(self.kv, record);
         }
     }

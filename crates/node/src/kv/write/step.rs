@@ -38,8 +38,7 @@ impl Serving<'_> {
             handle.group.pause_batching();
         }
         let written = match &call.step {
-            Step::Commit(_) => Box::pin(self.vote(operation, false)).await?,
-            Step::Prepare(_) => Box::pin(self.vote(operation, true)).await?,
+            Step::Commit(_) | Step::Prepare(_) => Box::pin(self.vote(operation, call)).await?,
             // These release locks, so they pass a full disk and the throttle.
             Step::Finish { .. } => self.finish(operation).await?,
             Step::Ask { .. } | Step::Forget { .. } => self.propose(operation).await?,
@@ -54,14 +53,16 @@ impl Serving<'_> {
     }
 
     /// Proposes a step with conditions and writes.
-    async fn vote(&self, mut operation: Operation, takes_locks: bool) -> Result<Written, Error> {
+    async fn vote(&self, mut operation: Operation, call: &Call) -> Result<Written, Error> {
         let write = self.accept_write(OperationKind::Log).await?;
         check_unanswered(write.id)?;
         (operation.must_fold, operation.deps) = (self.must_fold(write.op), self.session_deps());
-        if takes_locks {
+        let mut written = if matches!(call.step, Step::Prepare(_)) {
             self.add_deltas_of_keys(&mut operation.must_fold);
-        }
-        let mut written = self.propose_in_turn(operation, takes_locks).await?;
+            self.prepare_in_turn(operation, call.header.clock).await?
+        } else {
+            self.write_in_turn(operation).await?
+        };
         // A stored outcome has no dependencies. The current rows include them, unless they were overwritten.
         let reply = &mut written.reply;
         if reply.duplicate && matches!(reply.result, Ok(WriteResult::Vote(Vote::Decided(_)))) {

@@ -29,11 +29,11 @@ impl Serving<'_> {
             Debtor::Own => self.handle.group.replica().node,
             Debtor::Peer(node) => node,
         };
-        let birth = self.request.id.map_or_else(|| host.clock.estimate(), |id| id.id.birth);
+        let id = self.request.id.map(|id| id.id);
         // The rest of the time is for the write itself: a timeout there would leave its outcome unknown.
         let until = began + self.give_up_at().saturating_duration_since(began) * 3 / 4;
         let _waiting = Stage::Queue.begin();
-        let passed = host.pass_throttle(debtor, birth, self.stored_bytes(key, op), until).await;
+        let passed = host.pass_throttle(debtor, id, self.stored_bytes(key, op), until).await;
         host.metrics.shedding.observe_delay(node, began.elapsed());
         passed.map_err(|retry_after| {
             host.metrics.shedding.count(Cause::CompactionDebt);
