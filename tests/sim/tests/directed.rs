@@ -35,6 +35,7 @@ mod returns;
 mod script;
 mod sequential;
 mod several_keys;
+mod shared_keys;
 mod snapshots;
 mod splits;
 mod sweeps;

@@ -51,7 +51,7 @@ enum Progress {
 }
 
 /// The seeds of a test. `LATITUDE_TRANSACTION_SEEDS=n` runs n of them.
-fn seeds() -> std::ops::Range<u64> {
+pub(super) fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("LATITUDE_TRANSACTION_SEEDS").map_or(1, |count| count.parse().unwrap())
 }
 
@@ -235,7 +235,7 @@ fn with_progress(cluster: &Cluster, wanted: Progress) -> Vec<Record> {
     matching.collect()
 }
 
-fn balance(entry: &Entry) -> i64 {
+pub(super) fn balance(entry: &Entry) -> i64 {
     let EntryValue::Typed(TypedValue::Counter(sum)) = entry.value else { panic!("{entry:?}") };
     sum
 }
