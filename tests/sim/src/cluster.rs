@@ -21,7 +21,7 @@ use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use latitude_client::{Client, wire};
 use latitude_clock::{MAX_CLOCK_OFFSET_DEFAULT, PhysicalClock, SkewedClock};
 use latitude_consensus::{Settings, SnapshotSettings, Step, seed_thread_rng};
-use latitude_node::{Cpu, Limits, NodeConfig, ReadMode, Thresholds};
+use latitude_node::{Cpu, Limits, LocalWatermarks, NodeConfig, ReadMode, Thresholds};
 use latitude_range::Content;
 use latitude_rpc::error_from_status;
 use latitude_rpc::net::{Net, channel};
@@ -627,6 +627,11 @@ impl Cluster {
     /// The count of [`Self::search_traffic`].
     pub fn traffic_matches(&self) -> usize {
         self.links.matches()
+    }
+
+    /// The watermarks of a node that is running.
+    pub fn watermarks(&self, node: u32) -> Option<LocalWatermarks> {
+        self.nodes[&node].node.lock().expect(NO_PANIC).upgrade()?.local_marks()
     }
 
     /// Advances the simulation by one tick.

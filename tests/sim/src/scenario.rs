@@ -11,6 +11,7 @@ mod fault;
 mod nemesis;
 mod outage;
 mod plan;
+mod probes;
 mod thresholds;
 
 use std::ops::Range;
@@ -21,6 +22,7 @@ use latitude_client::Error;
 use latitude_probe::{Mark, Marks};
 use nemesis::Nemesis;
 use plan::{Plan, Unavailable};
+pub use probes::ProbedRanges;
 
 use crate::applications::{self, Applications};
 use crate::cluster::{Cluster, Crash};

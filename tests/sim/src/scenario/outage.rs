@@ -9,30 +9,20 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
-use latitude_checker::availability::{Failure, Probe, Promise, Reach, first_key, writes_in_faults};
-use latitude_client::{Error, Level, Reason, Session, wire};
+use latitude_checker::availability::{Probe, Promise, Reach, first_key, writes_in_faults};
+use latitude_client::{Session, wire};
 use latitude_node::Limits;
-use latitude_rpc::ToWire;
-use latitude_rpc::pb::v1::command::Operation;
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
+use super::probes::{PAUSE, ProbedRanges};
 use super::{SERVED_WITHIN, STANDARD};
-use crate::cluster::{ClientHost, Cluster, Crash, Layout, Pending};
-use crate::violation::Check;
+use crate::cluster::{Cluster, Crash, Layout};
 use crate::workload::everywhere;
 
-/// The probes run this long in a cut, so that its nodes notice it.
-const CUT_TIME: Duration = Duration::from_secs(2);
 /// A node that starts without its peers first waits for their clocks.
 const STARTED_WITHIN: Duration = Duration::from_secs(10);
-/// The timeout of a causal or eventual attempt in a cut.
-const LOCAL_TIMEOUT: Duration = Duration::from_millis(400);
-/// The timeout of any other attempt.
-const TIMEOUT: Duration = Duration::from_secs(2);
-/// The time between two requests of a probe in a cut, and after a failure.
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// How the minority loses the other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,10 +37,8 @@ enum Loss {
 /// The plan of the phase.
 #[derive(Clone, Debug)]
 pub(crate) struct Outage {
-    /// The number of ranges of the probes. Each has a voter on every node.
-    pub(super) ranges: u32,
-    /// The number of keyspaces, to which these ranges belong in turn.
-    pub(super) keyspaces: u32,
+    /// Each of these ranges has a voter on every node.
+    pub(super) probed: ProbedRanges,
     minority: Vec<u32>,
     loss: Loss,
     /// The time from the first reply of the import's last round to the cut. A short one separates rows from their
@@ -76,8 +64,7 @@ impl Outage {
         };
         let losses = [Loss::Partition, Loss::Partition, Loss::Incoming, Loss::OthersDown];
         Self {
-            ranges,
-            keyspaces,
+            probed: ProbedRanges { ranges, keyspaces },
             minority: (1..=layout.nodes).filter(is_cut).collect(),
             loss: losses[random.random_range(0..losses.len())],
             cut_after: Duration::from_millis(1 << random.random_range(4..12)),
@@ -90,7 +77,7 @@ impl Outage {
         end_moves(cluster)?;
         self.create_keyspaces(cluster)?;
         let nodes = cluster.layout().nodes;
-        let sessions_at = |node| Vec::from(Probe::all_at(node, nodes, self.ranges));
+        let sessions_at = |node| Vec::from(Probe::all_at(node, nodes, self.probed.ranges));
         let excused = excused(&cluster.layout().limits);
         let promise = |reach, local_within| Promise {
             reach,
@@ -100,10 +87,11 @@ impl Outage {
         };
 
         let probes = (1..=nodes).flat_map(sessions_at).collect();
-        let probes = self.probe(cluster, probes, |_| Some(promise(Reach::All, SERVED_WITHIN)))?;
+        let probes =
+            self.probed.probe(cluster, probes, |_| Some(promise(Reach::All, SERVED_WITHIN)))?;
         self.import(cluster)?;
         self.cut(cluster);
-        let probes = self.probe(cluster, probes, |node| {
+        let probes = self.probed.probe(cluster, probes, |node| {
             let reach = match self.loss {
                 _ if self.minority.contains(&node) => Reach::Minority,
                 Loss::Partition => Reach::Majority,
@@ -119,29 +107,26 @@ impl Outage {
             let node = self.minority[0];
             cluster.crash(node, Crash::Killed);
             cluster.restart(node);
-            self.probe(cluster, sessions_at(node), |_| {
-                Some(promise(Reach::Minority, STARTED_WITHIN))
-            })
-            .context("after a restart")?;
+            self.probed
+                .probe(cluster, sessions_at(node), |_| {
+                    Some(promise(Reach::Minority, STARTED_WITHIN))
+                })
+                .context("after a restart")?;
         }
         Ok(())
     }
 
-    fn keyspace_of(&self, range: u32) -> String {
-        format!("probes-{}", range % self.keyspaces)
-    }
-
     fn create_keyspaces(&self, cluster: &mut Cluster) -> Result<()> {
         let request = |first| {
-            let ranges = (first..self.ranges).step_by(self.keyspaces as usize);
+            let ranges = (first..self.probed.ranges).step_by(self.probed.keyspaces as usize);
             wire::CreateKeyspaceRequest {
-                name: self.keyspace_of(first),
+                name: self.probed.keyspace_of(first),
                 split_at: ranges.skip(1).map(|range| first_key(range).into()).collect(),
                 place: everywhere(cluster.layout()),
                 ..wire::CreateKeyspaceRequest::default()
             }
         };
-        let requests: Vec<_> = (0..self.keyspaces).map(request).collect();
+        let requests: Vec<_> = (0..self.probed.keyspaces).map(request).collect();
         cluster.run_client(4 * SERVED_WITHIN, |host| async move {
             for request in requests {
                 host.client.admin().create_keyspace(request).await?;
@@ -157,13 +142,13 @@ impl Outage {
         cluster.run_client(SERVED_WITHIN, |host| async move {
             let session = Session::new();
             let put = |range| {
-                let keyspace = host.client.keyspace(outage.keyspace_of(range).as_str());
+                let keyspace = host.client.keyspace(outage.probed.keyspace_of(range).as_str());
                 let keyspace = keyspace.with_session(session.clone());
                 Box::pin(async move { keyspace.put(first_key(range), "imported").await })
             };
-            try_join_all((0..outage.ranges).map(put)).await?;
+            try_join_all((0..outage.probed.ranges).map(put)).await?;
             let (first, _, _in_flight) =
-                futures::future::select_all((0..outage.ranges).map(put)).await;
+                futures::future::select_all((0..outage.probed.ranges).map(put)).await;
             first?;
             sleep(outage.cut_after).await;
             Ok(())
@@ -180,78 +165,6 @@ impl Outage {
                 }
             }
         }
-    }
-
-    /// Runs the probes that have a promise, from clients beside their nodes, and returns them.
-    fn probe(
-        &self,
-        cluster: &mut Cluster,
-        mut probes: Vec<Probe>,
-        promise_of: impl Fn(u32) -> Option<Promise>,
-    ) -> Result<Vec<Probe>> {
-        let mut clients = Vec::new();
-        for node in cluster.nodes() {
-            let Some(promise) = promise_of(node) else { continue };
-            let here =
-                probes.extract_if(.., |probe| probe.node == node && promise.covers(probe.level));
-            let (here, outage) = (here.collect::<Vec<_>>(), self.clone());
-            let region = cluster.layout().region_of(node - 1);
-            clients.push(cluster.start_client_in(region, TIMEOUT, |host| async move {
-                try_join_all(here.into_iter().map(|probe| outage.drive(&host, probe, promise)))
-                    .await
-            }));
-        }
-        while !clients.iter().all(Pending::is_ready) {
-            cluster.step()?;
-        }
-        let probes = clients.iter().filter_map(Pending::take).collect::<Result<Vec<_>>>()?;
-        Ok(probes.into_iter().flatten().collect())
-    }
-
-    async fn drive(&self, host: &ClientHost, mut probe: Probe, promise: Promise) -> Result<Probe> {
-        let send = host.connect(probe.node)?;
-        let (is_cut, is_local) = (promise.reach != Reach::All, !probe.level.is_log());
-        let within = if is_cut && is_local { LOCAL_TIMEOUT } else { TIMEOUT };
-        let until = host.now() + if is_cut { CUT_TIME } else { Duration::ZERO };
-        // A new session visits every range. Before the cut, that also waits until its node is an origin of each.
-        let visits = if is_local { self.ranges } else { 1 };
-        while !probe.may_stop() || probe.visited() < visits || host.now() < until {
-            let sent = host.now();
-            let reply = timeout(2 * within, Box::pin(send(self.command(&probe, within)?))).await;
-            let silent = |_| Err(Error::new(Reason::Unreachable, "the node did not reply"));
-            let result = match reply.unwrap_or_else(silent) {
-                Ok(reply) => Ok(reply.token.to_vec()),
-                Err(error) => {
-                    Err(Failure { reason: error.reason.name(), message: error.to_string() })
-                }
-            };
-            if result.is_err() || (is_cut && probe.visited() >= visits) {
-                sleep(PAUSE).await;
-            }
-            let checked = probe.record(&promise, sent, result);
-            checked.map_err(|problem| Check::Available.found(problem.to_string()))?;
-        }
-        Ok(probe)
-    }
-
-    fn command(&self, probe: &Probe, within: Duration) -> Result<wire::Command> {
-        let request = probe.request();
-        let key = request.key.into();
-        let operation = match request.is_write {
-            true => Operation::Put(wire::Put { key, value: "v".into(), ..wire::Put::default() }),
-            false => Operation::Get(wire::Get { key }),
-        };
-        Ok(wire::Command {
-            keyspace: self.keyspace_of(request.range),
-            level: probe.level.to_string().parse::<Level>()?.to_wire(),
-            token: probe.token.clone().into(),
-            timeout_ms: within.as_millis() as u32,
-            receipt: wire::ReceiptDetail::Full as i32,
-            // The token of another node would end the promise.
-            no_forward: !probe.level.is_log(),
-            operation: Some(operation),
-            ..wire::Command::default()
-        })
     }
 }
 

@@ -375,7 +375,8 @@ mod tests {
     fn the_quick_seeds_exceed_the_exact_ranges_of_a_row() {
         let exact = latitude_types::EXACT_RANGES_MAX as u32;
         assert!(Plan::of(crate::scenario::QUICK_WIDE, Length::Short).workload.ranges > exact);
-        let outages = crate::scenario::QUICK.map(|seed| Plan::of(seed, Length::Short).outage);
+        let outages =
+            crate::scenario::QUICK.map(|seed| Plan::of(seed, Length::Short).outage.probed);
         assert!(outages.iter().any(|outage| outage.ranges > exact && outage.keyspaces == 1));
         assert!(outages.iter().any(|outage| outage.ranges > exact && outage.keyspaces > 8));
     }
