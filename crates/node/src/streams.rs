@@ -31,6 +31,7 @@ mod freshness;
 #[cfg(test)]
 mod fuzz;
 mod locked;
+mod new_origins;
 mod overlays;
 mod ownership;
 mod ranges;
@@ -55,7 +56,7 @@ use std::time::Duration;
 use latitude_consensus::{Bases, Committer, Origins};
 use latitude_range::{Delta, Origin};
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_streams::{Followers, Frontier, Spans, Visible, Watermarks};
+use latitude_streams::{Followers, Frontier, Spans, UsedAdmissions, Visible, Watermarks};
 use latitude_types::{Error, KeySpan, KeyspaceId, NodeId, RangeId, Reason, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
@@ -172,6 +173,10 @@ struct State {
     row_index: retention::RowIndex,
     /// The origin timestamp of this node's last local write.
     last_write: Timestamp,
+    /// An upper bound on the times of the admissions under which this node has ever accepted a write.
+    own_admission: Timestamp,
+    /// The same for a prefix of each remote stream.
+    used_admissions: BTreeMap<NodeId, UsedAdmissions>,
     /// The approximate size of this node's own stream in the store.
     own_bytes: usize,
     /// The time of the last local write that this node accepted or received.
@@ -242,6 +247,8 @@ impl Streams {
             unclaimed,
             row_index: retention::RowIndex::default(),
             last_write,
+            own_admission: clock.hybrid().peek(),
+            used_admissions: BTreeMap::new(),
             own_bytes,
             active: None,
             awaited: None,

@@ -26,6 +26,7 @@
 //! Sources: Ladin, Liskov, Shrira, Ghemawat, *Providing high availability using lazy replication* (TOCS
 //! 1992); Lloyd et al., *Don't settle for eventual* (SOSP 2011); pitfalls 1, 10, 18, B2, B13.
 
+mod admissions;
 mod applied;
 mod followers;
 mod frontier;
@@ -35,6 +36,7 @@ mod spans;
 mod visible;
 mod watermarks;
 
+pub use admissions::UsedAdmissions;
 pub use applied::Applied;
 pub use followers::{Followers, Report};
 pub use frontier::Frontier;

@@ -158,11 +158,13 @@ impl Visible {
         })
     }
 
-    /// The first dependency in `seen` that is not visible or not held in `range`; for `None`, in any range
-    /// here.
+    /// The first dependency in `seen` that is not visible or not held in `range`.
     ///
     /// V alone does not prove that a range holds a delta: a replica that opens after V has advanced, as at a
     /// restart, begins with only its base. If an origin is sealed in the range, the base has all its deltas.
+    ///
+    /// `None` checks only V, for all ranges here, as for a remote delta. That suffices to pass dependencies on to a
+    /// write or a session, because each later read checks its own range. So one late range does not block the others.
     ///
     /// `own` is this node. Every range here holds the whole visible part of its stream.
     pub fn unreadable(
@@ -179,13 +181,10 @@ impl Visible {
         if let Some(unmet) = self.unmet(seen, origins.iter().copied()).next() {
             return Some(unmet);
         }
-        let held = |origin| match range {
-            Some(range) => watermarks.of(range, origin),
-            None => watermarks.least(origin),
-        };
+        let range = range?;
         origins.into_iter().filter(|origin| *origin != own).find_map(|origin| {
             let up_to = seen.of(origin);
-            (held(origin)? < up_to).then_some(MissingDependency { origin, up_to })
+            (watermarks.of(range, origin)? < up_to).then_some(MissingDependency { origin, up_to })
         })
     }
 
@@ -285,7 +284,7 @@ mod tests {
         let unmet = Some(MissingDependency { origin: Y, up_to: Timestamp(80) });
         assert_eq!(
             (unreadable(&watermarks, Some(late)), unreadable(&watermarks, None)),
-            (unmet, unmet)
+            (unmet, None)
         );
         watermarks.advance(late, Y, Timestamp(50), Timestamp(100));
         assert_eq!(

@@ -14,6 +14,7 @@ mod laggards;
 mod latency;
 mod limits;
 mod many_ranges;
+mod new_origins;
 mod no_quorum;
 mod observed_removes;
 mod origins;

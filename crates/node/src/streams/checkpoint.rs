@@ -42,7 +42,7 @@ pub(super) struct Checkpoint {
     persisted: OriginTimestamps,
     /// The highest origin timestamp of a delta received from each origin, through its stream or the log.
     received: BTreeMap<NodeId, Timestamp>,
-    /// The ranges whose watermarks have passed a delta since the last checkpoint.
+    /// The ranges whose watermarks the next checkpoint must persist.
     dirty: BTreeSet<RangeId>,
     /// The watermarks of ranges that have not joined the streams yet, loaded from the store or inherited from
     /// a parent.
@@ -109,6 +109,11 @@ impl Checkpoint {
         if origin_ts > *received {
             *received = origin_ts;
         }
+        self.dirty.insert(range);
+    }
+
+    /// Makes the next checkpoint persist the watermarks of a range.
+    pub(super) fn mark_dirty(&mut self, range: RangeId) {
         self.dirty.insert(range);
     }
 

@@ -86,6 +86,8 @@ fn stretch() -> pb::Stretch {
         deltas: deltas.to_vec(),
         stable: 4,
         nudge: 1,
+        used_admission: 3,
+        used_up_to: 25,
         stopped: vec![pb::Stopped { range_id: RANGE.0, admitted: 0, admitted_by: 0, at: 25 }],
         ..pb::Stretch::default()
     }

@@ -201,9 +201,14 @@ impl Streams {
             visible.retain_origins(range, |origin| origin != gone);
             removed.insert((range, gone));
         }
+        let mut new_origins = Vec::new();
         for origin in origins.iter() {
-            if watermarks.of(range, origin.node).is_some_and(|mark| mark < origin.folded) {
-                checkpoint.on_delta(range, origin.node, origin.folded);
+            match watermarks.of(range, origin.node) {
+                None => new_origins.push(origin.node),
+                Some(held) if held < origin.folded => {
+                    checkpoint.on_delta(range, origin.node, origin.folded);
+                }
+                Some(_) => {}
             }
             watermarks.folded(range, origin.node, origin.folded);
             visible.folded(range, origin.node, origin.folded);
@@ -212,6 +217,7 @@ impl Streams {
                 self.inner.sealing.notify_one();
             }
         }
+        new_origins.into_iter().for_each(|origin| state.skip_unused(range, origin));
         self.notify();
     }
 

@@ -21,6 +21,7 @@ use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Delta, Origin};
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Batch, Column, key};
+use latitude_streams::UsedAdmissions;
 use latitude_types::{Dependencies, Epoch, Error, NodeId, RangeId, Reason, Timestamp};
 use rand::Rng;
 use tokio::time::{Instant, sleep};
@@ -414,6 +415,8 @@ impl Streams {
         if visible.of(origin) < to {
             Mark::HeldAndNotVisible.hit();
         }
+        let (latest, up_to) = (Timestamp(stretch.used_admission), Timestamp(stretch.used_up_to));
+        state.on_used_admissions(origin, UsedAdmissions { latest, up_to });
         drop(state);
         self.notify();
         Ok(is_contiguous)

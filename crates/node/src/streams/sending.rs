@@ -122,8 +122,11 @@ pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb
             let stable = streams.stable(origin).0;
             let delivered = streams.delivered(origin).unwrap_or_default();
             let left_out = streams.left_out(origin, delivered).iter().map(|node| node.0).collect();
+            let used = streams.used_admissions(origin, Timestamp(stretch.to));
             pb::Stretch {
                 stable,
+                used_admission: used.latest.0,
+                used_up_to: used.up_to.0,
                 delivered: delivered.0,
                 left_out,
                 stopped: streams.stopped_reports(origin),

@@ -143,6 +143,9 @@ impl Streams {
             }
             return Ok(Attempt::Known(Arc::clone(known)));
         }
+        if overlay.has_rival(&draft.id) {
+            return Err(Refusal::IdReused.into_error());
+        }
         // Check for a seal under the lock that also fixes the timestamp at which this node stopped (INV-5).
         let own = folded.get(&draft.range).and_then(|origins| {
             origins
@@ -194,6 +197,7 @@ impl Streams {
         let (reply, written) = oneshot::channel();
         queue.push(Queued { delta, reply });
         state.grown.insert(draft.range);
+        state.own_admission = state.own_admission.max(draft.admitted.time);
         Ok(Attempt::Queued(origin_ts, written))
     }
 

@@ -34,7 +34,7 @@ impl Streams {
         self.state().visible.blocked().map(|(_, _, deps)| deps.clone()).collect()
     }
 
-    /// Returns a dependency that is not readable yet in `range`, or in some range on this node if `range` is
+    /// Returns a dependency that is not readable yet in `range`, or not visible on this node if `range` is
     /// `None`. Checks `seen` and the dependencies that tokens omit.
     pub(crate) fn unreadable(
         &self,
@@ -75,6 +75,12 @@ impl Streams {
     /// Whether the range's overlay has an unfolded copy of the write.
     pub(crate) fn holds(&self, range: RangeId, id: &OperationId) -> bool {
         self.state().overlays.get(&range).is_some_and(|overlay| overlay.of_id(id).is_some())
+    }
+
+    /// Whether the range's overlay has a write of another request with the client id of a new write.
+    pub(crate) fn holds_rival(&self, range: RangeId, id: &OperationId) -> bool {
+        id.tag().is_some()
+            && self.state().overlays.get(&range).is_some_and(|overlay| overlay.has_rival(id))
     }
 
     /// Returns the remote origins of a range that are not sealed.

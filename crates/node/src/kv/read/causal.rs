@@ -159,8 +159,9 @@ impl Serving<'_> {
         closed.map_or(Timestamp::ZERO, |closed| closed.time)
     }
 
-    /// Waits until all dependencies of the session, in all ranges, are readable on this node.
-    pub(crate) async fn wait_for_deps(&self) -> Result<(), Error> {
+    /// Waits until all dependencies of the session, in all ranges, are visible on this node. If the write
+    /// `removes_state` that the session has seen, they must also be readable in this range.
+    pub(crate) async fn wait_for_deps(&self, removes_state: bool) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
             let behind = behind_reported(&self.kv.streams, &self.kv.replicas);
@@ -169,6 +170,7 @@ impl Serving<'_> {
             }
             self.unmet_logs_on_node(session.deps())
                 .or_else(|| self.unmet_streams_on_node(session.deps()))
+                .or_else(|| removes_state.then(|| self.unmet_in_range(Some(session)))?)
         };
         self.wait_until_met(SESSION, unmet).await
     }

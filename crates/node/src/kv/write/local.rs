@@ -72,11 +72,12 @@ impl Serving<'_> {
         };
         with_deadline(self.give_up_at(), admitted).await?;
         let is_causal = request.plan.level == Level::Causal;
+        let removes_state = self.removes_local_state(op, !context.is_empty());
         if is_causal {
             // The write's dependencies must be here first, or local reads of the write would block (pitfall
             // B12).
-            self.wait_for_deps().await?;
-        } else if self.removes_local_state(op, !context.is_empty()) {
+            self.wait_for_deps(removes_state).await?;
+        } else if removes_state {
             // An eventual write has no dependencies, but it must remove its session's earlier writes
             // (docs/spec.md, session rule 4).
             self.wait_for_own_writes().await?;
@@ -170,6 +171,7 @@ impl Serving<'_> {
     ) -> Result<Found, Error> {
         // Only a full receipt reports whether another write wins.
         if !self.wants_full_receipt()
+            && id.tag().is_none()
             && let Some(base) = self.handle.group.summary()
             && let Some(found) = Found::without_reading(&base, key, id.birth)
         {
@@ -197,6 +199,7 @@ impl Serving<'_> {
         };
         // Check the overlay before the base: a delta that leaves the overlay is in the base by then.
         let in_overlay = kv.streams.holds(handle.id(), id);
+        let has_unfolded_rival = kv.streams.holds_rival(handle.id(), id);
         let snapshot = self.base(tier);
         let reader = snapshot.reader().map_err(internal)?;
         let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);
@@ -205,6 +208,15 @@ impl Serving<'_> {
         }
         let base = reader.meta().last_commit_ts;
         let in_base = reader.knows_id(key, id).map_err(internal)?;
+        let is_reused = match in_base {
+            true => reader.contradicts(key, id, op).map_err(internal)?,
+            // The streams compare it with its copy.
+            false if in_overlay => false,
+            false => has_unfolded_rival || reader.knows_rival(key, id).map_err(internal)?,
+        };
+        if is_reused {
+            return Err(latitude_range::Refusal::IdReused.into_error());
+        }
         let reader = reader.with_deltas(shown);
         let seen = reader.get(key).map_err(internal)?;
         // A put of siblings replaces those that its client has read. Any other write removes the state
