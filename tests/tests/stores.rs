@@ -296,7 +296,9 @@ async fn a_background_error_of_the_store_stops_the_node_with_the_reason() -> Res
     });
     let output = node.refused().await?;
     writer.abort();
-    ensure!(output.contains("the store") && output.contains("No such file"), "{output}");
+    let is_reason =
+        |line: &str| line.contains("error: the store has failed") && line.contains("No such file");
+    ensure!(output.lines().any(is_reason), "{output}");
     dir.discard();
     Ok(())
 }
@@ -314,7 +316,7 @@ async fn a_replica_that_applies_an_entry_to_a_damaged_table_is_rebuilt() -> Resu
     }
     fixture.target().replicas_equal("default", TIMEOUT).await?;
     let (node, number) = (fixture.cluster().node(2), fixture.number(2).await?);
-    // RocksDB compacts the first tables at the next start, and a compaction that meets the damage stops the node.
+    // RocksDB compacts the first tables at the next start, and a compaction that meets the damage removes the table.
     node.terminate(TIMEOUT).await?;
     node.restart(TIMEOUT).await?;
     fixture.live().await?;
@@ -335,7 +337,9 @@ async fn a_replica_that_applies_an_entry_to_a_damaged_table_is_rebuilt() -> Resu
     eventually("the replica is rebuilt", async || {
         let ranges = fixture.ranges("default").await?;
         let own = ranges[0].replicas.iter().filter(|replica| replica.node == number);
-        ensure!(own.map(|replica| replica.generation).eq([2]), "{ranges:?}");
+        // The rebuild may cause a compaction of the table. Its removal then needs a second rebuild.
+        let generation = 2 + u32::from(node.log_tail(1_000).contains("removed a damaged table"));
+        ensure!(own.map(|replica| replica.generation).eq([generation]), "{ranges:?}");
         let health =
             status(&fixture, node).await?.health.context("the node is not in the cluster")?;
         ensure!(health.healthy(), "{health:?}");

@@ -7,6 +7,7 @@
 
 pub mod adapters;
 pub(crate) mod adversary;
+pub(crate) mod arrivals;
 pub(crate) mod clock;
 pub(crate) mod config;
 mod cpu;
@@ -72,6 +73,10 @@ pub(crate) struct Host {
     pub(crate) cpu: Mutex<CpuWindow>,
 }
 
+fn store_failure(message: &str) -> String {
+    format!("the store has failed: {message}")
+}
+
 impl Host {
     /// Starts the tasks that watch the store and the CPU.
     pub(crate) fn start(self: &Arc<Self>, cpu: Box<dyn CpuMeter>) {
@@ -79,11 +84,18 @@ impl Host {
         self.tasks.spawn("store watch", async move {
             // HAZARD: after a failed sync the content of the disk is unknown. Only a restart can recover.
             let message = host.committer.failed().await;
-            host.tasks.fail(format!("the store has failed: {message}"));
+            host.tasks.fail(store_failure(&message));
         });
         disk::watch(self);
         cpu::watch(self, cpu);
         self.tasks.spawn("write throttle", throttle::run(Arc::clone(self)));
+    }
+
+    /// Resolves with the cause of a fatal error. A task whose write has failed may stop the node before the task that
+    /// watches the store runs, so the store's error overrides the first one.
+    pub(crate) async fn failed(&self) -> String {
+        let first = self.tasks.failed().await;
+        self.committer.failure().as_deref().map_or(first, store_failure)
     }
 
     pub(crate) fn is_draining(&self) -> bool {

@@ -231,7 +231,7 @@ impl Node {
 
     /// Resolves with the reason when a fatal error stops the node.
     pub async fn failed(&self) -> String {
-        self.services.host.tasks.failed().await
+        self.services.host.failed().await
     }
 
     /// Transfers all leaderships, finishes the requests in flight, and stops.

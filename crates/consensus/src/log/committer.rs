@@ -130,6 +130,11 @@ impl Committer {
         message.and_then(|message| message.clone()).unwrap_or_default()
     }
 
+    /// The first error of the store, if it has failed. It is set before the failed write or sync returns.
+    pub fn failure(&self) -> Option<String> {
+        self.failure.borrow().clone()
+    }
+
     /// The counters.
     pub fn stats(&self) -> &CommitStats {
         &self.stats
