@@ -51,11 +51,17 @@ pub(crate) struct LogFilter(String);
 impl LogFilter {
     const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
+    /// These modules log an error for each message to a group that has stopped, even after a clean stop. Their callers
+    /// receive that error, and other modules log the cause of a failure.
+    const SILENCED: &str = "openraft::raft::raft_inner=off,openraft::raft::stream_append=off,openraft::core::heartbeat=off";
+
     fn env_filter(&self) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
         match self.0.as_str() {
-            level @ ("info" | "debug" | "trace") => {
-                EnvFilter::try_new(format!("warn,openraft=error,latitude={level}"))
-            }
+            level @ ("info" | "debug" | "trace") => EnvFilter::try_new(format!(
+                "warn,openraft=error,latitude={level},{}",
+                Self::SILENCED
+            )),
+            level @ ("error" | "warn") => EnvFilter::try_new(format!("{level},{}", Self::SILENCED)),
             directives => EnvFilter::try_new(directives),
         }
     }
@@ -210,6 +216,19 @@ mod tests {
     fn a_misspelt_level_is_refused() {
         for text in ["", "inof", "INFO ", "info,", "latitude_node=loud", "latitude_node"] {
             assert_eq!(text.parse::<LogFilter>(), Err(ParseLogFilterError(text.into())), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_failed_group_is_logged_but_a_message_to_a_stopped_one_is_not() {
+        use tracing::{Level, enabled};
+        for level in ["error", "warn", "info"] {
+            let filter = LogFilter(level.into()).env_filter().unwrap();
+            tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+                assert!(enabled!(target: "openraft::core::raft_core", Level::ERROR));
+                assert!(!enabled!(target: "openraft::raft::raft_inner", Level::ERROR));
+                assert!(!enabled!(target: "openraft::raft::stream_append", Level::ERROR));
+            });
         }
     }
 

@@ -90,7 +90,7 @@ impl<'a> Timed<'a> {
         let request_id = Some(printable(&command.request_id)).filter(|id| !id.is_empty());
         let skipped = (skipped > 0).then_some(skipped);
         tracing::warn!(
-            node = %cluster.node().unwrap_or_default(),
+            node = cluster.node().ok().map(tracing::field::display),
             operation,
             consistency,
             keyspace,
