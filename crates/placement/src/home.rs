@@ -1,9 +1,14 @@
 //! Translates the survival goal of a home into replicas.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use crate::geography::RoundTrips;
 use crate::plan::{Keyspace, Prefer};
 use crate::{NodeInfo, PerRegion, Policy, REPLICAS_DEFAULT, Unsatisfiable};
+
+/// Smaller differences between round trips are noise.
+pub(crate) const EQUALLY_NEAR: Duration = Duration::from_millis(5);
 
 /// The loss that the ranges of a home must survive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,7 +19,8 @@ pub enum Survive {
     Region,
 }
 
-/// The voters of a new range of a home. Regions with live nodes and few replicas are preferred.
+/// The voters of a new range of a home. Regions with live nodes come first, then the nearest, then those with few
+/// replicas.
 ///
 /// # Errors
 ///
@@ -23,6 +29,7 @@ pub fn home_voters(
     nodes: &[NodeInfo],
     region: &str,
     survive: Survive,
+    round_trips: &RoundTrips,
 ) -> Result<Policy, Unsatisfiable> {
     let regions: BTreeSet<_> = nodes.iter().map(|node| node.region.as_str()).collect();
     let at_home = nodes.iter().filter(|node| node.region == region);
@@ -51,7 +58,9 @@ pub fn home_voters(
             let mut regions: Vec<_> = regions.into_iter().collect();
             regions.sort_by_cached_key(|other| {
                 let there = nodes.iter().filter(|node| node.region == *other);
-                (*other != region, there.map(|node| (!node.live, node.replicas)).min())
+                let distance = round_trips.between(region, other).unwrap_or(Duration::MAX);
+                let steps = distance.as_millis() / EQUALLY_NEAR.as_millis();
+                (*other != region, there.map(|node| (!node.live, steps, node.replicas)).min())
             });
             let chosen = regions[..REPLICAS_DEFAULT].iter().map(|name| ((*name).to_owned(), 1));
             return PerRegion::new(chosen.collect()).map(Policy::PerRegion);

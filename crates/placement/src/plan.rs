@@ -16,7 +16,7 @@
 //! | readers | add a learner in a region with many reads and no replica |
 //! | load | move the leader or a replica of a busy range from a hot node to a cooler one |
 //! | balance | move a replica from a node with many replicas and bytes to one with few |
-//! | lead | move leaders to the preferred or the central region, and off the node that has the most |
+//! | lead | move leaders to the preferred or the central region, and off the node that has the most; move the voters of a home nearer to it |
 //!
 //! The planner considers the reasons in this order, and a later reason never undoes an earlier one. Each
 //! proposal brings the cluster closer to the goal of its reason, so planning converges. Two concurrent
@@ -29,6 +29,7 @@ mod explain;
 mod gain;
 mod heat;
 mod lead;
+mod nearby;
 mod pieces;
 mod planner;
 mod quorum;
@@ -135,7 +136,7 @@ pub enum Reason {
     /// A node holds many more replicas or bytes than another.
     Balance,
     /// A node is the preferred leader of more ranges than another, or a preferred leader is in the wrong
-    /// region.
+    /// region, or the leader of a home is too far from its voters.
     Lead,
 }
 

@@ -39,7 +39,7 @@ pub(crate) async fn explain(
     clients.dedup();
 
     let mut notes = vec![LIMIT.to_owned(), SESSIONS.to_owned()];
-    let preview = Preview::requested(request, &keyspace, &directory)?;
+    let preview = Preview::requested(request, &keyspace, &directory, &round_trips)?;
     let placed = match &preview {
         Some(preview) => preview.replicas(range, &directory, &clients, &round_trips)?,
         None => present_replicas(range, &loads, &mut notes),

@@ -52,9 +52,10 @@ pub(crate) struct Planned {
 
 /// Validates and places a new keyspace. It changes nothing, and accepts a name that is in use.
 pub(crate) async fn plan_keyspace(
-    cluster: &Cluster,
+    kv: &Kv,
     request: &v1::CreateKeyspaceRequest,
 ) -> Result<Planned, Error> {
+    let cluster = &kv.cluster;
     check_name(&request.name)?;
     let value_type = values::value_type_from_wire(request.r#type)?;
     let default_level =
@@ -70,7 +71,7 @@ pub(crate) async fn plan_keyspace(
     let learners = per_region_of_wire(&request.learners)?;
     prefer::check(&request.prefer, &policy, &cluster.catalog.current())?;
     let mut placed = place_on_live(cluster, &policy, &learners, points.len() + 1).await?;
-    homes::place(cluster, &homes, &points, &mut placed).await?;
+    homes::place(kv, &homes, &points, &mut placed).await?;
     Ok(Planned { value_type, default_level, value_len_max, options, homes, points, placed })
 }
 
@@ -85,7 +86,7 @@ pub(crate) async fn create_keyspace(
         return Err(exists(&request.name));
     }
     let Planned { value_type, default_level, value_len_max, options, homes, points, placed } =
-        plan_keyspace(&kv.cluster, &request).await?;
+        plan_keyspace(kv, &request).await?;
     options::enable(kv, &options, deadline).await?;
     // Ids and ranges are unused until the keyspace is published, so an earlier failure has no effect.
     let not_applied = |error: Error| Error { outcome: Outcome::NotApplied, ..error };

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use super::planner::{DISK_FULL, Planner, Rejection};
-use super::{Range, Reason, heat, lead, readers};
+use super::{Range, Reason, heat, lead, nearby, readers};
 use crate::{Policy, Replicas};
 
 /// How many fewer replicas of the same range share a replica's region, and its zone, after a move.
@@ -210,10 +210,15 @@ pub(super) fn may_move(
     })
 }
 
-/// Whether the replica on `from` may move to `to` without making the range's spread worse.
+/// Whether the replica on `from` may move to `to` without making the range's spread worse. Only a full disk
+/// justifies a move away from a home.
 pub(super) fn keeps_spread(planner: &Planner<'_>, range: &Range, from: NodeId, to: NodeId) -> bool {
     let old = range.record.current.iter().find(|replica| replica.node == from);
+    let source = &planner.nodes[&from];
+    let is_full =
+        source.node.disk_size > 0 && source.disk_used > source.node.disk_size / 100 * DISK_FULL;
     old.and_then(|old| spread_gain(planner, range, old, to)).is_some_and(|gain| gain >= (0, 0))
+        && (is_full || !nearby::strays(planner, range, from, to))
 }
 
 /// How much the spread improves if `old` moves to `to`. `None` if the replica may not leave its region.

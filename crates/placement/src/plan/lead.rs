@@ -7,7 +7,7 @@ use latitude_types::NodeId;
 
 use super::balance::least_loaded;
 use super::planner::Planner;
-use super::{Cluster, Prefer, Range, Reason, central, heat};
+use super::{Cluster, Prefer, Range, Reason, central, heat, nearby};
 use crate::load::Kind;
 use crate::{Policy, Replicas};
 
@@ -36,6 +36,11 @@ pub(super) fn propose(planner: &mut Planner<'_>) {
         {
             planner.prefer(*id, to, Reason::Lead, gain);
             left -= 1;
+        } else if planner.has_capacity()
+            && let Some(next) = nearby::nearer_voters(planner, range)
+            && planner.may_improve(*id)
+        {
+            planner.begin(*id, next, Reason::Lead, 1.0);
         }
     }
 }

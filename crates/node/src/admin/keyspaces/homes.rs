@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_directory::{Counter, Home, Homes, KeyspaceOptions, REGIONS_LEVEL, key};
+use latitude_placement::geography::RoundTrips;
 use latitude_placement::{PerRegion, ReplicaSet, home_voters};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, KeyspaceId, Outcome, Reason};
@@ -22,6 +23,7 @@ use super::placement::{nodes_with_load, place_on_live};
 use crate::admin::invalid;
 use crate::admin::ranges::split_range;
 use crate::cluster::Cluster;
+use crate::control::loads::Loads;
 use crate::control::records::{goal, node_info};
 use crate::kv::{Kv, meta};
 
@@ -86,7 +88,7 @@ pub(super) fn with_bounds(mut points: Vec<Vec<u8>>, homes: &[Home]) -> Vec<Vec<u
 
 /// Chooses other nodes for those ranges of a new keyspace that have a home.
 pub(super) async fn place(
-    cluster: &Cluster,
+    kv: &Kv,
     homes: &[Home],
     points: &[Vec<u8>],
     placed: &mut [ReplicaSet],
@@ -106,8 +108,14 @@ pub(super) async fn place(
             None => alike.push((home, vec![index])),
         }
     }
+    let cluster = &kv.cluster;
+    let round_trips = match homes.iter().any(|home| home.survives_region) {
+        true => Loads::collect(kv).await.round_trips(&cluster.catalog.current()),
+        false => RoundTrips::default(),
+    };
     for (home, indexes) in alike {
-        let voters = home_voters(&nodes_with_load(cluster), &home.region, goal(home))?;
+        let voters =
+            home_voters(&nodes_with_load(cluster), &home.region, goal(home), &round_trips)?;
         let sets = place_on_live(cluster, &voters, &PerRegion::default(), indexes.len()).await?;
         for (index, set) in indexes.into_iter().zip(sets) {
             placed[index] = set;
@@ -172,7 +180,8 @@ fn checked(
     };
     let home = Home { prefix: prefix.to_vec(), region: requested.region.clone(), survives_region };
     let staying = directory.nodes().filter(|node| !node.state.is_leaving());
-    home_voters(&staying.map(node_info).collect::<Vec<_>>(), &home.region, goal(&home))?;
+    let nodes: Vec<_> = staying.map(node_info).collect();
+    home_voters(&nodes, &home.region, goal(&home), &RoundTrips::default())?;
     Ok(home)
 }
 

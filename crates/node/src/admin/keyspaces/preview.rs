@@ -25,6 +25,7 @@ impl<'a> Preview<'a> {
         request: &'a v1::ExplainKeyRequest,
         keyspace: &KeyspaceRecord,
         directory: &'a Directory,
+        round_trips: &RoundTrips,
     ) -> Result<Option<Self>, Error> {
         let alters_keyspace =
             request.place.is_some() || request.learners.is_some() || !request.prefer.is_empty();
@@ -34,7 +35,7 @@ impl<'a> Preview<'a> {
             (false, false) => {
                 let survive =
                     if request.home_survives_region { Survive::Region } else { Survive::Zone };
-                let voters = home_voters(&members(directory), &request.home, survive)?;
+                let voters = home_voters(&members(directory), &request.home, survive, round_trips)?;
                 Ok(Some(Self { voters, learners: PerRegion::default(), prefer: &request.home }))
             }
             (true, false) => Err(invalid(

@@ -361,7 +361,7 @@ impl Admin for Services {
     ) -> Result<Response<v1::ExportKeyspacesReply>, Status> {
         let control = self.joined().await?;
         if let Some(settings) = &request.get_ref().check {
-            keyspaces::plan_keyspace(&control.cluster, settings).await.map_err(status)?;
+            keyspaces::plan_keyspace(&control.kv, settings).await.map_err(status)?;
         }
         admin::backup::export_keyspaces(&control.replicas).await.map(Response::new).map_err(status)
     }

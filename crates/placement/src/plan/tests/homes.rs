@@ -1,6 +1,9 @@
 //! Ranges whose home overrides the placement of their keyspace.
 
+use std::time::Duration;
+
 use super::*;
+use crate::geography::RoundTrips;
 use crate::{NodeInfo, Survive, home_voters};
 
 const NODES: [(u32, &str); 6] = [(1, "eu"), (2, "eu"), (3, "eu"), (4, "us"), (5, "ap"), (6, "sa")];
@@ -46,6 +49,53 @@ fn a_home_that_survives_a_region_is_repaired_elsewhere() {
     assert_eq!(regions(cluster), ["eu", "ap", "sa"]);
 }
 
+/// The round trips from us to eu, ap and sa.
+fn from_us(ms: [u64; 3]) -> RoundTrips {
+    let mut round_trips = RoundTrips::default();
+    for (region, ms) in ["eu", "ap", "sa"].into_iter().zip(ms) {
+        round_trips.record("us", region, Duration::from_millis(ms));
+    }
+    round_trips
+}
+
+#[test]
+fn a_new_home_gets_the_nearest_regions() {
+    let nodes = NODES.map(|(id, region)| NodeInfo {
+        id: NodeId(id),
+        region: region.into(),
+        zone: String::new(),
+        live: true,
+        replicas: id as usize,
+        leaders: 0,
+    });
+    let voters = |ms| home_voters(&nodes, "us", Survive::Region, &from_us(ms)).unwrap().to_string();
+    assert_eq!(voters([200, 90, 40]), "us=1,sa=1,ap=1");
+    assert_eq!(voters([3, 2, 1]), "us=1,eu=1,ap=1");
+}
+
+#[test]
+fn a_voter_of_a_home_moves_to_a_much_nearer_region() {
+    for (ms, last) in
+        [([80, 121, 100], "sa"), ([80, 120, 100], "ap"), ([1, 11, 1], "ap"), ([80, 80, 20], "sa")]
+    {
+        let mut cluster = with_home(&[4, 1, 5], "us", Survive::Region);
+        cluster.round_trips = from_us(ms);
+        assert_eq!(regions(cluster), ["us", "eu", last], "{ms:?}");
+    }
+}
+
+#[test]
+fn balancing_moves_no_voter_away_from_its_home() {
+    for (eu_ms, moves) in [(111, false), (110, true)] {
+        let mut cluster = nodes(&NODES).with_ranges(12, &[4, 5, 6]);
+        for range in cluster.ranges.values_mut() {
+            range.home = Some(Box::new(Keyspace::default().at_home("us", Survive::Region)));
+        }
+        cluster.round_trips = from_us([eu_ms, 100, 100]);
+        assert_eq!(!cluster.plan().is_empty(), moves, "{eu_ms} ms");
+    }
+}
+
 #[test]
 fn a_goal_needs_three_zones_or_three_regions() {
     let nodes = NODES.map(|(id, region)| NodeInfo {
@@ -63,7 +113,7 @@ fn a_goal_needs_three_zones_or_three_regions() {
         (4, "us", Survive::Region, "the cluster has only 2 (eu, us)"),
         (4, "mars", Survive::Zone, "choose one of eu, us"),
     ] {
-        let voters = home_voters(&nodes[..count], region, survive);
+        let voters = home_voters(&nodes[..count], region, survive, &RoundTrips::default());
         let text = voters.map_or_else(|error| error.message, |voters| voters.to_string());
         assert!(text.contains(expected), "{text}");
     }
