@@ -36,6 +36,11 @@ impl Cluster {
         self.pauses.is_recent(self.tick_gap_max()) && !self.all_are_live()
     }
 
+    /// Whether this node has paused so often that it declines leaderships.
+    pub(crate) fn pauses_often(&self) -> bool {
+        self.pauses.are_frequent()
+    }
+
     /// After a longer gap between two rounds of pings, a healthy peer's last reply may be too old.
     fn tick_gap_max(&self) -> Duration {
         self.liveness_timeout() * 3 / 4

@@ -67,8 +67,12 @@ pub(crate) struct PeerState {
     pub(crate) reports_health: bool,
     /// Its last health report had less free space than its minimum.
     pub(crate) is_disk_full: bool,
+    /// It has paused several times, and gets no leaderships that can stay elsewhere.
+    pub(crate) pauses_often: bool,
     /// The number of starts of its store. 0 before the first greeting.
     pub(crate) starts: u32,
+    /// A connection attempt has failed since its last reply. Behind a proxy, a stopped node shows only in this way.
+    pub(crate) is_disconnected: bool,
     /// The time of its last request.
     last_request: Option<Instant>,
     /// The last connection attempt found nothing listening, so its process has ended.
@@ -187,6 +191,7 @@ impl Peers {
     fn on_reply(&self, node: NodeId) {
         self.update_state(node, |state| {
             (state.last_reply, state.is_refused) = (Some(Instant::now()), false);
+            state.is_disconnected = false;
         });
     }
 

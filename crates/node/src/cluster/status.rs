@@ -35,7 +35,9 @@ pub(crate) fn node_status(
         _ => v1::NodeState::Leaving,
     };
     let round_trip = peers.state(record.id).round_trip;
-    let live = state != v1::NodeState::Gone && cluster.is_live(record.id);
+    // The last reply of a stopped node counts for some seconds more.
+    let has_ended = state == v1::NodeState::Gone || peers.state(record.id).is_disconnected;
+    let live = !has_ended && cluster.is_live(record.id);
     v1::NodeStatus {
         node: record.id.0,
         address: current_address(cluster, record).default,

@@ -125,7 +125,9 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
         .nodes()
         .map(|record| {
             let mut info = node_info(record);
-            info.live = can_take_over(&control.cluster, record.id) && has_space(control, record.id);
+            info.live = can_take_over(&control.cluster, record.id)
+                && has_space(control, record.id)
+                && is_steady(control, record.id);
             info.leaders = led.get(&record.id).copied().unwrap_or(0);
             info
         })
@@ -170,6 +172,10 @@ async fn is_fit_to_lead(cluster: &Cluster, node: NodeId) -> bool {
     matches!(report.await, Ok(Ok(report)) if !report.stopping && !report.disk_full)
 }
 
+fn is_steady(control: &Control, node: NodeId) -> bool {
+    !control.cluster.peers.state(node).pauses_often
+}
+
 fn has_space(control: &Control, node: NodeId) -> bool {
     !is_short_of_disk(control, node)
 }
@@ -211,7 +217,7 @@ fn another_voter_runs(cluster: &Cluster, handle: &Replica) -> bool {
 }
 
 /// The best target for a leadership transfer among the voters that pass `is_fit`. Prefers one with disk
-/// space, then the longest log.
+/// space, then one that does not pause often, then the longest log.
 fn transfer_target(
     control: &Control,
     handle: &Replica,
@@ -227,7 +233,7 @@ fn transfer_target(
     let voters = status.voters.iter().copied().filter(can_lead);
     // Keep the target of a transfer in flight. Two targets would compete in the election.
     let begun = status.leadership.token.and_then(|token| group.transfer_target(token));
-    begun
-        .filter(can_lead)
-        .or(voters.max_by_key(|voter| (has_space(control, voter.node), group.matched(*voter))))
+    begun.filter(can_lead).or(voters.max_by_key(|voter| {
+        (has_space(control, voter.node), is_steady(control, voter.node), group.matched(*voter))
+    }))
 }

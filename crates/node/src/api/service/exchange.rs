@@ -285,7 +285,8 @@ impl Peer {
     }
 
     fn ping(&self, call: Call, body: &Bytes) -> Reply {
-        Reply::Ready(call.success(self.control.cluster.peers.pong(!body.is_empty())))
+        let cluster = &self.control.cluster;
+        Reply::Ready(call.success(cluster.peers.pong(!body.is_empty(), cluster.pauses_often())))
     }
 
     fn close(&self, call: Call, body: Bytes) -> Reply {

@@ -232,9 +232,10 @@ impl Peers {
                 {
                     tracing::warn!(peer = %node, address, reason, "cannot connect");
                 }
-                if nothing_listens(&status) {
-                    self.update_state(node, |state| state.is_refused = true);
-                }
+                self.update_state(node, |state| {
+                    state.is_disconnected = true;
+                    state.is_refused |= nothing_listens(&status);
+                });
                 self.not_reached(node);
                 return broken("refused", &status.message());
             }

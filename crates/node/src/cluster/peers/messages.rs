@@ -15,6 +15,9 @@ use super::Peers;
 use super::link::Lane;
 use crate::host::frames::gather::NEAR;
 
+/// An optional byte after the suspects in the reply to a ping. An older release ignores it, because it is no whole id.
+const PAUSES_OFTEN: u8 = 1;
+
 impl Peers {
     /// Pings a node, and records its round trip, its clock offset and the peers that it suspects.
     pub(crate) async fn ping(&self, node: NodeId) -> Result<(), TransportError> {
@@ -42,7 +45,8 @@ impl Peers {
                 received_us,
             );
             drop(offsets);
-            let (suspects, _) = suspects.as_chunks();
+            let (suspects, rest) = suspects.as_chunks();
+            self.update_state(node, |state| state.pauses_often = rest == [PAUSES_OFTEN]);
             let suspects = suspects.iter().map(|id| NodeId(u32::from_be_bytes(*id))).collect();
             self.silences().report(node, suspects);
         }
@@ -50,12 +54,13 @@ impl Peers {
     }
 
     /// The reply to a ping: the physical clock and, on request, the peers that this node suspects.
-    pub(crate) fn pong(&self, with_suspects: bool) -> Bytes {
+    pub(crate) fn pong(&self, with_suspects: bool, pauses_often: bool) -> Bytes {
         let mut body = self.inner.host.clock.hybrid().physical_us().to_be_bytes().to_vec();
         if with_suspects {
             let own = self.own();
             let suspects = self.silences().reported_by(own);
             body.extend(suspects.iter().flat_map(|node| node.0.to_be_bytes()));
+            body.extend(pauses_often.then_some(PAUSES_OFTEN));
         }
         body.into()
     }
