@@ -55,7 +55,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The scrub has found {{ $value }} damaged tables on {{ $labels.instance }}"
-          description: "Check the disk. If a table outlasts the rebuild of its replicas, replace the store: its compaction stops the node."
+          description: "Check the disk. If a table outlasts the rebuild of its replicas, its compaction restarts the node and causes more rebuilds."
       - alert: LatitudeScrubIsLate
         expr: latitude_scrub_delay_seconds > 86400
         for: 6h

@@ -46,4 +46,5 @@ pub use host::ports::{Console, CpuMeter, Ports, Process, Secrets};
 pub use host::tasks::current_task_name;
 pub use latitude_placement::load::{Cpu, Thresholds};
 pub use node::{Node, StartError};
+pub use replica::lost_rows::{can_rebuild, disable_replicas, has_disabled_replicas};
 pub use streams::LocalWatermarks;

@@ -16,6 +16,7 @@ pub(crate) mod handle;
 pub(crate) mod holds;
 pub(crate) mod lock_queue;
 pub(crate) mod log_room;
+pub(crate) mod lost_rows;
 pub(crate) mod proposer;
 pub(crate) mod quarantine;
 pub(crate) mod quiescence;

@@ -1,6 +1,7 @@
 //! Runs a node in this process: opens its store, starts it with the real clock and network, and shuts it down.
 
 mod cpu;
+mod damage;
 mod network;
 pub(crate) mod open_files;
 mod process;
@@ -57,9 +58,21 @@ pub(crate) fn run(options: StartOptions) -> anyhow::Result<()> {
     for warning in &options.warnings {
         tracing::warn!("{warning}");
     }
+    // The handlers outlive each runtime, so that no signal between two starts is lost.
+    let mut signals = None;
+    loop {
+        match run_once(&options, &mut signals) {
+            Err(failure) if damage::remove_table(&options, &failure) => {}
+            result => return result,
+        }
+    }
+}
+
+/// Opens the store, runs the node, and closes the store.
+fn run_once(options: &StartOptions, signals: &mut Option<Signals>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let mut engine = None;
-    let result = runtime.block_on(serve(options, &mut engine));
+    let result = runtime.block_on(serve(options, signals, &mut engine));
     // The remaining tasks receive no more input, so waiting for them would only delay the exit.
     runtime.shutdown_timeout(Duration::from_millis(200));
     // On this thread: closing the store flushes it, and RocksDB aborts if the process ends during that.
@@ -95,12 +108,19 @@ pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
 }
 
 /// Leaves the store in `engine`, for the caller to close.
-async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> anyhow::Result<()> {
-    let mut signals = Signals::listen()?;
+async fn serve(
+    options: &StartOptions,
+    signals: &mut Option<Signals>,
+    engine: &mut Option<Arc<dyn Engine>>,
+) -> anyhow::Result<()> {
+    let signals = match signals {
+        Some(signals) => signals,
+        None => signals.insert(Signals::listen()?),
+    };
     let settings = &options.settings;
     let tls = network::tls(settings)?;
-    let (config, ports) = open(&options, tls.as_ref())?;
-    *engine = Some(Arc::clone(&ports.engine));
+    let (config, ports) = open(options, tls.as_ref())?;
+    let engine = &**engine.insert(Arc::clone(&ports.engine));
     let (alone, region) = (config.join.is_empty(), config.region.clone());
     let advertised = config.advertise.as_ref().map(|address| address.default.clone());
     let node = Node::start(config, ports).await?;
@@ -123,6 +143,7 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
     tokio::select! {
         biased;
         never = warn_daily(&node) => match never {},
+        never = damage::delete_copies(options, engine) => match never {},
         reason = node.failed() => anyhow::bail!("{reason}"),
         () = signals.stop_requested(tls.as_ref()) => {}
     }
@@ -186,6 +207,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
     if engine.was_migrated() {
         tracing::info!("the store was migrated to a new format: older versions cannot open it");
     }
+    damage::settle(options, &engine)?;
     let store = engine.store_id();
     let engine: Arc<dyn Engine> = Arc::new(engine.with_wait(run_blocking));
     let clock = SkewedClock::new(SystemClock::new());

@@ -132,6 +132,20 @@ impl Options {
             .collect()
     }
 
+    /// Like [`Self::columns`], for a store that may be damaged. RocksDB reads no filters, because a damaged filter
+    /// makes its whole table unreadable. It starts no compactions either.
+    pub(crate) fn damaged_columns(&self) -> Vec<ColumnFamilyDescriptor> {
+        // Most rows are read once.
+        let cache = Cache::new_lru_cache(16 * MIB);
+        let family = |column: Column| {
+            let mut options = self.column(column, &cache);
+            options.set_block_based_table_factory(&table_options(&cache));
+            options.set_disable_auto_compactions(true);
+            ColumnFamilyDescriptor::new(column.name(), options)
+        };
+        Column::ALL.into_iter().map(family).collect()
+    }
+
     /// RocksDB's options for a staged file that will be ingested into the column.
     pub(crate) fn staged(&self, column: Column) -> rocksdb::Options {
         // This cache serves no reads.
@@ -139,15 +153,7 @@ impl Options {
     }
 
     fn column(&self, column: Column, cache: &Cache) -> rocksdb::Options {
-        let mut table = BlockBasedOptions::default();
-        table.set_block_cache(cache);
-        table.set_block_size(BLOCK_BYTES);
-        // Indexes and filters count as cache, so that one limit covers all.
-        table.set_cache_index_and_filter_blocks(true);
-        table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-        // Once they outgrow the cache, a get loads 4 KiB of each, instead of those of a whole file.
-        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-        table.set_pin_top_level_index_and_filter(true);
+        let mut table = table_options(cache);
         if matches!(column, Column::Base | Column::Overlay) {
             // These columns have point lookups, often of missing keys. The others are scanned.
             table.set_bloom_filter(10.0, false);
@@ -182,6 +188,20 @@ impl Options {
         set_stall_limits(&mut options);
         options
     }
+}
+
+/// The options of a table without a filter.
+fn table_options(cache: &Cache) -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(cache);
+    table.set_block_size(BLOCK_BYTES);
+    // Indexes and filters count as cache, so that one limit covers all.
+    table.set_cache_index_and_filter_blocks(true);
+    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // Once they outgrow the cache, a get loads 4 KiB of each, instead of those of a whole file.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_pin_top_level_index_and_filter(true);
+    table
 }
 
 /// Makes RocksDB stop writes at the limits of [`Backlog`], and never slow them. Its slowdown would delay votes and log

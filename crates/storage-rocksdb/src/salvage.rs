@@ -15,16 +15,13 @@ use parking_lot::Mutex;
 use rocksdb::DB;
 use tempfile::TempDir;
 
-use crate::Options;
 use crate::checkpoint::{self, Gate};
 use crate::database::{Cursor, convert};
 use crate::directory::{self, io_error};
 use crate::journal::{self, Segment, Segments, Stored};
 use crate::marker::Marker;
 use crate::options::is_transient;
-
-/// The block cache. Most rows are read once.
-const CACHE_BYTES: usize = 16 << 20;
+use crate::{Copies, Options};
 
 /// A stopped store, open for reading. No node can start on it meanwhile.
 pub struct SalvagedStore {
@@ -62,8 +59,11 @@ impl SalvagedStore {
     /// It is not a store, a node runs on it, or none of its tables can be read.
     pub fn open(path: &Path) -> Result<Self> {
         let lock = directory::lock_for_salvage(path)?;
-        let (options, mut problems) =
-            (Options { block_cache_bytes: CACHE_BYTES, ..Options::default() }, Vec::new());
+        let (options, mut problems) = (Options::default(), Vec::new());
+        let copies = Copies::of(path);
+        if copies.path().exists() {
+            problems.push(format!("a damaged table was removed, so whole ranges may be missing: also salvage the stores in {}", copies.path().display()));
+        }
         let database = path.join(directory::DATABASE);
         let (db, rebuilt) = match open_whole(&database, &options) {
             Ok(db) => (db, None),
@@ -82,6 +82,17 @@ impl SalvagedStore {
                 (db, Some(rebuilt))
             }
         };
+        Ok(Self::over(db, path, lock, rebuilt, problems))
+    }
+
+    /// Replays the journal of the store at `path` over its tables, which `db` has open.
+    pub(crate) fn over(
+        db: DB,
+        path: &Path,
+        lock: File,
+        rebuilt: Option<TempDir>,
+        mut problems: Vec<String>,
+    ) -> Self {
         // A store of format 1 has neither a checkpoint nor a journal.
         let (checkpoint, segments) =
             (checkpoint::newest(&db), Segment::list(&path.join(directory::JOURNAL)));
@@ -100,7 +111,7 @@ impl SalvagedStore {
                     &segments,
                     checkpoint,
                     synced,
-                    options.segment_bytes,
+                    Options::default().segment_bytes,
                     apply,
                 ));
             }
@@ -113,7 +124,7 @@ impl SalvagedStore {
                 problems.push(format!("the newest writes are missing: {}", error.message));
             }
         }
-        Ok(Self { rows, problems, _lock: lock })
+        Self { rows, problems, _lock: lock }
     }
 
     /// The damage that was found when the store was opened.
@@ -143,7 +154,7 @@ impl View for SalvagedStore {
 fn open_whole(database: &Path, options: &Options) -> Result<DB> {
     let existing = DB::list_cf(&options.database(), database).map_err(|error| convert(&error))?;
     let families =
-        options.columns().into_iter().chain([checkpoint::family(options, Gate::default())]);
+        options.damaged_columns().into_iter().chain([checkpoint::family(options, Gate::default())]);
     let families = families.filter(|family| existing.iter().any(|name| name == family.name()));
     let db = DB::open_cf_descriptors_read_only(&options.database(), database, families, false);
     let db = db.map_err(|error| convert(&error))?;

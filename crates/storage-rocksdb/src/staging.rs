@@ -34,6 +34,7 @@ use rocksdb::{DB, IngestExternalFileOptions, SstFileWriter};
 
 use crate::database::convert;
 use crate::directory::io_error;
+use crate::excision::blamed_table;
 use crate::store::Store;
 
 const UNFINISHED: &str = "new";
@@ -115,6 +116,12 @@ impl StagingArea {
         let ingestion = move || {
             let Ok(done) = receiver.recv() else { return };
             let result = ingest(&store.db, &directory, &links);
+            // Every retry would read the same table, and only a closed store can remove it.
+            if let Err(error) = &result
+                && blamed_table(&store.db, &error.message).is_some()
+            {
+                store.status.fail(error.clone());
+            }
             // Release the store before the callback, because the caller may then open it again.
             drop(store);
             done(result);

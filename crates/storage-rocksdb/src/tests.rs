@@ -3,6 +3,7 @@
 mod collection;
 mod completeness;
 mod crash;
+mod excision;
 mod files;
 mod kept_logs;
 mod migration;

@@ -128,7 +128,7 @@ async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Resu
             offload(&**engine, Lane::Background, move || owner.delete_tables(&rows)).await;
         }
         wait_for_callback(|done| engine.replace(set, done)).await?;
-        // A rebuild has deleted the old header. Its old rows may be damaged, and their compaction would stop the node.
+        // A rebuild has deleted the old header. Its old rows may be damaged, and their compaction would fail the store.
         if before.is_some() {
             let owner = Arc::clone(engine);
             let rows = key::base::value_span(header.meta.keyspace, &header.meta.span);

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use latitude_directory::{Directory, NodeRecord, RangeRecord};
-use latitude_storage::{Batch, Column, Engine, key};
+use latitude_storage::{Batch, Column, View, key};
 use latitude_types::{NodeId, RangeId};
 use serde::{Deserialize, Serialize};
 
@@ -31,8 +31,8 @@ struct WholeDirectory<'a> {
 
 /// The directory that a node starts with: the last persisted one, or else the one from the time it joined. Its
 /// version is 0 unless it is whole.
-pub(crate) fn load(engine: &dyn Engine, membership: &Membership) -> Result<Directory, String> {
-    let get = |key: Vec<u8>| engine.get(Column::Node, &key).map_err(|error| error.to_string());
+pub(crate) fn load(view: &dyn View, membership: &Membership) -> Result<Directory, String> {
+    let get = |key: Vec<u8>| view.get(Column::Node, &key).map_err(|error| error.to_string());
     let Some(row) = get(key::node::cluster())? else {
         return Ok(Directory::of_meta(membership.meta.clone(), membership.founders.clone()));
     };

@@ -28,6 +28,7 @@ use crate::host::tasks::spawn_detached;
 use crate::kv::Kv;
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
+use crate::replica::lost_rows::is_disabled;
 use crate::replica::stored::{StoredReplicas, stage_replica};
 use crate::streams;
 
@@ -276,8 +277,12 @@ async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<
     {
         Ok(group) => group,
         Err(error) => {
+            let cause = match is_disabled(&*kv.host.engine, record.id) {
+                Ok(true) => format!("replica {replica} of range {} had a damaged table", record.id),
+                _ => error.to_string(),
+            };
             // It may have lost writes that it acknowledged.
-            rebuild::quarantine(kv, record, &error.to_string());
+            rebuild::quarantine(kv, record, &cause);
             return Ok(());
         }
     };

@@ -1,13 +1,14 @@
 //! Reads the store's tables from the disk, past every cache.
 //!
 //! A scan of the running database would take cached blocks on trust, and the `rocksdb` crate cannot verify a single
-//! table. So this is a second, read-only instance without a block cache. Its scans verify every block of rows and
-//! of indexes that they pass, including overwritten rows. They skip filters and deleted spans.
+//! table. So this is a second, read-only instance with its own, empty cache. It verifies a table's index and filter
+//! when it opens the table. Its scans verify every block that they pass, including overwritten rows, but skip deleted
+//! spans.
 
 use std::path::Path;
 
 use latitude_storage::{Column, Result};
-use rocksdb::{BlockBasedOptions, DB, Range, properties};
+use rocksdb::{BlockBasedOptions, BlockBasedTablePinningTier, Cache, DB, Range, properties};
 
 use crate::database::{convert, family};
 use crate::salvage::skip::first_readable;
@@ -42,7 +43,10 @@ pub(super) enum End {
 impl Reader {
     pub(super) fn open(database: &Path) -> Result<Self> {
         let mut table = BlockBasedOptions::default();
-        table.disable_cache();
+        // RocksDB reads the partitions of a filter only with a policy, and only into a cache.
+        table.set_bloom_filter(10.0, false);
+        table.set_block_cache(&Cache::new_lru_cache(0));
+        table.set_partition_pinning_tier(BlockBasedTablePinningTier::All);
         let mut options = rocksdb::Options::default();
         options.set_block_based_table_factory(&table);
         options.set_use_direct_reads(has_direct_reads(database));

@@ -43,18 +43,18 @@ fn filled(path: &Path) -> (RocksEngine, PathBuf) {
     (engine, table)
 }
 
-fn largest_table(engine: &RocksEngine) -> PathBuf {
+pub(super) fn largest_table(engine: &RocksEngine) -> PathBuf {
     let tables = engine.store.db.live_files().unwrap();
     let table = tables.iter().max_by_key(|table| table.size).unwrap();
     engine.store.directory.database().join(&table.name[1..])
 }
 
-fn damage(table: &Path, percent: u64) {
+pub(super) fn damage(table: &Path, percent: u64) {
     let file = File::options().write(true).open(table).unwrap();
     file.write_all_at(b"damage", (file.metadata().unwrap().len() - 6) * percent / 100).unwrap();
 }
 
-fn compact(engine: &RocksEngine) {
+pub(super) fn compact(engine: &RocksEngine) {
     let db = &engine.store.db;
     db.compact_range_cf(database::family(db, Column::Base), None::<&[u8]>, None::<&[u8]>);
 }
@@ -94,6 +94,30 @@ fn a_rebuild_removes_a_damaged_table_inside_its_range() {
     compact(&engine);
     assert!(catch_up(&engine, 202, 2).1.is_empty());
     assert!(engine.scan(Column::Base, Scan::all()).flatten().eq(rows));
+}
+
+/// Changes a byte of the filter of the base's only table. The filter follows the rows.
+pub(super) fn damage_filter(engine: &RocksEngine) {
+    let (db, base) = (&engine.store.db, database::family(&engine.store.db, Column::Base));
+    let sizes =
+        db.property_value_cf(base, properties::AGGREGATED_TABLE_PROPERTIES).unwrap().unwrap();
+    let rows_len = sizes.split("; ").find_map(|size| size.strip_prefix("data block size="));
+    let mut bytes = fs::read(largest_table(engine)).unwrap();
+    bytes[rows_len.unwrap().parse::<usize>().unwrap() + 20] ^= 1;
+    fs::write(largest_table(engine), bytes).unwrap();
+}
+
+#[test]
+fn damage_in_a_filter_is_found_in_any_level() {
+    for is_compacted in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let (engine, _) = filled(directory.path());
+        if is_compacted {
+            compact(&engine);
+        }
+        damage_filter(&engine);
+        assert_eq!(catch_up(&engine, 101, 1).1.len(), 5);
+    }
 }
 
 #[test]
