@@ -1818,7 +1818,9 @@ type UnfoldedDeltas struct {
 	Folded   uint64   `protobuf:"fixed64,7,opt,name=folded,proto3" json:"folded,omitempty"`
 	HeldBack HeldBack `protobuf:"varint,8,opt,name=held_back,json=heldBack,proto3,enum=latitude.v1.HeldBack" json:"held_back,omitempty"`
 	// The nodes that cause the delay. Their meaning depends on `held_back`.
-	HeldBackBy    []uint32 `protobuf:"varint,9,rep,packed,name=held_back_by,json=heldBackBy,proto3" json:"held_back_by,omitempty"`
+	HeldBackBy []uint32 `protobuf:"varint,9,rep,packed,name=held_back_by,json=heldBackBy,proto3" json:"held_back_by,omitempty"`
+	// The id of a transaction whose lock stops the fold of these writes, or empty.
+	Transaction   string `protobuf:"bytes,10,opt,name=transaction,proto3" json:"transaction,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1914,6 +1916,13 @@ func (x *UnfoldedDeltas) GetHeldBackBy() []uint32 {
 		return x.HeldBackBy
 	}
 	return nil
+}
+
+func (x *UnfoldedDeltas) GetTransaction() string {
+	if x != nil {
+		return x.Transaction
+	}
+	return ""
 }
 
 type ListOriginsRequest struct {
@@ -9080,7 +9089,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x123\n" +
 	"\x06deltas\x18\x02 \x03(\v2\x1b.latitude.v1.UnfoldedDeltasR\x06deltas\x124\n" +
 	"\x06others\x18\x03 \x03(\v2\x1c.latitude.v1.ListDeltasReplyR\x06others\x12\x14\n" +
-	"\x05clock\x18\x04 \x01(\x06R\x05clock\"\x96\x02\n" +
+	"\x05clock\x18\x04 \x01(\x06R\x05clock\"\xb8\x02\n" +
 	"\x0eUnfoldedDeltas\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x16\n" +
@@ -9091,7 +9100,9 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x06folded\x18\a \x01(\x06R\x06folded\x122\n" +
 	"\theld_back\x18\b \x01(\x0e2\x15.latitude.v1.HeldBackR\bheldBack\x12 \n" +
 	"\fheld_back_by\x18\t \x03(\rR\n" +
-	"heldBackBy\"0\n" +
+	"heldBackBy\x12 \n" +
+	"\vtransaction\x18\n" +
+	" \x01(\tR\vtransaction\"0\n" +
 	"\x12ListOriginsRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"[\n" +
 	"\x10ListOriginsReply\x12\x12\n" +

@@ -4916,8 +4916,11 @@ type WatchRequest struct {
 	Token []byte `protobuf:"bytes,8,opt,name=token,proto3" json:"token,omitempty"`
 	// Asks the node to send large frames in parts, so that the client can tell a slow link from a dead one.
 	ReportProgress bool `protobuf:"varint,9,opt,name=report_progress,json=reportProgress,proto3" json:"report_progress,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// With `barrier`, at strict and sequential: do not wait for a transaction that has locked a key for 5 s, but
+	// list it in `passed`. The initial content then does not wait for `token`. Backups use it.
+	PassStuckTransactions bool `protobuf:"varint,10,opt,name=pass_stuck_transactions,json=passStuckTransactions,proto3" json:"pass_stuck_transactions,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *WatchRequest) Reset() {
@@ -5013,6 +5016,13 @@ func (x *WatchRequest) GetReportProgress() bool {
 	return false
 }
 
+func (x *WatchRequest) GetPassStuckTransactions() bool {
+	if x != nil {
+		return x.PassStuckTransactions
+	}
+	return false
+}
+
 // Changes, and the position after them. An idle watch gets a frame without events once a second.
 type WatchFrame struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -5036,7 +5046,10 @@ type WatchFrame struct {
 	// WatchFrame. Ignore the fields above in a frame that has a part.
 	Part []byte `protobuf:"bytes,9,opt,name=part,proto3" json:"part,omitempty"`
 	// Whether `part` is the last one.
-	LastPart      bool `protobuf:"varint,10,opt,name=last_part,json=lastPart,proto3" json:"last_part,omitempty"`
+	LastPart bool `protobuf:"varint,10,opt,name=last_part,json=lastPart,proto3" json:"last_part,omitempty"`
+	// With `pass_stuck_transactions`, beside `complete_to`: the transactions that may still write with an earlier
+	// commit timestamp. A transaction has one item for each range in which the barrier has passed it.
+	Passed        []*PassedTransaction `protobuf:"bytes,11,rep,name=passed,proto3" json:"passed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5141,6 +5154,86 @@ func (x *WatchFrame) GetLastPart() bool {
 	return false
 }
 
+func (x *WatchFrame) GetPassed() []*PassedTransaction {
+	if x != nil {
+		return x.Passed
+	}
+	return nil
+}
+
+// The locks of an open transaction in one range, during a barrier.
+type PassedTransaction struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its operation id, as `ListTransactions` shows it.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The keyspace of each of its keys, in all ranges.
+	KeyspaceIds []uint32 `protobuf:"varint,2,rep,packed,name=keyspace_ids,json=keyspaceIds,proto3" json:"keyspace_ids,omitempty"`
+	// The watched keys that it locks in this range, as indexes into `keyspace_ids`.
+	Locked []uint32 `protobuf:"varint,3,rep,packed,name=locked,proto3" json:"locked,omitempty"`
+	// Whether it writes one of those keys. Otherwise it has only conditions on them.
+	Writes        bool `protobuf:"varint,4,opt,name=writes,proto3" json:"writes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PassedTransaction) Reset() {
+	*x = PassedTransaction{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PassedTransaction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PassedTransaction) ProtoMessage() {}
+
+func (x *PassedTransaction) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PassedTransaction.ProtoReflect.Descriptor instead.
+func (*PassedTransaction) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *PassedTransaction) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *PassedTransaction) GetKeyspaceIds() []uint32 {
+	if x != nil {
+		return x.KeyspaceIds
+	}
+	return nil
+}
+
+func (x *PassedTransaction) GetLocked() []uint32 {
+	if x != nil {
+		return x.Locked
+	}
+	return nil
+}
+
+func (x *PassedTransaction) GetWrites() bool {
+	if x != nil {
+		return x.Writes
+	}
+	return false
+}
+
 // A span of keys. `start` is inclusive and `end` is exclusive. Without `end`, it has no upper bound.
 type Span struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5152,7 +5245,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5164,7 +5257,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5177,7 +5270,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Span) GetStart() []byte {
@@ -5218,7 +5311,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5230,7 +5323,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5243,7 +5336,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Event) GetKind() EventKind {
@@ -5319,7 +5412,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5331,7 +5424,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5344,7 +5437,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *BatchRequest) GetCommands() []*Command {
@@ -5365,7 +5458,7 @@ type BatchReply struct {
 
 func (x *BatchReply) Reset() {
 	*x = BatchReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5377,7 +5470,7 @@ func (x *BatchReply) String() string {
 func (*BatchReply) ProtoMessage() {}
 
 func (x *BatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5390,7 +5483,7 @@ func (x *BatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReply.ProtoReflect.Descriptor instead.
 func (*BatchReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *BatchReply) GetReplies() []*Reply {
@@ -5414,7 +5507,7 @@ type CommandFrame struct {
 
 func (x *CommandFrame) Reset() {
 	*x = CommandFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5426,7 +5519,7 @@ func (x *CommandFrame) String() string {
 func (*CommandFrame) ProtoMessage() {}
 
 func (x *CommandFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5439,7 +5532,7 @@ func (x *CommandFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandFrame.ProtoReflect.Descriptor instead.
 func (*CommandFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *CommandFrame) GetCommands() []*Command {
@@ -5475,7 +5568,7 @@ type ReplyFrame struct {
 
 func (x *ReplyFrame) Reset() {
 	*x = ReplyFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5487,7 +5580,7 @@ func (x *ReplyFrame) String() string {
 func (*ReplyFrame) ProtoMessage() {}
 
 func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5500,7 +5593,7 @@ func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyFrame.ProtoReflect.Descriptor instead.
 func (*ReplyFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReplyFrame) GetReplies() []*Reply {
@@ -5541,7 +5634,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5553,7 +5646,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5566,7 +5659,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *HelloRequest) GetRegion() string {
@@ -5602,7 +5695,7 @@ type HelloReply struct {
 
 func (x *HelloReply) Reset() {
 	*x = HelloReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5614,7 +5707,7 @@ func (x *HelloReply) String() string {
 func (*HelloReply) ProtoMessage() {}
 
 func (x *HelloReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5627,7 +5720,7 @@ func (x *HelloReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloReply.ProtoReflect.Descriptor instead.
 func (*HelloReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *HelloReply) GetClusterId() []byte {
@@ -5718,7 +5811,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5730,7 +5823,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5743,7 +5836,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{68}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *LocateRequest) GetKeyspace() string {
@@ -5800,7 +5893,7 @@ type LocateReply struct {
 
 func (x *LocateReply) Reset() {
 	*x = LocateReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5812,7 +5905,7 @@ func (x *LocateReply) String() string {
 func (*LocateReply) ProtoMessage() {}
 
 func (x *LocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5825,7 +5918,7 @@ func (x *LocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateReply.ProtoReflect.Descriptor instead.
 func (*LocateReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{69}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *LocateReply) GetKeyspaceId() uint32 {
@@ -5884,7 +5977,7 @@ type RangeLocation struct {
 
 func (x *RangeLocation) Reset() {
 	*x = RangeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5896,7 +5989,7 @@ func (x *RangeLocation) String() string {
 func (*RangeLocation) ProtoMessage() {}
 
 func (x *RangeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5909,7 +6002,7 @@ func (x *RangeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLocation.ProtoReflect.Descriptor instead.
 func (*RangeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{70}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RangeLocation) GetRangeId() uint64 {
@@ -5974,7 +6067,7 @@ type NodeLocation struct {
 
 func (x *NodeLocation) Reset() {
 	*x = NodeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5986,7 +6079,7 @@ func (x *NodeLocation) String() string {
 func (*NodeLocation) ProtoMessage() {}
 
 func (x *NodeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5999,7 +6092,7 @@ func (x *NodeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLocation.ProtoReflect.Descriptor instead.
 func (*NodeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{71}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *NodeLocation) GetNode() uint32 {
@@ -6381,7 +6474,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12.\n" +
 	"\aversion\x18\x03 \x01(\v2\x14.latitude.v1.VersionR\aversion\x12-\n" +
 	"\x05typed\x18\x04 \x01(\v2\x17.latitude.v1.TypedValueR\x05typed\x12+\n" +
-	"\x06expiry\x18\x05 \x01(\v2\x13.latitude.v1.ExpiryR\x06expiry\"\x98\x02\n" +
+	"\x06expiry\x18\x05 \x01(\v2\x13.latitude.v1.ExpiryR\x06expiry\"\xd0\x02\n" +
 	"\fWatchRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x15\n" +
@@ -6391,8 +6484,10 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\ainitial\x18\x06 \x01(\bR\ainitial\x12\x18\n" +
 	"\abarrier\x18\a \x01(\bR\abarrier\x12\x14\n" +
 	"\x05token\x18\b \x01(\fR\x05token\x12'\n" +
-	"\x0freport_progress\x18\t \x01(\bR\x0ereportProgressB\x06\n" +
-	"\x04_end\"\xd2\x02\n" +
+	"\x0freport_progress\x18\t \x01(\bR\x0ereportProgress\x126\n" +
+	"\x17pass_stuck_transactions\x18\n" +
+	" \x01(\bR\x15passStuckTransactionsB\x06\n" +
+	"\x04_end\"\x8a\x03\n" +
 	"\n" +
 	"WatchFrame\x12*\n" +
 	"\x06events\x18\x01 \x03(\v2\x12.latitude.v1.EventR\x06events\x12\x1a\n" +
@@ -6406,7 +6501,13 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\tmerged_to\x18\b \x01(\x06R\bmergedTo\x12\x12\n" +
 	"\x04part\x18\t \x01(\fR\x04part\x12\x1b\n" +
 	"\tlast_part\x18\n" +
-	" \x01(\bR\blastPart\";\n" +
+	" \x01(\bR\blastPart\x126\n" +
+	"\x06passed\x18\v \x03(\v2\x1e.latitude.v1.PassedTransactionR\x06passed\"v\n" +
+	"\x11PassedTransaction\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
+	"\fkeyspace_ids\x18\x02 \x03(\rR\vkeyspaceIds\x12\x16\n" +
+	"\x06locked\x18\x03 \x03(\rR\x06locked\x12\x16\n" +
+	"\x06writes\x18\x04 \x01(\bR\x06writes\";\n" +
 	"\x04Span\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x15\n" +
 	"\x03end\x18\x02 \x01(\fH\x00R\x03end\x88\x01\x01B\x06\n" +
@@ -6511,7 +6612,7 @@ func file_latitude_v1_latitude_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_latitude_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_latitude_v1_latitude_proto_goTypes = []any{
 	(EventKind)(0),              // 0: latitude.v1.EventKind
 	(*TakeRequest)(nil),         // 1: latitude.v1.TakeRequest
@@ -6574,32 +6675,33 @@ var file_latitude_v1_latitude_proto_goTypes = []any{
 	(*Row)(nil),                 // 58: latitude.v1.Row
 	(*WatchRequest)(nil),        // 59: latitude.v1.WatchRequest
 	(*WatchFrame)(nil),          // 60: latitude.v1.WatchFrame
-	(*Span)(nil),                // 61: latitude.v1.Span
-	(*Event)(nil),               // 62: latitude.v1.Event
-	(*BatchRequest)(nil),        // 63: latitude.v1.BatchRequest
-	(*BatchReply)(nil),          // 64: latitude.v1.BatchReply
-	(*CommandFrame)(nil),        // 65: latitude.v1.CommandFrame
-	(*ReplyFrame)(nil),          // 66: latitude.v1.ReplyFrame
-	(*HelloRequest)(nil),        // 67: latitude.v1.HelloRequest
-	(*HelloReply)(nil),          // 68: latitude.v1.HelloReply
-	(*LocateRequest)(nil),       // 69: latitude.v1.LocateRequest
-	(*LocateReply)(nil),         // 70: latitude.v1.LocateReply
-	(*RangeLocation)(nil),       // 71: latitude.v1.RangeLocation
-	(*NodeLocation)(nil),        // 72: latitude.v1.NodeLocation
-	(*Rate)(nil),                // 73: latitude.v1.Rate
-	(Level)(0),                  // 74: latitude.v1.Level
-	(*OperationId)(nil),         // 75: latitude.v1.OperationId
-	(ReceiptDetail)(0),          // 76: latitude.v1.ReceiptDetail
-	(*Version)(nil),             // 77: latitude.v1.Version
-	(*Receipt)(nil),             // 78: latitude.v1.Receipt
-	(*Error)(nil),               // 79: latitude.v1.Error
+	(*PassedTransaction)(nil),   // 61: latitude.v1.PassedTransaction
+	(*Span)(nil),                // 62: latitude.v1.Span
+	(*Event)(nil),               // 63: latitude.v1.Event
+	(*BatchRequest)(nil),        // 64: latitude.v1.BatchRequest
+	(*BatchReply)(nil),          // 65: latitude.v1.BatchReply
+	(*CommandFrame)(nil),        // 66: latitude.v1.CommandFrame
+	(*ReplyFrame)(nil),          // 67: latitude.v1.ReplyFrame
+	(*HelloRequest)(nil),        // 68: latitude.v1.HelloRequest
+	(*HelloReply)(nil),          // 69: latitude.v1.HelloReply
+	(*LocateRequest)(nil),       // 70: latitude.v1.LocateRequest
+	(*LocateReply)(nil),         // 71: latitude.v1.LocateReply
+	(*RangeLocation)(nil),       // 72: latitude.v1.RangeLocation
+	(*NodeLocation)(nil),        // 73: latitude.v1.NodeLocation
+	(*Rate)(nil),                // 74: latitude.v1.Rate
+	(Level)(0),                  // 75: latitude.v1.Level
+	(*OperationId)(nil),         // 76: latitude.v1.OperationId
+	(ReceiptDetail)(0),          // 77: latitude.v1.ReceiptDetail
+	(*Version)(nil),             // 78: latitude.v1.Version
+	(*Receipt)(nil),             // 79: latitude.v1.Receipt
+	(*Error)(nil),               // 80: latitude.v1.Error
 }
 var file_latitude_v1_latitude_proto_depIdxs = []int32{
-	73,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
-	74,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
-	74,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
-	75,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
-	76,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
+	74,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
+	75,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
+	75,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
+	76,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
+	77,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
 	5,   // 5: latitude.v1.Command.get:type_name -> latitude.v1.Get
 	7,   // 6: latitude.v1.Command.put:type_name -> latitude.v1.Put
 	8,   // 7: latitude.v1.Command.delete:type_name -> latitude.v1.Delete
@@ -6625,13 +6727,13 @@ var file_latitude_v1_latitude_proto_depIdxs = []int32{
 	23,  // 27: latitude.v1.Command.edit:type_name -> latitude.v1.Edit
 	24,  // 28: latitude.v1.Command.get_part:type_name -> latitude.v1.GetPart
 	28,  // 29: latitude.v1.Command.commit:type_name -> latitude.v1.Commit
-	77,  // 30: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
+	78,  // 30: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
 	10,  // 31: latitude.v1.Query.scan:type_name -> latitude.v1.Scan
 	12,  // 32: latitude.v1.Query.reduce:type_name -> latitude.v1.Reduction
 	48,  // 33: latitude.v1.Edit.put:type_name -> latitude.v1.Field
 	26,  // 34: latitude.v1.Transact.conditions:type_name -> latitude.v1.Condition
 	27,  // 35: latitude.v1.Transact.writes:type_name -> latitude.v1.TransactWrite
-	77,  // 36: latitude.v1.Condition.version:type_name -> latitude.v1.Version
+	78,  // 36: latitude.v1.Condition.version:type_name -> latitude.v1.Version
 	7,   // 37: latitude.v1.TransactWrite.put:type_name -> latitude.v1.Put
 	8,   // 38: latitude.v1.TransactWrite.delete:type_name -> latitude.v1.Delete
 	13,  // 39: latitude.v1.TransactWrite.counter_add:type_name -> latitude.v1.CounterAdd
@@ -6647,7 +6749,7 @@ var file_latitude_v1_latitude_proto_depIdxs = []int32{
 	30,  // 49: latitude.v1.Commit.writes:type_name -> latitude.v1.CommitWrite
 	26,  // 50: latitude.v1.CommitCondition.condition:type_name -> latitude.v1.Condition
 	27,  // 51: latitude.v1.CommitWrite.write:type_name -> latitude.v1.TransactWrite
-	78,  // 52: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
+	79,  // 52: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
 	39,  // 53: latitude.v1.Reply.get:type_name -> latitude.v1.GetResult
 	51,  // 54: latitude.v1.Reply.write:type_name -> latitude.v1.WriteResult
 	53,  // 55: latitude.v1.Reply.compare_and_set:type_name -> latitude.v1.CompareAndSetResult
@@ -6661,26 +6763,26 @@ var file_latitude_v1_latitude_proto_depIdxs = []int32{
 	37,  // 63: latitude.v1.Reply.edit:type_name -> latitude.v1.EditResult
 	38,  // 64: latitude.v1.Reply.get_part:type_name -> latitude.v1.GetPartResult
 	43,  // 65: latitude.v1.Reply.commit:type_name -> latitude.v1.CommitResult
-	79,  // 66: latitude.v1.Reply.error:type_name -> latitude.v1.Error
-	77,  // 67: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
+	80,  // 66: latitude.v1.Reply.error:type_name -> latitude.v1.Error
+	78,  // 67: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
 	45,  // 68: latitude.v1.GetPartResult.found:type_name -> latitude.v1.TypedValue
-	77,  // 69: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
+	78,  // 69: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
 	40,  // 70: latitude.v1.GetPartResult.expiry:type_name -> latitude.v1.Expiry
-	77,  // 71: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
+	78,  // 71: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
 	45,  // 72: latitude.v1.GetResult.typed:type_name -> latitude.v1.TypedValue
 	40,  // 73: latitude.v1.GetResult.expiry:type_name -> latitude.v1.Expiry
 	39,  // 74: latitude.v1.GetManyResult.results:type_name -> latitude.v1.GetResult
-	77,  // 75: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
-	77,  // 76: latitude.v1.CommitResult.version:type_name -> latitude.v1.Version
+	78,  // 75: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
+	78,  // 76: latitude.v1.CommitResult.version:type_name -> latitude.v1.Version
 	46,  // 77: latitude.v1.TypedValue.set:type_name -> latitude.v1.Elements
 	47,  // 78: latitude.v1.TypedValue.map:type_name -> latitude.v1.Fields
 	49,  // 79: latitude.v1.TypedValue.siblings:type_name -> latitude.v1.Siblings
 	48,  // 80: latitude.v1.Fields.fields:type_name -> latitude.v1.Field
 	50,  // 81: latitude.v1.Siblings.siblings:type_name -> latitude.v1.Sibling
-	77,  // 82: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
-	77,  // 83: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
-	77,  // 84: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
-	77,  // 85: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
+	78,  // 82: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
+	78,  // 83: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
+	78,  // 84: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
+	78,  // 85: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
 	58,  // 86: latitude.v1.ScanResult.rows:type_name -> latitude.v1.Row
 	55,  // 87: latitude.v1.ScanResult.aggregate:type_name -> latitude.v1.Aggregate
 	56,  // 88: latitude.v1.Aggregate.sum:type_name -> latitude.v1.Number
@@ -6688,42 +6790,43 @@ var file_latitude_v1_latitude_proto_depIdxs = []int32{
 	56,  // 90: latitude.v1.Aggregate.max:type_name -> latitude.v1.Number
 	57,  // 91: latitude.v1.Aggregate.top:type_name -> latitude.v1.Ranked
 	56,  // 92: latitude.v1.Ranked.number:type_name -> latitude.v1.Number
-	77,  // 93: latitude.v1.Row.version:type_name -> latitude.v1.Version
+	78,  // 93: latitude.v1.Row.version:type_name -> latitude.v1.Version
 	45,  // 94: latitude.v1.Row.typed:type_name -> latitude.v1.TypedValue
 	40,  // 95: latitude.v1.Row.expiry:type_name -> latitude.v1.Expiry
-	74,  // 96: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
-	62,  // 97: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
-	61,  // 98: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
-	0,   // 99: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
-	45,  // 100: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
-	77,  // 101: latitude.v1.Event.version:type_name -> latitude.v1.Version
-	40,  // 102: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
-	3,   // 103: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
-	34,  // 104: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
-	3,   // 105: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
-	34,  // 106: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
-	74,  // 107: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
-	71,  // 108: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
-	72,  // 109: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
-	3,   // 110: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
-	63,  // 111: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
-	65,  // 112: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
-	59,  // 113: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
-	67,  // 114: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
-	69,  // 115: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
-	1,   // 116: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
-	34,  // 117: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
-	64,  // 118: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
-	66,  // 119: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
-	60,  // 120: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
-	68,  // 121: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
-	70,  // 122: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
-	2,   // 123: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
-	117, // [117:124] is the sub-list for method output_type
-	110, // [110:117] is the sub-list for method input_type
-	110, // [110:110] is the sub-list for extension type_name
-	110, // [110:110] is the sub-list for extension extendee
-	0,   // [0:110] is the sub-list for field type_name
+	75,  // 96: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
+	63,  // 97: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
+	62,  // 98: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
+	61,  // 99: latitude.v1.WatchFrame.passed:type_name -> latitude.v1.PassedTransaction
+	0,   // 100: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
+	45,  // 101: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
+	78,  // 102: latitude.v1.Event.version:type_name -> latitude.v1.Version
+	40,  // 103: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
+	3,   // 104: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
+	34,  // 105: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
+	3,   // 106: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
+	34,  // 107: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
+	75,  // 108: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
+	72,  // 109: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
+	73,  // 110: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
+	3,   // 111: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
+	64,  // 112: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
+	66,  // 113: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
+	59,  // 114: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
+	68,  // 115: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
+	70,  // 116: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
+	1,   // 117: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
+	34,  // 118: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
+	65,  // 119: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
+	67,  // 120: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
+	60,  // 121: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
+	69,  // 122: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
+	71,  // 123: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
+	2,   // 124: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
+	118, // [118:125] is the sub-list for method output_type
+	111, // [111:118] is the sub-list for method input_type
+	111, // [111:111] is the sub-list for extension type_name
+	111, // [111:111] is the sub-list for extension extendee
+	0,   // [0:111] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_latitude_proto_init() }
@@ -6821,17 +6924,17 @@ func file_latitude_v1_latitude_proto_init() {
 		(*Number_Real)(nil),
 	}
 	file_latitude_v1_latitude_proto_msgTypes[58].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[60].OneofWrappers = []any{}
 	file_latitude_v1_latitude_proto_msgTypes[61].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[68].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[70].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[62].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[69].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[71].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_latitude_proto_rawDesc), len(file_latitude_v1_latitude_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   72,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

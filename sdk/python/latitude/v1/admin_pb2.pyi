@@ -1411,7 +1411,7 @@ class TransferLeaderRequest(_message.Message):
     def __init__(self, range_id: _Optional[int] = ..., to_node: _Optional[int] = ...) -> None: ...
 
 class UnfoldedDeltas(_message.Message):
-    __slots__ = ["bytes", "count", "folded", "held_back", "held_back_by", "keyspace", "oldest_ms", "origin", "range_id"]
+    __slots__ = ["bytes", "count", "folded", "held_back", "held_back_by", "keyspace", "oldest_ms", "origin", "range_id", "transaction"]
     BYTES_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     FOLDED_FIELD_NUMBER: _ClassVar[int]
@@ -1421,6 +1421,7 @@ class UnfoldedDeltas(_message.Message):
     OLDEST_MS_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     RANGE_ID_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_FIELD_NUMBER: _ClassVar[int]
     bytes: int
     count: int
     folded: int
@@ -1430,7 +1431,8 @@ class UnfoldedDeltas(_message.Message):
     oldest_ms: int
     origin: int
     range_id: int
-    def __init__(self, range_id: _Optional[int] = ..., keyspace: _Optional[str] = ..., origin: _Optional[int] = ..., count: _Optional[int] = ..., bytes: _Optional[int] = ..., oldest_ms: _Optional[int] = ..., folded: _Optional[int] = ..., held_back: _Optional[_Union[HeldBack, str]] = ..., held_back_by: _Optional[_Iterable[int]] = ...) -> None: ...
+    transaction: str
+    def __init__(self, range_id: _Optional[int] = ..., keyspace: _Optional[str] = ..., origin: _Optional[int] = ..., count: _Optional[int] = ..., bytes: _Optional[int] = ..., oldest_ms: _Optional[int] = ..., folded: _Optional[int] = ..., held_back: _Optional[_Union[HeldBack, str]] = ..., held_back_by: _Optional[_Iterable[int]] = ..., transaction: _Optional[str] = ...) -> None: ...
 
 class User(_message.Message):
     __slots__ = ["bytes", "cert_subject", "has_password", "name", "operations", "roles", "token_ids"]

@@ -524,6 +524,18 @@ class Number(_message.Message):
     real: float
     def __init__(self, integer: _Optional[str] = ..., real: _Optional[float] = ...) -> None: ...
 
+class PassedTransaction(_message.Message):
+    __slots__ = ["id", "keyspace_ids", "locked", "writes"]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_IDS_FIELD_NUMBER: _ClassVar[int]
+    LOCKED_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    keyspace_ids: _containers.RepeatedScalarFieldContainer[int]
+    locked: _containers.RepeatedScalarFieldContainer[int]
+    writes: bool
+    def __init__(self, id: _Optional[str] = ..., keyspace_ids: _Optional[_Iterable[int]] = ..., locked: _Optional[_Iterable[int]] = ..., writes: bool = ...) -> None: ...
+
 class Persist(_message.Message):
     __slots__ = ["key"]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -853,13 +865,14 @@ class Unlock(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[int] = ...) -> None: ...
 
 class WatchFrame(_message.Message):
-    __slots__ = ["caught_up", "complete_to", "events", "last_part", "merged_to", "part", "position", "position_continues", "stalled", "token"]
+    __slots__ = ["caught_up", "complete_to", "events", "last_part", "merged_to", "part", "passed", "position", "position_continues", "stalled", "token"]
     CAUGHT_UP_FIELD_NUMBER: _ClassVar[int]
     COMPLETE_TO_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     LAST_PART_FIELD_NUMBER: _ClassVar[int]
     MERGED_TO_FIELD_NUMBER: _ClassVar[int]
     PART_FIELD_NUMBER: _ClassVar[int]
+    PASSED_FIELD_NUMBER: _ClassVar[int]
     POSITION_CONTINUES_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     STALLED_FIELD_NUMBER: _ClassVar[int]
@@ -870,19 +883,21 @@ class WatchFrame(_message.Message):
     last_part: bool
     merged_to: int
     part: bytes
+    passed: _containers.RepeatedCompositeFieldContainer[PassedTransaction]
     position: bytes
     position_continues: bool
     stalled: _containers.RepeatedCompositeFieldContainer[Span]
     token: bytes
-    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., position: _Optional[bytes] = ..., position_continues: bool = ..., token: _Optional[bytes] = ..., caught_up: bool = ..., stalled: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., complete_to: _Optional[int] = ..., merged_to: _Optional[int] = ..., part: _Optional[bytes] = ..., last_part: bool = ...) -> None: ...
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., position: _Optional[bytes] = ..., position_continues: bool = ..., token: _Optional[bytes] = ..., caught_up: bool = ..., stalled: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., complete_to: _Optional[int] = ..., merged_to: _Optional[int] = ..., part: _Optional[bytes] = ..., last_part: bool = ..., passed: _Optional[_Iterable[_Union[PassedTransaction, _Mapping]]] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
-    __slots__ = ["barrier", "end", "initial", "keyspace", "level", "position", "report_progress", "start", "token"]
+    __slots__ = ["barrier", "end", "initial", "keyspace", "level", "pass_stuck_transactions", "position", "report_progress", "start", "token"]
     BARRIER_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     INITIAL_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    PASS_STUCK_TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     REPORT_PROGRESS_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -892,11 +907,12 @@ class WatchRequest(_message.Message):
     initial: bool
     keyspace: str
     level: _types_pb2.Level
+    pass_stuck_transactions: bool
     position: bytes
     report_progress: bool
     start: bytes
     token: bytes
-    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., position: _Optional[bytes] = ..., initial: bool = ..., barrier: bool = ..., token: _Optional[bytes] = ..., report_progress: bool = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., position: _Optional[bytes] = ..., initial: bool = ..., barrier: bool = ..., token: _Optional[bytes] = ..., report_progress: bool = ..., pass_stuck_transactions: bool = ...) -> None: ...
 
 class WriteResult(_message.Message):
     __slots__ = ["version"]
