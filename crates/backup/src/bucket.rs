@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{
@@ -30,7 +31,7 @@ use crate::{Error, Result};
 pub(crate) const SMALL_FILE_LEN: usize = 64 << 10;
 /// 64 kbit/s.
 const BYTES_PER_SECOND_MIN: u64 = 8_000;
-/// A silent request is sent this many times, because the fault may be in its connection.
+/// A silent or interrupted request is sent this many times, because the fault may be in its connection.
 const ATTEMPTS: u32 = 3;
 /// A timeout that never passes. The library cannot turn one off and keep the other settings from the environment.
 const NEVER: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -82,6 +83,21 @@ pub(crate) fn open(
     Ok((Arc::clone(&timed), Uploader { untimed: client(NEVER)?, timed, timeout }))
 }
 
+/// Sends a request again if it or its reply is lost. The library does not do that for a conditional write, a delete,
+/// or the body of a listing. The caller must accept that the lost attempt has taken effect.
+pub(crate) async fn repeated<T, F>(request: impl Fn() -> F) -> object_store::Result<T>
+where
+    F: Future<Output = object_store::Result<T>>,
+{
+    for _ in 1..ATTEMPTS {
+        match request().await {
+            Err(error) if causes::is_lost_once(&error) => {}
+            result => return result,
+        }
+    }
+    request().await
+}
+
 impl Uploader {
     /// Writes a file. `probe` is a small file that need not exist.
     pub(crate) async fn put(
@@ -98,7 +114,8 @@ impl Uploader {
             written = self.untimed.put_opts(path, content, mode.into()) => written,
             error = self.failure(probe) => Err(error),
             () = sleep(limit) => {
-                let source = format!("the upload has not ended after {limit:?}").into();
+                let cause = format!("the upload has not ended after {limit:?}").into();
+                let source = HttpError::new_boxed(HttpErrorKind::Timeout, cause).into();
                 Err(object_store::Error::Generic { store: "S3", source })
             }
         }
@@ -139,5 +156,6 @@ mod tests {
         let (path, content) = (Path::from("file"), vec![0u8; 8_000]);
         let error = uploader.put(&path, content.into(), PutMode::Create, &path).await.unwrap_err();
         assert!(error.to_string().contains("has not ended after 1.1s"), "{error}");
+        assert!(causes::is_lost_once(&error), "the upload must be repeated");
     }
 }

@@ -13,7 +13,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 
-use crate::bucket::{self, SMALL_FILE_LEN, Uploader, causes, variables};
+use crate::bucket::{self, SMALL_FILE_LEN, Uploader, causes, repeated, variables};
 use crate::format::{DataFile, Digest, FILE_LEN_MAX, Record};
 use crate::{Damage, Error, Keys, Result, directory};
 
@@ -25,6 +25,8 @@ pub(crate) const FIRST: &str = "manifests/first";
 pub(crate) const LATEST: &str = "manifests/latest";
 /// The file with which a writer tests whether a bucket honours conditional writes.
 const PROBE: &str = "probe";
+/// The number of files that are deleted at the same time.
+const DELETES: usize = 20;
 
 pub(crate) fn manifest_name(number: u64) -> String {
     format!("{MANIFESTS}/{number:010}")
@@ -148,14 +150,18 @@ impl Place {
 
     /// Returns `None` if the file does not exist.
     pub(crate) async fn read(&self, name: &str) -> Result<Option<Bytes>> {
-        let file = match self.store.get(&Path::from(name)).await {
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            file => file.map_err(|error| self.failed("read", name, &error))?,
+        let download = || async {
+            let file = self.store.get(&Path::from(name)).await?;
+            if file.meta.size > FILE_LEN_MAX as u64 {
+                return Ok(Err(Damage::new(name, format!("has more than {FILE_LEN_MAX} bytes"))));
+            }
+            file.bytes().await.map(Ok)
         };
-        if file.meta.size > FILE_LEN_MAX as u64 {
-            return Err(Damage::new(name, format!("has more than {FILE_LEN_MAX} bytes")).into());
+        match repeated(download).await {
+            Ok(content) => Ok(Some(content?)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed("read", name, &error)),
         }
-        file.bytes().await.map(Some).map_err(|error| self.failed("read", name, &error))
     }
 
     /// Writes a file atomically and durably.
@@ -187,18 +193,34 @@ impl Place {
 
     /// The names and sizes of the files in a folder.
     pub(crate) async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>> {
-        let files = self.store.list(Some(&Path::from(folder)));
-        let files = files.map_ok(|file| (file.location.to_string(), file.size)).try_collect().await;
-        files.map_err(|error| self.failed("list", folder, &error))
+        let list = || {
+            let files = self.store.list(Some(&Path::from(folder)));
+            files.map_ok(|file| (file.location.to_string(), file.size)).try_collect()
+        };
+        repeated(list).await.map_err(|error| self.failed("list", folder, &error))
     }
 
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<()> {
-        let paths = futures::stream::iter(names).map(|name| Ok(Path::from(name)));
-        let deleted = self.store.delete_stream(paths.boxed()).try_for_each(async |_| Ok(())).await;
-        deleted.map_err(|error| self.failed("delete", "files", &error))
+        let delete = |name: String| async move {
+            let path = Path::from(name.as_str());
+            match repeated(|| self.store.delete(&path)).await {
+                Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(self.failed("delete", &name, &error)),
+            }
+        };
+        futures::stream::iter(names).map(Ok).try_for_each_concurrent(DELETES, delete).await
     }
 
     async fn put(&self, name: &str, content: Bytes, mode: PutMode) -> object_store::Result<()> {
+        repeated(|| self.put_once(name, content.clone(), mode.clone())).await
+    }
+
+    async fn put_once(
+        &self,
+        name: &str,
+        content: Bytes,
+        mode: PutMode,
+    ) -> object_store::Result<()> {
         let path = Path::from(name);
         match &self.writer {
             Writer::Directory(root) => {

@@ -2,6 +2,8 @@
 
 use std::error::Error;
 
+use object_store::client::{HttpError, HttpErrorKind};
+
 /// A part of an error's text, and the remedy for it.
 const REMEDIES: [(&str, &str); 10] = [
     ("InvalidAccessKeyId", "check AWS_ACCESS_KEY_ID and AWS_ENDPOINT"),
@@ -29,6 +31,14 @@ pub(crate) fn describe(error: &object_store::Error) -> String {
         Some((_, remedy)) => format!("{text}; {remedy}"),
         None => text,
     }
+}
+
+/// Whether a request or its reply was lost, and the library has not repeated the request. Only its text shows that.
+pub(super) fn is_lost_once(error: &object_store::Error) -> bool {
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    let lost = causes.find_map(|cause| cause.downcast_ref::<HttpError>());
+    lost.is_some_and(|lost| lost.kind() != HttpErrorKind::InvalidRequest)
+        && !error.to_string().contains("max_retries")
 }
 
 /// Whether the server, or a setting, excludes the kind of request.

@@ -15,6 +15,12 @@ enum Fault {
     IgnoresConditions,
     RejectsConditions,
     RejectsSignatures,
+    /// Each distinct request is reset once, before it has an effect.
+    ResetsRequests,
+    /// Each distinct request takes effect, and loses its reply once. A reply with a body loses only that.
+    ResetsReplies,
+    /// The first write of the first manifest takes effect, and gets no reply.
+    StaysSilent,
 }
 
 /// The bucket `b`. It cannot delete several files in one request.
@@ -22,6 +28,9 @@ enum Fault {
 struct Bucket {
     files: BTreeMap<String, Vec<u8>>,
     conflicted: BTreeSet<String>,
+    /// The first lines of all requests so far.
+    requests: BTreeSet<String>,
+    silent: Vec<TcpStream>,
 }
 
 impl Bucket {
@@ -42,12 +51,30 @@ impl Bucket {
         let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         let mut body = vec![0; len.unwrap_or("0").parse()?];
         stream.read_exact(&mut body).await?;
+        let is_first = self.requests.insert(head.lines().take(1).collect());
+        if is_first && fault == Fault::ResetsRequests {
+            return Ok(stream.get_ref().set_zero_linger()?);
+        }
+        let is_manifest = head.starts_with("PUT /b/p/manifests/0000000001");
         let (status, body) = self.reply(&head, body, fault).context("the request is malformed")?;
+        // A download that has lost its body is resumed, from its first byte.
+        let (status, range) = match head.contains("\nrange: ") {
+            true => (206, format!("Content-Range: bytes 0-{}/{}\r\n", body.len() - 1, body.len())),
+            false => (status, String::new()),
+        };
         let head = format!(
-            "HTTP/1.1 {status} -\r\nETag: \"1\"\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+            "HTTP/1.1 {status} -\r\n{range}ETag: \"1\"\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );
-        Ok(stream.write_all(&[head.into_bytes(), body].concat()).await?)
+        match fault {
+            Fault::StaysSilent if is_first && is_manifest => self.silent.push(stream.into_inner()),
+            Fault::ResetsReplies if is_first && body.is_empty() => {
+                stream.get_ref().set_zero_linger()?
+            }
+            Fault::ResetsReplies if is_first => stream.write_all(head.as_bytes()).await?,
+            _ => stream.write_all(&[head.into_bytes(), body].concat()).await?,
+        }
+        Ok(())
     }
 
     fn reply(&mut self, head: &str, body: Vec<u8>, fault: Fault) -> Option<(u16, Vec<u8>)> {
@@ -61,7 +88,10 @@ impl Bucket {
             _ if is_conditional && fault == Fault::RejectsConditions => {
                 error(400, "NotImplemented")
             }
-            _ if is_conditional && self.conflicted.insert(name.into()) => {
+            _ if is_conditional
+                && fault == Fault::Conflicts
+                && self.conflicted.insert(name.into()) =>
+            {
                 error(409, "ConditionalRequestConflict")
             }
             _ if is_conditional && self.files.contains_key(name) => {
@@ -72,8 +102,7 @@ impl Bucket {
                 (200, Vec::new())
             }
             ("DELETE", _) => {
-                self.files.remove(name);
-                (204, Vec::new())
+                self.files.remove(name).map_or(error(404, "NoSuchKey"), |_| (204, Vec::new()))
             }
             ("GET", Some((_, prefix))) => {
                 (200, self.list(&prefix.replace("%2F", "/")).into_bytes())
@@ -105,6 +134,9 @@ async fn a_backup_survives_or_names_each_fault_of_a_bucket() -> Result<()> {
             Fault::IgnoresConditions,
             Fault::RejectsConditions,
             Fault::RejectsSignatures,
+            Fault::ResetsRequests,
+            Fault::ResetsReplies,
+            Fault::StaysSilent,
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").await?;
             let endpoint = format!("http://{}", listener.local_addr()?);
@@ -122,10 +154,13 @@ async fn a_backup_survives_or_names_each_fault_of_a_bucket() -> Result<()> {
                 ensure!(error.contains("AWS_SECRET_ACCESS_KEY"), "{error}");
                 continue;
             }
+            let timeout = if fault == Fault::StaysSilent { "5s" } else { "60s" };
+            let create = format!("backup create s3://b/p --full --timeout {timeout}");
             for _ in 0..2 {
-                let (_, notes) = cli.exits(0, "backup create s3://b/p --full").await?;
+                let (_, notes) = cli.exits(0, &create).await?;
                 ensure!(
-                    notes.contains("conditional writes") == (fault != Fault::Conflicts),
+                    notes.contains("conditional writes")
+                        == matches!(fault, Fault::IgnoresConditions | Fault::RejectsConditions),
                     "{fault:?}: {notes}"
                 );
             }
