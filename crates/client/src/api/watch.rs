@@ -48,8 +48,14 @@ pub struct Watch {
 }
 
 impl Watch {
-    fn start(keyspace: Keyspace, span: KeySpan, cursor: Cursor, initial: bool) -> Self {
-        let reader = Reader::start(keyspace.clone(), span, cursor.clone(), initial);
+    fn start(
+        keyspace: Keyspace,
+        span: KeySpan,
+        cursor: Cursor,
+        initial: bool,
+        passes_stuck: bool,
+    ) -> Self {
+        let reader = Reader::start(keyspace.clone(), span, cursor.clone(), initial, passes_stuck);
         let (held, status) = (VecDeque::new(), Changes::default());
         Self { keyspace, reader, held, cursor, status, ended: None }
     }
@@ -110,6 +116,14 @@ impl Watch {
     #[doc(hidden)]
     pub fn last_part_at(&self) -> Option<Instant> {
         self.reader.last_part_at()
+    }
+
+    /// Adds the error of the watch's last call to the error of a wait that has timed out.
+    #[doc(hidden)]
+    pub fn explain(&self, timed_out: Error) -> Error {
+        let Some(cause) = self.reader.failure() else { return timed_out };
+        let message = format!("{}; the last error was: {}", timed_out.message, cause.message);
+        Error { message, ..timed_out }
     }
 
     /// Waits until a node has accepted the watch. One that begins now also waits until all its ranges have a

@@ -13,6 +13,7 @@
 mod cursor;
 pub(crate) mod keeper;
 mod local;
+mod passed;
 pub(crate) mod poll;
 mod step;
 mod unfolded;
@@ -54,6 +55,9 @@ pub(crate) struct Watch {
     keyspace: Arc<KeyspaceRecord>,
     level: Level,
     has_barrier: bool,
+    /// Whether the barrier passes stuck transactions, and those that the cursors have passed.
+    passes_stuck: bool,
+    passed: Vec<v1::PassedTransaction>,
     position: Position,
     session: Token,
     /// The cursors whose next poll has not started.
@@ -138,6 +142,10 @@ impl Watch {
             keyspace,
             level,
             has_barrier: request.barrier,
+            passes_stuck: request.pass_stuck_transactions
+                && request.barrier
+                && level.writes_through_log(),
+            passed: Vec::new(),
             position,
             session,
             idle: vec![Cursor::new(span)],
@@ -237,6 +245,7 @@ impl Watch {
                 if cursor.is_caught_up() && !was_caught_up {
                     self.catching_up -= 1;
                     self.complete_to = self.complete_to.min(cursor.complete_to());
+                    self.passed.extend(cursor.take_passed().into_iter().map(Into::into));
                 }
             }
             Err(error) if error.kind() == Kind::Invalid => return Err(error),
@@ -319,6 +328,7 @@ impl Watch {
             stalled: stalled_to_wire(&self.stalled),
             complete_to: if passes_barrier { self.complete_to.0 } else { 0 },
             merged_to: merged_to.0,
+            passed: if passes_barrier { std::mem::take(&mut self.passed) } else { Vec::new() },
             ..v1::WatchFrame::default()
         };
         (frame, scanned)

@@ -421,6 +421,86 @@ fn a_barrier_has_both_writes_with_one_time() {
     });
 }
 
+/// Leaves a transaction open that has locked `a`. The ranges of `m` and `x` have lost their quorums before their votes.
+fn with_stuck_transaction(seed: u64, test: impl AsyncFnOnce(&Script) -> Result<()> + 'static) {
+    play(layout(seed, 6), split_at(&["m", "x"]), async move |script| {
+        let places = [("a", [1, 2, 3]), ("m", [5, 4, 1]), ("x", [5, 4, 3])];
+        for (key, nodes) in places {
+            script.place(key, nodes).await?;
+        }
+        for (key, [leader, ..]) in places {
+            script.lead(key, leader).await?;
+        }
+        script.on(|cluster| (3..=5).for_each(|node| cluster.isolate(node))).await;
+        let open = Box::pin(commit(script, 1, &[("a", "new"), ("m", "new"), ("x", "new")]));
+        tokio::select! {
+            biased;
+            ended = open => bail!("the transaction has ended: {ended:?}"),
+            locked = script.until("a is locked", |cluster| is_locked(cluster, 2, "a")) => locked?,
+        }
+        Box::pin(test(script)).await
+    });
+}
+
+#[test]
+fn a_barrier_passes_a_stuck_transaction_only_on_request_and_names_it() {
+    with_stuck_transaction(31, async |script| {
+        let locked_at = script.host.now();
+        script.send(1, Level::Strict, put("b", "later")).await?;
+        let barrier = async |node, pass_stuck_transactions| {
+            let request = wire::WatchRequest {
+                keyspace: KEYSPACE.into(),
+                end: Some("m".into()),
+                level: Level::Sequential.to_wire(),
+                initial: true,
+                barrier: true,
+                pass_stuck_transactions,
+                ..Default::default()
+            };
+            let (mut frames, mut events) = (script.host.watch(node, request).await?, Vec::new());
+            for _ in 0..12 {
+                let mut frame = frames.next().await.context("the watch has ended")??;
+                events.append(&mut frame.events);
+                if frame.complete_to > 0 {
+                    return Ok(Some(wire::WatchFrame { events, ..frame }));
+                }
+            }
+            anyhow::Ok(None)
+        };
+        // n6 polls the replica of another node.
+        for node in [1, 6] {
+            let frame = barrier(node, true).await?.context("the barrier waits")?;
+            ensure!(script.host.now() - locked_at > 4 * SECOND, "it has passed a new lock");
+            let ([later], [passed]) = (&frame.events[..], &frame.passed[..]) else {
+                bail!("{frame:?}")
+            };
+            ensure!(later.key == "b" && later.changed <= frame.complete_to, "{frame:?}");
+            ensure!(
+                passed.keyspace_ids.len() == 3 && passed.locked == [0] && passed.writes,
+                "{passed:?}"
+            );
+        }
+        ensure!(barrier(1, false).await?.is_none(), "a plain barrier has passed the lock");
+        Ok(())
+    });
+}
+
+/// Otherwise a backup without the range of `x` could neither include the transaction nor omit it.
+#[test]
+fn a_range_that_returns_without_a_vote_ends_the_transaction_while_another_is_down() {
+    with_stuck_transaction(32, async |script| {
+        sleep(30 * SECOND).await;
+        ensure!(script.on(|cluster| is_locked(cluster, 1, "a")).await, "the transaction has ended");
+        let return_n4 = |cluster: &mut Cluster| {
+            cluster.heal();
+            cluster.isolate(3);
+            cluster.isolate(5);
+        };
+        script.on(return_n4).await;
+        script.until("a is unlocked", |cluster| !is_locked(cluster, 1, "a")).await
+    });
+}
+
 #[test]
 fn the_initial_rows_of_a_watch_have_the_other_write_that_its_session_needs() {
     with_slow_link(layout(18, 3), async |script, nodes| {

@@ -20,6 +20,7 @@ pub struct WatchBuilder {
     span: Result<KeySpan>,
     initial: bool,
     has_barrier: bool,
+    passes_stuck: bool,
     from: Option<Position>,
 }
 
@@ -73,6 +74,7 @@ impl Keyspace {
             span,
             initial: false,
             has_barrier: false,
+            passes_stuck: false,
             from: None,
         }
     }
@@ -98,6 +100,12 @@ impl WatchBuilder {
         Self { has_barrier: true, ..self }
     }
 
+    /// Lets barriers pass stuck transactions, and list them in [`Changes::passed`](super::Changes::passed).
+    #[doc(hidden)]
+    pub fn passing_stuck_transactions(self) -> Self {
+        Self { passes_stuck: true, ..self }
+    }
+
     /// Starts the watch without waiting for a node.
     pub(crate) fn start(self) -> Result<Watch> {
         self.keyspace.check()?;
@@ -118,7 +126,7 @@ impl WatchBuilder {
             }
             .token;
         }
-        let mut watch = Watch::start(self.keyspace, self.span?, cursor, initial);
+        let mut watch = Watch::start(self.keyspace, self.span?, cursor, initial, self.passes_stuck);
         if self.has_barrier {
             watch.start_barrier();
         }

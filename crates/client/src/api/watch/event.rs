@@ -25,6 +25,9 @@ pub struct Changes {
     pub complete_to: Option<Timestamp>,
     /// Set if these events may omit changes up to this commit timestamp, because later ones replaced them.
     pub merged_to: Option<Timestamp>,
+    /// The transactions that are exempt from `complete_to`. Only the barriers of a backup have any.
+    #[doc(hidden)]
+    pub passed: Vec<v1::PassedTransaction>,
 }
 
 /// A change of the watched keys.

@@ -64,7 +64,13 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn start(keyspace: Keyspace, span: KeySpan, cursor: Cursor, initial: bool) -> Self {
+    pub(super) fn start(
+        keyspace: Keyspace,
+        span: KeySpan,
+        cursor: Cursor,
+        initial: bool,
+        passes_stuck: bool,
+    ) -> Self {
         let (sender, updates) = mpsc::unbounded_channel();
         let (barriers, requested) = watch::channel(0);
         let (failure, last_part_at) = (Arc::default(), Arc::default());
@@ -72,6 +78,7 @@ impl Reader {
             keyspace,
             span,
             initial,
+            passes_stuck,
             cursor,
             updates: sender,
             room: Arc::new(Semaphore::new(BUFFER_BYTES as usize)),
@@ -125,6 +132,8 @@ struct Task {
     span: KeySpan,
     /// Whether to request the initial content while the watch has no marks.
     initial: bool,
+    /// Whether barriers pass stuck transactions.
+    passes_stuck: bool,
     /// The position after the last update in the buffer.
     cursor: Cursor,
     updates: mpsc::UnboundedSender<Buffered>,
@@ -253,7 +262,7 @@ impl Task {
     async fn locate(&self) -> Result<bool> {
         let (client, name) = (&self.keyspace.client().inner, self.keyspace.name());
         let target = Target::At(Bytes::copy_from_slice(self.span.start()));
-        let deadline = Instant::now() + SILENCE_MAX;
+        let deadline = Instant::now() + client.transport.contact_timeout(SILENCE_MAX);
         let pinned = self.keyspace.options().pin.as_ref().and_then(|pin| pin.get().copied());
         match client.locate(name, &target, self.failures as usize, deadline).await {
             Ok(route) if pinned.is_some_and(|pinned| route.keyspace > pinned) => Err(Error::new(
@@ -273,6 +282,7 @@ impl Task {
             initial: self.initial && self.cursor.marks.is_empty(),
             barrier: self.barrier > self.barrier_passed,
             report_progress: true,
+            pass_stuck_transactions: self.passes_stuck,
             ..self.request_from_now()
         };
         // The parts of the previous call may still be crossing a slow link.
@@ -344,6 +354,7 @@ impl Task {
             stalled: stalled.iter().map(bounds).collect(),
             complete_to: (frame.complete_to > 0).then_some(Timestamp(frame.complete_to)),
             merged_to: (frame.merged_to > 0).then_some(Timestamp(frame.merged_to)),
+            passed: frame.passed,
         };
         Ok(Update { changes, step: Some(step), barrier: self.barrier })
     }

@@ -10,6 +10,7 @@ use latitude_range::{Budget, Position, Since};
 use latitude_types::{Error, KeySpan, Level, NodeId, OriginTimestamps, Reason, Timestamp};
 use tokio::time::{Instant, sleep};
 
+use super::passed::Passed;
 use super::poll::{self, Close, Poll, Polled, Purpose};
 use super::{Watch, least_mark};
 
@@ -39,6 +40,8 @@ pub(super) struct Cursor {
     target: Option<Timestamp>,
     /// No entry after `target` changes the keys with effect up to this time.
     closed: Timestamp,
+    /// The transactions that are exempt from `closed`.
+    passed: Vec<Passed>,
     is_caught_up: bool,
     /// The nodes that have failed recently.
     avoided: Vec<(NodeId, Instant)>,
@@ -59,6 +62,7 @@ impl Cursor {
             seen: Default::default(),
             target: None,
             closed: Timestamp::ZERO,
+            passed: Vec::new(),
             is_caught_up: false,
             avoided: Vec::new(),
             failing_since: None,
@@ -80,6 +84,11 @@ impl Cursor {
     /// Once the cursor has caught up, all changes up to this time have been returned.
     pub(super) fn complete_to(&self) -> Timestamp {
         self.closed
+    }
+
+    /// The transactions whose writes may be missing up to [`Self::complete_to`].
+    pub(super) fn take_passed(&mut self) -> Vec<Passed> {
+        std::mem::take(&mut self.passed)
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -138,7 +147,8 @@ impl Cursor {
             _ => Close::No,
         };
         let needs_session = match watch.level {
-            Level::Strict | Level::Sequential => has(Since::Start),
+            // The session of the pages so far would wait for the locks that the barrier passes.
+            Level::Strict | Level::Sequential => has(Since::Start) && !watch.passes_stuck,
             Level::Causal => true,
             Level::Eventual => false,
         };
@@ -149,6 +159,7 @@ impl Cursor {
             purpose: if self.is_open && !fetches { Purpose::Wait } else { Purpose::Watch },
             budget: if fetches { Budget::About(FRAME_BYTES) } else { Budget::AtMost(GLANCE_BYTES) },
             close,
+            passes_stuck: watch.passes_stuck && close == Close::Now,
             token: (needs_session && !self.is_open).then(|| watch.session.encode()),
             is_session_implicit: false,
             clock: watch.session.clock(),
@@ -167,7 +178,7 @@ impl Cursor {
         if !self.is_caught_up && (!polled.is_stalled || self.has_tried_all) {
             // Under constant load, there may always be more.
             if self.target.is_none() {
-                self.closed = polled.closed;
+                (self.closed, self.passed) = (polled.closed, polled.passed);
             }
             let target = *self.target.get_or_insert(polled.applied);
             let has_deltas = self.is_local_level && !polled.has_all_deltas;

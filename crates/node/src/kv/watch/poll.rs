@@ -25,6 +25,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::passed::{self, Passed};
 use super::step::{Step, step};
 use super::unfolded::Folds;
 use crate::cluster::Cluster;
@@ -64,6 +65,9 @@ pub(crate) struct Poll {
     /// With [`Budget::AtMost`], the replica does not scan its base.
     pub(crate) budget: Budget,
     pub(crate) close: Close,
+    /// Whether it passes stuck transactions. In a message it follows the poll. An older node ignores it, and waits.
+    #[serde(skip)]
+    pub(crate) passes_stuck: bool,
     /// A session that the replica must cover first, as for a read at the level.
     pub(crate) token: Option<Vec<u8>>,
     /// See [`Request::session_is_implicit`](crate::kv::request::Request::session_is_implicit).
@@ -129,6 +133,9 @@ pub(crate) struct Polled {
     /// write nor read it.
     #[serde(skip)]
     pub(crate) folds: Option<Folds>,
+    /// The transactions that are exempt from `closed`. In a message they follow [`Self::earlier_changes`].
+    #[serde(skip)]
+    pub(crate) passed: Vec<Passed>,
 }
 
 impl Poll {
@@ -193,9 +200,13 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
             sleep(CHECK_EVERY).await;
         }
     };
+    let message = match poll.passes_stuck {
+        true => encode(&(Message::Poll(poll), true)),
+        false => encode(&Message::Poll(poll)),
+    };
     let reply = tokio::select! {
         biased;
-        reply = kv.cluster.peers.changes(node, encode(&Message::Poll(poll))) => reply,
+        reply = kv.cluster.peers.changes(node, message) => reply,
         () = is_lost => return Err(unreachable(format!("{node} is unreachable"))),
     };
     let reply = reply.map_err(|error| unreachable(error.0))?;
@@ -203,8 +214,9 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
     let (polled, rest) =
         postcard::take_from_bytes::<Result<Polled, Error>>(&reply).map_err(malformed)?;
     let (folds, rest) = take_if_present(rest).map_err(malformed)?;
-    let (earlier, _) = take_if_present::<BTreeMap<usize, Timestamp>>(rest).map_err(malformed)?;
-    let mut polled = Polled { folds, ..polled? };
+    let (earlier, rest) = take_if_present::<BTreeMap<usize, Timestamp>>(rest).map_err(malformed)?;
+    let (passed, _) = take_if_present(rest).map_err(malformed)?;
+    let mut polled = Polled { folds, passed, ..polled? };
     for (index, change) in polled.changes.iter_mut().enumerate() {
         let changed = earlier.get(&index).copied().unwrap_or(change.commit_ts.time);
         Arc::make_mut(change).changed = changed;
@@ -223,8 +235,9 @@ pub(super) fn encode(message: &impl Serialize) -> Bytes {
 
 /// Serves a message from another node.
 pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::Error> {
-    let poll = match postcard::from_bytes(body)? {
-        Message::Poll(poll) => poll,
+    let (message, rest) = postcard::take_from_bytes(body)?;
+    let poll = match message {
+        Message::Poll(poll) => Poll { passes_stuck: take_if_present::<bool>(rest)?.0, ..poll },
         Message::Keep(ranges) => {
             ranges.into_iter().for_each(|range| kv.replicas.snapshots.change_buffers().keep(range));
             return Ok(Bytes::new());
@@ -236,8 +249,9 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
     };
     let polled = serve(kv, poll).await;
     let folds = polled.as_ref().ok().and_then(|polled| polled.folds.as_ref());
-    let reply = match polled.as_ref().map(Polled::earlier_changes) {
-        Ok(earlier) if !earlier.is_empty() => encode(&(&polled, folds, earlier)),
+    let reply = match polled.as_ref().map(|polled| (polled.earlier_changes(), &polled.passed)) {
+        Ok((earlier, passed)) if !passed.is_empty() => encode(&(&polled, folds, earlier, passed)),
+        Ok((earlier, _)) if !earlier.is_empty() => encode(&(&polled, folds, earlier)),
         _ => encode(&(&polled, folds)),
     };
     // A longer message would end the connection.
@@ -408,6 +422,13 @@ async fn prepare(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<(), Error> {
         (_, None) => return Ok(()),
     };
     let spans: Vec<_> = poll.spans().collect();
+    if poll.passes_stuck {
+        // A lock that becomes stuck during this wait is passed by the next poll.
+        let (mut current, now) = (handle.group.locks(), kv.host.clock.estimate());
+        let unlocked = current.wait_for(|locks| passed::unlocked_to(locks, &spans, now) >= time);
+        let is_unlocked = matches!(timeout(limit, unlocked).await, Ok(Ok(_)));
+        return if is_unlocked { Ok(()) } else { Err(locks::still_locked(Reason::ReplicaBehind)) };
+    }
     let unlocked = timeout(limit, locks::unlocked(handle, &spans, time)).await;
     unlocked.map_err(|_| locks::still_locked(Reason::ReplicaBehind))?
 }

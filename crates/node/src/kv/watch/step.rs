@@ -8,9 +8,9 @@ use latitude_range::{Budget, Buffered, ChangePage, RangeMeta, Reader, Since};
 use latitude_storage::{Lane, Tier, offload};
 use latitude_types::{Error, KeySpan, Reason, Timestamp};
 
-use super::local;
 use super::poll::{Close, Poll, Polled, Purpose};
 use super::unfolded::Folds;
+use super::{local, passed};
 use crate::kv::Kv;
 use crate::kv::read::locks::SnapshotLocks;
 use crate::kv::serve::internal;
@@ -82,10 +82,15 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
     }
     let applied = plan.meta.last_commit_ts.time;
     let closed = closed.map_or(applied, |closed| closed.time.max(applied));
-    let unlocked_to = match SnapshotLocks::of(handle, &plan.meta).unlocked_to(poll.spans()) {
+    let (unlocked_to, passed) = match SnapshotLocks::of(handle, &plan.meta) {
         // The buffer gets the newer entries in a moment.
-        None if needs_closed => return Ok(Step::Behind(applied)),
-        time => time.unwrap_or_default(),
+        SnapshotLocks::Unknown if needs_closed => return Ok(Step::Behind(applied)),
+        SnapshotLocks::Known(locks) if poll.passes_stuck => {
+            let (spans, now) = (Vec::from_iter(poll.spans()), kv.host.clock.estimate());
+            let stuck = passed::list(&locks, poll.keyspace.1, &spans, now);
+            (passed::unlocked_to(&locks, &spans, now), stuck)
+        }
+        locks => (locks.unlocked_to(poll.spans()).unwrap_or_default(), Vec::new()),
     };
     let mut polled = Polled {
         range: (plan.meta.id, plan.meta.epoch),
@@ -103,6 +108,7 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
         has_more: false,
         is_stalled: false,
         scanned: 0,
+        passed,
         folds: deltas.is_some().then(|| Folds::new(&plan.meta.origins)),
     };
     match deltas {
