@@ -144,24 +144,23 @@ async fn acquire(
     output: &mut Output<'_>,
 ) -> Result<Option<Guard>, Failure> {
     let gives_up = Instant::now() + args.wait.map_or(Duration::ZERO, |wait| wait.0);
-    let first = Box::pin(keyspace.try_campaign(name, value.clone(), args.ttl.0));
-    // A shorter timeout of the handle would also apply to the guard's renewals.
-    let guard = match args.wait {
-        Some(wait) => timeout(wait.0.max(REQUEST_TIME_MIN), first).await.map_err(|_| {
-            let message = "the request for the lock got no reply within --wait: if it was granted, the lock \
-                           expires after its TTL";
-            Error::unknown(Reason::DeadlineExceeded, message)
-        })??,
-        None => first.await?,
-    };
+    let attempt =
+        |limit| Box::pin(keyspace.try_campaign_within(name, value.clone(), args.ttl.0, limit));
+    let guard =
+        attempt(args.wait.map_or(Duration::MAX, |wait| wait.0.max(REQUEST_TIME_MIN))).await?;
     if guard.is_some() || args.no_wait {
         return Ok(guard);
     }
     output.note(&format!("waiting: another client holds {}", excerpt(name.as_bytes())))?;
     tokio::select! {
-        guard = Box::pin(keyspace.campaign(name, value, args.ttl.0)) => Ok(Some(guard?)),
-        () = sleep_until(gives_up), if args.wait.is_some() => Ok(None),
+        guard = Box::pin(keyspace.campaign(name, value.clone(), args.ttl.0)) => return Ok(Some(guard?)),
+        () = sleep_until(gives_up), if args.wait.is_some() => {}
     }
+    // The wait continues through failures, so only a new request shows whether the holder is still the obstacle.
+    attempt(REQUEST_TIME_MIN).await.or_else(|error| {
+        output.note(&format!("warning: the last request for the lock failed: {error}"))?;
+        Ok(None)
+    })
 }
 
 /// Returns when the command and all its children are gone.

@@ -10,6 +10,7 @@ mod load;
 mod locks;
 mod plan;
 mod replay;
+mod saturated;
 
 use clap::Args;
 use latitude_backup::{Catalog, Change, Place};
@@ -102,6 +103,7 @@ struct Restored {
     consumers: Vec<String>,
     /// The keys that lack a part of their value.
     incomplete: Vec<String>,
+    warnings: Vec<String>,
 }
 
 pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
@@ -194,13 +196,13 @@ async fn dry_run(plan: &Plan, place: &Place, output: &mut Output<'_>) -> Result<
         if plan.lacks_users {
             output.note(NO_USERS)?;
         }
-        warn(plan, output)?;
+        warn(&plan.warnings, output)?;
     }
     Ok(Exit::Success)
 }
 
-fn warn(plan: &Plan, output: &mut Output<'_>) -> Result<(), Failure> {
-    Ok(plan.warnings.iter().try_for_each(|warning| output.note(&format!("warning: {warning}")))?)
+fn warn(warnings: &[String], output: &mut Output<'_>) -> Result<(), Failure> {
+    Ok(warnings.iter().try_for_each(|warning| output.note(&format!("warning: {warning}")))?)
 }
 
 async fn prepare(
@@ -243,8 +245,7 @@ async fn restore(
                 {
                     (lock.change, lock.expires_at) = (Change::Delete as i32, None);
                 }
-                restored.expired +=
-                    replay.apply(records, &file.name, &mut state.incomplete, on_row).await?;
+                restored.expired += replay.apply(records, &file.name, &mut state, on_row).await?;
                 state.files = index + 1;
                 job.set_state(&saved.settings.name, &state).await?;
             }
@@ -252,6 +253,7 @@ async fn restore(
         }
         let named = |key: &Vec<u8>| format!("{} in {}", excerpt(key), saved.settings.name);
         restored.incomplete.extend(state.incomplete.iter().map(named));
+        restored.warnings.extend(state.saturated.warnings(&saved.settings.name));
     }
     for saved in &plan.keyspaces {
         keyspace::finish(client, job, &saved.settings).await?;
@@ -278,6 +280,7 @@ async fn import_users(admin: &Admin, accounts: &Accounts) -> Result<Vec<String>,
 
 fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(), Failure> {
     let moment = date(plan.moment.time.unix_ms());
+    let warnings = [&plan.warnings[..], &restored.warnings].concat();
     let names: Vec<&str> = plan.keyspaces.iter().map(|saved| &*saved.settings.name).collect();
     let users = plan.users.as_ref().map(|(time, accounts)| {
         (
@@ -294,7 +297,7 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
             "kept_users": restored.kept_users,
             "incomplete_keys": restored.incomplete,
             "consumers": restored.consumers,
-            "warnings": plan.warnings,
+            "warnings": warnings,
         }))?);
     }
     if !names.is_empty() {
@@ -307,7 +310,7 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
         None if plan.lacks_users => output.note(NO_USERS)?,
         None => {}
     }
-    warn(plan, output)?;
+    warn(&warnings, output)?;
     if !restored.consumers.is_empty() {
         output.note(&format!(
 "these consumers cannot continue from their positions, so run them with --on-reset rescan: {}", restored.consumers.join(", ")))?;

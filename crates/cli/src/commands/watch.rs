@@ -164,7 +164,9 @@ async fn follow(
                 }
                 Err(_) => {
                     let message = format!("the watch has made no progress for {patience:?}");
-                    return Err(Error::new(Reason::DeadlineExceeded, message).into());
+                    return Err(watch
+                        .explain(Error::new(Reason::DeadlineExceeded, message))
+                        .into());
                 }
             }
         } else {

@@ -104,8 +104,21 @@ impl Keyspace {
         value: impl Into<Bytes>,
         ttl: Duration,
     ) -> Result<Option<Guard>> {
+        self.try_campaign_within(name, value, ttl, Duration::MAX).await
+    }
+
+    /// Like [`Keyspace::try_campaign`], with a shorter timeout that does not apply to the guard's renewals.
+    #[doc(hidden)]
+    pub async fn try_campaign_within(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+        limit: Duration,
+    ) -> Result<Option<Guard>> {
         let claim = Claim::new(self, name, value.into(), ttl)?;
-        let deadline = self.deadline(Instant::now());
+        let now = Instant::now();
+        let deadline = now + limit.min(self.deadline(now) - now);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let (claimed, cleanup) = claim.start(left).await;

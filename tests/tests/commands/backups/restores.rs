@@ -5,10 +5,51 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use latitude_client::{Edit, Level, Reason};
+use latitude_tests::eventually;
 use latitude_tests::fixture::Fixture;
+use latitude_tests::single::Single;
 
 use super::super::{Cli, with_node};
 use super::{content, new_cluster, run_all};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_and_a_lock_name_a_full_disk() -> Result<()> {
+    with_node("restore-full", async |cli, _| {
+        run_all(cli, "put k v\nbackup create place").await?;
+        let flags = ["--free-space-floor", "900000GiB"];
+        let node = Single::start(&cli.dir.join("full"), Single::free_address()?, &flags)?;
+        let target = Cli::new(&[node.address()], &cli.dir);
+        for line in ["restore place --timeout 2s", "lock job --wait 1s --timeout 60s -- true"] {
+            eventually("the error names the disk", async || {
+                let (_, error) = target.exits(3, line).await?;
+                ensure!(error.contains("disk"), "{line}: {error}");
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_names_the_counters_beyond_64_bits() -> Result<()> {
+    with_node("restore-saturated", async |cli, _| {
+        cli.ok("admin keyspace create sums --type counter").await?;
+        let first = [("high", i64::MAX), ("low", -i64::MAX), ("back", i64::MAX)];
+        for adds in [first, [("high", 5), ("low", -5), ("back", -1)]] {
+            for (key, amount) in adds {
+                cli.ok(&format!("add {key} {amount} -k sums")).await?;
+            }
+            cli.ok("backup create place").await?;
+        }
+        let (_, notes) = cli.exits(0, "restore place -k sums --as copy").await?;
+        ensure!(first.map(|(key, _)| notes.contains(key)) == [true, true, false], "{notes}");
+        ensure!(cli.ok("export -k copy").await? == cli.ok("export -k sums").await?);
+        Ok(())
+    })
+    .await
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn collections_above_the_size_limit_are_restored_whole() -> Result<()> {

@@ -18,16 +18,19 @@ use latitude_directory::{is_restore_keyspace, restore_keyspace};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 
 use super::RestoreArgs;
 use super::plan::Plan;
+use super::saturated::Saturated;
 use crate::failure::Failure;
 
 const LOCK: &str = ".lock";
 const MOMENT: &str = ".moment";
 /// After a kill, the next run waits this long for the lock.
 const LOCK_TTL: Duration = Duration::from_secs(10);
+/// The pause between two requests for a lock that is held.
+const LOCK_PAUSE: Duration = Duration::from_millis(250);
 
 /// The progress of one keyspace.
 #[derive(Default, Serialize, Deserialize)]
@@ -38,6 +41,16 @@ pub(super) struct State {
     pub(super) files: usize,
     /// The keys whose values are too large to be written whole.
     pub(super) incomplete: BTreeSet<Vec<u8>>,
+    #[serde(default)]
+    pub(super) saturated: Saturated,
+}
+
+impl State {
+    /// Forgets the faults of the keys that a later file replaces.
+    pub(super) fn forget(&mut self, is_replaced: impl Fn(&[u8]) -> bool) {
+        self.incomplete.retain(|key| !is_replaced(key));
+        self.saturated.keys.retain(|key| !is_replaced(key));
+    }
 }
 
 /// A restore, which may not have begun.
@@ -97,11 +110,17 @@ impl Job {
         }
         let running =
             || Failure::Usage("the same restore is running elsewhere: wait for it".into());
-        let lock = match timeout(2 * LOCK_TTL, self.0.lock(LOCK, LOCK_TTL)).await {
-            Ok(Err(error)) if error.reason == Reason::KeyspaceUnknown => {
-                return Err(Failure::Usage("the same restore has just ended elsewhere".into()));
+        let deadline = Instant::now() + 2 * LOCK_TTL;
+        let lock = loop {
+            match self.0.try_lock(LOCK, LOCK_TTL).await {
+                Ok(Some(lock)) => break lock,
+                Ok(None) if Instant::now() < deadline => sleep(LOCK_PAUSE).await,
+                Ok(None) => return Err(running()),
+                Err(error) if error.reason == Reason::KeyspaceUnknown => {
+                    return Err(Failure::Usage("the same restore has just ended elsewhere".into()));
+                }
+                Err(error) => return Err(error.into()),
             }
-            lock => lock.map_err(|_| running())??,
         };
         match self.moment().await? {
             Some((moment, _)) if moment != plan.moment => return Err(running()),

@@ -2,7 +2,7 @@
 //! the file in which it was killed.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use latitude_client::{
 };
 use tokio::time::{Instant, sleep};
 
+use super::job::State;
 use super::load;
 use crate::commands::import::window::Window;
 use crate::commands::import::write::{Writer, time_until};
@@ -98,21 +99,21 @@ impl Replay {
         }
     }
 
-    /// Returns the number of rows that have expired. `on_row` gets the number of finished rows. `incomplete` has the
+    /// Returns the number of rows that have expired. `on_row` gets the number of finished rows. `state` gets the
     /// keys that lack a part of their value.
     pub(super) async fn apply(
         &self,
         records: Vec<Record>,
         file: &str,
-        incomplete: &mut BTreeSet<Vec<u8>>,
+        state: &mut State,
         on_row: impl Fn(u64),
     ) -> Result<u64, Failure> {
         let Effect { cleared, last } = Effect::of(records, self.moment);
-        incomplete.retain(|key| !last.contains_key(&key[..]));
+        state.forget(|key| last.contains_key(key));
         for (start, end) in cleared {
             // No key sorts after this end.
             let end = end.unwrap_or_else(|| vec![0xff; latitude_types::KEY_LEN_MAX + 1].into());
-            incomplete.retain(|key| !(&start[..]..&end[..]).contains(&&key[..]));
+            state.forget(|key| (&start[..]..&end[..]).contains(&key));
             let mut next = Some(Scan::span(start, end).keys_only());
             while let Some(scan) = next {
                 let page = self.keyspace.scan_entries(scan).await?.value;
@@ -127,11 +128,14 @@ impl Replay {
                 next = page.next;
             }
         }
-        let (mut expired, incomplete) = (0, &RefCell::new(incomplete));
+        let (mut expired, incomplete) = (0, &RefCell::new(&mut state.incomplete));
         let writes = last.into_values().map(|record| {
             let expires_at = record.expires_at.filter(|_| !self.no_expiry);
             let has_expired = expires_at.is_some_and(|at| time_until(at).is_zero());
             expired += u64::from(has_expired);
+            if !has_expired {
+                state.saturated.check(&record.key, record.sum);
+            }
             let size = record.key.len() + record.parts.iter().map(Bytes::len).sum::<usize>();
             (size, async move {
                 let key = record.key.clone();

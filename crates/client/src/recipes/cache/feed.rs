@@ -55,13 +55,15 @@ pub(super) async fn start(
     let causal = keyspace.with_level(Level::Causal).without_session().with_timeout(REPORT_TIMEOUT);
     let causal = causal.without_max_staleness();
     let mut feed = Feed { causal, keys: Scan::prefix(prefix), watch, session, bytes_max, content };
-    let late = |_| {
+    let late = || {
         Error::new(
             Reason::DeadlineExceeded,
             format!("the cache has received nothing for {patience:?}"),
         )
     };
-    while !timeout(patience, feed.next()).await.map_err(late)??.caught_up {}
+    while !timeout(patience, feed.next()).await.map_err(|_| feed.watch.explain(late()))??.caught_up
+    {
+    }
     Ok(tokio::spawn(async move {
         let Err(error) = feed.follow().await;
         let mut content = feed.content.lock();
