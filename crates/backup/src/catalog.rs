@@ -54,6 +54,8 @@ pub struct Chain {
     pub keyspaces: Vec<String>,
     /// Whether it has users.
     pub has_users: bool,
+    /// Whether its rows and users are encrypted.
+    pub is_encrypted: bool,
     /// The size of its data files.
     pub bytes: u64,
 }
@@ -78,6 +80,8 @@ pub struct SavedKeyspace {
     pub files: Vec<DataFile>,
     /// Whether it was dropped before the next save, so that its last changes may be missing.
     pub dropped: bool,
+    /// The ids of the omitted transactions that write to it.
+    pub undecided: Vec<String>,
 }
 
 impl Catalog {
@@ -169,7 +173,8 @@ impl Catalog {
         let (mut chains, mut next) = (Vec::<Chain>::new(), 0);
         for (&number, step) in &self.steps {
             if step.chain == number {
-                chains.push(Chain { number, ..Chain::default() });
+                let is_encrypted = self.recipients.contains_key(&number);
+                chains.push(Chain { number, is_encrypted, ..Chain::default() });
             } else if number != next {
                 continue;
             }
@@ -236,9 +241,9 @@ impl Catalog {
             .collect()
     }
 
-    /// Whether any chain is encrypted.
+    /// Whether any chain is encrypted, even one whose manifests are damaged.
     pub fn is_encrypted(&self) -> bool {
-        !self.recipients.is_empty()
+        !self.recipients.is_empty() || self.data.keys().any(|name| name.ends_with(".zst.age"))
     }
 
     /// Fails if a moment of this backup is encrypted, and the place has no key for it.
@@ -266,12 +271,18 @@ impl Catalog {
         };
         let chain = step(manifest)?.chain;
         let mut keyspaces = BTreeMap::new();
-        for keyspace in read_manifest(&self.place, manifest).await?.0.keyspaces {
+        let (last, _) = read_manifest(&self.place, manifest).await?;
+        for keyspace in last.keyspaces {
             if is_wanted(&keyspace.settings.name) {
+                let undecided = last
+                    .undecided
+                    .iter()
+                    .filter(|omitted| omitted.keyspaces.contains(&keyspace.id));
                 let saved = SavedKeyspace {
                     settings: keyspace.settings,
                     files: Vec::new(),
                     dropped: keyspace.dropped,
+                    undecided: undecided.map(|omitted| omitted.id.clone()).collect(),
                 };
                 keyspaces.insert(keyspace.id, saved);
             }

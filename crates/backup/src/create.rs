@@ -6,6 +6,7 @@
 mod followed;
 pub(crate) mod report;
 pub(crate) mod steps;
+mod undecided;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -20,8 +21,9 @@ use tokio::time::{Instant, sleep_until};
 use self::followed::Followed;
 use self::report::Reporter;
 use self::steps::Steps;
+use self::undecided::Findings;
 use crate::catalog::{Catalog, read_manifest};
-use crate::format::{Change, Manifest, Moments, Record};
+use crate::format::{Change, Manifest, Moments, Record, Undecided};
 use crate::place::Place;
 use crate::{Error, Result, Selection, folds};
 
@@ -33,6 +35,8 @@ const CATCHING_UP_MAX: usize = 2;
 const RESTARTS_MAX: u32 = 20;
 /// The pause between two barriers, while one range's clock is behind another's.
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
+/// The pause between two barriers, while the save waits for a stuck transaction.
+const STUCK_PAUSE: Duration = Duration::from_millis(500);
 
 /// The settings of a backup.
 #[derive(Clone, Debug)]
@@ -43,6 +47,8 @@ pub struct Options {
     pub full: bool,
     /// With `full`, also begins a chain if the last one is of another cluster.
     pub any_cluster: bool,
+    /// Allows unencrypted files in a place that has encrypted ones.
+    pub allow_unencrypted: bool,
     /// Also saves roles and users.
     pub users: bool,
     /// The planned time between two saves, by which the cluster judges whether one is late.
@@ -66,6 +72,8 @@ pub struct Saved {
     pub bytes: u64,
     /// The nodes whose causal and eventual writes may be missing.
     pub unfolded: Vec<NodeId>,
+    /// The ids of the transactions that are omitted, because they wait for a keyspace that is not saved.
+    pub undecided: Vec<String>,
     /// The keyspaces of which unchanged keys were copied again, because the cluster had forgotten their deletes.
     pub recopied: Vec<String>,
     /// Whether the cluster has an unfinished restore.
@@ -92,6 +100,10 @@ pub struct Backup {
     /// The records omit no change that matters at this time or later.
     exact_from: Timestamp,
     newest_change: Timestamp,
+    /// The findings since the last barrier began.
+    findings: Findings,
+    /// The transactions that the last moment lacks.
+    undecided: Vec<Undecided>,
     /// The memory of the records that are in no step yet.
     pending_bytes: usize,
     /// Rotates the order in which the watches are read, so that none starves.
@@ -129,6 +141,12 @@ impl Backup {
             Ok(_) if options.full && began.is_some() => None,
             last => Some(last?),
         };
+        if catalog.is_encrypted() && !place.keys.encrypts() && !options.allow_unencrypted {
+            return Err(Error::Refused(format!(
+                "{place} has encrypted backups, and this one would not be encrypted: add --encrypt-to, or \
+                 --allow-unencrypted"
+            )));
+        }
         let began = began.filter(|_| last.is_some());
         let (last, previous) = last.unwrap_or_else(|| {
             let before_the_chain = Manifest {
@@ -154,6 +172,8 @@ impl Backup {
             newest_change: Timestamp(last.newest_change),
             steps: Steps::after(place.clone(), &last, previous),
             keyspaces: last.keyspaces.into_iter().map(Followed::from).collect(),
+            findings: Findings::default(),
+            undecided: Vec::new(),
             pending_bytes: 0,
             turn: 0,
             saved: Saved::default(),
@@ -191,6 +211,7 @@ impl Backup {
         self.keyspaces.iter_mut().for_each(|keyspace| keyspace.is_whole = true);
         let (is_full, keyspaces) = (self.began.is_none(), self.keyspaces.len());
         self.began.get_or_insert(from);
+        self.saved.undecided = self.undecided.iter().map(|omitted| omitted.id.clone()).collect();
         self.saved.unrecorded = Box::pin(self.reporter.report(&self.keyspaces, Some(to))).await;
         Ok(Saved { moment: to, is_full, keyspaces, bytes, ..std::mem::take(&mut self.saved) })
     }
@@ -205,7 +226,7 @@ impl Backup {
 
     /// Repeats barriers until the records have an exact moment, and returns it.
     async fn reach_moment(&mut self) -> Result<Timestamp> {
-        let (mut wanted, mut restarts) = (None, 0);
+        let (mut wanted, mut restarts, mut stuck_since) = (None, 0, None);
         loop {
             let complete_to = self.barrier().await?;
             // A keyspace that is missing here may have changes before that time.
@@ -219,6 +240,20 @@ impl Backup {
                 }
                 continue;
             }
+            let is_saved = |id| self.keyspaces.iter().any(|keyspace| keyspace.id == id);
+            match self.findings.omitted(is_saved) {
+                Ok(undecided) => self.undecided = undecided,
+                Err(error) => {
+                    if stuck_since.get_or_insert_with(Instant::now).elapsed()
+                        >= self.options.timeout
+                    {
+                        return Err(error.into());
+                    }
+                    self.read_during(sleep_until(Instant::now() + STUCK_PAUSE)).await?;
+                    continue;
+                }
+            }
+            let complete_to = self.findings.moment(complete_to);
             // A range whose clock is ahead has reported changes that the others have not reached yet.
             let wanted = *wanted.get_or_insert(self.newest_change);
             if complete_to >= wanted.max(self.exact_from) {
@@ -244,6 +279,7 @@ impl Backup {
 
     /// Reads the watches until every one has passed a barrier. Returns the time up to which all are complete.
     async fn barrier(&mut self) -> Result<Timestamp> {
+        self.findings = Findings::default();
         self.keyspaces.iter_mut().for_each(Followed::start_barrier);
         loop {
             let waiting =
@@ -309,6 +345,9 @@ impl Backup {
     async fn record(&mut self, index: usize, changes: Changes) -> Result<()> {
         let keyspace = &mut self.keyspaces[index];
         self.exact_from = self.exact_from.max(changes.merged_to.unwrap_or_default());
+        for passed in changes.passed {
+            self.findings.add_passed(keyspace.id, passed);
+        }
         for event in changes.events {
             let unknown =
                 "the cluster has a value that this program cannot save: use a newer release";
@@ -320,6 +359,7 @@ impl Backup {
                 self.saved.recopied.push(keyspace.settings.name.clone());
             }
             self.newest_change = self.newest_change.max(Timestamp(record.changed));
+            self.findings.add_change(Timestamp(record.changed));
             self.pending_bytes += keyspace.records.push(&record);
             self.saved.records += 1;
         }
@@ -412,6 +452,7 @@ impl Backup {
             moments,
             users,
             omitted,
+            undecided: if moments.is_some() { self.undecided.clone() } else { Vec::new() },
             exact_from,
             newest_change,
             ..Manifest::default()

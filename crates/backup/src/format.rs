@@ -61,6 +61,19 @@ pub(crate) struct Manifest {
     /// Replaces `users` in an encrypted chain.
     #[prost(bytes = "vec", optional, tag = "13")]
     pub(crate) encrypted_users: Option<Vec<u8>>,
+    /// The transactions that the moments of this step lack.
+    #[prost(message, repeated, tag = "14")]
+    pub(crate) undecided: Vec<Undecided>,
+}
+
+/// A transaction that was waiting for a keyspace outside of the backup.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Undecided {
+    #[prost(string, tag = "1")]
+    pub(crate) id: String,
+    /// The ids of the saved keyspaces that it writes to.
+    #[prost(uint32, repeated, tag = "2")]
+    pub(crate) keyspaces: Vec<u32>,
 }
 
 impl Manifest {

@@ -22,7 +22,8 @@ pub struct Snapshot {
 impl Snapshot {
     /// Begins a backup in a place that has none.
     pub async fn begin(place: &Place, cluster_id: Bytes, moment: Timestamp) -> Result<Self> {
-        if Catalog::read(place).await?.last > 0 {
+        let catalog = Catalog::read(place).await?;
+        if catalog.last > 0 || catalog.is_encrypted() && !place.keys.encrypts() {
             return Err(Error::Refused(format!(
                 "{place} already has a backup: choose an empty place"
             )));

@@ -7,7 +7,7 @@ use latitude_client::{Timestamp, wire};
 use tempfile::TempDir;
 
 use crate::create::steps::Steps;
-use crate::format::{KeyspaceStep, Manifest, Records, seal};
+use crate::format::{KeyspaceStep, Manifest, Records, Undecided, seal};
 use crate::place::{DATA, LATEST, MANIFESTS, manifest_name};
 use crate::{Catalog, Error, Moments, Place, Record, Result, prune, verify};
 
@@ -53,6 +53,13 @@ async fn read_newest(place: &Place) -> Result<Vec<u64>> {
 async fn damaged_files(place: &Place) -> Vec<String> {
     let damaged = verify(&Catalog::read(place).await.unwrap(), |_, _| {}).await.unwrap();
     damaged.into_iter().map(|damage| damage.file).collect()
+}
+
+#[test]
+fn an_omitted_transaction_keeps_its_encoding() {
+    let manifest =
+        <Manifest as prost::Message>::decode(&b"\x72\x06\x0a\x01t\x12\x01\x10"[..]).unwrap();
+    assert_eq!(manifest.undecided, [Undecided { id: "t".into(), keyspaces: vec![16] }]);
 }
 
 const CHAIN: Intervals<'_> = &[None, Some((10, 20)), Some((20, 30)), None, Some((40, 50))];

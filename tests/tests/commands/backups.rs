@@ -8,6 +8,7 @@ mod keyspaces;
 mod restores;
 mod salvage;
 mod slow;
+mod transactions;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -62,7 +62,8 @@ impl Followed {
     /// Opens the watch, with a barrier.
     pub(super) async fn start(&mut self, client: &Client) -> Result<()> {
         let keyspace = client.keyspace(&self.settings.name).with_level(Level::Sequential);
-        let watch = keyspace.without_session().watch("").with_barrier();
+        let watch =
+            keyspace.without_session().watch("").with_barrier().passing_stuck_transactions();
         self.watch = Some(match &self.position[..] {
             [] => watch.initial().await?,
             position => watch.from(Position::from_bytes(position)?).await?,
@@ -110,7 +111,8 @@ impl Followed {
              every range: see `latitude admin status`, or save the other keyspaces with --exclude",
             self.settings.name
         );
-        Err(latitude_client::Error::new(Reason::NoQuorum, message).into())
+        let watch = self.watch.as_ref().expect("only a watch has a deadline");
+        Err(watch.explain(latitude_client::Error::new(Reason::NoQuorum, message)).into())
     }
 
     /// Returns the next changes of a watch that has started. Cancel-safe.

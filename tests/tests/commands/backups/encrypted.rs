@@ -58,6 +58,30 @@ async fn only_the_private_key_restores_an_encrypted_backup() -> Result<()> {
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn plain_rows_beside_encrypted_ones_need_a_flag() -> Result<()> {
+    with_node("backup-plain", async |cli, _| {
+        let is_refused = async |line| {
+            let before = files(&cli.dir.join("place/data"))?;
+            let (_, error) = cli.exits(2, line).await?;
+            ensure!(error.contains("--allow-unencrypted"), "{line}: {error}");
+            ensure!(files(&cli.dir.join("place/data"))? == before, "{line}");
+            Ok(())
+        };
+        run_all(cli, &format!("put a 1\nbackup create place --encrypt-to {PUBLIC}")).await?;
+        is_refused("backup create place --full").await?;
+        is_refused("backup follow place --full").await?;
+        cli.ok("backup create place --full --allow-unencrypted").await?;
+        is_refused("backup create place").await?;
+        let listed = cli.ok("backup list place --output json").await?;
+        let encrypted = listed.lines().map(|chain| chain.contains(r#""encrypted":true"#));
+        ensure!(encrypted.eq([true, false]), "{listed}");
+        fs::write(cli.dir.join("place/manifests/0000000001"), "damaged")?;
+        is_refused("backup create place --full").await
+    })
+    .await
+}
+
 /// `released/backup-2` has two steps and a user, encrypted to [`PUBLIC`]. It must never change.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_format_2_is_restored_whole() -> Result<()> {

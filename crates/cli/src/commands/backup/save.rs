@@ -39,6 +39,9 @@ pub(super) struct CreateArgs {
     /// Encrypt to this public key from `age-keygen`. Repeat it for several keys
     #[arg(long, value_name = "KEY")]
     encrypt_to: Vec<String>,
+    /// Save without encryption, although the place has encrypted backups
+    #[arg(long, conflicts_with = "encrypt_to")]
+    allow_unencrypted: bool,
     /// Begin a new chain: save everything again
     #[arg(long)]
     full: bool,
@@ -87,6 +90,7 @@ impl Saver {
                 },
                 full: args.full,
                 any_cluster: true,
+                allow_unencrypted: args.allow_unencrypted,
                 users: args.users,
                 every: None,
                 timeout: args.connect.timeout,
@@ -186,6 +190,7 @@ fn report(saved: &Saved, output: &mut Output<'_>) -> Result<(), Failure> {
             "records": saved.records,
             "bytes": saved.bytes,
             "unconfirmed_nodes": unfolded,
+            "omitted_transactions": saved.undecided,
         }))?,
     }
     if !unfolded.is_empty() {
@@ -193,6 +198,12 @@ fn report(saved: &Saved, output: &mut Output<'_>) -> Result<(), Failure> {
             "warning: the backup may lack recent causal and eventual writes that {} accepted: see `latitude admin \
              status`",
             unfolded.join(", ")
+        ))?;
+    }
+    for id in &saved.undecided {
+        output.note(&format!(
+            "warning: the backup has no write of the open transaction {id}, which also uses a keyspace that is not \
+             saved: see `latitude admin transactions`"
         ))?;
     }
     for name in &saved.recopied {

@@ -64,14 +64,18 @@ fn chains_table(chains: &[Chain]) -> String {
         if intervals.is_empty() {
             intervals.push(["unfinished".into(), "-".into()]);
         }
-        let mut about =
-            [size(chain.bytes), yes(chain.has_users), printable(&chain.keyspaces.join(", "))];
+        let mut about = [
+            size(chain.bytes),
+            yes(chain.has_users),
+            yes(chain.is_encrypted),
+            printable(&chain.keyspaces.join(", ")),
+        ];
         for [from, to] in intervals {
-            let [size, users, keyspaces] = std::mem::take(&mut about);
-            rows.push([chain.number.to_string(), from, to, size, users, keyspaces]);
+            let [size, users, encrypted, keyspaces] = std::mem::take(&mut about);
+            rows.push([chain.number.to_string(), from, to, size, users, encrypted, keyspaces]);
         }
     }
-    table(["CHAIN", "FROM", "TO", "SIZE", "USERS", "KEYSPACES"], rows.into_iter())
+    table(["CHAIN", "FROM", "TO", "SIZE", "USERS", "ENCRYPTED", "KEYSPACES"], rows.into_iter())
 }
 
 fn chain_json(chain: &Chain) -> Json {
@@ -82,6 +86,7 @@ fn chain_json(chain: &Chain) -> Json {
         "moments": moments.collect::<Vec<_>>(),
         "bytes": chain.bytes,
         "users": chain.has_users,
+        "encrypted": chain.is_encrypted,
         "keyspaces": chain.keyspaces,
     })
 }

@@ -1,5 +1,7 @@
 //! Chooses the moment, the keyspaces and the users of a restore, and checks that the cluster can take them.
 
+use std::collections::BTreeSet;
+
 use latitude_backup::{Catalog, Moment, SavedKeyspace};
 use latitude_client::wire::Accounts;
 use latitude_client::{Client, Timestamp};
@@ -7,6 +9,7 @@ use latitude_client::{Client, Timestamp};
 use super::job::Job;
 use super::{RestoreArgs, keyspace};
 use crate::failure::Failure;
+use crate::message::printable;
 use crate::text::date;
 
 /// The content of a restore.
@@ -63,7 +66,15 @@ impl Plan {
                 where_to_find(catalog, name)
             )
         });
-        let warnings = dropped.chain(omitted).collect();
+        let undecided: BTreeSet<_> = keyspaces.iter().flat_map(|saved| &saved.undecided).collect();
+        let undecided = undecided.into_iter().map(|id| {
+            format!(
+                "the transaction {} was open during the save, so none of its writes is restored, even if it has \
+                 committed since",
+                printable(id)
+            )
+        });
+        let warnings = dropped.chain(omitted).chain(undecided).collect();
         for SavedKeyspace { settings, .. } in &mut keyspaces {
             if let Some(name) = &args.rename {
                 settings.name.clone_from(name);
