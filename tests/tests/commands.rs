@@ -2,6 +2,7 @@
 
 mod backups;
 mod consumers;
+mod dumps;
 mod everyday;
 mod expiry;
 mod explain;
