@@ -84,9 +84,11 @@ impl Keys {
             [] => "not encrypted".into(),
             _ => format!("encrypted to {}", shown(recipients)),
         };
-        Err(Error::Refused(format!(
-            "the last chain is {state}: correct --encrypt-to, or begin a new chain with --full"
-        )))
+        let remedy = match self.recipients.is_empty() {
+            true => "add --encrypt-to, or begin a plain chain with --full --allow-unencrypted",
+            false => "correct --encrypt-to, or begin a new chain with --full",
+        };
+        Err(Error::Refused(format!("the last chain is {state}: {remedy}")))
     }
 
     pub(crate) fn encrypt(&self, plain: &[u8]) -> Result<Vec<u8>> {

@@ -274,10 +274,6 @@ pub fn run(
     grammar: fn() -> clap::Command,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
-    let may_use_bucket = matches!(command, Command::Backup(_) | Command::Restore(_));
-    if may_use_bucket && std::env::var_os("AWS_TIMEOUT").is_some_and(|value| !value.is_empty()) {
-        output.note("warning: AWS_TIMEOUT is ignored: --timeout limits the silence of a bucket")?;
-    }
     match command {
         Command::Init(args) => wait_for(init::run(args, output)),
         Command::Cluster(command) if command.runs_until_stopped() => {

@@ -44,9 +44,10 @@ async fn go_reports_slips() -> Result<()> {
 #[tokio::test]
 async fn the_command_line_warns_that_it_ignores_aws_timeout() -> Result<()> {
     let dir = RunDir::new("aws-timeout")?;
-    for (value, warns) in [("1s", true), ("", false)] {
+    // A bucket without a name is refused before any request.
+    for (place, value, warns) in [("s3://", "1s", true), ("s3://", "", false), (".", "1s", false)] {
         let mut list = Command::new(binary()?);
-        list.args(["backup", "list"]).arg(dir.path()).env("AWS_TIMEOUT", value);
+        list.args(["backup", "list", place]).current_dir(dir.path()).env("AWS_TIMEOUT", value);
         let notes = String::from_utf8(list.output().await?.stderr)?;
         ensure!(notes.contains("warning: AWS_TIMEOUT is ignored") == warns, "{notes}");
     }

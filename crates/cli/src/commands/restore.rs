@@ -108,7 +108,7 @@ struct Restored {
 
 pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let connect = || Context::of_command_line().client(&args.connect);
-    let (place, client) = (args.from.open(false, args.connect.timeout)?, connect()?);
+    let (place, client) = (args.from.open(false, args.connect.timeout, output)?, connect()?);
     let place = place.with_keys(args.keys.keys()?);
     let catalog = Catalog::read(&place).await?;
     if args.only_users {

@@ -9,6 +9,7 @@ use rustix::fs::Mode;
 
 use crate::failure::Failure;
 use crate::input::text_file;
+use crate::output::Output;
 
 /// The place of a backup.
 #[derive(Args, Debug)]
@@ -23,7 +24,18 @@ pub(crate) struct PlaceArgs {
 
 impl PlaceArgs {
     /// Opens the place. `creates` allows a directory that does not exist yet.
-    pub(crate) fn open(&self, creates: bool, timeout: Duration) -> Result<Place, Failure> {
+    pub(crate) fn open(
+        &self,
+        creates: bool,
+        timeout: Duration,
+        output: &mut Output<'_>,
+    ) -> Result<Place, Failure> {
+        let is_bucket = self.name.starts_with("s3://");
+        if is_bucket && std::env::var_os("AWS_TIMEOUT").is_some_and(|value| !value.is_empty()) {
+            output.note(
+                "warning: AWS_TIMEOUT is ignored: --timeout limits the silence of a bucket",
+            )?;
+        }
         // The library has no setting for permissions. A backup has all data, and perhaps password hashes.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
         Ok(Place::open(&self.name, creates, self.instance_credentials, timeout)?)

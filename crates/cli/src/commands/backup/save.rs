@@ -73,7 +73,7 @@ impl Saver {
     async fn new(args: &CreateArgs, output: &mut Output<'_>) -> Result<Self, Failure> {
         let client = Context::of_command_line().client(&args.connect)?;
         let keys = Keys::encrypting_to(&args.encrypt_to)?;
-        let mut place = args.place.open(true, args.connect.timeout)?.with_keys(keys);
+        let mut place = args.place.open(true, args.connect.timeout, output)?.with_keys(keys);
         if !place.probe().await? {
             output.note(
                 "warning: the bucket does not honour conditional writes, so two backups that run at the same time can \
