@@ -130,9 +130,9 @@ async fn without_a_quorum_an_observer_says_so_and_bounded_commands_end() -> Resu
     let (_, _, (_, err)) = tokio::try_join!(
         cli.exits(3, "elect boss --observe --timeout 2s"),
         cli.exits(3, "watch boss --keyspace locks --initial --no-follow --timeout 2s"),
-        cli.exits(3, "lock job --wait 1s --timeout 60s -- true"),
+        cli.exits(4, "lock job --wait 1s --timeout 60s -- true"),
     )?;
-    ensure!(err.contains("error: NO_QUORUM"), "{err}");
+    ensure!(err.contains("no reply within --wait") && err.contains("NO_QUORUM"), "{err}");
     fixture.passed();
     Ok(())
 }

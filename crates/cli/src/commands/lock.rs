@@ -146,8 +146,21 @@ async fn acquire(
     let gives_up = Instant::now() + args.wait.map_or(Duration::ZERO, |wait| wait.0);
     let attempt =
         |limit| Box::pin(keyspace.try_campaign_within(name, value.clone(), args.ttl.0, limit));
-    let guard =
-        attempt(args.wait.map_or(Duration::MAX, |wait| wait.0.max(REQUEST_TIME_MIN))).await?;
+    let limit = args.wait.map_or(Duration::MAX, |wait| wait.0.max(REQUEST_TIME_MIN));
+    let began = Instant::now();
+    let guard = attempt(limit).await.map_err(|error| {
+        if began.elapsed() < limit {
+            return error;
+        }
+        // Scripts rely on exit code 4 here, whatever the cause is.
+        let message = format!(
+            "the request for the lock got no reply within --wait: if it was granted, the lock expires after its \
+             TTL; the last error was {}: {}",
+            error.reason.name(),
+            error.message
+        );
+        Error::unknown(Reason::DeadlineExceeded, message)
+    })?;
     if guard.is_some() || args.no_wait {
         return Ok(guard);
     }

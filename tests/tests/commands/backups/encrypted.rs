@@ -37,6 +37,7 @@ async fn only_the_private_key_restores_an_encrypted_backup() -> Result<()> {
         let keyspaces = cli.ok("admin keyspace list").await?;
         for (line, wanted) in [
             ("backup create place", "last chain is encrypted"),
+            ("backup create place --allow-unencrypted", "with --full --allow-unencrypted"),
             (&format!("backup create place --encrypt-to {PRIVATE}"), "needs a public key"),
             (&format!("restore place --identity {PRIVATE}"), "takes a file"),
             ("backup verify place --identity wrong", "wrong key"),
@@ -76,6 +77,9 @@ async fn plain_rows_beside_encrypted_ones_need_a_flag() -> Result<()> {
         let listed = cli.ok("backup list place --output json").await?;
         let encrypted = listed.lines().map(|chain| chain.contains(r#""encrypted":true"#));
         ensure!(encrypted.eq([true, false]), "{listed}");
+        ensure!(cli.ok("backup list place").await?.contains("KEYSPACES  ENCRYPTED\n"));
+        cli.ok("backup create plain").await?;
+        ensure!(cli.ok("backup list plain").await?.contains("USERS  KEYSPACES\n"));
         fs::write(cli.dir.join("place/manifests/0000000001"), "damaged")?;
         is_refused("backup create place --full").await
     })

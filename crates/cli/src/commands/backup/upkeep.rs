@@ -41,14 +41,14 @@ pub(super) struct PruneArgs {
     dry_run: bool,
 }
 
-async fn catalog(place: &PlaceArgs) -> Result<Catalog, Failure> {
-    let catalog = Catalog::read(&place.open(false, Place::TIMEOUT)?).await?;
+async fn catalog(place: &PlaceArgs, output: &mut Output<'_>) -> Result<Catalog, Failure> {
+    let catalog = Catalog::read(&place.open(false, Place::TIMEOUT, output)?).await?;
     catalog.require_backup()?;
     Ok(catalog)
 }
 
 pub(super) async fn list(args: ListArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    let catalog = catalog(&args.place).await?;
+    let catalog = catalog(&args.place, output).await?;
     print_all(&catalog.chains(), chains_table, chain_json, output)?;
     for damage in catalog.damage() {
         output.note(&format!("warning: {damage}"))?;
@@ -67,15 +67,20 @@ fn chains_table(chains: &[Chain]) -> String {
         let mut about = [
             size(chain.bytes),
             yes(chain.has_users),
-            yes(chain.is_encrypted),
             printable(&chain.keyspaces.join(", ")),
+            yes(chain.is_encrypted),
         ];
         for [from, to] in intervals {
-            let [size, users, encrypted, keyspaces] = std::mem::take(&mut about);
-            rows.push([chain.number.to_string(), from, to, size, users, encrypted, keyspaces]);
+            let [size, users, keyspaces, encrypted] = std::mem::take(&mut about);
+            rows.push([chain.number.to_string(), from, to, size, users, keyspaces, encrypted]);
         }
     }
-    table(["CHAIN", "FROM", "TO", "SIZE", "USERS", "ENCRYPTED", "KEYSPACES"], rows.into_iter())
+    let header = ["CHAIN", "FROM", "TO", "SIZE", "USERS", "KEYSPACES", "ENCRYPTED"];
+    if chains.iter().any(|chain| chain.is_encrypted) {
+        return table(header, rows.into_iter());
+    }
+    let [header @ .., _] = header;
+    table(header, rows.into_iter().map(|[row @ .., _]| row))
 }
 
 fn chain_json(chain: &Chain) -> Json {
@@ -96,7 +101,7 @@ fn bounds(moments: &Moments) -> [String; 2] {
 }
 
 pub(super) async fn verify(args: VerifyArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    let place = args.place.open(false, Place::TIMEOUT)?.with_keys(args.keys.keys()?);
+    let place = args.place.open(false, Place::TIMEOUT, output)?.with_keys(args.keys.keys()?);
     let catalog = Catalog::read(&place).await?;
     if catalog.is_encrypted() && args.keys.identity.is_empty() {
         output.note("only the checksums of encrypted files are verified: add --identity to decrypt them too")?;
@@ -135,7 +140,7 @@ pub(super) async fn verify(args: VerifyArgs, output: &mut Output<'_>) -> Result<
 }
 
 pub(super) async fn prune(args: PruneArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    let catalog = catalog(&args.place).await?;
+    let catalog = catalog(&args.place, output).await?;
     let (Pruned { chains, bytes, kept_for }, deleted) = match args.dry_run {
         true => (latitude_backup::preview_prune(&catalog, args.keep.0).await?, "would be deleted"),
         false => (latitude_backup::prune(&catalog, args.keep.0).await?, "deleted"),
