@@ -24,9 +24,10 @@ async fn a_batch_of_large_reads_stays_within_the_memory_limit() -> Result<()> {
     node.stop().await?;
     let mut node = Single::start(&dir.path().join("store"), address, &flags)?;
     node.serves().await?;
-    // The small values lower the connection's estimate first.
-    for (is_large, fitting) in [(false, 1024), (true, 41)] {
-        let key = |read: usize| if is_large { (read % KEYS).to_string() } else { "small".into() };
+    // The small values lower the connection's estimate first. They also fit after large ones that do not.
+    for (large, fitting) in [(0, 1024), (1000, 41 + 24)] {
+        let key =
+            |read: usize| if read < large { (read % KEYS).to_string() } else { "small".into() };
         let reads: Vec<_> =
             (0..1024).map(|read| json!({ "key": key(read), "get": true })).collect();
         let statuses = api.batch("strict", &reads, "").await?;

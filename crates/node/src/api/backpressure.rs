@@ -129,20 +129,23 @@ impl Unsent {
 
     /// Reserves memory for the reply to a command. `None` if the budget does not allow it.
     pub(crate) fn reserve(self: &Arc<Self>, command: &v1::Command) -> Option<Held> {
-        self.reserve_at_least(command, 0)
+        self.reserve_in_batch(command, 0, 0)
     }
 
-    /// Like [`Self::reserve`], with a lower bound for the estimate of a read.
-    pub(crate) fn reserve_at_least(
+    /// Like [`Self::reserve`], with a lower bound for the estimate of a read. The batch's finished replies, of
+    /// `kept_bytes`, do not count against it, because only its end releases them.
+    pub(crate) fn reserve_in_batch(
         self: &Arc<Self>,
         command: &v1::Command,
-        bytes: usize,
+        bytes_min: usize,
+        kept_bytes: usize,
     ) -> Option<Held> {
         let Some(expected) = self.expected(command) else { return Some(self.hold(0)) };
-        let expected = expected.0.load(Ordering::Relaxed).max(bytes);
+        let expected = expected.0.load(Ordering::Relaxed).max(bytes_min);
+        let free = (self.budget.max + kept_bytes).saturating_sub(self.budget.held());
         let has_room = match self.held.load(Ordering::Relaxed) {
             0 => !self.budget.is_exhausted(),
-            held => held + expected <= self.budget.max.saturating_sub(self.budget.held()) / 2,
+            held => held.saturating_sub(kept_bytes) + expected <= free / 2,
         };
         has_room.then(|| self.hold(expected))
     }
@@ -321,6 +324,19 @@ mod tests {
         let results = vec![v1::GetResult::default(); 128];
         let result = Some(reply::Result::GetMany(v1::GetManyResult { results }));
         assert!(unsent.hold(0).resize_for(&v1::Reply { result, ..v1::Reply::default() }).is_err());
+    }
+
+    #[test]
+    fn a_batch_waits_for_the_replies_of_others_but_not_for_its_own() {
+        let unsent = Arc::new(Unsent::new(Arc::new(ReplyBudget::new(32 * MIB))));
+        let started = |kept_bytes| {
+            let reads = (0..100).map_while(|_| unsent.reserve_in_batch(&get(), MIB, kept_bytes));
+            reads.collect::<Vec<_>>()
+        };
+        assert_eq!(started(0).len(), 11);
+        let _kept = unsent.hold(20 * MIB);
+        assert_eq!(started(20 * MIB).len(), 11);
+        assert!(started(0).is_empty());
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::data::execute_since;
 use crate::api::backpressure::{Held, Unsent};
 use crate::api::gateway::Gateway;
 use crate::auth::access::Principal;
-use crate::host::frames::{batch_is_full, error_reply, fit_batch, is_read, refused};
+use crate::host::frames::{batch_is_full, fit_batch, is_read, refused};
 
 /// The reads in flight that need no room in the budget.
 const READS_MIN: usize = 4;
@@ -39,14 +39,13 @@ pub(super) async fn execute(
     };
     let mut replies = vec![v1::Reply::default(); commands.len()];
     let (mut waiting, mut running) = (VecDeque::new(), FuturesUnordered::new());
-    let reserve = |command: &v1::Command, reading: usize| {
-        let reserved = unsent.reserve_at_least(command, READ_BYTES_MIN);
+    let reserve = |command: &v1::Command, reading: usize, read_bytes| {
+        let reserved = unsent.reserve_in_batch(command, READ_BYTES_MIN, read_bytes);
         reserved.or_else(|| (reading < READS_MIN).then(|| unsent.hold(0)))
     };
     let (mut reading, mut read_bytes, mut kept) = (0, 0, Vec::new());
-    let mut is_full = false;
     for (index, command) in commands.into_iter().enumerate() {
-        match reserve(&command, reading) {
+        match reserve(&command, reading, 0) {
             Some(reserved) => {
                 reading += usize::from(reads(&command));
                 running.push(start((index, command), reserved));
@@ -58,23 +57,20 @@ pub(super) async fn execute(
         reading -= usize::from(was_read);
         let bytes = if is_read(&reply) { reply.encoded_len() } else { 0 };
         if read_bytes + bytes > MESSAGE_LEN_MAX {
-            is_full = true;
+            // A later read may be small enough to fit.
             replies[index] = refused(&reply, &batch_is_full());
         } else {
             read_bytes += bytes;
             replies[index] = reply;
             kept.push(held);
         }
-        while !is_full
-            && let Some(reserved) = waiting.front().and_then(|(_, read)| reserve(read, reading))
+        while let Some(reserved) =
+            waiting.front().and_then(|(_, read)| reserve(read, reading, read_bytes))
             && let Some(read) = waiting.pop_front()
         {
             reading += 1;
             running.push(start(read, reserved));
         }
-    }
-    for (index, read) in waiting {
-        replies[index] = v1::Reply { tag: read.tag, ..error_reply(&batch_is_full()) };
     }
     let replies = fit_batch(replies);
     drop(kept);
