@@ -83,6 +83,12 @@ fn advice(found: &Findings) -> Vec<String> {
         )),
         None => {}
     }
+    if let Some((silent, witness)) = found.reached_by.first_key_value() {
+        advice.push(format!(
+            "{witness} does not report {silent} as unreachable, so only a link may be broken: check the status \
+             at {witness} first."
+        ));
+    }
     if !found.broken_links.is_empty() {
         advice.push(format!(
             "Check the routes, firewalls and advertised addresses of {}.",

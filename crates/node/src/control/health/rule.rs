@@ -35,6 +35,8 @@ pub(super) struct Findings {
     /// Other nodes have a newer directory, so some ranges and nodes may not have been evaluated.
     pub(super) is_stale: bool,
     pub(super) unreachable: Vec<NodeId>,
+    /// For each unreachable node about which the reports disagree, a node that still reaches it.
+    pub(super) reached_by: BTreeMap<NodeId, NodeId>,
     /// Pairs of nodes that both replied, but of which one does not reach the other. The lower id is first.
     pub(super) broken_links: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose whole store is quarantined, with the reason.
@@ -119,6 +121,9 @@ impl Survey {
             clock_unsynced: reporting(|report| report.clock_unsynced),
             ..Findings::default()
         };
+        for node in &findings.unreachable {
+            findings.reached_by.extend(self.witness_of(*node).map(|witness| (*node, witness)));
+        }
         for (node, report) in &self.nodes {
             findings.awaited.extend(report.awaited_ranges.iter().copied().map(RangeId));
             findings.shedding.extend(report.shedding.iter().map(|shed| (*node, shed.clone())));
@@ -198,6 +203,13 @@ impl Survey {
                 findings.needed.entry(*node).or_default().push(range.id);
             }
         }
+    }
+
+    /// A node that still reaches `silent`, although another has given up on it. Directly after a crash, none has.
+    fn witness_of(&self, silent: NodeId) -> Option<NodeId> {
+        let has_lost = |report: &HealthReport| report.unreachable.contains(&silent.0);
+        let (witness, _) = self.nodes.iter().find(|(_, report)| !has_lost(report))?;
+        self.nodes.values().any(has_lost).then_some(*witness)
     }
 
     fn broken_links(&self) -> BTreeSet<(NodeId, NodeId)> {

@@ -183,6 +183,18 @@ fn a_broken_link_between_followers_makes_their_leader_needed() {
 }
 
 #[test]
+fn the_end_of_a_broken_link_refers_to_a_node_that_reaches_both_ends() {
+    for (reporters, refers) in [(&[][..], false), (&[1], true), (&[1, 3], false)] {
+        let found = health(3, &[1, 2, 3], |all| {
+            all.remove(&NodeId(2));
+            reporters.iter().for_each(|reporter| node(all, *reporter).unreachable.push(2));
+        });
+        let advice = found.advice.concat();
+        assert_eq!(["a link", "status at n3"].map(|text| advice.contains(text)), [refers; 2]);
+    }
+}
+
+#[test]
 fn a_fault_of_a_node_is_not_a_broken_link() {
     let faults: [fn(&mut Reports); 2] =
         [|all| drop(all.remove(&NodeId(3))), |all| node(all, 3).clock_unsynced = true];
