@@ -16,6 +16,7 @@ use crate::Options;
 use crate::checkpoint::{self, Gate};
 use crate::database::{self, convert};
 use crate::directory::{Directory, io_error};
+use crate::excision::convert_opening;
 use crate::journal::{Position, Segment, Segments, replay};
 use crate::marker::Marker;
 use crate::options::is_transient;
@@ -47,7 +48,7 @@ pub(crate) fn check(directory: &Directory, options: &Options) -> Result<Option<u
     let db = match opened {
         Ok(db) => db,
         Err(error) if database::is_wal_incomplete(&error) && !has_records => return Ok(synced),
-        Err(error) => return Err(convert(&error)),
+        Err(error) => return Err(convert_opening(&database, &error)),
     };
     // RocksDB opens most tables only when it first reads them.
     for table in db.live_files().map_err(|error| convert(&error))? {

@@ -18,6 +18,7 @@
 
 mod copies;
 mod manifest;
+mod unnamed;
 
 use std::path::Path;
 
@@ -26,6 +27,7 @@ use latitude_storage::{Column, Error, Kind, Result, View};
 use rocksdb::{ColumnFamilyDescriptor, DB, LiveFile, WriteBatch, WriteOptions};
 
 pub use self::copies::Copies;
+pub(crate) use self::unnamed::convert_opening;
 use crate::checkpoint::{self, Gate};
 use crate::database::{self, convert};
 use crate::directory::{self, io_error};
@@ -38,7 +40,9 @@ const OPEN_FILES_MAX: u32 = 64;
 /// Whether the text of a failure blames the content of a table. RocksDB names the table only there.
 pub fn blames_table(failure: &str) -> bool {
     failure.contains(".sst")
-        && (failure.contains("Corruption") || failure.contains("Input/output error"))
+        && failure.contains("Corruption")
+        // A failed read may succeed later, and shared storage fails on several nodes at once.
+        && !failure.contains("IO error")
         // A missing file may only be unmounted.
         && !failure.contains("No such file")
 }

@@ -17,6 +17,7 @@ use rocksdb::{DB, ErrorKind, properties};
 use crate::checkpoint::{self, Gate};
 use crate::database::{self, convert};
 use crate::directory::{Directory, io_error};
+use crate::excision::convert_opening;
 use crate::journal::{Journal, Location, Position, Segment, Segments, replay};
 use crate::marker::Marker;
 use crate::options::is_transient;
@@ -140,7 +141,7 @@ fn open_database(
         Err(error) => error,
     };
     if !database::is_wal_incomplete(&error) {
-        return Err(convert(&error));
+        return Err(convert_opening(&path, &error));
     }
     // The next recovery cannot detect the missing part, so invalidate the marker to keep reporting the
     // damage.

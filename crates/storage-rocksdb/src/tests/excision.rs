@@ -103,6 +103,40 @@ fn a_store_opens_after_damage_in_any_meta_block() {
     }
 }
 
+/// RocksDB parses the properties before it verifies their checksum, and that error names no file.
+#[test]
+fn the_table_with_unsorted_properties_is_found_among_intact_ones() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, engine) = (directory.path(), files::open(directory.path()));
+    fill(&engine, 0..100, 8);
+    fill(&engine, 100..200, 1_000);
+    fill(&engine, 200..300, 8);
+    let table = largest_table(&engine);
+    drop(engine);
+    let mut bytes = fs::read(&table).unwrap();
+    let name = bytes.windows(14).rposition(|text| text == b"merge.operands").unwrap();
+    bytes[name] = b'a';
+    fs::write(table, bytes).unwrap();
+    let failure = failed_opening(store);
+    assert!(failure.contains("properties unsorted"), "{failure}");
+    assert_eq!(excise_table(store, &failure, |_| true), Ok(true), "{failure}");
+    assert_eq!(rows(&files::open(store)), 200);
+}
+
+#[test]
+fn a_failed_read_removes_no_table() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = files::open(directory.path());
+    fill(&engine, 0..100, 100);
+    let table = largest_table(&engine).display().to_string();
+    drop(engine);
+    for kind in ["IO error", "Corruption: IO error"] {
+        let failure = format!("{kind}: While pread offset 9 len 53: {table}: Input/output error");
+        assert_eq!(excise_table(directory.path(), &failure, |_| true), Ok(false));
+    }
+    assert_eq!(rows(&files::open(directory.path())), 100);
+}
+
 #[test]
 fn only_tables_of_replicas_are_removed() {
     for column in [Column::Log, Column::Stream, Column::Node] {
