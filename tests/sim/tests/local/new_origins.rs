@@ -166,7 +166,7 @@ fn the_writes_of_an_origin_become_visible_while_it_does_not_know_of_an_admission
 }
 
 #[test]
-fn a_missing_write_of_a_new_origin_blocks_only_reads_and_removals_in_its_range() {
+fn a_missing_write_of_a_new_origin_blocks_only_its_range() {
     let element = || Bytes::from("element");
     let add = |range| {
         Operation::SetAdd(wire::SetAdd { key: first_key(range).into(), element: element() })
@@ -182,15 +182,42 @@ fn a_missing_write_of_a_new_origin_blocks_only_reads_and_removals_in_its_range()
     }
     let token = moving.send(NEW, add(MOVED), &Bytes::new()).unwrap();
     moving.admit_at_reader_in_a_cut(DELIVERY);
-    for blocked in [get(MOVED), remove(MOVED)] {
+    for blocked in [get(MOVED), remove(MOVED), add(MOVED)] {
         assert_eq!(moving.send(READER, blocked, &token), Err(Reason::ReplicaBehind));
     }
-    for served in [add(SHARED), get(SHARED), remove(SHARED), add(MOVED)] {
+    for served in [add(SHARED), get(SHARED), remove(SHARED)] {
         moving.send(READER, served, &token).unwrap();
     }
     moving.cluster.heal();
     moving.cluster.run_for(Duration::from_secs(10)).unwrap();
     moving.send(READER, get(MOVED), &token).unwrap();
+}
+
+#[test]
+fn a_late_range_shows_no_element_without_the_one_that_it_depends_on() {
+    let add = |element: &'static str| {
+        Operation::SetAdd(wire::SetAdd { key: first_key(MOVED).into(), element: element.into() })
+    };
+    let (mut moving, new_session) = (Move::prepare(wire::ValueType::Set), Bytes::new());
+    moving.admit_without(READER);
+    moving.run_until_admitted_at(NEW);
+    for node in [OLD, LEADER] {
+        moving.cluster.partition(NEW, node);
+    }
+    moving.send(NEW, add("cause"), &new_session).unwrap();
+    moving.admit_at_reader_in_a_cut(DELIVERY);
+    let token = moving.send(NEW, get(MOVED), &new_session).unwrap();
+    moving.send(READER, get(MOVED), &new_session).unwrap();
+    run_near(&mut moving.cluster, LEADER, |host| {
+        let effect = command(&PROBED.keyspace_of(MOVED), Level::Strict, add("effect"));
+        let effect = wire::Command { token: token.clone(), ..effect };
+        async move { Ok(host.send(LEADER, effect).await?) }
+    });
+    moving.cluster.run_for(CHECKPOINT).unwrap();
+    assert_eq!(moving.send(READER, get(MOVED), &new_session), Err(Reason::ReplicaBehind));
+    moving.cluster.heal();
+    moving.cluster.run_for(Duration::from_secs(10)).unwrap();
+    moving.send(READER, get(MOVED), &new_session).unwrap();
 }
 
 /// A closed timestamp has no node.

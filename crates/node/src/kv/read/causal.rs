@@ -159,9 +159,8 @@ impl Serving<'_> {
         closed.map_or(Timestamp::ZERO, |closed| closed.time)
     }
 
-    /// Waits until all dependencies of the session, in all ranges, are visible on this node. If the write
-    /// `removes_state` that the session has seen, they must also be readable in this range.
-    pub(crate) async fn wait_for_deps(&self, removes_state: bool) -> Result<(), Error> {
+    /// Waits until all dependencies of the session, in all ranges, are visible on this node and held in this range.
+    pub(crate) async fn wait_for_deps(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
             let behind = behind_reported(&self.kv.streams, &self.kv.replicas);
@@ -170,7 +169,6 @@ impl Serving<'_> {
             }
             self.unmet_logs_on_node(session.deps())
                 .or_else(|| self.unmet_streams_on_node(session.deps()))
-                .or_else(|| removes_state.then(|| self.unmet_in_range(Some(session)))?)
         };
         self.wait_until_met(SESSION, unmet).await
     }
@@ -201,11 +199,14 @@ impl Serving<'_> {
     }
 
     /// The logs must be met, because they define the set of origins (pitfall 12).
+    ///
+    /// Of all ranges, only the request's must hold the deltas. A set could otherwise show an element without its cause.
     fn unmet_streams_on_node(&self, deps: &Dependencies) -> Option<Unmet> {
         for entry in &deps.log {
             self.kv.replicas.get(entry.range).iter().for_each(|handle| self.sync_origins(handle));
         }
-        let unseen = self.kv.streams.unreadable(None, &deps.seen);
+        let unreadable = |range| self.kv.streams.unreadable(range, &deps.seen);
+        let unseen = unreadable(None).or_else(|| unreadable(Some(self.handle.id())));
         unseen.map(|unseen| Unmet::Stream(unseen.origin))
     }
 

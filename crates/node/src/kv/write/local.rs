@@ -72,12 +72,11 @@ impl Serving<'_> {
         };
         with_deadline(self.give_up_at(), admitted).await?;
         let is_causal = request.plan.level == Level::Causal;
-        let removes_state = self.removes_local_state(op, !context.is_empty());
         if is_causal {
             // The write's dependencies must be here first, or local reads of the write would block (pitfall
             // B12).
-            self.wait_for_deps(removes_state).await?;
-        } else if removes_state {
+            self.wait_for_deps().await?;
+        } else if self.removes_local_state(op, !context.is_empty()) {
             // An eventual write has no dependencies, but it must remove its session's earlier writes
             // (docs/spec.md, session rule 4).
             self.wait_for_own_writes().await?;
