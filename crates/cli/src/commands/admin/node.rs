@@ -148,8 +148,15 @@ async fn decommission(
                 }
             );
             print(&status, &text, output)?;
-            for why in blocked {
-                output.error_line(&why)?;
+            for why in &blocked {
+                output.error_line(why)?;
+            }
+            // The rebalancer counts a stopped node as live for some seconds more.
+            let forget = format!("`latitude admin node forget {node}`");
+            if !status.live && !blocked.iter().any(|why| why.contains(&forget)) {
+                output.error_line(&format!(
+                    "{node} is down: restart it, or run {forget} if it will not return"
+                ))?;
             }
             return Ok(Exit::Unavailable);
         }
