@@ -23,6 +23,7 @@ def parse_version(text: str) -> Version:
 
 
 def warn_of_text(expected: object) -> None:
+    """Warns if the expected value of a condition is the text of a version."""
     if isinstance(expected, str) and _TEXT.fullmatch(expected):
         warn("a condition compares the value with the text of a version: use `latitude.parse_version`")
 
