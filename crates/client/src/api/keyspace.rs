@@ -118,7 +118,7 @@ impl Keyspace {
 
     /// Sets the consistency level. Without it, requests use the keyspace's default level.
     ///
-    /// Of the levels of an earlier [`Keyspace::with_accept`], only the weaker ones apply.
+    /// An earlier [`Keyspace::with_accept`] keeps only its levels that are weaker than this one.
     #[must_use]
     pub fn with_level(mut self, level: Level) -> Self {
         self.options.level = Some(level);

@@ -200,7 +200,7 @@ impl Serving<'_> {
 
     /// The logs must be met, because they define the set of origins (pitfall 12).
     ///
-    /// Of all ranges, only the request's must hold the deltas. A set could otherwise show an element without its cause.
+    /// The request's range must also hold the deltas. A set could otherwise show an element without its cause.
     fn unmet_streams_on_node(&self, deps: &Dependencies) -> Option<Unmet> {
         for entry in &deps.log {
             self.kv.replicas.get(entry.range).iter().for_each(|handle| self.sync_origins(handle));

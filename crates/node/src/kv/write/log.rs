@@ -229,7 +229,7 @@ impl Serving<'_> {
     }
 }
 
-/// Rejects the write of a client that does not confirm its replies. A tag limits its writes by itself.
+/// Rejects the write of a client that does not confirm its replies. A tagged request has at most 2,047 writes.
 pub(super) fn check_unanswered(WriteId { id, answered_below }: WriteId) -> Result<(), Error> {
     if id.tag().is_none() && id.sequence - answered_below > UNANSWERED_MAX {
         return Err(Error::new(
