@@ -3,17 +3,11 @@
 //! A command may take two bytes on the wire and hundreds in memory, so the largest message full of them would
 //! take gigabytes before a handler could count them. So they are counted while they are decoded.
 
-use prost::DecodeError;
-use prost::bytes::{Buf, BufMut};
-use prost::encoding::{self, DecodeContext, WireType, message, skip_field};
-
+use crate::bounded::bounded_message;
 use crate::pb::v1::Command;
 
 /// The maximum number of commands in one frame or batch.
 pub const COMMANDS_MAX: usize = 1024;
-
-const TAG: u32 = 1;
-const REPORT_PROGRESS_TAG: u32 = 2;
 
 /// The messages `CommandFrame` and `BatchRequest`.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -31,40 +25,10 @@ impl From<Vec<Command>> for Commands {
     }
 }
 
-impl prost::Message for Commands {
-    fn encode_raw(&self, buf: &mut impl BufMut) {
-        message::encode_repeated(TAG, &self.commands, buf);
-        if self.report_progress {
-            encoding::bool::encode(REPORT_PROGRESS_TAG, &true, buf);
-        }
-    }
-
-    fn merge_field(
-        &mut self,
-        tag: u32,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        if tag == TAG && self.commands.len() <= COMMANDS_MAX {
-            message::merge_repeated(wire_type, &mut self.commands, buf, ctx)
-        } else if tag == REPORT_PROGRESS_TAG {
-            encoding::bool::merge(wire_type, &mut self.report_progress, buf, ctx)
-        } else {
-            skip_field(wire_type, tag, buf, ctx)
-        }
-    }
-
-    fn encoded_len(&self) -> usize {
-        message::encoded_len_repeated(TAG, &self.commands)
-            + usize::from(self.report_progress)
-                * encoding::bool::encoded_len(REPORT_PROGRESS_TAG, &true)
-    }
-
-    fn clear(&mut self) {
-        *self = Self::default();
-    }
-}
+bounded_message!(Commands as frame {
+    1: repeated message commands if frame.commands.len() <= COMMANDS_MAX,
+    2: implicit bool report_progress,
+});
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,9 @@
 //! The message of a transaction on any keys. Like a [`Transact`](crate::pb::v1::Transact), it is counted while it is
 //! decoded.
 
-use prost::DecodeError;
-use prost::bytes::{Buf, BufMut, Bytes};
-use prost::encoding::{DecodeContext, WireType, message, skip_field};
+use prost::bytes::Bytes;
 
+use crate::bounded::bounded_message;
 use crate::keys::KEYS_MAX;
 use crate::names::{Edit, NAMES_MAX};
 use crate::operation::written_key;
@@ -21,9 +20,6 @@ pub struct Commit {
 }
 
 impl Commit {
-    const CONDITIONS: u32 = 1;
-    const WRITES: u32 = 2;
-
     /// The keyspace and the key of each condition, and then of each write. An empty name stands for the keyspace of
     /// the command.
     pub fn keys(&self) -> impl Iterator<Item = (&str, &Bytes)> {
@@ -49,43 +45,16 @@ impl Commit {
     pub fn edit_changes(&self) -> usize {
         self.edits().map(Edit::changes).sum()
     }
-}
 
-impl prost::Message for Commit {
-    fn encode_raw(&self, buf: &mut impl BufMut) {
-        message::encode_repeated(Self::CONDITIONS, &self.conditions, buf);
-        message::encode_repeated(Self::WRITES, &self.writes, buf);
-    }
-
-    fn merge_field(
-        &mut self,
-        tag: u32,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        let has_room = self.conditions.len() + self.writes.len() <= KEYS_MAX;
-        match tag {
-            Self::CONDITIONS if has_room => {
-                message::merge_repeated(wire_type, &mut self.conditions, buf, ctx)
-            }
-            Self::WRITES if has_room && self.edit_changes() <= NAMES_MAX => {
-                message::merge_repeated(wire_type, &mut self.writes, buf, ctx)
-            }
-            _ => skip_field(wire_type, tag, buf, ctx),
-        }
-    }
-
-    fn encoded_len(&self) -> usize {
-        message::encoded_len_repeated(Self::CONDITIONS, &self.conditions)
-            + message::encoded_len_repeated(Self::WRITES, &self.writes)
-    }
-
-    fn clear(&mut self) {
-        self.conditions.clear();
-        self.writes.clear();
+    fn has_room(&self) -> bool {
+        self.conditions.len() + self.writes.len() <= KEYS_MAX
     }
 }
+
+bounded_message!(Commit as commit {
+    1: repeated message conditions if commit.has_room(),
+    2: repeated message writes if commit.has_room() && commit.edit_changes() <= NAMES_MAX,
+});
 
 #[cfg(test)]
 mod tests {

@@ -3,10 +3,9 @@
 //! Like [commands](crate::Commands), keys and conditions take two bytes on the wire and far more in memory. So
 //! they are counted while they are decoded.
 
-use prost::DecodeError;
-use prost::bytes::{Buf, BufMut, Bytes};
-use prost::encoding::{DecodeContext, WireType, bytes, message, skip_field, string};
+use prost::bytes::Bytes;
 
+use crate::bounded::bounded_message;
 use crate::names::{Edit, NAMES_MAX};
 use crate::pb::v1::{Condition, Reduction, Scan, TransactWrite, transact_write};
 
@@ -23,33 +22,9 @@ macro_rules! list_of_bytes {
             pub $field: Vec<Bytes>,
         }
 
-        impl prost::Message for $name {
-            fn encode_raw(&self, buf: &mut impl BufMut) {
-                bytes::encode_repeated(1, &self.$field, buf);
-            }
-
-            fn merge_field(
-                &mut self,
-                tag: u32,
-                wire_type: WireType,
-                buf: &mut impl Buf,
-                ctx: DecodeContext,
-            ) -> Result<(), DecodeError> {
-                if tag == 1 && self.$field.len() <= KEYS_MAX {
-                    bytes::merge_repeated(wire_type, &mut self.$field, buf, ctx)
-                } else {
-                    skip_field(wire_type, tag, buf, ctx)
-                }
-            }
-
-            fn encoded_len(&self) -> usize {
-                bytes::encoded_len_repeated(1, &self.$field)
-            }
-
-            fn clear(&mut self) {
-                self.$field.clear();
-            }
-        }
+        bounded_message!($name as list {
+            1: repeated bytes $field if list.$field.len() <= KEYS_MAX,
+        });
     };
 }
 
@@ -67,48 +42,11 @@ pub struct Query {
     pub reduce: Option<Reduction>,
 }
 
-impl Query {
-    const SCAN: u32 = 1;
-    const FILTER: u32 = 2;
-    const REDUCE: u32 = 3;
-}
-
-impl prost::Message for Query {
-    fn encode_raw(&self, buf: &mut impl BufMut) {
-        message::encode_repeated(Self::SCAN, self.scan.as_slice(), buf);
-        string::encode_repeated(Self::FILTER, &self.filter, buf);
-        message::encode_repeated(Self::REDUCE, self.reduce.as_slice(), buf);
-    }
-
-    fn merge_field(
-        &mut self,
-        tag: u32,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        match tag {
-            Self::SCAN => message::merge(wire_type, self.scan.get_or_insert_default(), buf, ctx),
-            Self::FILTER if self.filter.len() <= KEYS_MAX => {
-                string::merge_repeated(wire_type, &mut self.filter, buf, ctx)
-            }
-            Self::REDUCE => {
-                message::merge(wire_type, self.reduce.get_or_insert_default(), buf, ctx)
-            }
-            _ => skip_field(wire_type, tag, buf, ctx),
-        }
-    }
-
-    fn encoded_len(&self) -> usize {
-        message::encoded_len_repeated(Self::SCAN, self.scan.as_slice())
-            + string::encoded_len_repeated(Self::FILTER, &self.filter)
-            + message::encoded_len_repeated(Self::REDUCE, self.reduce.as_slice())
-    }
-
-    fn clear(&mut self) {
-        *self = Self::default();
-    }
-}
+bounded_message!(Query as query {
+    1: optional message scan,
+    2: repeated string filter if query.filter.len() <= KEYS_MAX,
+    3: optional message reduce,
+});
 
 /// The message `Transact`. Decoding stops after [`KEYS_MAX`] + 1 conditions and writes, and the receiver then
 /// rejects the command.
@@ -121,9 +59,6 @@ pub struct Transact {
 }
 
 impl Transact {
-    const CONDITIONS: u32 = 1;
-    const WRITES: u32 = 2;
-
     /// The edits among its writes.
     pub fn edits(&self) -> impl Iterator<Item = &Edit> {
         self.writes.iter().filter_map(|write| match &write.operation {
@@ -136,43 +71,16 @@ impl Transact {
     pub fn edit_changes(&self) -> usize {
         self.edits().map(Edit::changes).sum()
     }
-}
 
-impl prost::Message for Transact {
-    fn encode_raw(&self, buf: &mut impl BufMut) {
-        message::encode_repeated(Self::CONDITIONS, &self.conditions, buf);
-        message::encode_repeated(Self::WRITES, &self.writes, buf);
-    }
-
-    fn merge_field(
-        &mut self,
-        tag: u32,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        let has_room = self.conditions.len() + self.writes.len() <= KEYS_MAX;
-        match tag {
-            Self::CONDITIONS if has_room => {
-                message::merge_repeated(wire_type, &mut self.conditions, buf, ctx)
-            }
-            Self::WRITES if has_room && self.edit_changes() <= NAMES_MAX => {
-                message::merge_repeated(wire_type, &mut self.writes, buf, ctx)
-            }
-            _ => skip_field(wire_type, tag, buf, ctx),
-        }
-    }
-
-    fn encoded_len(&self) -> usize {
-        message::encoded_len_repeated(Self::CONDITIONS, &self.conditions)
-            + message::encoded_len_repeated(Self::WRITES, &self.writes)
-    }
-
-    fn clear(&mut self) {
-        self.conditions.clear();
-        self.writes.clear();
+    fn has_room(&self) -> bool {
+        self.conditions.len() + self.writes.len() <= KEYS_MAX
     }
 }
+
+bounded_message!(Transact as transact {
+    1: repeated message conditions if transact.has_room(),
+    2: repeated message writes if transact.has_room() && transact.edit_changes() <= NAMES_MAX,
+});
 
 #[cfg(test)]
 mod tests {

@@ -10,6 +10,7 @@
 //! does not know how a command is executed or stored.
 
 mod aggregate;
+mod bounded;
 mod commands;
 mod commit;
 pub mod consumer;
