@@ -8,14 +8,16 @@
 //!
 //! The node that receives the request is its [`coordinator`], and stores nothing. Any node can [`settle`] a
 //! transaction, and the [`monitor`] decides when. Both use a [`round`] for each step, whose [`delivery`] finds the
-//! leaders, if necessary through a [`relay`].
+//! leaders, if necessary through a [`relay`]. Each leader serves the step as a [`participant`].
 
 mod coordinator;
 mod decision;
 mod delivery;
 pub(crate) mod message;
 pub(super) mod monitor;
+mod participant;
 mod relay;
+pub(crate) mod request;
 mod round;
 pub(super) mod settle;
 

@@ -7,7 +7,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Outcome, Reason};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Kv, meta};
+use super::{Kv, meta, quorum};
 use crate::cluster::{Cluster, liveness};
 
 /// Checks that every node supports the features. That is enough for reads and watches, which store nothing.
@@ -42,7 +42,7 @@ pub(crate) async fn enable(kv: &Kv, deadline: Instant) -> Result<(), Error> {
     }
     check(&kv.cluster)?;
     let enabled = async {
-        meta::check_quorum(&kv.cluster)?;
+        quorum::check_meta(&kv.cluster)?;
         meta::put(kv, &key::expiry(), "true".into()).await?;
         catalog.wait_for(|directory| directory.has_expiry().then_some(())).await;
         Ok(())

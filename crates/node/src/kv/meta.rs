@@ -14,7 +14,7 @@ use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_rpc::pb::v1::compare_and_set::Expected;
 use latitude_rpc::pb::v1::{self, reply};
-use latitude_types::{Error, Key, KeyspaceId, OperationKind, Outcome, RangeId, Reason};
+use latitude_types::{Error, Key, KeyspaceId, OperationKind, Outcome, Reason};
 use tokio::time::{Instant, sleep};
 
 use super::Kv;
@@ -231,14 +231,6 @@ pub(crate) async fn compare_and_set(
     }
 }
 
-/// Fails with `NO_QUORUM` if the failure detector reports most voters of the meta range.
-pub(crate) fn check_quorum(cluster: &Cluster) -> Result<(), Error> {
-    let directory = cluster.catalog.current();
-    let missing =
-        directory.range(RangeId::META).and_then(|meta| quorum::missing_by_record(cluster, meta));
-    missing.map_or(Ok(()), Err)
-}
-
 /// The directory after a linearizable refresh. Waits for an election until `deadline`, and at least [`WRITE_WITHIN`].
 pub(crate) async fn newest(
     replicas: &Replicas,
@@ -247,9 +239,9 @@ pub(crate) async fn newest(
     refresh(replicas, deadline, |_| Ok(())).await
 }
 
-/// Like [`newest`], but stops waiting as soon as [`check_quorum`] fails.
+/// Like [`newest`], but stops waiting as soon as [`quorum::check_meta`] fails.
 pub(crate) async fn newest_with_quorum(replicas: &Replicas) -> Result<Arc<Directory>, Error> {
-    refresh(replicas, Instant::now(), check_quorum).await
+    refresh(replicas, Instant::now(), quorum::check_meta).await
 }
 
 async fn refresh(

@@ -48,6 +48,13 @@ pub(crate) fn missing_by_record(cluster: &Cluster, record: &RangeRecord) -> Opti
     majority_out(record.id, record.voters.iter(), is_out)
 }
 
+/// Fails with `NO_QUORUM` if the failure detector reports most voters of the meta range.
+pub(crate) fn check_meta(cluster: &Cluster) -> Result<(), Error> {
+    let directory = cluster.catalog.current();
+    let missing = directory.range(RangeId::META).and_then(|meta| missing_by_record(cluster, meta));
+    missing.map_or(Ok(()), Err)
+}
+
 /// Resolves with the `NO_QUORUM` error once the quorum is known to be missing, or with `None` at `until`.
 pub(crate) async fn lost(cluster: &Cluster, handle: &Replica, until: Instant) -> Option<Error> {
     let mut wait = FIRST_CHECK;

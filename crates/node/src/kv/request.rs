@@ -1,13 +1,12 @@
 //! A client's command, parsed, validated and planned once.
 
 mod collections;
-pub(crate) mod commit;
 mod fingerprint;
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]
 mod tests;
-mod transaction;
+pub(super) mod transaction;
 mod write;
 
 use std::collections::VecDeque;
@@ -37,7 +36,7 @@ const SCAN_ROWS: (usize, usize) = (10_000, 1_000);
 /// The maximum and the default number of bytes in a scan's reply.
 const SCAN_BYTES: (usize, usize) = (8 << 20, 1 << 20);
 /// The longest timeout that a client may set.
-const TIMEOUT_MAX: Duration = Duration::from_secs(300);
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 const REQUEST_ID_LEN_MAX: usize = 64;
 /// The longest TTL.
 const TTL_MAX_DAYS: u64 = 3650;
@@ -116,7 +115,7 @@ pub(crate) struct Request {
     /// The number of replicas that must have a write on disk before the reply. 0 means the level's default.
     pub(crate) ack_replicas: usize,
     /// Plans at weaker levels, used if the current level is unavailable.
-    accept: VecDeque<Plan>,
+    pub(super) accept: VecDeque<Plan>,
     /// The reason for a fallback to a weaker level.
     pub(crate) fallback: Option<Reason>,
 }
@@ -206,7 +205,7 @@ impl Request {
     }
 
     /// Plans a command whose operation is parsed.
-    fn with_operation(
+    pub(super) fn with_operation(
         operation: Operation,
         command: v1::Command,
         keyspace: &KeyspaceRecord,

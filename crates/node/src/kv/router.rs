@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
-use latitude_consistency::{Route, Token};
+use latitude_consistency::Route;
 use latitude_directory::{Directory, KeyspaceRecord, RangeRecord};
 use latitude_range::{Origin, OriginState};
 use latitude_rpc::ToWire;
@@ -36,9 +36,9 @@ use crate::host::stages::Stage;
 use crate::kv::own_writes::session_of_own_writes;
 use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, Serving, give_up_at};
-use crate::kv::write_ids::OwnId;
-use crate::kv::{features, lookup, meta, moment};
-use crate::replica::Replicas;
+use crate::kv::sessions::admit_session;
+use crate::kv::write_ids::own_id;
+use crate::kv::{features, lookup, moment, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
@@ -73,7 +73,7 @@ impl Kv {
     ) -> Result<v1::Reply, Error> {
         if let Some(session) = &request.session {
             let until = give_up_at(&self.cluster, request.deadline, started);
-            if request.plan.level == Level::Eventual && meta::check_quorum(&self.cluster).is_err() {
+            if request.plan.level == Level::Eventual && quorum::check_meta(&self.cluster).is_err() {
                 // An eventual request stores no dependencies, so it may name nodes that this node cannot look up.
                 with_deadline(until, self.host.clock.admit_session(session.clock())).await?;
             } else {
@@ -103,43 +103,6 @@ pub(crate) fn parse(
 ) -> Result<Request, Error> {
     let id = cluster.id().ok_or_else(|| cluster.not_joined())?;
     Request::parse(command, keyspace, id, now, cluster.host.config.limits.default_timeout)
-}
-
-/// Checks a session, and advances the clock before its request has any effect. The request's timestamps are then
-/// above all that the session has seen (INV-2).
-pub(super) async fn admit_session(kv: &Kv, session: &Token, until: Instant) -> Result<(), Error> {
-    check_nodes(&kv.replicas, session, until).await?;
-    with_deadline(until, kv.host.clock.admit_session(session.clock())).await
-}
-
-/// Rejects a token that names a node id which was never assigned. The node ids bound the size of a token. A
-/// forged one would enlarge every session that reads a value written with it.
-async fn check_nodes(replicas: &Replicas, session: &Token, until: Instant) -> Result<(), Error> {
-    let unknown = || {
-        let highest = replicas.cluster.catalog.current().last_node();
-        session.nodes().find(|node| Some(*node) > highest || node.0 == 0)
-    };
-    if unknown().is_none() {
-        return Ok(());
-    }
-    // The node may have joined since the last refresh of the directory.
-    let is_current = lookup::refresh_until(replicas, until).await;
-    match unknown() {
-        None => Ok(()),
-        Some(node) if !is_current => Err(Error::new(
-            Reason::ReplicaBehind,
-            format!(
-                "the session token names {node}, which this node does not know, and this node \
-                 cannot refresh its directory: try another node"
-            ),
-        )),
-        Some(node) => Err(Error::new(
-            Reason::TokenInvalid,
-            format!(
-                "the session token names {node}, which is not a node of this cluster: begin a new session"
-            ),
-        )),
-    }
 }
 
 /// Serves a request at its level. If that level is unavailable, falls back to the weaker ones that the client
@@ -405,16 +368,6 @@ async fn next_leader(here: &Replica, deadline: Instant) -> Option<ReplicaId> {
         known = timeout_at(until, here.group.leadership_changed(&known)).await.ok()?.ok()?;
     }
     known.leader
-}
-
-/// Creates an id for a write that has none, so that every node recognizes a retry.
-pub(super) async fn own_id<'a>(kv: &'a Kv, request: &Request) -> Result<OwnId<'a>, Error> {
-    if kv.cluster.peers.is_unsynced() {
-        let message = "this node's clock differs from those of most nodes, so it cannot create an operation \
-         id: set an id on the write, or try another node";
-        return Err(Error::new(Reason::ClockUnsynced, message));
-    }
-    OwnId::make(kv, request.id_kind()).await
 }
 
 /// Clears `retry_safe` if this node created the id. The client does not know that id, so its retry would be a

@@ -1,4 +1,4 @@
-//! Merges session tokens for clients that cannot decode them.
+//! Admits the session of a request, and merges session tokens for clients that cannot decode them.
 
 use bytes::Bytes;
 use latitude_consistency::Token;
@@ -6,10 +6,11 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason};
 use tokio::time::Instant;
 
-use super::Kv;
 use super::request::timeout_of;
-use super::router::admit_session;
 use super::serve::give_up_at;
+use super::{Kv, lookup};
+use crate::host::clock::with_deadline;
+use crate::replica::Replicas;
 
 /// The number of tokens that one `Join` may list.
 const TOKENS_MAX: usize = 16;
@@ -46,5 +47,42 @@ impl Kv {
         session.join(&Token::decode(second).ok()?).ok()?;
         self.forget_stable(&mut session);
         Some(session.encode().into())
+    }
+}
+
+/// Checks a session, and advances the clock before its request has any effect. The request's timestamps are then
+/// above all that the session has seen (INV-2).
+pub(super) async fn admit_session(kv: &Kv, session: &Token, until: Instant) -> Result<(), Error> {
+    check_nodes(&kv.replicas, session, until).await?;
+    with_deadline(until, kv.host.clock.admit_session(session.clock())).await
+}
+
+/// Rejects a token that names a node id which was never assigned. The node ids bound the size of a token. A
+/// forged one would enlarge every session that reads a value written with it.
+async fn check_nodes(replicas: &Replicas, session: &Token, until: Instant) -> Result<(), Error> {
+    let unknown = || {
+        let highest = replicas.cluster.catalog.current().last_node();
+        session.nodes().find(|node| Some(*node) > highest || node.0 == 0)
+    };
+    if unknown().is_none() {
+        return Ok(());
+    }
+    // The node may have joined since the last refresh of the directory.
+    let is_current = lookup::refresh_until(replicas, until).await;
+    match unknown() {
+        None => Ok(()),
+        Some(node) if !is_current => Err(Error::new(
+            Reason::ReplicaBehind,
+            format!(
+                "the session token names {node}, which this node does not know, and this node \
+                 cannot refresh its directory: try another node"
+            ),
+        )),
+        Some(node) => Err(Error::new(
+            Reason::TokenInvalid,
+            format!(
+                "the session token names {node}, which is not a node of this cluster: begin a new session"
+            ),
+        )),
     }
 }

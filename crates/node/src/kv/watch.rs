@@ -38,7 +38,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::cursor::{Cursor, FRAME_BYTES};
 use self::poll::Polled;
-use super::{Kv, features, lookup, router, values};
+use super::{Kv, features, lookup, sessions, values};
 
 /// An idle watch sends a frame at this interval.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -135,8 +135,12 @@ impl Watch {
             }
             token => Token::decode_for(token, cluster)?,
         };
-        router::admit_session(kv, &session, Instant::now() + kv.host.config.limits.default_timeout)
-            .await?;
+        sessions::admit_session(
+            kv,
+            &session,
+            Instant::now() + kv.host.config.limits.default_timeout,
+        )
+        .await?;
         Ok(Self {
             kv: kv.clone(),
             keyspace,

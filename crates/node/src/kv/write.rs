@@ -4,10 +4,9 @@
 mod acks;
 mod follower;
 mod local;
-mod log;
+pub(super) mod log;
 mod queue;
 mod read_first;
-mod step;
 mod throttle;
 
 use std::time::Duration;
@@ -25,12 +24,12 @@ use crate::kv::serve::Serving;
 use crate::kv::write_ids::OwnId;
 
 /// A write that this node has accepted, with its operation id.
-struct Accepted<'a> {
-    key: &'a Key,
-    op: &'a Op,
+pub(super) struct Accepted<'a> {
+    pub(super) key: &'a Key,
+    pub(super) op: &'a Op,
     /// The siblings that the client has read.
     context: &'a [OperationId],
-    id: WriteId,
+    pub(super) id: WriteId,
     /// Set if this node created the id. The id stays reserved until this is dropped.
     _own_id: Option<OwnId<'a>>,
 }
@@ -44,7 +43,7 @@ impl Accepted<'_> {
 
 impl<'a> Serving<'a> {
     /// Checks that this node can accept the write, and gives it an id of this kind if it has none.
-    async fn accept_write(&self, kind: OperationKind) -> Result<Accepted<'a>, Error> {
+    pub(super) async fn accept_write(&self, kind: OperationKind) -> Result<Accepted<'a>, Error> {
         let Self { kv, handle, request, .. } = *self;
         let Some((key, op, context)) = request.operation.as_write() else {
             return Err(Error::new(Reason::Internal, "a read was planned as a write"));

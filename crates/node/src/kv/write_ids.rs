@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use latitude_types::{ClientId, Error, OperationId, OperationKind, Timestamp};
+use latitude_types::{ClientId, Error, OperationId, OperationKind, Reason, Timestamp};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::Kv;
-use crate::kv::request::WriteId;
+use crate::kv::request::{Request, WriteId};
 
 /// Generates the ids of writes that arrive without one.
 pub(crate) struct OwnIds {
@@ -62,4 +62,14 @@ impl Drop for OwnId<'_> {
     fn drop(&mut self) {
         self.ids.lock().outstanding.remove(&self.id.id.sequence);
     }
+}
+
+/// Creates an id for a write that has none, so that every node recognizes a retry.
+pub(super) async fn own_id<'a>(kv: &'a Kv, request: &Request) -> Result<OwnId<'a>, Error> {
+    if kv.cluster.peers.is_unsynced() {
+        let message = "this node's clock differs from those of most nodes, so it cannot create an operation \
+         id: set an id on the write, or try another node";
+        return Err(Error::new(Reason::ClockUnsynced, message));
+    }
+    OwnId::make(kv, request.id_kind()).await
 }

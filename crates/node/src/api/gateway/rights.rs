@@ -7,9 +7,9 @@ use latitude_types::{Error, Key, KeySpan, Level};
 
 use crate::auth::access::{self, DataAccess, Principal};
 use crate::auth::{Auth, access_log};
+use crate::kv::commit::request::Commit;
 use crate::kv::consumers;
 use crate::kv::lookup::CONSUMERS;
-use crate::kv::request::commit::Commit;
 use crate::kv::request::{Operation, Request};
 
 /// Like [`authorize`], in the keyspace of each condition and write.

@@ -16,7 +16,7 @@ use crate::admin::{
 use crate::auth::access_log;
 use crate::cluster::status::node_statuses;
 use crate::control::{bootstrap, upgrade};
-use crate::kv::meta;
+use crate::kv::quorum;
 
 /// Writes the arguments of a call that changes the cluster to the access log, and returns them.
 fn logged<T: Debug>(request: Request<T>) -> Result<T, Status> {
@@ -152,7 +152,7 @@ impl Admin for Services {
         request: Request<v1::CreateKeyspaceRequest>,
     ) -> Result<Response<v1::CreateKeyspaceReply>, Status> {
         let control = self.joined().await?;
-        meta::check_quorum(&control.cluster).map_err(status)?;
+        quorum::check_meta(&control.cluster).map_err(status)?;
         keyspaces::create_keyspace(&control.kv, logged(request)?)
             .await
             .map(Response::new)
@@ -172,7 +172,7 @@ impl Admin for Services {
         request: Request<v1::DropKeyspaceRequest>,
     ) -> Result<Response<v1::DropKeyspaceReply>, Status> {
         let control = self.joined().await?;
-        meta::check_quorum(&control.cluster).map_err(status)?;
+        quorum::check_meta(&control.cluster).map_err(status)?;
         keyspaces::drop_keyspace(&control.kv, logged(request)?)
             .await
             .map(Response::new)
@@ -266,7 +266,7 @@ impl Admin for Services {
         request: Request<v1::FinishUpgradeRequest>,
     ) -> Result<Response<v1::FinishUpgradeReply>, Status> {
         let control = self.joined().await?;
-        meta::check_quorum(&control.cluster).map_err(status)?;
+        quorum::check_meta(&control.cluster).map_err(status)?;
         logged(request)?;
         let feature_level = upgrade::finish(&control.kv).await.map_err(status)?;
         Ok(Response::new(v1::FinishUpgradeReply { feature_level }))
@@ -277,7 +277,7 @@ impl Admin for Services {
         request: Request<v1::SetRebalancerRequest>,
     ) -> Result<Response<v1::SetRebalancerReply>, Status> {
         let control = self.joined().await?;
-        meta::check_quorum(&control.cluster).map_err(status)?;
+        quorum::check_meta(&control.cluster).map_err(status)?;
         let reply = rebalancer::set_rebalancer(&control.kv, &logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
@@ -296,7 +296,7 @@ impl Admin for Services {
         request: Request<v1::AlterKeyspaceRequest>,
     ) -> Result<Response<v1::AlterKeyspaceReply>, Status> {
         let control = self.joined().await?;
-        meta::check_quorum(&control.cluster).map_err(status)?;
+        quorum::check_meta(&control.cluster).map_err(status)?;
         let reply = keyspaces::alter_keyspace(&control.kv, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
@@ -306,7 +306,7 @@ impl Admin for Services {
         request: Request<v1::SetHomeRequest>,
     ) -> Result<Response<v1::SetHomeReply>, Status> {
         let control = self.joined().await?;
-        meta::check_quorum(&control.cluster).map_err(status)?;
+        quorum::check_meta(&control.cluster).map_err(status)?;
         let reply = keyspaces::homes::set(&control.kv, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
@@ -326,7 +326,7 @@ impl Admin for Services {
         request: Request<v1::SetUserRequest>,
     ) -> Result<Response<v1::SetUserReply>, Status> {
         let control = self.joined().await?;
-        meta::check_quorum(&control.cluster).map_err(status)?;
+        quorum::check_meta(&control.cluster).map_err(status)?;
         let mut redacted = request.get_ref().clone();
         redacted.password =
             redacted.password.map(|new| if new.is_empty() { new } else { "(hidden)".into() });
@@ -342,7 +342,7 @@ impl Admin for Services {
         request: Request<v1::SetRoleRequest>,
     ) -> Result<Response<v1::SetRoleReply>, Status> {
         let control = self.joined().await?;
-        meta::check_quorum(&control.cluster).map_err(status)?;
+        quorum::check_meta(&control.cluster).map_err(status)?;
         let reply = admin::users::set_role(&control.kv, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
@@ -422,7 +422,7 @@ impl Admin for Services {
         request: Request<v1::Accounts>,
     ) -> Result<Response<v1::ImportUsersReply>, Status> {
         let control = self.joined().await?;
-        meta::check_quorum(&control.cluster).map_err(status)?;
+        quorum::check_meta(&control.cluster).map_err(status)?;
         let mut redacted = request.get_ref().clone();
         for account in &mut redacted.users {
             *account = v1::Account { user: account.user.take(), ..v1::Account::default() };

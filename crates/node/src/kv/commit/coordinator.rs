@@ -16,13 +16,13 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Transactions;
 use super::message::{Header, keyspace_dropped};
+use super::request::Commit;
 use super::round::{Phase, Reach, Round};
 use crate::host::clock::with_deadline;
 use crate::host::stages::Stage;
 use crate::kv::request::WriteId;
-use crate::kv::request::commit::Commit;
 use crate::kv::serve::{Answer, give_up_at};
-use crate::kv::{Kv, meters, router};
+use crate::kv::{Kv, meters, router, sessions, write_ids};
 
 /// The longest wait for votes. Meanwhile the transaction may hold locks in its other ranges.
 pub(super) const PREPARE_MAX: Duration = Duration::from_secs(7);
@@ -51,7 +51,7 @@ impl Kv {
         let give_up = give_up_at(&self.cluster, commit.request.deadline, started);
         let range = router::check_coordinator(self, commit.first_keyspace(), &commit.request)?;
         if let Some(session) = &commit.request.session {
-            router::admit_session(self, session, give_up).await?;
+            sessions::admit_session(self, session, give_up).await?;
         }
         let (kv, deadline, (client, reply)) =
             (self.clone(), commit.request.deadline, oneshot::channel());
@@ -88,7 +88,7 @@ impl Coordinator<'_> {
         let (id, _own_id) = match commit.request.id {
             Some(id) => (id, None),
             None => {
-                let own_id = with_deadline(give_up, router::own_id(kv, &commit.request)).await?;
+                let own_id = with_deadline(give_up, write_ids::own_id(kv, &commit.request)).await?;
                 (own_id.id, Some(own_id))
             }
         };

@@ -16,7 +16,7 @@ use super::decision::{Losses, decide};
 use super::delivery::deliver;
 use super::message::{Call, Header, Served, Voted, replica_of};
 use super::relay;
-use crate::kv::request::commit::Commit;
+use super::request::Commit;
 use crate::kv::{Kv, quorum};
 
 /// The timeout of a round without a client: a fixed time plus a number of round trips.

@@ -47,7 +47,7 @@ pub(super) fn parse(
 }
 
 /// Checks the numbers of conditions and writes, of bytes, and of changes in edits.
-pub(super) fn check_size(count: usize, bytes: usize, edit_changes: usize) -> Result<(), Error> {
+pub(crate) fn check_size(count: usize, bytes: usize, edit_changes: usize) -> Result<(), Error> {
     if count > KEYS_MAX || bytes > BYTES_MAX {
         let message = format!(
             "the transaction has more than {KEYS_MAX} conditions and writes, or more than {BYTES_MAX} \
@@ -58,11 +58,11 @@ pub(super) fn check_size(count: usize, bytes: usize, edit_changes: usize) -> Res
     check_count("transaction", edit_changes)
 }
 
-pub(super) fn empty() -> Error {
+pub(crate) fn empty() -> Error {
     Error::new(Reason::ArgumentInvalid, "the transaction is empty: give it a condition or a write")
 }
 
-pub(super) fn written_twice(key: &Key) -> Error {
+pub(crate) fn written_twice(key: &Key) -> Error {
     let message = format!("the transaction writes {key:?} twice: keep one write for each key");
     Error::new(Reason::ArgumentInvalid, message)
 }
@@ -93,7 +93,7 @@ fn check_group(first: &Key, other: &Key, keyspace: &KeyspaceRecord) -> Result<()
     Err(Error::new(Reason::NotOneGroup, message))
 }
 
-pub(super) fn condition(wire: &v1::Condition, value_type: ValueType) -> Result<Condition, Error> {
+pub(crate) fn condition(wire: &v1::Condition, value_type: ValueType) -> Result<Condition, Error> {
     use v1::condition::Expected;
     let expected = match &wire.expected {
         Some(Expected::Exists(exists)) => Precondition::Exists(*exists),
@@ -117,7 +117,7 @@ pub(super) fn condition(wire: &v1::Condition, value_type: ValueType) -> Result<C
     Ok(Condition { key: Key::from_wire(&wire.key)?, expected })
 }
 
-pub(super) fn write(
+pub(crate) fn write(
     wire: &v1::TransactWrite,
     ttl: Option<Duration>,
     keyspace: &KeyspaceRecord,

@@ -88,7 +88,7 @@ impl Serving<'_> {
     }
 
     /// The local writes that must be in the base before the write.
-    pub(super) fn must_fold(&self, op: &Op) -> OriginTimestamps {
+    pub(crate) fn must_fold(&self, op: &Op) -> OriginTimestamps {
         let Self { kv, handle, request, .. } = *self;
         let mut must_fold =
             request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
@@ -109,7 +109,7 @@ impl Serving<'_> {
     }
 
     /// Proposes an operation once. The first poll queues it.
-    pub(super) async fn propose(&self, operation: LogOperation) -> Result<Written, Error> {
+    pub(crate) async fn propose(&self, operation: LogOperation) -> Result<Written, Error> {
         let (attempt, deadline) = (self.attempt(operation.id)?, self.give_up_at());
         self.proposal_result(
             timeout_at(deadline, self.handle.proposer.propose(operation, attempt, deadline)).await,
@@ -176,7 +176,7 @@ impl Serving<'_> {
     }
 
     /// Identifies this attempt of a write. Fails if this replica is not the leader.
-    pub(super) fn attempt(&self, id: OperationId) -> Result<Attempt, Error> {
+    pub(crate) fn attempt(&self, id: OperationId) -> Result<Attempt, Error> {
         let current = self.handle.group.leadership();
         let leadership =
             current.token.ok_or_else(|| not_leader(self.handle.id(), current.leader))?;
@@ -217,7 +217,7 @@ impl Serving<'_> {
     }
 
     /// Returns the current dependencies of the rows that the write has read.
-    pub(super) fn row_deps(&self, key: &Key) -> Result<Dependencies, Error> {
+    pub(crate) fn row_deps(&self, key: &Key) -> Result<Dependencies, Error> {
         let snapshot = self.kv.host.engine.snapshot();
         let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
         let mut deps = reader.meta().gc_deps.clone();
@@ -230,7 +230,7 @@ impl Serving<'_> {
 }
 
 /// Rejects the write of a client that does not confirm its replies. A tagged request has at most 2,047 writes.
-pub(super) fn check_unanswered(WriteId { id, answered_below }: WriteId) -> Result<(), Error> {
+pub(crate) fn check_unanswered(WriteId { id, answered_below }: WriteId) -> Result<(), Error> {
     if id.tag().is_none() && id.sequence - answered_below > UNANSWERED_MAX {
         return Err(Error::new(
             Reason::TooManyRequests,

@@ -42,7 +42,7 @@ impl Serving<'_> {
     }
 
     /// Proposes a write that takes no lock. After a timeout, its retry keeps its place.
-    pub(super) async fn write_in_turn(&self, operation: Operation) -> Result<Written, Error> {
+    pub(crate) async fn write_in_turn(&self, operation: Operation) -> Result<Written, Error> {
         let (id, arrivals) = (operation.id, &self.kv.lock_arrivals);
         let as_waiter = arrivals.lock().first(id, self.kv.host.clock.estimate());
         let written = self.propose_in_turn(operation, Rank { as_waiter, as_holder: None }).await?;
@@ -51,7 +51,7 @@ impl Serving<'_> {
     }
 
     /// Proposes the Prepare of a transaction that has arrived at its coordinator at this time.
-    pub(super) async fn prepare_in_turn(
+    pub(crate) async fn prepare_in_turn(
         &self,
         operation: Operation,
         arrival: Timestamp,

@@ -9,11 +9,11 @@ use latitude_types::{Error, KeySpan, KeyspaceId, NodeId, RangeId};
 use super::{bounds, to_wire};
 use crate::admin::survival::unmet_goal;
 use crate::control::loads::Loads;
-use crate::kv::{Kv, meta};
+use crate::kv::{Kv, meta, quorum};
 
 pub(crate) async fn list(kv: &Kv, keyspace: &str) -> Result<v1::ListHomesReply, Error> {
     // A region that is cut off lists the homes that it knows.
-    let directory = match meta::check_quorum(&kv.cluster) {
+    let directory = match quorum::check_meta(&kv.cluster) {
         Ok(()) => meta::newest_with_quorum(&kv.replicas).await?,
         Err(_) => kv.cluster.catalog.current(),
     };

@@ -14,10 +14,10 @@ use prost::Message;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{
+use super::message::Call;
+use crate::kv::request::{
     Operation, Request, TIMEOUT_MAX, WriteId, keyspace_of, timeout_of, transaction, ttl_of,
 };
-use crate::kv::commit::message::Call;
 use crate::kv::serve::give_up_at;
 use crate::kv::{Kv, features, lookup};
 

@@ -6,15 +6,15 @@ use std::task::Poll;
 use latitude_range::{Extension, Op, Operation, Step, Vote, WriteResult};
 use latitude_types::{EXACT_RANGES_MAX, Error, OperationKind, OriginTimestamps, Timestamp};
 
-use super::log::check_unanswered;
-use crate::kv::commit::message::{Call, Voted};
+use super::message::{Call, Voted};
 use crate::kv::meters;
 use crate::kv::serve::Serving;
+use crate::kv::write::log::check_unanswered;
 use crate::replica::proposer::Written;
 
 impl Serving<'_> {
     /// Proposes the step of a call, which is `encoded`. This node's clock has merged that of the call.
-    pub(crate) async fn log_step(&self, call: &Call, encoded: Extension) -> Result<Voted, Error> {
+    pub(super) async fn log_step(&self, call: &Call, encoded: Extension) -> Result<Voted, Error> {
         let (handle, header) = (self.handle, &call.header);
         let (key, ..) = self.request.operation.as_write().expect("a step is a write");
         let mut operation = Operation {
