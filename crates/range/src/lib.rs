@@ -15,6 +15,18 @@
 //! * INV-9: the base is a function of the log alone: nothing here reads a clock, a random number or
 //!   anything that is not in the log or in the base.
 //!
+//! | subject | modules |
+//! | --- | --- |
+//! | stored formats | `entry`, `thin`, `command`, `extension`, `delta`, `row`, `meta`, `codec` |
+//! | applying an entry (start here) | `range`, `staged`, `read_set`, `merge`, `split`, `result` |
+//! | retried writes | `ids`, `id_rows` |
+//! | local writes | `overlay`, `fold`, `fold_cache` |
+//! | transactions | `transaction`, `step`, `record`, `key_locks`, `salvage` |
+//! | TTLs and the locks of clients | `expiry`, `touch`, `lock` |
+//! | reads and watches | `reader`, `query`, `changes`, `feed`, `position` |
+//! | garbage collection | `garbage`, `sweep`, `sweep_cursor` |
+//! | copying and comparing replicas | `image`, `audit` |
+//!
 //! This crate knows nothing of Raft, RocksDB, leadership or the current time.
 
 mod audit;

@@ -74,7 +74,6 @@ impl Serving<'_> {
     ) -> Result<Answer, Error> {
         let is_in_log = evidence.session_effect == SessionEffect::InLog;
         let locks = is_in_log.then(|| SnapshotLocks::of(self.handle, reader.meta()));
-        let mut session = self.session();
         let mut receipt = self.receipt();
         let (range, meta) = (self.handle.id(), reader.meta());
         // Check the span in this snapshot, after the read index: the child of a split may have accepted
@@ -90,7 +89,30 @@ impl Serving<'_> {
             deps: Dependencies::default(),
             hidden: Timestamp::ZERO,
         };
-        let (result, unfolded) = match &self.request.operation {
+        let (result, unfolded) = self.read_rows(reader, &evidence, &mut observed, &mut receipt)?;
+        let extent =
+            locks.and_then(|locks| self.extent(&result, observed.stamps.time, meta, &locks));
+        let as_of = match &self.request.session {
+            Some(session) if is_in_log => session.session_ts().max(meta.last_commit_ts),
+            _ => meta.last_commit_ts,
+        };
+        let session = self.session_after_read(observed, evidence.session_effect, as_of);
+        if self.wants_full_receipt() {
+            self.fill_read_receipt(&mut receipt, reader, &evidence, as_of, unfolded)?;
+        }
+        Ok(Answer { result, receipt, session, extent })
+    }
+
+    /// Reads the rows of a get or a scan, and sets the fields of the receipt that depend on them.
+    fn read_rows(
+        &self,
+        reader: &Reader<'_>,
+        evidence: &ReadEvidence,
+        observed: &mut Observed,
+        receipt: &mut v1::Receipt,
+    ) -> Result<(v1::reply::Result, Unfolded), Error> {
+        let meta = reader.meta();
+        match &self.request.operation {
             Operation::Get { key } => {
                 let row = reader.get(key).map_err(internal)?;
                 row.iter().for_each(|row| observed.row(row));
@@ -120,13 +142,12 @@ impl Serving<'_> {
                 if evidence.session_effect == SessionEffect::Causal && self.wants_full_receipt() {
                     receipt.changed = observed.stamps.time.0;
                 }
-                (result, reader.unfolded())
+                Ok((result, reader.unfolded()))
             }
             Operation::Scan(scan) => {
                 observed.deps.join(&meta.gc_deps);
                 let (mut page, unfolded) =
-                    read_scan(reader, scan, &self.kv.host.clock, &mut observed)
-                        .map_err(internal)?;
+                    read_scan(reader, scan, &self.kv.host.clock, observed).map_err(internal)?;
                 // These rows may depend on writes in other ranges, which this replica cannot check. For this
                 // range, use the watermarks from the time of the read, not the current ones.
                 let was_visible = |origin: &Origin| {
@@ -140,17 +161,22 @@ impl Serving<'_> {
                 {
                     page.folded_to = reader.folded_to(&evidence.visible_to, closed).0;
                 }
-                (v1::reply::Result::Scan(page), unfolded)
+                Ok((v1::reply::Result::Scan(page), unfolded))
             }
             Operation::GetMany { .. } | Operation::Write { .. } => {
-                return Err(Error::new(Reason::Internal, "the request is not a read of one range"));
+                Err(Error::new(Reason::Internal, "the request is not a read of one range"))
             }
-        };
-        let session_ts =
-            self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::session_ts);
-        let extent =
-            locks.and_then(|locks| self.extent(&result, observed.stamps.time, meta, &locks));
-        let new_session_ts = session_ts.max(meta.last_commit_ts);
+        }
+    }
+
+    /// The session to continue in the reply.
+    fn session_after_read(
+        &self,
+        observed: Observed,
+        effect: SessionEffect,
+        as_of: CommitTimestamp,
+    ) -> Option<Token> {
+        let mut session = self.session();
         if observed.hidden > Timestamp::ZERO {
             // The session must not see the value again on a node whose clock is slower. This node's clock is past
             // the expiry, or will be before the next request of the session takes effect.
@@ -158,44 +184,47 @@ impl Serving<'_> {
             session.iter_mut().for_each(|session| session.observe_clock(observed.hidden));
         }
         if let Some(session) = &mut session {
-            match evidence.session_effect {
+            match effect {
                 SessionEffect::InLog => {
                     observed.add_to(session);
-                    session.observe_commit_ts(new_session_ts);
+                    session.observe_commit_ts(as_of);
                 }
                 SessionEffect::Causal => observed.add_to(session),
                 SessionEffect::Eventual => session.observe_clock(observed.clock()),
             }
         }
-        if self.wants_full_receipt() {
-            let at = self.handle.group.applied_in(reader.view()).map_err(|error| {
-                Error::new(
-                    Reason::Internal,
-                    format!("cannot read the applied log position: {error}"),
-                )
-            })?;
-            receipt.log = Some(v1::LogPosition { term: at.term, index: at.index });
-            let as_of = if evidence.session_effect == SessionEffect::InLog {
-                new_session_ts
-            } else {
-                meta.last_commit_ts
-            };
-            receipt.as_of = as_of.time.0;
-            receipt.closed = evidence.closed.map_or(0, |closed| closed.0);
-            receipt.set_proof(evidence.proof);
-            receipt.staleness_ms = evidence.staleness_ms;
-            receipt.covers_session = evidence.covers_session;
-            receipt.unfolded = unfolded_to_wire(unfolded);
-            let waited_for =
-                self.request.session.as_ref().and_then(|s| match evidence.session_effect {
-                    SessionEffect::InLog => Some(s.own()),
-                    SessionEffect::Causal => Some(&s.deps().seen),
-                    SessionEffect::Eventual => None,
-                });
-            receipt.capped = waited_for.map_or_else(Vec::new, |p| capped_to_wire(&meta.origins, p));
-            receipt.server_us = self.started.elapsed().as_micros() as u64;
-        }
-        Ok(Answer { result, receipt, session, extent })
+        session
+    }
+
+    /// Sets the fields that only a full receipt has.
+    fn fill_read_receipt(
+        &self,
+        receipt: &mut v1::Receipt,
+        reader: &Reader<'_>,
+        evidence: &ReadEvidence,
+        as_of: CommitTimestamp,
+        unfolded: Unfolded,
+    ) -> Result<(), Error> {
+        let meta = reader.meta();
+        let at = self.handle.group.applied_in(reader.view()).map_err(|error| {
+            Error::new(Reason::Internal, format!("cannot read the applied log position: {error}"))
+        })?;
+        receipt.log = Some(v1::LogPosition { term: at.term, index: at.index });
+        receipt.as_of = as_of.time.0;
+        receipt.closed = evidence.closed.map_or(0, |closed| closed.0);
+        receipt.set_proof(evidence.proof);
+        receipt.staleness_ms = evidence.staleness_ms;
+        receipt.covers_session = evidence.covers_session;
+        receipt.unfolded = unfolded_to_wire(unfolded);
+        let waited_for =
+            self.request.session.as_ref().and_then(|s| match evidence.session_effect {
+                SessionEffect::InLog => Some(s.own()),
+                SessionEffect::Causal => Some(&s.deps().seen),
+                SessionEffect::Eventual => None,
+            });
+        receipt.capped = waited_for.map_or_else(Vec::new, |p| capped_to_wire(&meta.origins, p));
+        receipt.server_us = self.started.elapsed().as_micros() as u64;
+        Ok(())
     }
 }
 
