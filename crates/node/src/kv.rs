@@ -14,6 +14,7 @@
 
 pub(crate) mod commit;
 pub(crate) mod consumers;
+pub(crate) mod deadlines;
 mod disk;
 mod expiry;
 pub(crate) mod features;

@@ -65,3 +65,6 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// The largest message that a node or a client accepts, in bytes: an 8 MiB value with its key and the rest of
 /// its frame, or a full batch.
 pub const MESSAGE_LEN_MAX: usize = 20 << 20;
+
+/// The shortest time for which a client or a forwarding node waits for a reply, before it tries another replica.
+pub const ATTEMPT_TIMEOUT_MIN: std::time::Duration = std::time::Duration::from_secs(1);

@@ -5,12 +5,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use latitude_rpc::ATTEMPT_TIMEOUT_MIN;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason, Result};
 use tokio::time::{Instant, timeout_at};
 
 use crate::api::client::Inner;
-use crate::net::link::{ATTEMPT_TIMEOUT_MIN, Link, attempt_timeout};
+use crate::net::link::{Link, attempt_timeout};
 use crate::net::race::{race, race_seeds};
 use crate::net::routes::{Route, Target};
 

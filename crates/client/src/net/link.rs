@@ -22,8 +22,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use latitude_rpc::MESSAGE_LEN_MAX;
 use latitude_rpc::pb::v1::latitude_client::LatitudeClient;
+use latitude_rpc::{ATTEMPT_TIMEOUT_MIN, MESSAGE_LEN_MAX};
 use latitude_types::{Error, NodeId, Reason, Result};
 use parking_lot::Mutex;
 use rand::SeedableRng;
@@ -43,8 +43,6 @@ use crate::net::transport::{Channel, Transport};
 
 /// How often an active link measures the round-trip time.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
-/// The minimum timeout of an attempt.
-pub(crate) const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The time allowed for the server's work, added to four round trips. A write needs two: to the leader, and
 /// from there to its quorum.
 const SERVER_TIME: Duration = Duration::from_millis(500);

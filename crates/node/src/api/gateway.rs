@@ -41,8 +41,8 @@ use crate::host::Host;
 use crate::host::frames::error_reply;
 use crate::host::metrics::CommandLabels;
 use crate::host::stages::{Stage, Timeline};
+use crate::kv::deadlines::give_up_at;
 use crate::kv::request::{Request, keyspace_of};
-use crate::kv::serve::give_up_at;
 use crate::kv::{Kv, router};
 
 /// How often a draining node checks for requests in flight.

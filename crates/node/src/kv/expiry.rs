@@ -31,6 +31,7 @@ use self::origins::Origins;
 use self::pace::{Pace, Settled};
 use self::turn::expire_in_turn;
 use super::{Kv, quorum};
+use crate::kv::deadlines::Wait;
 use crate::replica::handle::Replica;
 
 /// The shortest and the longest pause between two passes over new hints. Small entries delay other writes least.
@@ -46,6 +47,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 const GRACE: Duration = Duration::from_secs(5);
 /// A commit or a pause of this process that takes longer is an outage.
 const OUTAGE: Duration = Duration::from_secs(2);
+/// How long a removal may take until it is applied.
+const REMOVAL_TIMEOUT: Wait = Wait { fixed: OUTAGE, round_trips: 4 };
 /// The longest wait at a lock. A later pass reserves the key again if it is still due.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The most keys in proposals that are in flight.
@@ -285,7 +288,7 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
         };
         let late =
             |_| Err(Error::new(Reason::DeadlineExceeded, "the entry was not applied in time"));
-        let limit = OUTAGE + 4 * kv.cluster.peers.round_trip_max();
+        let limit = REMOVAL_TIMEOUT.duration(&kv.cluster.peers);
         if let Err(error) = timeout(limit, expired).await.unwrap_or_else(late) {
             tracing::debug!(range = %handle.id(), %error, "cannot expire keys");
             kv.expirer.state.lock().outages.insert(handle.id(), Instant::now());

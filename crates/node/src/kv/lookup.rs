@@ -9,24 +9,21 @@ use latitude_types::{Error, KeyspaceId, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::startup::StartupPhase;
+use crate::kv::deadlines::Wait;
 use crate::replica::Replicas;
 
-/// How long a call without a deadline waits for a refresh: a fixed time plus a number of round trips.
+/// How long a call without a deadline waits for a refresh.
 ///
 /// The SDK waits about a second. So over the wide area it gives up first on a node that is cut off, and reports that node
 /// as unreachable. A shorter wait would refuse calls in a healthy cluster.
-const REFRESH_TIMEOUT: (Duration, u32) = (Duration::from_millis(750), 8);
+const REFRESH_TIMEOUT: Wait = Wait { fixed: Duration::from_millis(750), round_trips: 8 };
 
 /// The keyspace of that name, for a call without a deadline.
 pub(crate) async fn keyspace(
     replicas: &Replicas,
     name: &str,
 ) -> Result<Arc<KeyspaceRecord>, Error> {
-    let round_trip = replicas.cluster.peers.round_trip_max();
-    keyspace_until(replicas, name, None, || {
-        Instant::now() + REFRESH_TIMEOUT.0 + REFRESH_TIMEOUT.1 * round_trip
-    })
-    .await
+    keyspace_until(replicas, name, None, || REFRESH_TIMEOUT.deadline(&replicas.cluster.peers)).await
 }
 
 /// The keyspace to which a listing is limited. `None`: the name is empty, and all are listed.

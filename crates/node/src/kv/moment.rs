@@ -26,8 +26,9 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, KeySpan, Kind, Level, Reason, RoutingKey, Timestamp};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::deadlines::give_up_at;
 use super::request::Request;
-use super::serve::{Answer, give_up_at};
+use super::serve::Answer;
 use super::watch::poll::{self, Close, Poll, Polled, Purpose};
 use super::{Kv, features, quorum, router, values};
 

@@ -9,6 +9,7 @@ use latitude_consistency::Token;
 use latitude_directory::KeyspaceRecord;
 use latitude_probe::Mark;
 use latitude_range::has_folded;
+use latitude_rpc::ATTEMPT_TIMEOUT_MIN;
 use latitude_types::{Error, NodeId, OriginTimestamps, Reason, RoutingKey};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -20,9 +21,11 @@ use crate::kv::serve::Serving;
 
 /// How long to wait for a proposed fold before proposing it again.
 const REPROPOSE_AFTER: Duration = Duration::from_millis(500);
-/// The age at which a request stops waiting for a fold. A client near the leader times out after one second.
-/// `NOT_FOLDED` must arrive before that, or the client has to report the write's outcome as unknown.
+/// The age at which a request stops waiting for a fold.
 pub(super) const WAIT_MAX: Duration = Duration::from_millis(800);
+
+// `NOT_FOLDED` must arrive before the attempt times out, or the client has to report the write's outcome as unknown.
+const _: () = assert!(WAIT_MAX.as_millis() < ATTEMPT_TIMEOUT_MIN.as_millis());
 
 /// Returns an implicit session for a strict or sequential request that has none, if this node has unfolded
 /// local writes to the same keys.

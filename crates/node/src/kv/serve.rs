@@ -20,14 +20,15 @@ use tokio::time::Instant;
 use super::Kv;
 use crate::cluster::Cluster;
 use crate::host::stages;
+use crate::kv::deadlines::{Wait, give_up_at};
 use crate::kv::read::locks::Extent;
 use crate::kv::request::Request;
 use crate::kv::{meters, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
-/// How long a replica waits for missing data, in addition to round trips.
-const SHORT_WAIT: Duration = Duration::from_millis(400);
+/// How long a replica waits for missing data.
+const SHORT_WAIT: Wait = Wait { fixed: Duration::from_millis(400), round_trips: 4 };
 
 /// The result of a request, before it is encoded as a reply.
 pub(crate) struct Answer {
@@ -132,8 +133,7 @@ impl Serving<'_> {
         deps
     }
 
-    /// The time at which to stop waiting: one round trip before the deadline, so that the error reaches the
-    /// client in time.
+    /// The time at which to stop waiting. See [`give_up_at`].
     pub(super) fn give_up_at(&self) -> Instant {
         give_up_at(&self.kv.cluster, self.request.deadline, self.started)
     }
@@ -141,8 +141,7 @@ impl Serving<'_> {
     /// The time until which a replica waits for missing data. It then returns an error, and the client can
     /// retry here or on another replica.
     pub(super) fn short_deadline(&self) -> Instant {
-        let round_trips = 4 * self.kv.cluster.peers.round_trip_max();
-        self.give_up_at().min(Instant::now() + round_trips + SHORT_WAIT)
+        self.give_up_at().min(SHORT_WAIT.deadline(&self.kv.cluster.peers))
     }
 
     /// Builds the part of the receipt that all replies share.
@@ -194,13 +193,6 @@ impl Serving<'_> {
         let outcome = if is_write { Outcome::Unknown } else { Outcome::NotApplied };
         Error { outcome, ..error }
     }
-}
-
-/// The time at which to give up a request that arrived at `started`. See [`Serving::give_up_at`].
-pub(crate) fn give_up_at(cluster: &Cluster, deadline: Instant, started: Instant) -> Instant {
-    let whole = deadline.saturating_duration_since(started);
-    let round_trip = cluster.peers.round_trip_max().max(Duration::from_millis(5));
-    deadline - round_trip.min(whole / 4)
 }
 
 /// Replaces `NOT_LEADER` and `NO_LEADER` by `NO_QUORUM` if the range is known to have no quorum: no leader will serve

@@ -6,8 +6,8 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason};
 use tokio::time::Instant;
 
+use super::deadlines::give_up_at;
 use super::request::timeout_of;
-use super::serve::give_up_at;
 use super::{Kv, lookup};
 use crate::host::clock::with_deadline;
 use crate::replica::Replicas;

@@ -20,14 +20,15 @@ use super::request::Commit;
 use super::round::{Phase, Reach, Round};
 use crate::host::clock::with_deadline;
 use crate::host::stages::Stage;
+use crate::kv::deadlines::{Wait, give_up_at};
 use crate::kv::request::WriteId;
-use crate::kv::serve::{Answer, give_up_at};
+use crate::kv::serve::Answer;
 use crate::kv::{Kv, meters, router, sessions, write_ids};
 
 /// The longest wait for votes. Meanwhile the transaction may hold locks in its other ranges.
 pub(super) const PREPARE_MAX: Duration = Duration::from_secs(7);
-/// The time before the deadline that is kept for an Ask or a Finish: a fixed time plus a number of round trips.
-const RESERVE: (Duration, u32) = (Duration::from_millis(200), 3);
+/// The time before the deadline that is kept for an Ask or a Finish.
+const RESERVE: Wait = Wait { fixed: Duration::from_millis(200), round_trips: 3 };
 
 struct Coordinator<'a> {
     kv: &'a Kv,
@@ -117,7 +118,7 @@ impl Coordinator<'_> {
         round: &mut Round<'_>,
         attempt: &Attempt,
     ) -> Result<(), Error> {
-        let reserve = RESERVE.0 + RESERVE.1 * self.kv.cluster.peers.round_trip_max();
+        let reserve = RESERVE.duration(&self.kv.cluster.peers);
         let latest = self.give_up - reserve.min((self.give_up - self.started) / 4);
         let until = latest.min(Instant::now() + PREPARE_MAX);
         let phase = Phase::Prepare(self.commit, attempt);

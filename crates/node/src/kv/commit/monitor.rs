@@ -13,10 +13,16 @@ use super::delivery::is_reachable;
 use super::message::{self, Message};
 use super::settle;
 use crate::kv::Kv;
+use crate::kv::deadlines::Wait;
 
 pub(crate) const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The age of a record at which the cluster's health reports it.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// How long a coordinator may take to confirm that it runs a transaction.
+const COORDINATOR_REPLY: Wait = Wait { fixed: CHECK_EVERY.saturating_mul(2), round_trips: 2 };
+
+// A record is reported only after an attempt to settle it has begun.
+const _: () = assert!(PREPARE_MAX.as_millis() + CHECK_EVERY.as_millis() < STUCK_AFTER.as_millis());
 
 /// Returns the job to run every [`CHECK_EVERY`]. A range with a record is never quiet.
 pub(crate) fn job(kv: Arc<Kv>) -> impl FnMut() + Send + 'static {
@@ -54,7 +60,7 @@ async fn settle_if_abandoned(kv: Arc<Kv>, record: Arc<Record>) {
     let is_running = if kv.cluster.node() == Ok(coordinator) {
         kv.transactions.is_running(&record.id)
     } else {
-        let limit = 2 * (CHECK_EVERY + kv.cluster.peers.round_trip_max());
+        let limit = COORDINATOR_REPLY.duration(&kv.cluster.peers);
         let response = message::send::<bool>(&kv, coordinator, Message::IsRunning(record.id));
         is_reachable(&kv, coordinator) && matches!(timeout(limit, response).await, Ok(Ok(true)))
     };

@@ -15,10 +15,10 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::message::Call;
+use crate::kv::deadlines::give_up_at;
 use crate::kv::request::{
     Operation, Request, TIMEOUT_MAX, WriteId, keyspace_of, timeout_of, transaction, ttl_of,
 };
-use crate::kv::serve::give_up_at;
 use crate::kv::{Kv, features, lookup};
 
 /// The most bytes in the keys of a transaction. The record in each of its ranges has them all.

@@ -17,10 +17,11 @@ use super::delivery::deliver;
 use super::message::{Call, Header, Served, Voted, replica_of};
 use super::relay;
 use super::request::Commit;
+use crate::kv::deadlines::Wait;
 use crate::kv::{Kv, quorum};
 
-/// The timeout of a round without a client: a fixed time plus a number of round trips.
-const TIMEOUT: (Duration, u32) = (Duration::from_secs(2), 8);
+/// The timeout of a round without a client.
+const ROUND: Wait = Wait { fixed: Duration::from_secs(2), round_trips: 8 };
 
 /// The keys of a transaction in one range: sorted, distinct, and at least one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,7 +93,7 @@ impl<'a> Round<'a> {
 
     /// The deadline of a round that begins now and has no client.
     pub(super) fn deadline(&self) -> Instant {
-        Instant::now() + TIMEOUT.0 + TIMEOUT.1 * self.kv.cluster.peers.round_trip_max()
+        ROUND.deadline(&self.kv.cluster.peers)
     }
 
     /// Sends a step to each part that has no vote. Returns when all have replied or failed, or `is_enough` holds.

@@ -31,6 +31,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::ReadEvidence;
 use super::locks::Extent;
+use crate::kv::deadlines::Wait;
 use crate::kv::request::{Operation, Request, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::{Kv, meters};
@@ -38,8 +39,8 @@ use crate::replica::handle::Replica;
 
 /// The most ranges that a page reads after its first.
 const RANGES_MAX: usize = 64;
-/// How long a page waits for closed timestamps, in addition to two round trips.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a page waits for closed timestamps.
+const CLOSE_TIMEOUT: Wait = Wait { fixed: Duration::from_millis(100), round_trips: 2 };
 
 /// The result of reading one more range.
 enum Part {
@@ -142,7 +143,7 @@ impl Serving<'_> {
     /// The time at which to reply with the rows so far.
     fn close_by(&self) -> Instant {
         let now = Instant::now();
-        let wait = 2 * self.kv.cluster.peers.round_trip_max() + CLOSE_TIMEOUT;
+        let wait = CLOSE_TIMEOUT.duration(&self.kv.cluster.peers);
         now + wait.min(self.give_up_at().saturating_duration_since(now) / 2)
     }
 

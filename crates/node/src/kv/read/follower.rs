@@ -11,11 +11,12 @@ use latitude_types::{Error, Reason};
 use tokio::time::{Instant, timeout};
 
 use super::ReadEvidence;
+use crate::kv::deadlines::Wait;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::proposer::not_leader;
 
-/// A follower lags if it needs two round trips and this time to reach a closed timestamp.
-const LAG_MAX: Duration = Duration::from_millis(100);
+/// A follower lags if it needs longer than this to reach a closed timestamp.
+const LAG_MAX: Wait = Wait { fixed: Duration::from_millis(100), round_trips: 2 };
 
 impl Serving<'_> {
     /// Whether this replica tries to serve a strict read in place of its leader.
@@ -74,7 +75,7 @@ impl Serving<'_> {
     /// timestamp is above the session's.
     async fn catches_up(&self) -> bool {
         let Self { kv, handle, .. } = *self;
-        let limit = 2 * kv.cluster.peers.round_trip_max() + LAG_MAX;
+        let limit = LAG_MAX.duration(&kv.cluster.peers);
         let unreached = handle.closed_timestamps.first_unreached(handle.group.applied_position().0);
         if unreached.is_some_and(|closed| closed.age(kv.host.started.elapsed()) > limit) {
             return false;

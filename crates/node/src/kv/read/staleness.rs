@@ -15,10 +15,11 @@ use latitude_types::{Error, NodeId, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use crate::host::stages::Stage;
+use crate::kv::deadlines::Wait;
 use crate::kv::serve::Serving;
 
-/// Requests for the leader's and the origins' positions are sent again after this time and three round trips.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// Requests for the leader's and the origins' positions are sent again after this time.
+const RETRY_AFTER: Wait = Wait { fixed: Duration::from_millis(50), round_trips: 3 };
 /// A read gives up after this many rounds whose replies took longer than its bound.
 const SLOW_ROUNDS_MAX: u32 = 3;
 
@@ -66,7 +67,7 @@ impl Serving<'_> {
             let asked = Instant::now();
             let round_trip = self.kv.cluster.peers.round_trip_max();
             let _waiting = Stage::Dependency.begin();
-            let again = asked + RETRY_AFTER + 3 * round_trip;
+            let again = asked + RETRY_AFTER.with_round_trip(round_trip);
             // Errors are ignored: after a failed refresh the age is still too large.
             let refreshed = join(self.refresh_base(), self.refresh_streams(shown, asked));
             let is_answered = timeout_at(again.min(give_up), refreshed).await.is_ok();

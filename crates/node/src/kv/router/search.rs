@@ -16,25 +16,24 @@ use std::time::Duration;
 use latitude_consistency::Route;
 use latitude_directory::RangeRecord;
 use latitude_range::OriginState;
+use latitude_rpc::ATTEMPT_TIMEOUT_MIN;
 use latitude_types::{Error, Kind, NodeId, Outcome, Reason};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::kv::deadlines::{Wait, give_up_at};
 use crate::kv::quorum;
 use crate::kv::request::Request;
-use crate::kv::serve::give_up_at;
 use crate::replica::handle::{Replica, no_quorum};
 
 /// The first and the longest pause between rounds. The pause doubles with each round.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(200));
 /// A request that accepts a weaker level falls back after this many pauses.
 const PAUSES_BEFORE_FALLBACK: u32 = 4;
-/// The shortest timeout of an attempt. Each timeout doubles the next one, up to [`TIMEOUT_DOUBLINGS_MAX`]
-/// times.
-const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// The timeout of the first attempt, if that is above [`ATTEMPT_TIMEOUT_MIN`].
+const ATTEMPT: Wait = Wait { fixed: Duration::from_millis(500), round_trips: 4 };
+/// Each timeout doubles the next one, up to this many times.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
-/// The time allowed for the other node's work, in addition to round trips.
-const PROCESSING_TIME: Duration = Duration::from_millis(500);
 
 /// The next step of a search.
 pub(super) enum Next {
@@ -122,7 +121,7 @@ impl<'a> Search<'a> {
     pub(super) fn attempt_timeout(&self) -> Duration {
         let round_trip = self.at.and_then(|node| self.cluster.peers.state(node).round_trip);
         let attempt_timeout =
-            (round_trip.unwrap_or_default() * 4 + PROCESSING_TIME).max(ATTEMPT_TIMEOUT_MIN);
+            ATTEMPT.with_round_trip(round_trip.unwrap_or_default()).max(ATTEMPT_TIMEOUT_MIN);
         attempt_timeout * 2u32.pow(self.timeouts.min(TIMEOUT_DOUBLINGS_MAX))
     }
 

@@ -29,6 +29,7 @@ use super::passed::{self, Passed};
 use super::step::{Step, step};
 use super::unfolded::Folds;
 use crate::cluster::Cluster;
+use crate::kv::deadlines::Wait;
 use crate::kv::read::locks;
 use crate::kv::{Kv, quorum, router};
 use crate::replica::handle::Replica;
@@ -39,8 +40,8 @@ pub(super) const MESSAGE_MAX: usize = MESSAGE_LEN_MAX - (1 << 20);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A waiting poll returns after this many checks, so that its watch can choose a better replica.
 const CHECKS_MAX: u32 = 5;
-/// How long a poll waits for a closed timestamp or for its session, in addition to round trips.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a poll waits for a closed timestamp or for its session.
+const PREPARE_TIMEOUT: Wait = Wait { fixed: Duration::from_secs(2), round_trips: 4 };
 /// How long a poll waits for the child of a split to open.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -401,7 +402,7 @@ async fn replica(kv: &Kv, poll: &Poll) -> Result<Replica, Error> {
 
 /// Brings the replica up to date as the poll demands.
 async fn prepare(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<(), Error> {
-    let limit = PREPARE_TIMEOUT + 4 * kv.cluster.peers.round_trip_max();
+    let limit = PREPARE_TIMEOUT.duration(&kv.cluster.peers);
     match poll.close {
         Close::Now => close(kv, handle, limit).await?,
         Close::IfAwake if !handle.group.is_quiet() => drop(close(kv, handle, limit).await),

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::host::stages;
 use crate::kv::commit::settle;
+use crate::kv::deadlines::Wait;
 use crate::kv::own_writes::WAIT_MAX;
 use crate::kv::serve::{Serving, internal};
 use crate::replica::lock_queue::{Blocker, Place, Rank, Stage};
@@ -24,10 +25,12 @@ use crate::replica::proposer::Written;
 
 /// How often a waiting write checks that its replica still leads a quorum.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// The time that a reply may spend in queues on its way to a client.
-const CLIENT_DELAY: Duration = Duration::from_millis(20);
-/// How long a write waits for a fold before it checks whether a lock has stopped it, and how often it does so.
-const FOLD_WAITS: (Duration, u32) = (Duration::from_millis(100), 8);
+/// The time to allow for a round trip between this node and a client, with its queues.
+const CLIENT_ROUND_TRIP: Wait = Wait { fixed: Duration::from_millis(20), round_trips: 1 };
+/// How long a write waits for a fold before it checks whether a lock has stopped it.
+const FOLD_TIMEOUT: Duration = Duration::from_millis(100);
+/// A write fails after this many such waits.
+const FOLD_TIMEOUTS_MAX: u32 = 8;
 
 impl Serving<'_> {
     /// Whether a plain write should wait for its turn. If that misses a lock, apply refuses the write.
@@ -141,11 +144,11 @@ impl Serving<'_> {
                 if is_folded || is_fold_queued {
                     return Ok(());
                 }
-                if fold_waits == FOLD_WAITS.1 || Instant::now() >= until {
+                if fold_waits == FOLD_TIMEOUTS_MAX || Instant::now() >= until {
                     return Err(self.not_folded_error(must_fold));
                 }
                 let fold = kv.streams.propose_fold(handle.id(), must_fold.clone());
-                match timeout_at(until.min(Instant::now() + FOLD_WAITS.0), fold).await {
+                match timeout_at(until.min(Instant::now() + FOLD_TIMEOUT), fold).await {
                     Ok(Ok(())) => is_fold_queued = true,
                     Ok(Err(error)) => return Err(error),
                     Err(_) => fold_waits += 1,
@@ -226,9 +229,8 @@ impl Serving<'_> {
         (deadline - reserve).min(self.started + WAIT_MAX)
     }
 
-    /// The time to allow for a round trip between this node and a client.
     fn client_round_trip(&self) -> Duration {
-        self.kv.cluster.peers.round_trip_max() + CLIENT_DELAY
+        CLIENT_ROUND_TRIP.duration(&self.kv.cluster.peers)
     }
 
     /// The error of a write that has waited until then. Its client may retry it while time is left.
