@@ -115,6 +115,11 @@ impl Locks {
         self.remove(&id);
         for (key, is_exclusive) in record.locked_keys() {
             let locks = self.by_key.entry(key.clone()).or_default();
+            // Not `assert!`: a panic in apply would stop every replica.
+            debug_assert!(
+                locks.iter().all(|held| !held.is_exclusive && !is_exclusive),
+                "an exclusive lock must be alone on its key"
+            );
             let index = locks.partition_point(|lock| lock.id < id);
             locks.insert(index, KeyLock { id, voted, is_exclusive });
         }

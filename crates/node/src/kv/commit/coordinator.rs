@@ -113,11 +113,24 @@ impl Coordinator<'_> {
         Ok(())
     }
 
+    /// Two-phase commit. The votes in the ranges decide the outcome, so this node stores nothing.
     async fn run_with_locks(
         &mut self,
         round: &mut Round<'_>,
         attempt: &Attempt,
     ) -> Result<(), Error> {
+        let cause = self.collect_votes(round, attempt).await;
+        match round.outcome() {
+            Some(Outcome::Aborted(abort)) => self.abort(round, abort, cause).await,
+            Some(outcome @ Outcome::Committed(_)) => self.commit(round, outcome).await,
+            None => return Err(Error { outcome: Unknown, ..failure(round) }),
+        }
+        Ok(())
+    }
+
+    /// Sends the Prepares, and then an Ask to each range without a vote. Returns the error that made an Ask necessary,
+    /// if the client should receive it.
+    async fn collect_votes(&self, round: &mut Round<'_>, attempt: &Attempt) -> Option<Error> {
         let reserve = RESERVE.duration(&self.kv.cluster.peers);
         let latest = self.give_up - reserve.min((self.give_up - self.started) / 4);
         let until = latest.min(Instant::now() + PREPARE_MAX);
@@ -130,19 +143,21 @@ impl Coordinator<'_> {
 
         // A failure is no vote: another node may find a yes there, and commit.
         round.run(Phase::Ask, self.give_up.max(round.deadline()), is_decided).await;
-        let Some(outcome) = round.outcome() else {
-            return Err(Error { outcome: Unknown, ..failure(round) });
-        };
-        if let Outcome::Aborted(abort) = outcome {
-            let reply = match cause {
-                Some(cause) if abort == Abort::Asked => Err(Error { outcome: NotApplied, ..cause }),
-                _ => self.answer_abort(round, abort).await,
-            };
-            self.reply(reply);
-            round.finish(outcome, round.deadline()).await;
-            return Ok(());
-        }
+        cause
+    }
 
+    /// Replies, and then releases the locks. A vote of no is final, so the reply need not wait for that.
+    async fn abort(&mut self, round: &mut Round<'_>, abort: Abort, cause: Option<Error>) {
+        let reply = match cause {
+            Some(cause) if abort == Abort::Asked => Err(Error { outcome: NotApplied, ..cause }),
+            _ => self.answer_abort(round, abort).await,
+        };
+        self.reply(reply);
+        round.finish(Outcome::Aborted(abort), round.deadline()).await;
+    }
+
+    /// Applies the writes in every range, replies, and then removes the records.
+    async fn commit(&mut self, round: &mut Round<'_>, outcome: Outcome) {
         // The reply waits for every Finish, because its token must name their entries.
         round.finish(outcome, self.give_up.max(round.deadline())).await;
         self.reply(match is_committed_everywhere(&round.votes()) {
@@ -150,7 +165,6 @@ impl Coordinator<'_> {
             false => Err(Error { outcome: Unknown, ..failure(round) }),
         });
         round.forget().await;
-        Ok(())
     }
 
     /// Builds the reply to an abort. A failed condition or a conflict tells the client that no attempt has committed.

@@ -13,6 +13,7 @@ use latitude_range::{Locks, Operation, Precondition, Refusal, ValueRow, has_fold
 use latitude_storage::Column;
 use latitude_storage::key::base::value_key;
 use latitude_types::{Error, Key, OperationId, OriginTimestamps, Reason, Timestamp};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::host::stages;
@@ -31,6 +32,25 @@ const CLIENT_ROUND_TRIP: Wait = Wait { fixed: Duration::from_millis(20), round_t
 const FOLD_TIMEOUT: Duration = Duration::from_millis(100);
 /// A write fails after this many such waits.
 const FOLD_TIMEOUTS_MAX: u32 = 8;
+
+/// The next action of a write in the queue. A write that must fail gets an error instead.
+enum Turn {
+    /// Nothing blocks it, and its folds are queued.
+    Proceed,
+    /// It passes all locks, because its vote is already certain.
+    SkipQueue,
+    /// The local writes that it depends on must be folded first.
+    Fold,
+    Wait(Blocker),
+}
+
+/// The actions that a write has taken in the queue so far.
+#[derive(Default)]
+struct Progress {
+    is_fold_queued: bool,
+    fold_timeouts: u32,
+    has_waited: bool,
+}
 
 impl Serving<'_> {
     /// Whether a plain write should wait for its turn. If that misses a lock, apply refuses the write.
@@ -114,78 +134,85 @@ impl Serving<'_> {
         until: Instant,
     ) -> Result<(), Error> {
         let Self { kv, handle, .. } = *self;
-        let Operation { id, must_fold, .. } = operation;
         let (mut applied, mut releases) = (handle.group.locks(), handle.lock_queue.releases());
-        let (mut is_fold_queued, mut fold_waits, mut has_waited) = (false, 0, false);
+        let mut progress = Progress::default();
         loop {
-            self.attempt(*id)?;
-            if let Some(error) = self.missing_quorum() {
-                return Err(error);
-            }
             let locks = Arc::clone(&applied.borrow_and_update());
-            if locks.record(id).is_some() {
-                place.set_stage(Stage::Voted);
-            }
-            if *place.stage.borrow_and_update() == Stage::Voted {
-                return Ok(());
-            }
-            let is_folded = has_folded(&handle.group.origins().borrow(), must_fold);
-            let blocker = match place.blocker(&locks) {
-                None if !is_folded => self.blocker_of_fold(&locks, must_fold),
-                blocker => blocker,
-            };
-            let is_contended = has_waited || blocker.is_some();
-            if is_contended && is_folded && operation.is_step() && self.has_outdated_condition() {
-                // The range will vote no. Until then, the transaction keeps its locks in other ranges.
-                place.set_stage(Stage::Voted);
-                return Ok(());
-            }
-            let Some(blocker) = blocker else {
-                if is_folded || is_fold_queued {
+            place.stage.mark_unchanged();
+            match self.choose_turn(place, operation, &locks, &progress, until)? {
+                Turn::Proceed => return Ok(()),
+                Turn::SkipQueue => {
+                    place.set_stage(Stage::Voted);
                     return Ok(());
                 }
-                if fold_waits == FOLD_TIMEOUTS_MAX || Instant::now() >= until {
-                    return Err(self.not_folded_error(must_fold));
-                }
-                let fold = kv.streams.propose_fold(handle.id(), must_fold.clone());
-                match timeout_at(until.min(Instant::now() + FOLD_TIMEOUT), fold).await {
-                    Ok(Ok(())) => is_fold_queued = true,
-                    Ok(Err(error)) => return Err(error),
-                    Err(_) => fold_waits += 1,
-                }
-                continue;
-            };
-            is_fold_queued = false;
-            if Instant::now() >= until {
-                let error = self.lock_timeout(until);
-                let message = self.explain_stopped_fold(must_fold).unwrap_or(error.message);
-                return Err(Error { message, ..error });
-            }
-            if !std::mem::replace(&mut has_waited, true) {
-                kv.host.metrics.lock_waits.inc();
-            }
-            if let Blocker::Holders(holders) = &blocker {
-                self.settle_younger(place, holders, &locks);
-            }
-            let _waiting = stages::Stage::Dependency.begin();
-            let changed = async {
-                match blocker {
-                    Blocker::Write(mut stage) => _ = stage.changed().await,
-                    Blocker::Holders(_) => {
-                        tokio::select! {
-                            biased;
-                            _ = releases.changed() => {}
-                            Ok(()) = applied.changed() => {}
-                        }
+                Turn::Fold => {
+                    let fold = kv.streams.propose_fold(handle.id(), operation.must_fold.clone());
+                    match timeout_at(until.min(Instant::now() + FOLD_TIMEOUT), fold).await {
+                        Ok(Ok(())) => progress.is_fold_queued = true,
+                        Ok(Err(error)) => return Err(error),
+                        Err(_) => progress.fold_timeouts += 1,
                     }
                 }
-            };
-            tokio::select! {
-                biased;
-                () = changed => {}
-                _ = place.stage.changed() => {}
-                () = sleep_until(until.min(Instant::now() + CHECK_EVERY)) => {}
+                Turn::Wait(blocker) => {
+                    progress.is_fold_queued = false;
+                    if !std::mem::replace(&mut progress.has_waited, true) {
+                        kv.host.metrics.lock_waits.inc();
+                    }
+                    if let Blocker::Holders(holders) = &blocker {
+                        self.settle_younger(place, holders, &locks);
+                    }
+                    let _waiting = stages::Stage::Dependency.begin();
+                    tokio::select! {
+                        biased;
+                        () = blocker_changed(blocker, &mut releases, &mut applied) => {}
+                        _ = place.stage.changed() => {}
+                        () = sleep_until(until.min(Instant::now() + CHECK_EVERY)) => {}
+                    }
+                }
             }
+        }
+    }
+
+    /// Chooses between proceeding, folding, waiting and failing.
+    fn choose_turn(
+        &self,
+        place: &Place<'_>,
+        operation: &Operation,
+        locks: &Locks,
+        progress: &Progress,
+        until: Instant,
+    ) -> Result<Turn, Error> {
+        let Operation { id, must_fold, .. } = operation;
+        self.attempt(*id)?;
+        if let Some(error) = self.missing_quorum() {
+            return Err(error);
+        }
+        if locks.record(id).is_some() || *place.stage.borrow() == Stage::Voted {
+            return Ok(Turn::SkipQueue);
+        }
+        let is_folded = has_folded(&self.handle.group.origins().borrow(), must_fold);
+        let blocker = match place.blocker(locks) {
+            None if !is_folded => self.blocker_of_fold(locks, must_fold),
+            blocker => blocker,
+        };
+        let is_contended = progress.has_waited || blocker.is_some();
+        if is_contended && is_folded && operation.is_step() && self.has_outdated_condition() {
+            // The range will vote no. Until then, the transaction keeps its locks in other ranges.
+            return Ok(Turn::SkipQueue);
+        }
+        let is_late = || Instant::now() >= until;
+        match blocker {
+            None if is_folded || progress.is_fold_queued => Ok(Turn::Proceed),
+            None if progress.fold_timeouts == FOLD_TIMEOUTS_MAX || is_late() => {
+                Err(self.not_folded_error(must_fold))
+            }
+            None => Ok(Turn::Fold),
+            Some(_) if is_late() => {
+                let error = self.lock_timeout(until);
+                let message = self.explain_stopped_fold(must_fold).unwrap_or(error.message);
+                Err(Error { message, ..error })
+            }
+            Some(blocker) => Ok(Turn::Wait(blocker)),
         }
     }
 
@@ -247,5 +274,21 @@ impl Serving<'_> {
             }
             false => Error::new(Reason::DeadlineExceeded, message),
         }
+    }
+}
+
+/// Resolves when a blocker may have gone.
+async fn blocker_changed(
+    blocker: Blocker,
+    releases: &mut watch::Receiver<()>,
+    applied: &mut watch::Receiver<Arc<Locks>>,
+) {
+    match blocker {
+        Blocker::Write(mut stage) => _ = stage.changed().await,
+        Blocker::Holders(_) => tokio::select! {
+            biased;
+            _ = releases.changed() => {}
+            Ok(()) = applied.changed() => {}
+        },
     }
 }
