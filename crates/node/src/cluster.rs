@@ -14,6 +14,7 @@ pub(crate) mod leases;
 pub(crate) mod liveness;
 mod pauses;
 pub(crate) mod peers;
+pub(crate) mod replica_choice;
 pub(crate) mod startup;
 pub(crate) mod status;
 pub(crate) mod stored_directory;

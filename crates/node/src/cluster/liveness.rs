@@ -8,6 +8,7 @@ use latitude_types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
+use super::replica_choice::Distances;
 use crate::host::Host;
 
 /// The ping interval, unless the heartbeat interval is shorter.
@@ -29,6 +30,11 @@ impl Cluster {
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
         let own = self.node().unwrap_or_default();
         self.peers.silences().reports(own, node)
+    }
+
+    /// Whether a node is live and not suspected.
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+        self.is_live(node) && !self.is_suspect(node)
     }
 
     /// Whether peers may look unreachable only because this process was paused. No plan or advice may rest on that.
@@ -117,6 +123,15 @@ impl Cluster {
             (measured * 5 / 4).next_multiple_of(10)
         )
     })
+    }
+}
+
+impl Distances for Cluster {
+    fn distance(&self, node: NodeId) -> Option<Duration> {
+        if self.node() == Ok(node) {
+            return Some(Duration::ZERO);
+        }
+        self.is_reachable(node).then(|| self.peers.state(node).round_trip.unwrap_or(Duration::MAX))
     }
 }
 

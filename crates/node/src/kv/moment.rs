@@ -31,13 +31,18 @@ use super::request::Request;
 use super::serve::Answer;
 use super::watch::poll::{self, Close, Poll, Polled, Purpose};
 use super::{Kv, features, quorum, router, values};
+use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
 
 /// The size limit of the values of one read.
 const BYTES_MAX: usize = 12 << 20;
 /// The most ranges or keys that are read at once. It bounds the memory of a read that turns out too large.
 const CONCURRENT_MAX: usize = 32;
 /// The pause after all replicas of a range have failed.
-const PAUSE: Duration = Duration::from_millis(50);
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(50),
+    longest: Duration::from_millis(50),
+    growth_percent: 0,
+};
 /// How often a causal read repeats its gets to find a closed result.
 const CAUSAL_REPEATS_MAX: usize = 3;
 
@@ -298,20 +303,18 @@ impl Read<'_> {
     /// Tries the replicas of a poll's first key until one succeeds. Returns the poll's pieces with the result.
     async fn poll(&self, poll: Poll) -> Result<(Pieces, Polled), Error> {
         let cluster = &self.kv.cluster;
-        let (mut failed, mut last) = (Vec::new(), None);
+        let (mut choice, mut last) = (ReplicaChoice::new(), None);
         let attempts = async {
             loop {
                 let at = RoutingKey::At(poll.pieces.first().map_or(&[], |(span, _)| span.start()));
                 let range = router::find_range(&cluster.catalog.current(), self.keyspace, at)?;
-                let Some(node) = poll::nearest(cluster, &range, |node| failed.contains(&node))
-                else {
+                let Some(node) = poll::nearest(cluster, &range, &choice) else {
                     let missing = quorum::missing_by_record(cluster, &range);
                     if let Some(error) = missing.filter(|_| self.request.may_fall_back()) {
                         return Err(error);
                     }
-                    failed.clear();
                     cluster.catalog.request_refresh();
-                    sleep(PAUSE).await;
+                    sleep(choice.end_round(BACKOFF)).await;
                     continue;
                 };
                 match poll::send(self.kv, node, poll.clone()).await {
@@ -323,7 +326,7 @@ impl Read<'_> {
                     }
                     Err(error) => last = Some(error),
                 }
-                failed.push(node);
+                choice.failed(node, Instant::now());
             }
         };
         match timeout_at(self.give_up, attempts).await {

@@ -12,12 +12,17 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::message::{self, Call, Message, Served, Voted, keyspace_dropped, replica_of};
 use super::relay;
+use crate::cluster::replica_choice::{Backoff, ReplicaChoice, Target};
 use crate::kv::{Kv, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::Written;
 
-/// The first and the longest pause after all voters have failed.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+/// The pauses after all voters have failed.
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(10),
+    longest: Duration::from_millis(200),
+    growth_percent: 100,
+};
 /// How often a call checks whether its receiver can still serve it.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(100);
 
@@ -28,12 +33,10 @@ struct Path {
     relay: Option<NodeId>,
 }
 
-/// The failed attempts since the last pause.
-#[derive(Default)]
-struct Tried {
-    paths: BTreeSet<Path>,
-    /// The receivers that have rejected the call. Another path to them is useless.
-    replied: BTreeSet<NodeId>,
+impl Target for Path {
+    fn first_hop(self) -> NodeId {
+        self.relay.unwrap_or(self.node)
+    }
 }
 
 /// Tries the voters of the call's lowest key until one serves it, or `until` passes.
@@ -44,7 +47,9 @@ pub(super) fn deliver(
     until: Instant,
 ) -> BoxFuture<'_, Result<Served, Error>> {
     Box::pin(async move {
-        let (mut tried, mut hint, mut pause) = (Tried::default(), None, PAUSE.0);
+        let (mut choice, mut hint) = (ReplicaChoice::new(), None);
+        // The receivers that have rejected the call in this round. Another path to them is useless.
+        let mut replied = BTreeSet::new();
         let (mut outcome, mut last) = (Outcome::NotApplied, None);
         let error = loop {
             let range = kv.cluster.catalog.current().range_of(call.keyspace, &lowest).cloned();
@@ -59,14 +64,14 @@ pub(super) fn deliver(
                 );
             }
             let here = replica_of(kv, call.keyspace, &lowest);
-            let next = next_path(kv, &call.step, &range, here.as_ref(), hint.take(), &tried);
+            let next =
+                next_path(kv, &call.step, &range, here.as_ref(), hint.take(), &choice, &replied);
             let Some(path @ Path { node, .. }) = next else {
                 if let Some(error) = quorum::missing_by_record(&kv.cluster, &range) {
                     break error;
                 }
-                sleep_until(until.min(Instant::now() + pause)).await;
-                pause = PAUSE.1.min(2 * pause);
-                tried = Tried::default();
+                sleep_until(until.min(Instant::now() + choice.end_round(BACKOFF))).await;
+                replied.clear();
                 continue;
             };
             let error = match timeout_at(until, attempt(kv, path, &call, here.as_ref())).await {
@@ -91,9 +96,9 @@ pub(super) fn deliver(
                 break error;
             }
             if error.reason != Reason::Unreachable {
-                tried.replied.insert(node);
+                replied.insert(node);
             }
-            tried.paths.insert(path);
+            choice.failed(path, Instant::now());
             hint = error.leader.as_ref().map(|leader| leader.node);
             last = Some(error);
         };
@@ -108,20 +113,20 @@ fn next_path(
     range: &RangeRecord,
     here: Option<&Replica>,
     hint: Option<NodeId>,
-    tried: &Tried,
+    choice: &ReplicaChoice<Path>,
+    replied: &BTreeSet<NodeId>,
 ) -> Option<Path> {
     let known = leader_of(here).or_else(|| kv.transactions.leaders.lock().get(&range.id).copied());
     let voters = range.voters.iter().map(|voter| voter.node);
     let nodes = hint.into_iter().chain(known).chain(voters);
-    let nodes = nodes.filter(|node| !tried.replied.contains(node));
-    let reachable = nodes.clone().filter(|node| is_reachable(kv, *node));
-    let direct = reachable.map(|node| Path { node, relay: None });
-    let relayed = nodes.filter(|node| !is_reachable(kv, *node)).flat_map(|node| {
+    let nodes = nodes.filter(|node| !replied.contains(node));
+    let direct = nodes.clone().map(|node| Path { node, relay: None });
+    let relayed = nodes.filter(|node| !kv.cluster.is_reachable(*node)).flat_map(|node| {
         let mut relays = relay::candidates(kv, node);
         relays.retain(|relay| relay::may_carry(*relay, step, range));
         relays.into_iter().map(move |relay| Path { node, relay: Some(relay) })
     });
-    direct.chain(relayed).find(|path| !tried.paths.contains(path))
+    choice.first(&*kv.cluster, direct.chain(relayed))
 }
 
 async fn attempt(
@@ -142,7 +147,7 @@ async fn attempt(
     let has_new_leader =
         || leader_of(here).is_some_and(|leader| leader != node && Some(leader) != known);
     let lost = async {
-        while is_reachable(kv, first_hop) && !has_new_leader() {
+        while kv.cluster.is_reachable(first_hop) && !has_new_leader() {
             sleep(CHECK_EVERY).await;
         }
     };
@@ -175,10 +180,6 @@ async fn applied_here(kv: &Kv, call: &Call, here: Option<&Replica>) -> Option<Vo
 
 fn leader_of(here: Option<&Replica>) -> Option<NodeId> {
     Some(here?.group.leadership().leader?.node)
-}
-
-pub(super) fn is_reachable(kv: &Kv, node: NodeId) -> bool {
-    kv.cluster.is_live(node) && !kv.cluster.is_suspect(node)
 }
 
 pub(super) fn no_reply(node: NodeId) -> Error {

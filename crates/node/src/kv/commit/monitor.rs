@@ -9,7 +9,6 @@ use latitude_types::OperationId;
 use tokio::time::{Instant, timeout};
 
 use super::coordinator::PREPARE_MAX;
-use super::delivery::is_reachable;
 use super::message::{self, Message};
 use super::settle;
 use crate::kv::Kv;
@@ -62,7 +61,8 @@ async fn settle_if_abandoned(kv: Arc<Kv>, record: Arc<Record>) {
     } else {
         let limit = COORDINATOR_REPLY.duration(&kv.cluster.peers);
         let response = message::send::<bool>(&kv, coordinator, Message::IsRunning(record.id));
-        is_reachable(&kv, coordinator) && matches!(timeout(limit, response).await, Ok(Ok(true)))
+        kv.cluster.is_reachable(coordinator)
+            && matches!(timeout(limit, response).await, Ok(Ok(true)))
     };
     if !is_running {
         settle::start(&kv, &record);

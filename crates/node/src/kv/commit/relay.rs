@@ -11,7 +11,7 @@ use latitude_range::Step;
 use latitude_types::{Error, NodeId, Reason};
 use tokio::time::sleep;
 
-use super::delivery::{CHECK_EVERY, is_reachable, no_reply};
+use super::delivery::{CHECK_EVERY, no_reply};
 use crate::kv::Kv;
 
 /// The reachable nodes that do not report `target` as silent, nearest first.
@@ -21,7 +21,7 @@ pub(super) fn candidates(kv: &Kv, target: NodeId) -> Vec<NodeId> {
         return Vec::new();
     }
     let mut nodes = cluster.other_nodes();
-    nodes.retain(|node| *node != target && is_reachable(kv, *node));
+    nodes.retain(|node| *node != target && kv.cluster.is_reachable(*node));
     nodes.retain(|node| !cluster.peers.silences().reports(*node, target));
     nodes.sort_by_cached_key(|node| cluster.peers.state(*node).round_trip.unwrap_or(Duration::MAX));
     nodes
@@ -41,7 +41,7 @@ pub(super) fn may_carry(relay: NodeId, step: &Step, range: &RangeRecord) -> bool
 /// Whether this node reaches a majority of a range's voters, but only with relays.
 pub(super) fn completes_majority(kv: &Kv, range: &RangeRecord) -> bool {
     let voters = range.voters.iter().map(|voter| voter.node);
-    let (direct, cut): (Vec<_>, Vec<_>) = voters.partition(|node| is_reachable(kv, *node));
+    let (direct, cut): (Vec<_>, Vec<_>) = voters.partition(|node| kv.cluster.is_reachable(*node));
     let relayed = cut.iter().filter(|node| !candidates(kv, **node).is_empty()).count();
     let majority = range.voters.len() / 2 + 1;
     direct.len() < majority && direct.len() + relayed >= majority
@@ -49,11 +49,11 @@ pub(super) fn completes_majority(kv: &Kv, range: &RangeRecord) -> bool {
 
 /// On the relay: sends an encoded message to its receiver, and returns the encoded response.
 pub(super) async fn forward(kv: &Kv, target: NodeId, message: Bytes) -> Result<Bytes, Error> {
-    if !is_reachable(kv, target) {
+    if !kv.cluster.is_reachable(target) {
         return Err(Error::new(Reason::Unreachable, format!("{target} is unreachable")));
     }
     let lost = async {
-        while is_reachable(kv, target) {
+        while kv.cluster.is_reachable(target) {
             sleep(CHECK_EVERY).await;
         }
     };

@@ -21,13 +21,18 @@ use latitude_types::{Error, Kind, NodeId, Outcome, Reason};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
 use crate::kv::deadlines::{Wait, give_up_at};
 use crate::kv::quorum;
 use crate::kv::request::Request;
 use crate::replica::handle::{Replica, no_quorum};
 
-/// The first and the longest pause between rounds. The pause doubles with each round.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(200));
+/// The pauses between rounds.
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(25),
+    longest: Duration::from_millis(200),
+    growth_percent: 100,
+};
 /// A request that accepts a weaker level falls back after this many pauses.
 const PAUSES_BEFORE_FALLBACK: u32 = 4;
 /// The timeout of the first attempt, if that is above [`ATTEMPT_TIMEOUT_MIN`].
@@ -66,8 +71,7 @@ pub(super) struct Search<'a> {
     until: Instant,
     /// The node of the current attempt.
     at: Option<NodeId>,
-    /// The nodes tried since the last pause.
-    tried: BTreeSet<NodeId>,
+    choice: ReplicaChoice,
     /// The node to try next, from the hint in the last error.
     hint_target: Option<NodeId>,
     /// Whether the next step is a pause.
@@ -95,7 +99,7 @@ impl<'a> Search<'a> {
             began: Instant::now(),
             until: give_up_at(cluster, request.deadline, started),
             at: None,
-            tried: BTreeSet::new(),
+            choice: ReplicaChoice::new(),
             hint_target: None,
             must_pause: false,
             pauses: 0,
@@ -139,10 +143,14 @@ impl<'a> Search<'a> {
             self.hint_target = self.known_leader(here).filter(|leader| Some(*leader) != own);
         }
         let may_serve = |node: &NodeId| Some(*node) != own || here.is_some();
-        let hint_target =
-            self.hint_target.take().filter(|node| self.is_candidate(*node)).filter(may_serve);
-        let own_turn = || own.filter(|node| here.is_some() && self.is_candidate(*node));
-        let next = hint_target.or_else(own_turn).or_else(|| self.nearest(record, here));
+        let preferred_leader =
+            record.voters.first().map(|first| first.node).filter(|_| self.wants_leader());
+        let preferred = [self.hint_target.take(), own, preferred_leader]
+            .into_iter()
+            .flatten()
+            .filter(may_serve);
+        let next =
+            self.choice.first(self.cluster, preferred).or_else(|| self.nearest(record, here));
         let Some(node) = next else { return self.pause(record) };
         self.at = Some(node);
         if Some(node) == own { Next::Here } else { Next::Forward(node) }
@@ -157,8 +165,10 @@ impl<'a> Search<'a> {
     ) -> Prospect {
         let has_quorum = || quorum::missing_by_record(self.cluster, record).is_none();
         match self.known_leader(here) {
-            _ if !self.is_reachable(node) => Prospect::Lost,
-            Some(leader) if leader != node && self.is_candidate(leader) => Prospect::Lost,
+            _ if !self.cluster.is_reachable(node) => Prospect::Lost,
+            Some(leader) if leader != node && self.choice.is_candidate(self.cluster, leader) => {
+                Prospect::Lost
+            }
             Some(leader) if leader == node && has_quorum() => Prospect::Leads,
             _ => Prospect::Uncertain,
         }
@@ -167,7 +177,7 @@ impl<'a> Search<'a> {
     /// Records that the attempt at a node has timed out. Its outcome is unknown until it ends.
     pub(super) fn timed_out(&mut self, node: NodeId, error: Error) {
         self.unanswered.insert(node);
-        self.tried.insert(node);
+        self.choice.failed(node, Instant::now());
         self.timeouts += 1;
         self.last_error.get_or_insert(error);
     }
@@ -184,7 +194,7 @@ impl<'a> Search<'a> {
     /// The final error of the request, if no other node can do better.
     pub(super) fn failed(&mut self, error: Error) -> Result<(), Error> {
         if let Some(at) = self.at {
-            self.tried.insert(at);
+            self.choice.failed(at, Instant::now());
             self.unanswered.remove(&at);
         }
         self.unknown |= self.request.operation.is_write() && error.may_have_applied();
@@ -236,15 +246,6 @@ impl<'a> Search<'a> {
         reads_here || self.cluster.host.is_disk_full() && !self.request.relay
     }
 
-    /// Whether a node is reachable and has not been tried in this round.
-    fn is_candidate(&self, node: NodeId) -> bool {
-        !self.tried.contains(&node) && self.is_reachable(node)
-    }
-
-    fn is_reachable(&self, node: NodeId) -> bool {
-        self.cluster.is_live(node) && !self.cluster.is_suspect(node)
-    }
-
     /// The leader that the local replica follows, if the request needs the leader.
     fn known_leader(&self, here: Option<&Replica>) -> Option<NodeId> {
         Some(here.filter(|_| self.wants_leader())?.group.leadership().leader?.node)
@@ -255,8 +256,7 @@ impl<'a> Search<'a> {
         matches!(self.request.plan.route, Route::ThroughLog | Route::ReadIndex)
     }
 
-    /// Returns the nearest other candidate. If the request needs the leader, the preferred leader comes
-    /// first.
+    /// Returns the nearest other candidate.
     fn nearest(&self, record: &RangeRecord, here: Option<&Replica>) -> Option<NodeId> {
         let active_origins = |handle: &Replica| {
             let origins = handle.group.origins();
@@ -278,12 +278,8 @@ impl<'a> Search<'a> {
             None => record.replicas().map(|replica| replica.node).collect(),
         };
         let own = self.cluster.node().ok();
-        let leads = record.voters.first().map(|first| first.node).filter(|_| self.wants_leader());
-        let left = nodes.into_iter().filter(|node| Some(*node) != own && self.is_candidate(*node));
-        left.min_by_key(|node| {
-            let round_trip = self.cluster.peers.state(*node).round_trip;
-            (Some(*node) != leads, round_trip.unwrap_or(Duration::MAX))
-        })
+        let others = nodes.into_iter().filter(|node| Some(*node) != own);
+        self.choice.nearest(self.cluster, others, Duration::ZERO)
     }
 
     /// Ends a round in which all reachable nodes were tried: pauses or gives up.
@@ -304,12 +300,11 @@ impl<'a> Search<'a> {
                 silent,
             )));
         }
-        let pause = (PAUSE.0 * 2u32.pow(self.pauses.min(8))).min(PAUSE.1);
+        let pause = self.choice.end_round(BACKOFF);
         if falls_back || Instant::now() + pause >= self.until {
             return Next::GiveUp(self.timeout_error(record));
         }
         self.pauses += 1;
-        self.tried.clear();
         Next::Pause(pause)
     }
 

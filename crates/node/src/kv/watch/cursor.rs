@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::passed::Passed;
 use super::poll::{self, Close, Poll, Polled, Purpose};
 use super::{Watch, least_mark};
+use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
 
 /// The approximate size of a frame, and of a poll that fetches one.
 pub(super) const FRAME_BYTES: usize = 256 << 10;
@@ -20,8 +21,12 @@ pub(super) const FRAME_BYTES: usize = 256 << 10;
 const GLANCE_BYTES: usize = 8 << 10;
 /// A replica that has failed is avoided for this long.
 const AVOID_FOR: Duration = Duration::from_secs(5);
-/// The shortest and the longest pause after all replicas have failed.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// The pauses after all replicas have failed. They grow slowly, so that a watch resumes soon after an election.
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(20),
+    longest: Duration::from_secs(1),
+    growth_percent: 25,
+};
 /// Keys are reported as stalled after this time without a usable replica. An election takes less.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
@@ -43,8 +48,7 @@ pub(super) struct Cursor {
     /// The transactions that are exempt from `closed`.
     passed: Vec<Passed>,
     is_caught_up: bool,
-    /// The nodes that have failed recently.
-    avoided: Vec<(NodeId, Instant)>,
+    choice: ReplicaChoice,
     failing_since: Option<Instant>,
     /// Whether a replica has ever been usable, and whether all have failed at some time.
     was_healthy: bool,
@@ -64,7 +68,7 @@ impl Cursor {
             closed: Timestamp::ZERO,
             passed: Vec::new(),
             is_caught_up: false,
-            avoided: Vec::new(),
+            choice: ReplicaChoice::new(),
             failing_since: None,
             was_healthy: false,
             has_tried_all: false,
@@ -110,20 +114,16 @@ impl Cursor {
         watch: &Watch,
         range: Option<&RangeRecord>,
     ) -> BoxFuture<'static, (Self, Result<Polled, Error>)> {
-        self.avoided.retain(|(_, failed)| failed.elapsed() < AVOID_FOR);
-        let is_avoided = |node| self.avoided.iter().any(|(avoided, _)| *avoided == node);
-        let node = range.and_then(|range| poll::nearest(&watch.kv.cluster, range, is_avoided));
+        self.choice.expire_failures(AVOID_FOR, Instant::now());
+        let node = range.and_then(|range| poll::nearest(&watch.kv.cluster, range, &self.choice));
         self.is_open &= node == self.node;
         self.is_local_level = !watch.level.writes_through_log();
         self.node = node;
         let Some(node) = node else {
-            self.avoided.clear();
+            let pause = self.choice.end_round(BACKOFF);
             self.has_tried_all = true;
-            let failing_for = self.failing_since.map(|since| since.elapsed()).unwrap_or_default();
             let error = Error::new(Reason::Unreachable, "no replica can serve the keys");
-            return sleep((failing_for / 4).clamp(PAUSE.0, PAUSE.1))
-                .map(|()| (self, Err(error)))
-                .boxed();
+            return sleep(pause).map(|()| (self, Err(error))).boxed();
         };
         let poll = self.poll(watch);
         let (kv, fetches) = (watch.kv.clone(), Arc::clone(&watch.fetches));
@@ -186,13 +186,18 @@ impl Cursor {
         }
         match polled.is_stalled {
             true => self.failed(),
-            false => (self.is_open, self.was_healthy, self.failing_since) = (true, true, None),
+            false => {
+                (self.is_open, self.was_healthy, self.failing_since) = (true, true, None);
+                self.choice.succeeded();
+            }
         }
     }
 
     pub(super) fn failed(&mut self) {
         self.is_open = false;
         self.failing_since.get_or_insert_with(Instant::now);
-        self.avoided.extend(self.node.map(|node| (node, Instant::now())));
+        if let Some(node) = self.node {
+            self.choice.failed(node, Instant::now());
+        }
     }
 }

@@ -29,6 +29,7 @@ use super::passed::{self, Passed};
 use super::step::{Step, step};
 use super::unfolded::Folds;
 use crate::cluster::Cluster;
+use crate::cluster::replica_choice::ReplicaChoice;
 use crate::kv::deadlines::Wait;
 use crate::kv::read::locks;
 use crate::kv::{Kv, quorum, router};
@@ -42,6 +43,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const CHECKS_MAX: u32 = 5;
 /// How long a poll waits for a closed timestamp or for its session.
 const PREPARE_TIMEOUT: Wait = Wait { fixed: Duration::from_secs(2), round_trips: 4 };
+/// Smaller differences in distance must not move a watch back and forth.
+const DISTANCE_PRECISION: Duration = Duration::from_millis(10);
 /// How long a poll waits for the child of a split to open.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -169,25 +172,19 @@ impl Polled {
     }
 }
 
-/// The nearest live node with a replica of the range. A replica that is leaving comes last.
+/// The nearest candidate with a replica of the range. A replica that is leaving comes last.
 pub(crate) fn nearest(
     cluster: &Cluster,
     range: &RangeRecord,
-    is_avoided: impl Fn(NodeId) -> bool,
+    choice: &ReplicaChoice,
 ) -> Option<NodeId> {
     let own = cluster.node().ok()?;
-    let distance = |node| match node == own {
-        true => Duration::ZERO,
-        false => cluster.peers.state(node).round_trip.unwrap_or(Duration::MAX),
-    };
-    let stays = |node| range.voters.iter().chain(&range.learners).any(|stays| stays.node == node);
-    if stays(own) && !is_avoided(own) {
-        return Some(own);
-    }
-    let nodes = range.replicas().map(|replica| replica.node);
-    // Small differences in distance must not move a watch back and forth.
-    let nodes = nodes.filter(|node| !is_avoided(*node) && cluster.is_live(*node));
-    nodes.min_by_key(|node| (!stays(*node), distance(*node).as_millis() / 10))
+    let staying = range.voters.iter().chain(&range.learners).map(|replica| replica.node);
+    let all = range.replicas().map(|replica| replica.node);
+    choice
+        .first(cluster, staying.clone().find(|node| *node == own))
+        .or_else(|| choice.nearest(cluster, staying, DISTANCE_PRECISION))
+        .or_else(|| choice.nearest(cluster, all, DISTANCE_PRECISION))
 }
 
 /// Runs a poll on a node, which may be this one.
