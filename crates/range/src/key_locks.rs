@@ -117,7 +117,7 @@ impl Locks {
             let locks = self.by_key.entry(key.clone()).or_default();
             // Not `assert!`: a panic in apply would stop every replica.
             debug_assert!(
-                locks.iter().all(|held| !held.is_exclusive && !is_exclusive),
+                locks.iter().all(|held| held.id == id || !(held.is_exclusive || is_exclusive)),
                 "an exclusive lock must be alone on its key"
             );
             let index = locks.partition_point(|lock| lock.id < id);

@@ -280,7 +280,7 @@ impl Serving<'_> {
 /// Resolves when a blocker may have gone.
 async fn blocker_changed(
     blocker: Blocker,
-    releases: &mut watch::Receiver<()>,
+    releases: &mut watch::Receiver<BTreeSet<OperationId>>,
     applied: &mut watch::Receiver<Arc<Locks>>,
 ) {
     match blocker {
