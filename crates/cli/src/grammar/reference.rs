@@ -1,5 +1,6 @@
 //! Generates the command reference from the help, and checks that the page is current.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::{env, fs};
 
@@ -14,14 +15,25 @@ This page has the client commands of `latitude`. Other pages describe [`start`](
 [`salvage`](../operating/recovery.md), and [`demo`, `playground` and `version`](../operating/install.md).
 `latitude help COMMAND` prints the help of any command.";
 
+/// Shared flags that have no heading in the help.
+const KEY_FLAGS: [&str; 3] = ["keyspace", "level", "hex"];
+/// Most commands take all of these, so the page names them together.
+const CONNECTION_FLAGS: [&str; 7] = ["to", "url", "region", "ca", "cert", "key", "user"];
+const SHARED: &str = "[Shared flags](#shared-flags)";
+
+/// For each flag's row that is on the page, a link to its section.
+type Described = BTreeMap<String, String>;
+
 fn page() -> String {
     // The grammar of `Cli` would depend on the environment, because it drops empty variables.
     let root = Command::new("latitude").disable_help_subcommand(true);
     let mut root = crate::Command::augment_subcommands(root);
     root.build();
     let index: Vec<_> = subcommands(&root).map(index_row).collect();
-    let shared: Vec<_> = arguments(root.find_subcommand("get").unwrap())
-        .filter(|argument| argument.get_help_heading().is_some())
+    let get = root.find_subcommand("get").unwrap();
+    let shared: Vec<_> = arguments(get)
+        .filter(|argument| argument.get_long().is_some_and(|long| KEY_FLAGS.contains(&long)))
+        .chain(arguments(get).filter(|argument| argument.get_help_heading().is_some()))
         .map(argument_row)
         .collect();
     let mut blocks = vec![
@@ -31,42 +43,62 @@ fn page() -> String {
         table("command", &index),
         "## Shared flags".to_owned(),
         table("flag", &shared),
+        format!("The *connection flags* are `--{}`.", CONNECTION_FLAGS.join("`, `--")),
     ];
+    let mut described: Described = shared.into_iter().map(|row| (row, SHARED.to_owned())).collect();
     for command in subcommands(&root) {
-        blocks.extend(section(command, command.get_name(), &shared));
+        blocks.extend(section(command, command.get_name(), &mut described));
     }
     blocks.join("\n\n") + "\n"
 }
 
-/// The Markdown blocks of a command and its subcommands. A flag whose row is in `shared` is only named.
-fn section(command: &Command, name: &str, shared: &[String]) -> Vec<String> {
+/// The Markdown blocks of a command and its subcommands. A flag that is already described is only named.
+fn section(command: &Command, name: &str, described: &mut Described) -> Vec<String> {
     let level = if name.contains(' ') { "###" } else { "##" };
     let about = command.get_long_about().or(command.get_about()).unwrap().to_string();
     let is_preformatted = about.contains("\n  ");
     let about = if is_preformatted { code_block(&about) } else { sentences(&about) };
     let mut blocks = vec![format!("{level} {name}"), about];
     blocks.push(code_block(&command.clone().render_usage().to_string()));
-    let (mut rows, mut shared_flags) = (Vec::new(), Vec::new());
-    for argument in arguments(command) {
-        let row = argument_row(argument);
-        if shared.contains(&row) {
-            shared_flags.extend(argument.get_long().map(|long| format!("`--{long}`")));
-        } else {
-            rows.push(row);
-        }
-    }
-    if !rows.is_empty() {
-        blocks.push(table("argument", &rows));
-    }
-    if !shared_flags.is_empty() {
-        blocks.push(format!("[Shared flags](#shared-flags): {}.", shared_flags.join(", ")));
-    }
+    blocks.extend(argument_blocks(command, name, described));
     let examples = command.get_after_long_help().or(command.get_after_help());
     blocks.extend(examples.map(|text| code_block(&text.to_string())));
     for child in subcommands(command) {
-        blocks.extend(section(child, &format!("{name} {}", child.get_name()), shared));
+        blocks.extend(section(child, &format!("{name} {}", child.get_name()), described));
     }
     blocks
+}
+
+/// A table of the command's own arguments, and links to the flags that earlier sections describe.
+fn argument_blocks(command: &Command, name: &str, described: &mut Described) -> Vec<String> {
+    let here = format!("As in [`{name}`](#{})", name.replace(' ', "-"));
+    let mut rows = Vec::new();
+    let mut repeated: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for argument in arguments(command) {
+        let row = argument_row(argument);
+        let link = described.entry(row.clone()).or_insert_with(|| here.clone());
+        match argument.get_long() {
+            Some(long) if *link != here => repeated.entry(link.clone()).or_default().push(long),
+            _ => rows.push(row),
+        }
+    }
+    let mut blocks = Vec::new();
+    if !rows.is_empty() {
+        blocks.push(table("argument", &rows));
+    }
+    blocks.extend(repeated.iter().map(|(link, flags)| format!("{link}: {}.", flag_list(flags))));
+    blocks
+}
+
+fn flag_list(flags: &[&str]) -> String {
+    let connects = CONNECTION_FLAGS.iter().all(|flag| flags.contains(flag));
+    let named = flags.iter().copied().filter(|flag| !(connects && CONNECTION_FLAGS.contains(flag)));
+    let mut names: Vec<_> = named.map(|flag| format!("`--{flag}`")).collect();
+    names.sort();
+    if connects {
+        names.push("connection flags".to_owned());
+    }
+    names.join(", ")
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
