@@ -1,5 +1,5 @@
 //! Planned operations must not cause client errors: rolling restarts, an upgrade, the replacement of disks, leadership
-//! transfers. The steps are those of docs/operating/cluster.md.
+//! transfers. The steps are those of docs/operating/cluster.md and docs/reference/releases.md.
 
 mod features;
 

@@ -13,6 +13,7 @@ use super::Kv;
 use super::lookup::CONSUMERS;
 use super::router::route_boxed;
 
+/// The rows in one scan. After a full page, the remaining dead letters of a consumer are skipped.
 const PAGE_ROWS: u32 = 256;
 
 pub(crate) struct Consumer {

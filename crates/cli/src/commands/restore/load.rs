@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::commands::import::write::time_until;
 use crate::rows::{Row, Value};
 
+/// The size of the first write. A larger value takes several writes.
 const FIRST_BYTES: usize = 128 << 10;
 /// The size doubles after a write that has taken less.
 const FAST: Duration = Duration::from_secs(1);
