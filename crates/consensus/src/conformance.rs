@@ -7,7 +7,7 @@
 //!
 //! * `last_applied_state`, `transfer_snapshot`: they apply entry 3 after entry 1, or 5 after 3, which our
 //!   state machine rejects.
-//! * The `get_initial_state_*` tests whose state machine is ahead of the log (`last_log_lt_sm`,
+//! * The `get_initial_state_*` tests whose state machine is ahead of the log (`last_log_lt_sm*`,
 //!   `membership_from_*`, `log_ids`): openraft purges the log up to the applied index. Such a replica has
 //!   lost part of its log, and we refuse to open it (`tests/durability.rs`). The exception is an interrupted
 //!   snapshot installation, which completes before openraft starts (`tests/snapshots.rs`).
@@ -332,6 +332,7 @@ suite! {
     get_initial_state_without_init
     get_initial_state_with_state
     get_initial_state_last_log_gt_sm
+    get_initial_state_sm_lt_purged
     get_initial_state_inverted_log_order
     get_initial_state_conflict_at_same_index
     get_initial_state_re_apply_committed

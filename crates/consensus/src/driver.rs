@@ -5,11 +5,10 @@
 //! | --- | --- |
 //! | leader | sends its heartbeat, in [one message](crate::heartbeat) with those of other ranges; or makes it quiet |
 //! | follower that receives heartbeats | does nothing |
-//! | any other | wakes its leader, and starts openraft's ticker |
+//! | any other | wakes its leader, and enables openraft's election timer |
 //!
-//! That ticker wakes a replica five times per interval, so it runs only while an election may be due.
-//! openraft still runs the elections. After shared heartbeats its own timer has expired, so a follower campaigns as soon
-//! as the driver starts the ticker.
+//! openraft runs the elections, but sees neither shared heartbeats nor quiet periods. After those its timer has
+//! expired, so a follower campaigns as soon as the driver enables it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::group::Group;
 use crate::heartbeat::outbox::{Due, Purpose};
-use crate::quiet::{State, is_within};
+use crate::quiet::is_within;
 use crate::registry::Registry;
 use crate::settings::Settings;
 use crate::types::LeaderToken;
@@ -120,8 +119,8 @@ impl Group {
 
     fn drive_leader(&self, heartbeats: &mut Heartbeats) {
         let Some((token, elected)) = *self.leads_since() else { return };
-        let mut state = self.activity.state();
-        self.set_ticks(&mut state, false);
+        let state = self.activity.state();
+        self.set_election_timer(false);
         let sending_for = state.woke.map_or(elected, |woke| woke.max(elected)).elapsed();
         drop(state);
         let unacknowledged = self.since_quorum().map_or(sending_for, |age| age.min(sending_for));
@@ -151,22 +150,25 @@ impl Group {
         }
     }
 
-    fn drive_follower(&self) {
+    pub(crate) fn drive_follower(&self) {
         let Settings { heartbeat_interval, election_timeout_min, election_timeout_max } =
             *self.settings();
-        let mut state = self.activity.state();
+        let state = self.activity.state();
         let is_led = state.is_quiet || is_within(state.last_append, 2 * heartbeat_interval);
         let trusts = is_within(state.trusted, election_timeout_max + election_timeout_min);
-        self.set_ticks(&mut state, !is_led && !trusts);
+        self.set_election_timer(!is_led && !trusts && !self.is_silent());
         drop(state);
         if !is_led && let Some(leader) = self.leadership().leader {
             self.wake_other(leader);
         }
     }
 
-    pub(crate) fn set_ticks(&self, state: &mut State, ticks: bool) {
-        if std::mem::replace(&mut state.ticks, ticks) != ticks {
-            self.raft.runtime_config().tick(ticks);
+    /// The caller holds the lock of the replica's activity, so that a quiet replica never keeps its timer.
+    pub(crate) fn set_election_timer(&self, is_enabled: bool) {
+        let config = self.raft.runtime_config();
+        // Each call of `elect` wakes the replica's Raft task.
+        if config.is_elect_enabled() != is_enabled {
+            config.elect(is_enabled);
         }
     }
 

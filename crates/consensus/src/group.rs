@@ -8,6 +8,7 @@ mod status;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use latitude_range::Locks;
 use latitude_storage::Engine;
@@ -120,6 +121,8 @@ pub struct Group {
     pub(crate) handed_over: Arc<Mutex<Option<(LeaderToken, ReplicaId)>>>,
     /// The last transfer that another leader has announced to this replica, and its target.
     pub(crate) announced: watch::Sender<Option<(LeaderToken, ReplicaId)>>,
+    /// Whether [`Group::stop`] was called.
+    is_stopping: Arc<AtomicBool>,
 }
 
 impl Group {
@@ -212,6 +215,7 @@ impl Group {
             leads_since: Arc::default(),
             handed_over: Arc::default(),
             announced: watch::Sender::new(None),
+            is_stopping: Arc::default(),
         })
     }
 
@@ -269,27 +273,24 @@ impl Group {
 
     /// Resolves with the reason if the group fails, because of a storage error or a bug.
     pub async fn failed(&self) -> String {
-        // Wait on the server metrics, which rarely change and close with the group. The full metrics change
-        // with every message.
-        let mut rare = self.raft.server_metrics();
-        while rare.changed().await.is_ok() {}
-        let mut metrics = self.raft.metrics();
-        loop {
-            let state = metrics.borrow_watched().running_state.clone();
-            match state {
-                Err(Fatal::Stopped) => return std::future::pending().await,
-                Err(error) => return error.to_string(),
-                Ok(()) => {}
+        // The vote rarely changes, and its channel closes with the group. The metrics change with every message.
+        let mut votes = self.raft.watch_vote_progress();
+        while votes.changed().await.is_ok() {}
+        let state = self.raft.metrics().borrow_watched().running_state.clone();
+        match state {
+            // openraft reports no cause if it finds the state machine gone before it receives its error.
+            Err(Fatal::Stopped) if !self.is_stopping.load(Ordering::SeqCst) => {
+                "its state machine has stopped".into()
             }
-            if metrics.changed().await.is_err() {
-                return std::future::pending().await;
-            }
+            Err(Fatal::Stopped) | Ok(()) => std::future::pending().await,
+            Err(error) => error.to_string(),
         }
     }
 
     /// Stops the replica, which then sends and receives no messages. Once this returns, it writes nothing
     /// more and all its writes are durable, so it can be opened again.
     pub async fn stop(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
         self.wake_members();
         // An error means that the group has already stopped.
         let _ = self.raft.shutdown().await;

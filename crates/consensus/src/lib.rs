@@ -21,10 +21,7 @@
 //! * A replica does not open if it lacks its vote, the entry after the last purged one, an entry in the
 //!   middle of its log, or an entry that it has applied. The exception is a snapshot installation that a
 //!   crash interrupted. Only the engine can detect that the end of a log is missing.
-//! * A replication stream to an unreachable peer takes its first request before it reports an error. openraft
-//!   applies its backoff in the request stream, so a stream that failed earlier would be recreated in a busy
-//!   loop.
-//! * One task sends the heartbeats of all ranges, in one message for each node, and decides which replicas tick:
+//! * One task sends the heartbeats of all ranges, in one message for each node, and decides which replicas may campaign:
 //!   [`Registry::drive`]. The reply to such a message never counts for a lease.
 //!
 //! This crate does not depend on gRPC, on the meaning of operations, or on clients.

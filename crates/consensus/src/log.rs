@@ -13,6 +13,7 @@
 mod budget;
 mod cache;
 mod load;
+mod read_ahead;
 mod retention;
 mod room;
 
@@ -27,6 +28,7 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use latitude_probe::Mark;
 use latitude_storage::{Batch, Column, Engine, Error, Kind, Lane, key, offload};
 use latitude_types::{CommitTimestamp, Generation, RangeId};
+use openraft::raft::FlushPoint;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
@@ -37,6 +39,7 @@ use tokio::time::Instant;
 pub(crate) use self::budget::LogBudget;
 pub(crate) use self::cache::CacheBudget;
 use self::load::StoredLog;
+pub(crate) use self::read_ahead::Reloader;
 pub use self::room::LogRoom;
 use crate::log::committer::Committer;
 use crate::log::sizes::Sizes;
@@ -88,6 +91,10 @@ struct State {
     /// The index of the first entry, or of the next one if the log is empty.
     first: u64,
     last: Option<LogId>,
+    /// The vote and the last entry at the latest append since the log was opened.
+    last_append: Option<FlushPoint<TypeConfig>>,
+    /// The payload bytes that openraft has read and the state machine has not taken yet.
+    read_ahead_bytes: usize,
     /// The number of truncations since the log was opened.
     truncations: u64,
     /// The rows from this index on were truncated in memory. The next append deletes them.
@@ -132,6 +139,8 @@ impl RangeLog {
             purged,
             first,
             last: purged,
+            last_append: None,
+            read_ahead_bytes: 0,
             truncations: 0,
             stale_from: None,
             commit_ts_max: CommitTimestamp::ZERO,
@@ -178,6 +187,11 @@ impl RangeLog {
     pub(crate) fn vote_and_last(&self) -> (Option<Vote>, Option<LogId>) {
         let state = self.state();
         (state.vote, state.last)
+    }
+
+    /// The progress that openraft reports once all appends so far are synced.
+    pub(crate) fn last_append(&self) -> Option<FlushPoint<TypeConfig>> {
+        self.state().last_append.clone()
     }
 
     /// The approximate size of the log's entries, in bytes.
@@ -503,8 +517,7 @@ impl RaftLogReader<TypeConfig> for RangeLog {
         self.read(start, end, usize::MAX).await
     }
 
-    /// Reads in bounded pieces, because a replica that was down for long applies all missed entries from one
-    /// stream.
+    /// Reads entries for the state machine, which must pass them through a [`Reloader`].
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -514,7 +527,7 @@ impl RaftLogReader<TypeConfig> for RangeLog {
     {
         let (start, end) = bounds(&range);
         let piece = move |(log, next): (Self, u64)| async move {
-            let entries = log.read(next, end, REQUEST_BYTES_MAX).await?;
+            let entries = log.read_ahead(next, end).await?;
             let after = entries.last().map(|entry| entry.log_id.index + 1);
             let entries = futures::stream::iter(entries.into_iter().map(Ok));
             Ok::<_, io::Error>(after.map(|next| (entries, (log, next))))
@@ -592,6 +605,7 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
             for entry in entries {
                 state.push(entry);
             }
+            state.last_append = state.vote.map(|vote| FlushPoint::new(vote, state.last));
             state.sizes.held() > self.shared.bytes_max
         };
         self.charge_cache();

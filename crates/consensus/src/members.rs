@@ -47,7 +47,7 @@ impl Configuration {
         Self {
             id: *stored.log_id(),
             voters: membership.get_joint_config().clone(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
         }
     }
 

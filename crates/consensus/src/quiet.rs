@@ -70,8 +70,6 @@ pub(crate) struct State {
     pub(crate) woke: Option<Instant>,
     /// Equal to `woke` or to the last shared heartbeat, until an append or an election restarts Raft's own timers.
     pub(crate) trusted: Option<Instant>,
-    /// Whether openraft's ticker runs.
-    pub(crate) ticks: bool,
     /// On the leader: the members whose nodes were not live during the last quiet period.
     absent: BTreeSet<ReplicaId>,
     /// On a leader that has just woken: the voters whose next Raft heartbeat is answered locally.
@@ -86,7 +84,6 @@ impl Activity {
             last_append: None,
             woke: None,
             trusted: None,
-            ticks: true,
             absent: BTreeSet::new(),
             assumed: BTreeSet::new(),
         };
@@ -278,7 +275,7 @@ impl Group {
 
     fn become_quiet(&self, state: &mut State, roster: &Roster) {
         state.is_quiet = true;
-        self.set_ticks(state, false);
+        self.set_election_timer(false);
         roster.awake().remove(&self.range());
     }
 

@@ -184,7 +184,7 @@ mod tests {
     use latitude_storage::{Batch, Engine};
     use latitude_types::{KeySpan, KeyspaceId, ReplicaId};
     use openraft::entry::RaftEntry;
-    use openraft::raft::AppendEntriesRequest;
+    use openraft::raft::{AppendEntriesRequest, VoteRequest};
     use openraft::storage::RaftLogStorage;
 
     use super::*;
@@ -193,7 +193,7 @@ mod tests {
     use crate::replication::network::{Class, Transport, TransportError};
     use crate::settings::Settings;
     use crate::snapshot::{NoFailpoints, SnapshotSettings, Snapshots};
-    use crate::types::{Entry, LeaderId, LeaderToken, LogId, Vote};
+    use crate::types::{Entry, LeaderId, LeaderToken, LogId, TypeConfig, Vote};
     use crate::wire::{self, AppendReply, Request, Response};
 
     const RANGE: RangeId = RangeId(7);
@@ -308,6 +308,81 @@ mod tests {
         assert!(group.may_send_heartbeats(leadership));
         assert!(log.save_vote(&Vote::new(2, replica(3))).now_or_never().is_none());
         assert!(!group.may_send_heartbeats(leadership));
+    }
+
+    async fn call(group: &Group, body: &[u8]) -> Response {
+        let reply = Arc::new(group.clone()).handle(NodeId(2), body).unwrap();
+        wire::decode(&reply.await.unwrap()).unwrap()
+    }
+
+    /// A deposed leader of an older version can send this.
+    #[tokio::test(start_paused = true)]
+    async fn an_append_with_the_commit_index_of_a_later_leader_commits_nothing() {
+        let group = follower().await;
+        call(&group, &append(1)).await;
+        let notice = AppendEntriesRequest {
+            vote: Vote::new_committed(1, replica(2)),
+            prev_log_id: group.log.vote_and_last().1,
+            entries: Vec::new(),
+            leader_commit: Some(LogId {
+                leader_id: LeaderId { term: 2, node_id: replica(3) },
+                index: 2,
+            }),
+        };
+        call(&group, &wire::encode(&Request::from(&notice))).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        assert_eq!(group.applied_position().0.index, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_transfer_bypasses_only_the_lease_of_a_leader_before_the_candidates_term() {
+        let group = follower().await;
+        call(&group, &append(1)).await;
+        for (term, is_transfer, expected) in [(2, false, false), (1, true, false), (2, true, true)]
+        {
+            let request = VoteRequest::<TypeConfig> {
+                vote: Vote::new(term, replica(3)),
+                last_log_id: group.log.vote_and_last().1,
+                leadership_transfer_from: is_transfer
+                    .then(|| Vote::new_committed(term - 1, replica(2))),
+            };
+            let reply = call(&group, &wire::encode(&Request::Vote((&request).into()))).await;
+            assert!(
+                matches!(reply, Response::Vote { granted, .. } if granted == expected),
+                "{request}"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_group_has_failed_if_raft_stops_without_a_request() {
+        let (stopped, failed) = (follower().await, follower().await);
+        stopped.stop().await;
+        assert_eq!(stopped.failed().now_or_never(), None);
+        failed.raft.shutdown().await.unwrap();
+        assert!(failed.failed().now_or_never().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_append_wakes_no_task_that_waits_for_a_new_leader_or_a_failure() {
+        let group = follower().await;
+        call(&group, &append(1)).await;
+        let (watched, (polled, polls)) = (group.clone(), std::sync::mpsc::channel());
+        tokio::spawn(async move {
+            let seen = watched.leadership();
+            let mut waits =
+                futures::future::join(watched.leadership_changed(&seen), watched.failed()).boxed();
+            std::future::poll_fn(|context| {
+                polled.send(()).unwrap();
+                waits.poll_unpin(context)
+            })
+            .await
+        });
+        for index in 2..10 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            call(&group, &append(index)).await;
+        }
+        assert_eq!(polls.try_iter().count(), 1);
     }
 
     /// Sends more messages than tokio's task budget allows in one poll. Each extends the log by one entry, so

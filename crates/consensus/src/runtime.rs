@@ -161,6 +161,8 @@ mod tests {
         Of::test_mpsc_send().await;
         Of::test_mpsc_send_to_closed_channel().await;
         Of::test_mpsc_backpressure().await;
+        Of::test_mpsc_buffer_size_range().await;
+        Of::test_watch_changed_reports_final_value_before_close().await;
         Of::test_watch_init_value().await;
         Of::test_watch_overwrite_init_value().await;
         Of::test_watch_send_error_no_receiver().await;

@@ -4,7 +4,7 @@
 //!   round trip ──×2──▶ heartbeat interval ──×4──▶ shortest election timeout ──×1.75──▶ longest (= lease)
 //! ```
 //!
-//! openraft also uses the heartbeat interval as the timeout of each heartbeat. With an interval below the
+//! The heartbeat interval is also the timeout of each heartbeat. With an interval below the
 //! round trip, no heartbeat is ever acknowledged, so an idle leader loses its quorum and rejects writes.
 //! Hence the factor of two. The longest election timeout is the leader's lease, and is the same across the
 //! cluster.
@@ -89,8 +89,9 @@ impl Settings {
             election_timeout_max: ms(self.election_timeout_max),
             enable_pre_vote: Some(true),
             enable_elect: may_campaign,
-            // A restarted leader would forget a transfer that it had started, and continue to lead, while the
-            // vote requests of that transfer bypass all leases (pitfall 9). It would also forget its offers.
+            // The driver sends the heartbeats.
+            enable_tick: false,
+            // A restarted leader would campaign at once, without a pre-vote and during its silence.
             enable_leader_restore: Some(false),
             // The driver pauses the heartbeats of a leader without a quorum.
             quorum_loss_probe_interval: None,

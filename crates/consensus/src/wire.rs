@@ -12,12 +12,12 @@ use latitude_range::{ThinEntry, encode_between};
 use latitude_types::{Generation, NodeId, ReplicaId};
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderError,
+    TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, EntryPayload};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::types::{self, LeaderId, Proposal, TypeConfig};
 
@@ -118,7 +118,8 @@ pub(crate) enum Part {
 pub(crate) struct VoteBody {
     vote: Vote,
     last: Option<LogId>,
-    leadership_transfer: bool,
+    /// The voter infers the leader that openraft needs: see `Group::transferring_leader`.
+    pub(crate) leadership_transfer: bool,
 }
 
 impl Part {
@@ -209,7 +210,9 @@ impl Response {
         match self {
             Self::Append(AppendReply::HigherVote(_)) => InjectedBug::AckWithoutVote.is_on(),
             Self::Append(
-                AppendReply::Success | AppendReply::PartialSuccess(_) | AppendReply::Conflict,
+                AppendReply::Success
+                | AppendReply::PartialSuccess(_)
+                | AppendReply::Conflict { .. },
             ) => true,
             _ => false,
         }
@@ -219,9 +222,19 @@ impl Response {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AppendReply {
     Success,
+    /// No version sends this.
     PartialSuccess(Option<LogId>),
-    Conflict,
+    Conflict {
+        /// Some entries of the follower's log, up to its last one. Older versions neither send nor read these bytes.
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "trailing_hint")]
+        hint: Option<Vec<LogId>>,
+    },
     HigherVote(Vote),
+}
+
+/// A missing hint is not an empty one, which would mean an empty log.
+fn trailing_hint<'de, D: Deserializer<'de>>(rest: D) -> Result<Option<Vec<LogId>>, D::Error> {
+    Ok(Option::<Vec<LogId>>::deserialize(rest).unwrap_or(None))
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -375,16 +388,14 @@ impl From<&VoteRequest<TypeConfig>> for VoteBody {
         Self {
             vote: (&request.vote).into(),
             last: log_id(request.last_log_id.as_ref()),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
 impl From<VoteBody> for VoteRequest<TypeConfig> {
     fn from(body: VoteBody) -> Self {
-        let mut request = Self::new(body.vote.into(), into_log_id(body.last));
-        request.leadership_transfer = body.leadership_transfer;
-        request
+        Self::new(body.vote.into(), into_log_id(body.last))
     }
 }
 
@@ -408,27 +419,34 @@ impl From<&TransferLeaderRequest<TypeConfig>> for Request {
     }
 }
 
-impl From<AppendEntriesResponse<TypeConfig>> for Response {
-    fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
-        Self::Append(match response {
-            AppendEntriesResponse::Success => AppendReply::Success,
-            AppendEntriesResponse::PartialSuccess(last) => {
-                AppendReply::PartialSuccess(log_id(last.as_ref()))
-            }
-            AppendEntriesResponse::Conflict => AppendReply::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => AppendReply::HigherVote((&vote).into()),
+impl From<AppendResult<TypeConfig>> for Response {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        Self::Append(match result {
+            Ok(_) => AppendReply::Success,
+            Err(AppendError::Conflict { hint, .. }) => AppendReply::Conflict {
+                hint: hint.map(|hint| hint.log_ids.iter().map(LogId::from).collect()),
+            },
+            Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote((&vote).into()),
         })
     }
 }
 
-impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
-    fn from(reply: AppendReply) -> Self {
-        match reply {
-            AppendReply::Success => Self::Success,
-            AppendReply::PartialSuccess(last) => Self::PartialSuccess(into_log_id(last)),
-            AppendReply::Conflict => Self::Conflict,
-            AppendReply::HigherVote(vote) => Self::HigherVote(vote.into()),
+/// Converts the reply to an append of the entries after `prev` up to `last`. `None` if it cannot be that reply.
+pub(crate) fn append_result(
+    response: &Response,
+    prev: Option<types::LogId>,
+    last: Option<types::LogId>,
+) -> Option<AppendResult<TypeConfig>> {
+    let Response::Append(reply) = response else { return None };
+    match reply {
+        AppendReply::Success => Some(Ok(last)),
+        AppendReply::PartialSuccess(_) => None,
+        AppendReply::Conflict { hint } => {
+            let log_ids =
+                hint.as_ref().map(|ids| ids.iter().copied().map(types::LogId::from).collect());
+            Some(Err(AppendError::Conflict { log_id: prev?, hint: log_ids.map(ConflictHint::new) }))
         }
+        AppendReply::HigherVote(vote) => Some(Err(AppendError::HigherVote((*vote).into()))),
     }
 }
 
@@ -590,7 +608,8 @@ mod tests {
             panic!("a vote request was expected")
         };
         assert!(body.leadership_transfer);
-        let request = VoteRequest::<TypeConfig>::from(body);
+        let mut request = VoteRequest::<TypeConfig>::from(body);
+        request.leadership_transfer_from = Some(types::Vote::new_committed(3, replica(1)));
         assert_eq!(request.vote, types::Vote::new(4, replica(2)));
         assert_eq!(encode(&Request::Vote((&request).into())), released);
     }
@@ -605,7 +624,11 @@ mod tests {
         for (reply, expected) in [
             (Response::Append(AppendReply::Success), "010000"),
             (Response::Append(AppendReply::PartialSuccess(last)), "0100010103020109"),
-            (Response::Append(AppendReply::Conflict), "010002"),
+            (Response::Append(AppendReply::Conflict { hint: None }), "010002"),
+            (
+                Response::Append(AppendReply::Conflict { hint: last.map(|id| vec![id]) }),
+                "010002010103020109",
+            ),
             (Response::Append(AppendReply::HigherVote(vote)), "01000303020101"),
             (Response::Vote { vote, granted: false, last }, "010103020101000103020109"),
             (Response::TransferLeader(Ok(())), "010200"),
@@ -613,7 +636,16 @@ mod tests {
             (Response::TransferLeader(Err(behind)), "01020101010302010900"),
         ] {
             assert_eq!(hex::encode(encode(&reply)), expected, "{reply:?}");
+            assert_eq!(decode::<Response>(&encode(&reply)).unwrap(), reply);
         }
+    }
+
+    #[test]
+    fn an_older_version_reads_a_conflict_without_its_hint() {
+        let hint = Some(vec![LogId { term: 3, replica: replica(2), index: 9 }]);
+        let reply = encode(&Response::Append(AppendReply::Conflict { hint }));
+        // It reads only the numbers of the two variants.
+        assert_eq!(decode::<(u8, u8)>(&reply).unwrap(), (0, 2));
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod audits;
 mod cluster;
 mod common;
 mod durability;
+mod elections;
 mod heartbeats;
 mod kept_logs;
 mod leases;

@@ -78,6 +78,10 @@ async fn a_probe_acknowledges_an_entry_only_after_the_follower_has_synced_it() {
     assert!(cluster.net.log_bytes(3) > sent, "the leader sends probes");
     assert!(matched(2) > synced);
     assert_eq!(matched(3), synced);
+    for _ in 0..20 {
+        assert!(cluster.group(1).status().unresponsive.contains(&replica(3)));
+        sleep(cluster.settings.heartbeat_interval).await;
+    }
 
     cluster.hold_syncs(None);
     cluster.wait("n3 acknowledges", || (matched(3) == matched(2)).then_some(())).await;

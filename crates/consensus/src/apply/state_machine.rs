@@ -33,7 +33,7 @@ use crate::apply::feed::Feed;
 use crate::apply::point_read::{Published, Summary};
 use crate::apply::prefetch::prefetch;
 use crate::apply::{spans, split};
-use crate::log::RangeLog;
+use crate::log::{RangeLog, Reloader};
 use crate::members::{Configuration, Origins};
 use crate::snapshot::SnapshotData;
 use crate::snapshot::install::{self, ReplicaStore};
@@ -493,8 +493,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
+        let mut reloader = Reloader::default();
         while let Some(first) = entries.next().await {
-            let first = first?;
+            let mut first = first?;
+            reloader.restore(&self.log, &mut first.0).await?;
             let delay = self.store.snapshots.apply_delay(self.id);
             // Never delay an entry that a proposer on this node waits for.
             // The entries that have queued up during a delay get none of their own, or the lag would keep growing.
@@ -507,7 +509,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let mut bytes = 0;
             while !ended && group.len() < BATCH_ENTRIES_MAX && bytes < BATCH_BYTES_MAX {
                 let Some(Some(next)) = entries.next().now_or_never() else { break };
-                let next = next?;
+                let mut next = next?;
+                reloader.restore(&self.log, &mut next.0).await?;
                 if let EntryPayload::Normal(proposal) = &next.0.payload {
                     bytes += proposal.0.len();
                 }

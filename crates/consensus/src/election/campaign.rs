@@ -47,7 +47,7 @@ impl Group {
         if let Some(until) = self.silent_until {
             tokio::time::sleep_until(until).await;
             Mark::SilenceEnded.hit();
-            self.raft.runtime_config().elect(true);
+            self.drive_follower();
         }
     }
 }

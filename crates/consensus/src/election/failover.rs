@@ -19,9 +19,9 @@ use openraft::RPCTypes;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use tokio::time::timeout;
 
-use crate::group::{Group, Leadership};
+use crate::group::Group;
 use crate::replication::network::Class;
-use crate::types::{LeaderToken, LogId, TypeConfig, Vote};
+use crate::types::{LeaderId, LeaderToken, LogId, TypeConfig, Vote};
 use crate::wire::{Request, Response};
 
 impl Group {
@@ -84,16 +84,23 @@ impl Group {
         Ok(())
     }
 
-    /// Whether this voter may ignore its lease for a candidate that claims a leader transfer.
-    pub(crate) async fn may_bypass_lease(&self, candidate: ReplicaId) -> bool {
+    /// The vote of the leader whose lease this voter ignores for a candidate that claims a leader transfer.
+    ///
+    /// The message does not name the transferring leader, but the candidate's term is the next after that leader's. So
+    /// a delayed request cannot depose a leader of the candidate's own term.
+    pub(crate) async fn transferring_leader(&self, candidate: LeaderId) -> Option<Vote> {
+        let leader_id = self.log.vote_and_last().0?.leader_id;
+        let is_transfer = leader_id.term < candidate.term
+            && self.may_bypass_lease(LeaderToken::of(leader_id), candidate.node_id).await;
+        // openraft keeps the lease if the vote has changed in the meantime.
+        is_transfer.then_some(Vote { leader_id, committed: true })
+    }
+
+    async fn may_bypass_lease(&self, leadership: LeaderToken, candidate: ReplicaId) -> bool {
         if !self.promises_lease() {
             return true;
         }
         let is_target = |announced: &Option<(LeaderToken, ReplicaId)>| {
-            let Leadership { term, leader: Some(replica), .. } = self.leadership() else {
-                return false;
-            };
-            let leadership = LeaderToken { term, replica };
             *announced == Some((leadership, candidate))
                 || self.transfer_target(leadership) == Some(candidate)
         };

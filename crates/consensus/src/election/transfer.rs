@@ -103,8 +103,8 @@ impl Group {
         timeout(wait, confirmed).await.unwrap_or(false)
     }
 
-    /// The target of this leadership's transfer, if one has started. openraft never cancels a transfer: if it
-    /// fails, the leader must send no heartbeats until another leader is elected.
+    /// The target of this leadership's transfer, if one has started. The leadership never resumes: if the
+    /// transfer fails, the leader must send no heartbeats until another leader is elected.
     pub fn transfer_target(&self, leadership: LeaderToken) -> Option<ReplicaId> {
         let handed_over = *self.handed_over();
         handed_over.filter(|(given, _)| *given == leadership).map(|(_, to)| to)

@@ -8,7 +8,7 @@ use latitude_probe::Mark;
 use latitude_types::{NodeId, ReplicaId};
 use openraft::Raft;
 use openraft::errors::RaftError;
-use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 
 use super::Group;
 use crate::apply::state_machine::StateMachine;
@@ -69,17 +69,18 @@ impl Group {
                 }
                 Request::Append { vote, prev, entries, leader_commit } => {
                     match wire::append_request(vote, prev, entries, leader_commit) {
-                        Some(request) => {
-                            raft.append_entries(request).await.map_err(stopped)?.into()
-                        }
+                        Some(request) => group.append(request).await?,
                         None => Response::LacksDeltas,
                     }
                 }
                 Request::Vote(body) => {
+                    let claims_transfer = body.leadership_transfer;
                     let mut request: VoteRequest<TypeConfig> = body.into();
-                    // Boxed, so that this rare case does not enlarge the future of every message.
-                    request.leadership_transfer = request.leadership_transfer
-                        && Box::pin(group.may_bypass_lease(request.vote.leader_id.node_id)).await;
+                    if claims_transfer {
+                        // Boxed, so that this rare case does not enlarge the future of every message.
+                        request.leadership_transfer_from =
+                            Box::pin(group.transferring_leader(request.vote.leader_id)).await;
+                    }
                     Response::from(&raft.vote(request).await.map_err(stopped)?)
                 }
                 Request::PreVote(body) => {
@@ -104,6 +105,21 @@ impl Group {
         // Bypass tokio's task budget. If the connection's task had used up its budget, the first poll would
         // be delayed, and the next message would overtake this one.
         Ok(tokio::task::unconstrained(reply).boxed())
+    }
+
+    /// Passes an append to Raft. A heartbeat succeeds only once the earlier appends are synced, so that a follower whose
+    /// disk hangs counts as unresponsive.
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> io::Result<Response> {
+        let earlier = if request.entries.is_empty() { self.log.last_append() } else { None };
+        let result = self.raft.append_entries(request).await.map_err(stopped)?;
+        if result.is_ok() && earlier.is_some() {
+            let mut synced = self.raft.watch_log_progress();
+            synced
+                .wait_until_ge(&earlier)
+                .await
+                .map_err(|_| io::Error::other("the replica has stopped"))?;
+        }
+        Ok(result.into())
     }
 }
 

@@ -96,14 +96,26 @@ impl Group {
 
     /// Resolves when the result of [`Group::leadership`] may have changed; `Err` once the group has stopped.
     pub async fn leadership_changed(&self, seen: &Leadership) -> Result<Leadership, ReadError> {
-        let mut metrics = self.raft.server_metrics();
+        let (mut metrics, mut votes) =
+            (self.raft.server_metrics(), self.raft.watch_vote_progress());
         loop {
-            let now = leadership_of(&metrics.borrow_watched());
+            let (now, vote, follows) = {
+                let metrics = metrics.borrow_and_update();
+                if metrics.state == ServerState::Shutdown {
+                    return Err(ReadError::Stopped);
+                }
+                (leadership_of(&metrics), metrics.vote, metrics.last_leader_contact.is_some())
+            };
             if now != *seen {
                 self.track_leadership(&now);
                 return Ok(now);
             }
-            metrics.changed().await.map_err(|_| ReadError::Stopped)?;
+            // A follower's metrics change with every append, but its leader changes only with its vote.
+            let changed = match follows && votes.get() == Some(vote) {
+                true => votes.changed().await,
+                false => metrics.changed().await,
+            };
+            changed.map_err(|_| ReadError::Stopped)?;
         }
     }
 

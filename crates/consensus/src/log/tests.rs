@@ -136,6 +136,25 @@ async fn a_stream_of_entries_is_read_in_pieces_and_misses_none() {
 }
 
 #[tokio::test]
+async fn entries_that_wait_for_the_state_machine_take_bounded_memory_and_arrive_whole() {
+    let mut log = open_whole(&MemoryDisk::new());
+    let written: Vec<_> = (0..30).map(|index| entry(1, index, LARGE)).collect();
+    append(&mut log, written.clone()).await;
+    let mut waiting: Vec<Entry> = Vec::new();
+    for commit in [0..10, 10..30] {
+        waiting.extend(log.entries_stream(commit).await.try_collect::<Vec<_>>().await.unwrap());
+    }
+    let bytes: usize = waiting.iter().map(payload_len).sum();
+    assert!(bytes < read_ahead::READ_AHEAD_BYTES_MAX + LARGE, "{bytes}");
+    let mut reloader = Reloader::default();
+    for entry in &mut waiting {
+        reloader.restore(&log, entry).await.unwrap();
+    }
+    assert_eq!(waiting, written);
+    assert_eq!(log.state().read_ahead_bytes, 0);
+}
+
+#[tokio::test]
 async fn entries_appended_after_a_truncation_replace_the_truncated_ones() {
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);

@@ -5,12 +5,8 @@
 //!   sent at t ──▶ voter receives it at ≥ t, and votes for no other replica for a lease ──▶ ack: counts from t
 //! ```
 //!
-//! openraft tracks these times too, but it counts one reply for every request in flight that ends at the same
-//! entry (`InflightAppendQueue::drain_acked` of alpha.37). Our replication streams have many requests in
-//! flight. A request without entries, which only carries the commit index, ends at the same entry as the
-//! previous one, so it would count as acknowledged even if it is lost. Every check of the leadership
-//! therefore uses the replies as the network delivers them, each with the send time and the ticket of its own
-//! request.
+//! openraft tracks these times too, but it also counts the replies that our network gives locally. Every check of the
+//! leadership therefore uses the replies of the voters, each with the send time and the ticket of its own request.
 //!
 //! A [shared heartbeat](crate::heartbeat) confirms the leader too, but the voter promises nothing with its reply.
 

@@ -1,27 +1,24 @@
 //! Remembers where each voter's log ended when it voted for this replica, so that the new leader need not
 //! probe for it.
 //!
-//! openraft's leader finds the end of each follower's log by binary search, with one message per step.
-//! Nothing commits until then: 15 round trips with half a million entries. Vote replies carry the voter's
-//! last log id, so this module answers the probes below that index locally.
+//! A new leader first sends its own entry, and nothing commits until a voter with a shorter log has rejected that and
+//! caught up. The vote reply carries the voter's last log id, so this module rejects the entry locally. That saves a
+//! round trip, or a whole binary search with a voter of an older version, whose conflicts carry no hint.
 //!
-//! This is safe: a voter that has granted a vote accepts no entries from an earlier leader, so its log does
-//! not change until the elected leader appends to it. The entries up to that index are from earlier terms,
-//! and Raft never commits those by counting replicas.
+//! Safety does not depend on this module: it acknowledges no entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use latitude_types::ReplicaId;
-use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
-use parking_lot::{Mutex, MutexGuard};
+use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteRequest, VoteResponse};
+use parking_lot::Mutex;
 
-use crate::types::{LeaderId, TypeConfig};
+use crate::types::{LeaderId, LogId, TypeConfig};
 
-/// For each voter: the last campaign of this replica that it voted for, and the index up to which the two
-/// logs match.
+/// For each voter: the last campaign of this replica that it voted for, and its last entry at that time.
 #[derive(Clone, Default)]
-pub(crate) struct KnownLogs(Arc<Mutex<BTreeMap<ReplicaId, (LeaderId, u64)>>>);
+pub(crate) struct KnownLogs(Arc<Mutex<BTreeMap<ReplicaId, (LeaderId, LogId)>>>);
 
 impl KnownLogs {
     /// Records a voter's reply to this replica's vote request.
@@ -35,30 +32,35 @@ impl KnownLogs {
         // Two logs that share an entry of one leader match up to that entry.
         let is_shared = last.leader_id == own.leader_id && last.index <= own.index;
         if reply.vote_granted && reply.vote == request.vote && is_shared {
-            self.all().insert(voter, (request.vote.leader_id, last.index));
+            self.0.lock().insert(voter, (request.vote.leader_id, *last));
         }
     }
 
-    /// How many of the request's entries a voter had when it voted. `None` if that is unknown, if the request begins
-    /// after the end of that log, or if it has no entries.
-    pub(crate) fn count_held(
+    /// The voter's rejection of a request that begins after the end of its log. Valid only for a leader's first request,
+    /// because later ones extend that log.
+    pub(crate) fn conflict(
         &self,
         voter: ReplicaId,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Option<usize> {
-        let first = request.entries.first()?.log_id.index;
-        let (leader, upto) = *self.all().get(&voter)?;
-        (leader == request.vote.leader_id && first <= upto + 1)
-            .then(|| request.entries.partition_point(|entry| entry.log_id.index <= upto))
+    ) -> Option<AppendError<TypeConfig>> {
+        let last = self.last(voter, request.vote.leader_id)?;
+        let log_id = request.prev_log_id.filter(|prev| prev.index > last.index)?;
+        Some(AppendError::Conflict { log_id, hint: Some(ConflictHint::new(vec![last])) })
     }
 
-    /// Drops the record of a voter whose reply has contradicted it.
-    pub(crate) fn forget(&self, voter: ReplicaId) {
-        self.all().remove(&voter);
+    /// Whether the request begins where the voter's log ended.
+    pub(crate) fn is_continued(
+        &self,
+        voter: ReplicaId,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> bool {
+        self.last(voter, request.vote.leader_id)
+            .is_some_and(|last| request.prev_log_id == Some(last))
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (LeaderId, u64)>> {
-        self.0.lock()
+    fn last(&self, voter: ReplicaId, leader: LeaderId) -> Option<LogId> {
+        let (elected, last) = *self.0.lock().get(&voter)?;
+        (elected == leader).then_some(last)
     }
 }
 
@@ -68,7 +70,7 @@ mod tests {
     use openraft::entry::RaftEntry;
 
     use super::*;
-    use crate::types::{Entry, LogId, Vote};
+    use crate::types::{Entry, Vote};
 
     fn replica(node: u32) -> ReplicaId {
         ReplicaId { node: NodeId(node), generation: Generation(1) }
@@ -100,25 +102,21 @@ mod tests {
     #[test]
     fn a_vote_proves_the_shared_log_prefix_only_for_that_leader() {
         let known = after_vote(id(2, 20), id(2, 17), true);
-        assert_eq!(known.count_held(replica(2), &append(5, 17)), Some(1));
-        assert_eq!(known.count_held(replica(2), &append(5, 18)), Some(0));
-        assert!(known.count_held(replica(2), &append(5, 19)).is_none(), "above the voter's log");
-        assert!(
-            known.count_held(replica(2), &append(6, 17)).is_none(),
-            "under another leadership the log may differ"
-        );
-        assert!(known.count_held(replica(3), &append(5, 17)).is_none(), "another voter");
-        let question = AppendEntriesRequest { entries: Vec::new(), ..append(5, 17) };
-        assert!(known.count_held(replica(2), &question).is_none(), "a heartbeat is always sent");
-        known.forget(replica(2));
-        assert!(known.count_held(replica(2), &append(5, 17)).is_none());
+        assert!(known.is_continued(replica(2), &append(5, 18)));
+        assert!(!known.is_continued(replica(2), &append(5, 19)));
+        assert_eq!(known.conflict(replica(2), &append(5, 18)), None);
+        let hint = Some(ConflictHint::new(vec![id(2, 17)]));
+        let conflict = AppendError::Conflict { log_id: id(2, 18), hint };
+        assert_eq!(known.conflict(replica(2), &append(5, 19)), Some(conflict));
+        assert_eq!(known.conflict(replica(2), &append(6, 19)), None, "another leadership");
+        assert_eq!(known.conflict(replica(3), &append(5, 19)), None, "another voter");
     }
 
     #[test]
     fn a_possibly_diverged_log_or_a_rejected_vote_proves_nothing() {
         let parted = after_vote(id(3, 20), id(2, 17), true);
-        assert!(parted.count_held(replica(2), &append(5, 10)).is_none());
+        assert!(parted.conflict(replica(2), &append(5, 21)).is_none());
         let refused = after_vote(id(2, 20), id(2, 17), false);
-        assert!(refused.count_held(replica(2), &append(5, 10)).is_none());
+        assert!(refused.conflict(replica(2), &append(5, 21)).is_none());
     }
 }

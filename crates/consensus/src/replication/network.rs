@@ -18,8 +18,8 @@ use latitude_types::{NodeId, RangeId, ReplicaId};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::Instant;
@@ -138,7 +138,15 @@ impl Network {
     /// Returns the connection of this class to another replica.
     pub(crate) fn peer(&self, target: ReplicaId, class: Class) -> Peer {
         let (thinning, append_class) = (Thinning::default(), AppendClass::default());
-        Peer { network: self.clone(), target, class, thinning, append_class, failed_probe: None }
+        Peer {
+            network: self.clone(),
+            target,
+            class,
+            thinning,
+            append_class,
+            is_new: true,
+            failed_probe: None,
+        }
     }
 
     /// How long an append to a node may be unanswered before its disk is suspected to hang. There is no limit while large
@@ -203,6 +211,8 @@ pub(crate) struct Peer {
     class: Class,
     thinning: Thinning,
     append_class: AppendClass,
+    /// No stream has taken a request yet.
+    is_new: bool,
     /// The probe that ended the last stream. Boxed, because it is rare and each follower has several peers.
     failed_probe: Option<Box<AppendEntriesRequest<TypeConfig>>>,
 }
@@ -226,12 +236,6 @@ impl Peer {
         timeout: Duration,
     ) -> impl Future<Output = Result<Response, RPCError<TypeConfig>>> + Send + use<> {
         self.call_encoded(kind, class, request.leadership(), wire::encode(request).into(), timeout)
-    }
-
-    /// A restarted node is reached within one heartbeat interval. A node that stays down costs only one message per range
-    /// and interval.
-    fn retry_pause(&self) -> Duration {
-        self.network.settings.heartbeat_interval.min(Duration::from_millis(500))
     }
 
     /// Like [`Self::call`]. The reply may acknowledge `leadership`.
@@ -282,13 +286,8 @@ pub(crate) fn unexpected(response: &Response) -> RPCError<TypeConfig> {
     unreachable(&TransportError(format!("unexpected reply from the peer: {response:?}")))
 }
 
-pub(super) fn into_append(
-    response: Response,
-) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-    match response {
-        Response::Append(reply) => Ok(reply.into()),
-        other => Err(unexpected(&other)),
-    }
+pub(super) fn into_append(response: Response, prev: Option<LogId>, last: Option<LogId>) -> Reply {
+    wire::append_result(&response, prev, last).ok_or_else(|| unexpected(&response))
 }
 
 fn into_vote(response: Response) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
@@ -305,24 +304,19 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        into_append(
-            self.call(RPCTypes::AppendEntries, self.class, &(&rpc).into(), option.hard_ttl())
-                .await?,
-        )
+    ) -> Reply {
+        let response =
+            self.call(RPCTypes::AppendEntries, self.class, &(&rpc).into(), option.hard_ttl());
+        into_append(response.await?, rpc.prev_log_id, rpc.last_log_id())
     }
 
     /// Sends requests as openraft provides them, without waiting for earlier replies, and yields the replies
     /// in the order of the requests.
-    ///
-    /// The returned stream is always `Ok`, and pauses or takes a request before it can fail. openraft applies
-    /// its backoff when the next request is polled. A stream that failed without polling would be recreated
-    /// in a busy loop, and use a whole core.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<AppendReplies<'s>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Reply>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -338,9 +332,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {
             let mut pipeline = pipeline?;
             let reply = pipeline.next_reply().await?;
-            // openraft sends nothing more on a stream after an error or a partial success.
-            let continues = matches!(&reply, Ok((Ok(_), Completeness::Whole)));
-            Some((reply.map(|(result, _)| result), continues.then_some(pipeline)))
+            // openraft sends nothing more on a stream after an error.
+            let continues = matches!(reply, Ok(Ok(_)));
+            Some((reply, continues.then_some(pipeline)))
         });
         async move { Ok(replies.boxed()) }.boxed()
     }
@@ -398,21 +392,16 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         }
     }
 
+    /// A restarted node is reached within one heartbeat interval. A node that stays down costs only one message per range
+    /// and interval.
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(self.retry_pause())))
+        let pause = self.network.settings.heartbeat_interval.min(Duration::from_millis(500));
+        Some(Backoff::new(std::iter::repeat(pause)))
     }
 }
 
-type AppendReplies<'s> =
-    BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Completeness {
-    Whole,
-    Partial,
-}
-
-type Reply = Result<(StreamAppendResult<TypeConfig>, Completeness), RPCError<TypeConfig>>;
+/// The outcome of an append.
+pub(super) type Reply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// A request that waits for its reply.
 struct InFlight {
@@ -483,27 +472,28 @@ where
     /// Takes the next request, and offers the part that the follower lacks. Returns the reply if nothing is left to send.
     async fn skip_overlap(&mut self) -> Option<Reply> {
         // Taking a request reads up to 1 MiB of the log. That must not happen in each retry while a node is down.
-        if let Some(probe) = self.peer.failed_probe.take() {
-            tokio::time::sleep(self.peer.retry_pause()).await;
-            if let Err(error) = overlap::send(self.peer, &probe).await {
-                self.peer.failed_probe = Some(probe);
-                return Some(Err(error));
-            }
+        if let Some(probe) = self.peer.failed_probe.take()
+            && let Err(error) = overlap::send(self.peer, &probe).await
+        {
+            self.peer.failed_probe = Some(probe);
+            return Some(Err(error));
         }
         let Some(mut request) = self.input.next().await else {
             (self.may_overlap, self.ended) = (false, true);
             return None;
         };
+        if std::mem::take(&mut self.peer.is_new)
+            && let Some(conflict) =
+                self.peer.network.known_logs.conflict(self.peer.target, &request)
+        {
+            return Some(Ok(Err(conflict)));
+        }
         let response = match is_of_one_leadership(&request) {
             true => overlap::trim(self.peer, &mut request).await,
             false => Ok(None),
         };
         match response {
-            Ok(Some(response)) => {
-                let last = request.entries.last().map(|entry| entry.log_id);
-                let completeness = completeness(&response, last.as_ref());
-                Some(Ok((response.into_stream_result(request.prev_log_id, last), completeness)))
-            }
+            Ok(Some(response)) => Some(Ok(response)),
             Ok(None) => {
                 self.may_overlap = false;
                 self.offer(request);
@@ -557,9 +547,7 @@ where
                 TransportError("another leader has overwritten the log during replication".into());
             return Some(async move { Some(Err(unreachable(&error))) }.boxed());
         }
-        let prev = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let (target, known_logs) = (self.peer.target, self.peer.network.known_logs.clone());
+        let (target, prev, last) = (self.peer.target, request.prev_log_id, request.last_log_id());
         // openraft needs replies to its own heartbeats in order to accept entries. Read indexes and leases never count
         // this local reply.
         let is_replaced = self.peer.class == Class::Heartbeat
@@ -569,9 +557,13 @@ where
                     .network
                     .shares_heartbeats(LeaderToken::of(request.vote.leader_id), target));
         if is_replaced {
-            return Some(async move { Some(Ok((Ok(last), Completeness::Whole))) }.boxed());
+            return Some(async move { Some(Ok(Ok(last))) }.boxed());
         }
-        let timeout = self.peer.network.settings.append_timeout();
+        let timeout = match self.peer.class {
+            // openraft sends no heartbeat while the previous one is in flight.
+            Class::Heartbeat => self.peer.network.settings.heartbeat_interval,
+            _ => self.peer.network.settings.append_timeout(),
+        };
         let mut wire = Request::from(request);
         self.peer.thinning.thin_out(
             self.peer.network.transport.delta_source(),
@@ -597,45 +589,28 @@ where
             body,
             timeout,
         );
-        let reply = move |response: AppendEntriesResponse<TypeConfig>| {
-            if matches!(response, AppendEntriesResponse::Conflict) {
-                known_logs.forget(target);
-            }
-            let completeness = completeness(&response, last.as_ref());
-            (response.into_stream_result(prev, last), completeness)
-        };
         let replied = async move {
             match response.await {
                 Ok(Response::LacksDeltas) => None,
-                response => Some(response.and_then(into_append).map(reply)),
+                response => Some(response.and_then(|response| into_append(response, prev, last))),
             }
         };
         Some(replied.boxed())
     }
 }
 
-/// Whether the request's entries come from the sender's log as it was during its leadership.
+/// Whether the request's entries and commit index come from the sender's log as it was during its leadership.
 ///
 /// A deposed leader's log is truncated and overwritten while its streams may still read it. A truncated entry
 /// followed by the new entries would form a log that never existed, and a receiver that has not seen the
-/// newer vote would accept it.
+/// newer vote would accept it. With the successor's commit index, a receiver of an older version would apply
+/// entries that were never committed.
 fn is_of_one_leadership(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     let leaders = request.entries.iter().map(|entry| entry.log_id.leader_id);
     let vote = std::iter::once(request.vote.leader_id);
     let prev = request.prev_log_id.iter().map(|id| id.leader_id);
     prev.chain(leaders).chain(vote).is_sorted()
-}
-
-fn completeness(
-    response: &AppendEntriesResponse<TypeConfig>,
-    last: Option<&LogId>,
-) -> Completeness {
-    match response {
-        AppendEntriesResponse::PartialSuccess(taken) if taken.as_ref() != last => {
-            Completeness::Partial
-        }
-        _ => Completeness::Whole,
-    }
+        && request.leader_commit.is_none_or(|id| id.leader_id <= request.vote.leader_id)
 }
 
 #[cfg(test)]
@@ -710,17 +685,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_ends_instead_of_sending_entries_of_a_later_leader() {
-        let mut peer = peer(Arc::new(Down));
-        let option = RPCOption::new(Duration::from_secs(1));
-        let mut forged = request(5);
-        forged.vote.leader_id.term = 0;
-        let input = futures::stream::iter([forged]);
-        let mut replies =
-            peer.stream_append(input, option).await.expect("making the stream never fails");
-        let Some(Err(error)) = replies.next().await else { panic!("an error was expected") };
-        assert!(error.to_string().contains("another leader"), "{error}");
-        assert!(replies.next().await.is_none());
+    async fn a_stream_ends_instead_of_sending_entries_or_the_commit_index_of_a_later_leader() {
+        let (mut later_entry, mut later_commit) = (request(5), request(5));
+        later_entry.vote.leader_id.term = 0;
+        let leader_id = LeaderId { term: 2, node_id: replica(3) };
+        later_commit.leader_commit = Some(LogId { leader_id, index: 5 });
+        for stale in [later_entry, later_commit] {
+            let mut peer = peer(Arc::new(Down));
+            let option = RPCOption::new(Duration::from_secs(1));
+            let mut replies =
+                peer.stream_append(futures::stream::iter([stale]), option).await.unwrap();
+            let Some(Err(error)) = replies.next().await else { panic!("an error was expected") };
+            assert!(error.to_string().contains("another leader"), "{error}");
+            assert!(replies.next().await.is_none());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_heartbeat_times_out_after_one_interval() {
+        let mut peer = Peer { class: Class::Heartbeat, ..peer(Arc::new(Manual::default())) };
+        let (began, interval) = (Instant::now(), peer.network.settings.heartbeat_interval);
+        let input = futures::stream::iter([overlap::probe(&request(1), 0)]);
+        let mut replies = peer.stream_append(input, RPCOption::new(interval)).await.unwrap();
+        assert!(matches!(replies.next().await, Some(Err(RPCError::Timeout(_)))));
+        assert_eq!(began.elapsed().as_millis() / interval.as_millis(), 1);
     }
 
     struct Down;
@@ -783,7 +771,7 @@ mod tests {
             peer.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();
         let success = Response::Append(AppendReply::Success);
         for responses in [
-            [Response::LacksDeltas, Response::Append(AppendReply::Conflict)],
+            [Response::LacksDeltas, Response::Append(AppendReply::Conflict { hint: None })],
             [success.clone(), success],
         ] {
             assert!(futures::poll!(replies.next()).is_pending());

@@ -1,8 +1,9 @@
 //! Finds the entries of a request that the follower already has, so that they are not sent again.
 //!
-//! openraft searches for the end of a follower's log with full appends, and resends up to 15 entries before that end.
-//! After a broken connection it resends all that were unanswered. A *probe* is an append without entries: it succeeds
-//! if the follower has synced the entry that it names, and so all earlier ones.
+//! After a broken connection, openraft resends all entries that were unanswered. It also searches for the end of a log
+//! with full appends, if the follower missed its first append or runs an older version, whose conflicts carry no hint.
+//! A *probe* is an append without entries: it succeeds if the follower has synced the entry that it names, and so all
+//! earlier ones.
 //!
 //! ```text
 //!   request    prev │ 1 2 3 4 5 6 7 8      the follower's log ends at 5
@@ -15,14 +16,14 @@
 use futures::future::try_join_all;
 use openraft::RPCTypes;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 
 use crate::log::payload_len;
-use crate::replication::network::{Class, Peer, into_append};
+use crate::replication::network::{Class, Peer, Reply, into_append};
 use crate::types::TypeConfig;
 
 type Append = AppendEntriesRequest<TypeConfig>;
-type Response = AppendEntriesResponse<TypeConfig>;
+type Response = AppendResult<TypeConfig>;
 
 /// A request of at most this size is not worth a round trip for probes.
 const UNPROBED_BYTES_MAX: usize = 16 << 10;
@@ -34,21 +35,21 @@ pub(super) async fn trim(
     peer: &Peer,
     request: &mut Append,
 ) -> Result<Option<Response>, RPCError<TypeConfig>> {
-    if let Some(held) = peer.network.known_logs.count_held(peer.target, request) {
-        return Ok(remove_held(request, held));
+    if peer.network.known_logs.is_continued(peer.target, request) {
+        return Ok(None);
     }
     let bytes: usize = request.entries.iter().map(payload_len).sum();
     if bytes <= UNPROBED_BYTES_MAX || !begins_with_old_entry(request) {
         return Ok(None);
     }
     let response = send(peer, &probe(request, 0)).await?;
-    if !matches!(response, Response::Success) {
+    if response.is_err() {
         return Ok(Some(response));
     }
     let counts = part_ends(request, bytes / PARTS_MAX);
     let probes: Vec<_> = counts.iter().map(|count| send(peer, &probe(request, *count))).collect();
     let responses = try_join_all(probes).await?;
-    let last_held = responses.iter().rposition(|response| matches!(response, Response::Success));
+    let last_held = responses.iter().rposition(Result::is_ok);
     Ok(remove_held(request, last_held.map_or(0, |part| counts[part])))
 }
 
@@ -64,13 +65,11 @@ pub(super) fn probe(request: &Append, count: usize) -> Append {
 }
 
 /// Sends a probe at once.
-pub(super) fn send(
-    peer: &Peer,
-    probe: &Append,
-) -> impl Future<Output = Result<Response, RPCError<TypeConfig>>> + Send + use<> {
+pub(super) fn send(peer: &Peer, probe: &Append) -> impl Future<Output = Reply> + Send + use<> {
     let timeout = peer.network.settings.append_timeout();
     let response = peer.call(RPCTypes::AppendEntries, Class::Raft, &probe.into(), timeout);
-    async move { into_append(response.await?) }
+    let prev = probe.prev_log_id;
+    async move { into_append(response.await?, prev, prev) }
 }
 
 /// A follower rarely has an uncommitted entry of this leader, and a client waits for it.
@@ -98,7 +97,7 @@ fn part_ends(request: &Append, part_bytes_min: usize) -> Vec<usize> {
 /// Removes the first `count` entries. If those are all, returns the response instead.
 fn remove_held(request: &mut Append, count: usize) -> Option<Response> {
     if count == request.entries.len() {
-        return Some(Response::Success);
+        return Some(Ok(request.last_log_id()));
     }
     if let Some(last) = request.entries.drain(..count).next_back() {
         request.prev_log_id = Some(last.log_id);

@@ -19,7 +19,7 @@
 //!
 //! openraft has its own read index, which is not used for two reasons. It keeps one heartbeat in flight to
 //! each follower, so a read waits for the previous heartbeat before its own: that makes two round trips, and
-//! a lost heartbeat costs a whole interval. It also counts replies for requests that they do not acknowledge
+//! a lost heartbeat costs a whole interval. It also counts the replies that our network gives locally
 //! (see [`Acks`](crate::replication::acks::Acks)). It would miss offered entries, too.
 //!
 //! Source: Ongaro, *Consensus: Bridging Theory and Practice*, 6.4.

@@ -2,6 +2,7 @@
 //! unchanged.
 
 mod compressed;
+mod inside_log;
 mod threads;
 
 use std::sync::Arc;
