@@ -2,16 +2,19 @@
 //! transfers. The steps are those of docs/operating/cluster.md and docs/reference/releases.md.
 
 mod features;
+mod mixed;
+mod scans;
+mod watched;
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::{NodeId, RangeId};
 use latitude_testbed::Node;
+use latitude_tests::cli::Cli;
 use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::steady::Steady;
 use latitude_tests::{Fixture, eventually};
@@ -19,6 +22,8 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
+
+use self::watched::WatchedCommits;
 
 const KEYSPACE: &str = "steady";
 const RANGES: u32 = 8;
@@ -77,12 +82,18 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     let has_level_5 = old != "0.1.0";
     // From 0.3.0 on, `init` has enabled it.
     let has_level_6 = has_level_5 && old != "0.2.0";
+    let commits = match has_level_6 {
+        true => Some(WatchedCommits::new(&fixture).await?.repeat()),
+        false => None,
+    };
+    scans::prepare(&fixture).await?;
     install(binary()?.as_ref())?;
     restart(&fixture, &mut load, 0, false).await?;
     restart(&fixture, &mut load, 1, false).await?;
     if !has_level_5 {
         features::are_not_enabled(&fixture).await.context("while one old node remains")?;
     }
+    scans::are_not_enabled(&fixture).await.context("while one old node remains")?;
     versions_are(&fixture, [new, new, &old]).await?;
     ensure!(admin(first, "status --wait 2m", 0)?.contains("upgrade the older version"));
     ensure!(admin(first, "upgrade finish", NOT_ENABLED)?.contains("runs an older version"));
@@ -102,11 +113,16 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
         true => features::level_6_works(&fixture).await?,
         false => features::wait_for_level_6(&fixture).await?,
     }
+    scans::are_not_enabled(&fixture).await.context("before the upgrade is finished")?;
     admin(first, "upgrade finish", 0)?;
+    scans::work(&fixture).await?;
     ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
     // Restart again, now that every node is new, with stores that the new version has written.
     restart_in_turn(&fixture, &mut load).await?;
     features::are_stored(&fixture).await?;
+    if let Some(finish) = commits {
+        finish.await?;
+    }
     load.finish().await?;
     fixture.target().replicas_equal(KEYSPACE, TIMEOUT).await?;
     fixture.passed();
@@ -116,9 +132,8 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
 
 /// Runs `latitude admin` against a node, and checks the exit code.
 fn admin(at: &Node, line: &str, code: i32) -> Result<String> {
-    let mut command = Command::new(binary()?);
-    command.arg("admin").args(line.split(' ')).args(["--to", &at.address().to_string()]);
-    let ended = tokio::task::block_in_place(|| command.output())?;
+    let cli = Cli::new(&[at.address()], Path::new("."));
+    let ended = tokio::task::block_in_place(|| cli.run_blocking(&format!("admin {line}"), b""))?;
     let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
     ensure!(ended.status.code() == Some(code), "admin {line}: {}: {text}", ended.status);
     Ok(text)

@@ -6,15 +6,18 @@ use anyhow::{Context, Result, bail, ensure};
 use latitude_client::wire::{AlterKeyspaceRequest, CreateKeyspaceRequest, ValueType};
 use latitude_client::{Client, Commit, Edit, Event, Level, Reason, Scan, Transaction};
 use latitude_testbed::Node;
-use latitude_tests::fixture::{TIMEOUT, binary};
+use latitude_tests::cli::Cli;
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::{Fixture, eventually};
 use tokio::time::timeout;
+
+use crate::calls;
 
 const TTL: Duration = Duration::from_secs(3600);
 const TTL_MS: u64 = TTL.as_millis() as u64;
 
 /// A client that sends to this node whatever any replica can serve.
-fn client_at(node: &Node) -> Client {
+pub(super) fn client_at(node: &Node) -> Client {
     let seeds = [node.address().to_string()];
     Client::builder().seeds(seeds).region(node.region()).timeout(TIMEOUT).build()
 }
@@ -23,7 +26,10 @@ fn named(name: &str) -> CreateKeyspaceRequest {
     CreateKeyspaceRequest { name: name.into(), ..Default::default() }
 }
 
-fn ensure_not_enabled<T>(feature: &str, result: latitude_client::Result<T>) -> Result<()> {
+pub(super) fn ensure_not_enabled<T>(
+    feature: &str,
+    result: latitude_client::Result<T>,
+) -> Result<()> {
     match result {
         Err(error) if error.reason == Reason::NotEnabled && !error.may_have_applied() => Ok(()),
         Err(error) => bail!("{feature}: {error:?}"),
@@ -93,12 +99,9 @@ pub(super) async fn wait_for_level_6(fixture: &Fixture) -> Result<()> {
     ensure_not_enabled("an edit", sets.edit("k", Edit::new().set_add("x")).await)?;
     let file = fixture.dir().join("sets.jsonl");
     std::fs::write(&file, "{\"key\":\"k\",\"type\":\"set\",\"value\":[\"a\",\"b\"]}\n")?;
-    let (file, to) = (file.display().to_string(), fixture.cluster().node(0).address().to_string());
-    for words in [&["import", file.as_str()][..], &["set", "add", "k", "c", "d"][..]] {
-        let mut command = tokio::process::Command::new(binary()?);
-        let ended = command.args(words).args(["-k", "sets", "--to", to.as_str()]).output().await?;
-        ensure!(ended.status.success(), "{words:?}: {ended:?}");
-    }
+    let cli = Cli::new(&[fixture.cluster().node(0).address()], fixture.dir());
+    cli.ok("import sets.jsonl -k sets").await?;
+    cli.ok("set add k c d -k sets").await?;
     ensure!(sets.members("k").await?.value == ["a", "b", "c", "d"]);
     Ok(())
 }
@@ -108,6 +111,9 @@ pub(super) async fn level_6_works(fixture: &Fixture) -> Result<()> {
     let client = fixture.client("eu");
     let keys = client.keyspace("default");
     client.commit(Commit::new().on(&keys, Transaction::new().put("a", "1").put("z", "1"))).await?;
+    let address = fixture.cluster().node(0).address();
+    let node = calls::Node::new(latitude_tests::raw::Raw::to(address)?.channel());
+    ensure_not_enabled("a span", calls::execute(&node, "", calls::check_span("a", "b")).await)?;
     keys.touch("a", TTL).await?;
     Ok(())
 }
