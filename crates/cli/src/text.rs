@@ -5,9 +5,10 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+pub(crate) use latitude_http::notation::date;
 use latitude_types::{Error, Key, NodeId, RangeId, Reason, Timestamp, WriteTime};
+use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use time::{Duration, OffsetDateTime};
 
 /// Parses bytes from text or hexadecimal.
 pub(crate) fn bytes(text: &str, hex: bool) -> Result<Bytes, Error> {
@@ -68,15 +69,6 @@ pub(crate) fn parse_context(text: &str) -> Result<Bytes, String> {
     BASE64.decode(text).map(Bytes::from).map_err(|error| {
         format!("{text:?} is not a valid context ({error}): copy it from the output of `get`")
     })
-}
-
-/// Formats a Unix time as RFC 3339 in UTC: `2024-01-01T00:00:00.070Z`.
-pub(crate) fn date(unix_ms: u64) -> String {
-    let since_epoch = Duration::milliseconds(unix_ms.try_into().unwrap_or(i64::MAX));
-    let utc = OffsetDateTime::UNIX_EPOCH.saturating_add(since_epoch);
-    let (year, month, day) = (utc.year(), u8::from(utc.month()), utc.day());
-    let (hour, minute, second, ms) = utc.to_hms_milli();
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
 /// Like [`parse_unix_ms`], limited to the years 1970 to 9999.

@@ -8,22 +8,12 @@ use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1::{self, number, typed_value::Value};
 use latitude_types::{Timestamp, WriteTime};
 use serde_json::{Value as Json, json};
-use time::{Duration, OffsetDateTime};
+
+pub(crate) use crate::notation::{date, object};
+use crate::notation::{element, field};
 
 /// JavaScript reads integers exactly up to this size.
 const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
-
-/// An object of byte strings. One that is not UTF-8 gets the suffix `_base64`.
-pub(crate) fn object(fields: &[(&str, Option<&Bytes>)]) -> Json {
-    let mut object = json!({});
-    for (name, bytes) in fields.iter().filter_map(|(name, bytes)| Some((*name, (*bytes)?))) {
-        match str::from_utf8(bytes) {
-            Ok(text) => object[name] = text.into(),
-            Err(_) => object[format!("{name}_base64")] = STANDARD.encode(bytes).into(),
-        }
-    }
-    object
-}
 
 /// Adds a field, if it has a value.
 pub(crate) fn with(mut object: Json, name: &str, value: Option<impl Into<Json>>) -> Json {
@@ -81,12 +71,6 @@ pub(crate) fn entry(
 }
 
 fn typed_value(value: &Value) -> (&'static str, Json) {
-    let element = |bytes: &Bytes| match str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
-    };
-    let field =
-        |pair: &v1::Field| object(&[("field", Some(&pair.field)), ("value", Some(&pair.value))]);
     let sibling = |sibling: &v1::Sibling| {
         with_version(object(&[("value", Some(&sibling.value))]), sibling.version.as_ref())
     };
@@ -94,7 +78,9 @@ fn typed_value(value: &Value) -> (&'static str, Json) {
         Value::Counter(sum) => ("counter", json!(sum)),
         Value::Flag(is_on) => ("flag", json!(is_on)),
         Value::Set(set) => ("set", set.elements.iter().map(element).collect()),
-        Value::Map(map) => ("map", map.fields.iter().map(field).collect()),
+        Value::Map(map) => {
+            ("map", map.fields.iter().map(|pair| field(&pair.field, &pair.value)).collect())
+        }
         Value::Siblings(all) => ("siblings", all.siblings.iter().map(sibling).collect()),
     }
 }
@@ -140,7 +126,8 @@ fn number(wire: Option<&v1::Number>) -> Option<Json> {
     })
 }
 
-pub(crate) fn receipt(receipt: &v1::Receipt) -> Json {
+/// The JSON of the header `Latitude-Receipt`.
+pub fn receipt(receipt: &v1::Receipt) -> Json {
     let mut json = json!({
         "level_asked": word(receipt.level_asked().as_str_name()),
         "level_given": word(receipt.level_given().as_str_name()),
@@ -149,6 +136,7 @@ pub(crate) fn receipt(receipt: &v1::Receipt) -> Json {
         "role": word(receipt.role().as_str_name()),
         "range": receipt.range_id,
         "epoch": receipt.range_epoch,
+        "keyspace": receipt.keyspace_id,
     });
     if !receipt.fallback_reason.is_empty() {
         json["fallback"] = json!(receipt.fallback_reason);
@@ -167,20 +155,29 @@ pub(crate) fn receipt(receipt: &v1::Receipt) -> Json {
         json["not_closed"] = receipt.not_closed.into();
         json["server_us"] = receipt.server_us.into();
     }
+    if receipt.closed != 0 {
+        json["closed"] = timestamp(receipt.closed).into();
+    }
+    if !receipt.unfolded.is_empty() {
+        json["unfolded"] = receipt.unfolded.iter().map(unfolded).collect();
+    }
+    if !receipt.capped.is_empty() {
+        json["capped"] = receipt.capped.iter().map(capped).collect();
+    }
     let log = receipt.log.as_ref().map(|log| json!({ "term": log.term, "index": log.index }));
     let json = with(with(json, "log", log), "staleness_ms", receipt.staleness_ms);
     with_version(json, receipt.version.as_ref())
 }
 
+fn unfolded(origin: &v1::Unfolded) -> Json {
+    json!({ "node": origin.node, "count": origin.count, "highest": timestamp(origin.highest) })
+}
+
+fn capped(origin: &v1::Capped) -> Json {
+    json!({ "node": origin.node, "last": timestamp(origin.last) })
+}
+
 /// `PROOF_READ_INDEX` becomes `read index`.
 fn word(constant: &str) -> String {
     constant.split_once('_').map_or(constant, |(_, rest)| rest).to_lowercase().replace('_', " ")
-}
-
-/// RFC 3339 in UTC.
-pub(crate) fn date(unix_ms: u64) -> String {
-    let since_epoch = Duration::milliseconds(unix_ms.try_into().unwrap_or(i64::MAX));
-    let utc = OffsetDateTime::UNIX_EPOCH.saturating_add(since_epoch);
-    let (hour, minute, second, ms) = utc.to_hms_milli();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", utc.date())
 }

@@ -73,6 +73,12 @@ pub fn full_receipt<T>(answer: &Answer<T>) -> (String, Json) {
         // JSON has the unit in the key, and text has it after the number.
         let label = name.trim_end_matches("_us").trim_end_matches("_ms").replace('_', " ");
         block += &format!("{label:<15} {text}\n");
+        // These fields repeat for each origin, and their own key has only the last one.
+        if matches!(name, "unfolded" | "capped")
+            && let Json::Array(all) = object.entry(format!("{name}_all")).or_insert(json!([]))
+        {
+            all.push(json.clone());
+        }
         object.insert(name.to_string(), json);
     }
     block.truncate(block.trim_end().len());
@@ -196,13 +202,15 @@ fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
     fields
 }
 
-fn yes_or_no(yes: bool) -> String {
+pub(crate) fn yes_or_no(yes: bool) -> String {
     if yes { "yes" } else { "no" }.to_string()
 }
 
 #[cfg(test)]
 mod tests {
     use latitude_client::{Duplicate, Proof, Role};
+    use latitude_rpc::pb::v1;
+    use latitude_rpc::{FromWire, ToWire};
     use latitude_types::{Epoch, KeyspaceId, Level, NodeId, RangeId, Timestamp};
 
     use super::*;
@@ -297,6 +305,51 @@ latency         90.500 ms"
         assert_eq!(json["durable_on"], json!([1, 2]));
         assert_eq!(json["latency_us"], 90_500);
         assert_eq!(json["log"], json!({ "term": 3, "index": 77 }));
+    }
+
+    #[test]
+    fn http_shows_the_same_server_fields() {
+        // Without defaults, so that a new field must be added here.
+        let wire = v1::Receipt {
+            level_asked: v1::Level::Strict.into(),
+            level_given: v1::Level::Causal.into(),
+            node: 2,
+            region: "eu".into(),
+            role: v1::Role::Follower.into(),
+            range_id: 7,
+            range_epoch: 3,
+            keyspace_id: 16,
+            version: Some(version().to_wire()),
+            log: Some(v1::LogPosition { term: 4, index: 77 }),
+            as_of: 70,
+            proof: v1::Proof::ClosedTime.into(),
+            duplicate: v1::Duplicate::Yes.into(),
+            durable_on: vec![1, 2],
+            retry_safe: true,
+            staleness_ms: Some(5),
+            covers_session: true,
+            not_closed: true,
+            server_us: 1_250,
+            fallback_reason: "NO_QUORUM".into(),
+            closed: 80,
+            unfolded: [1, 3].map(|node| v1::Unfolded { node, count: 6, highest: 90 }).into(),
+            capped: [4, 5].map(|node| v1::Capped { node, last: 60 }).into(),
+            superseded: true,
+            changed: 50,
+        };
+        let http = latitude_http::receipt(&wire);
+        let (_, mut cli) =
+            full_receipt(&Answer { receipt: Receipt::from_wire(wire).ok(), ..answer() });
+        let fields = cli.as_object_mut().unwrap();
+        for name in ["as_of_utc", "token", "attempts", "latency_us"] {
+            fields.remove(name).unwrap();
+        }
+        for name in ["unfolded", "capped"] {
+            let all = fields.remove(&format!("{name}_all")).unwrap();
+            assert_eq!(fields[name], all[1]);
+            fields[name] = all;
+        }
+        assert_eq!(cli, http);
     }
 
     #[test]

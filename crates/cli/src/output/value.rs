@@ -14,6 +14,8 @@
 
 use bytes::Bytes;
 use latitude_client::{Held, TypedValue, Value};
+pub(crate) use latitude_http::notation::put_bytes;
+use latitude_http::notation::{element, field};
 use latitude_types::WriteTime;
 use serde_json::{Map, Value as Json, json};
 
@@ -122,7 +124,7 @@ pub(crate) fn value_json(form: KeyForm, key: &[u8], held: &Held) -> Json {
         TypedValue::Counter(sum) => json!(sum),
         TypedValue::Flag(on) => json!(on),
         TypedValue::Set(elements) => elements.iter().map(element).collect(),
-        TypedValue::Map(fields) => fields.iter().map(field).collect(),
+        TypedValue::Map(fields) => fields.iter().map(|(name, value)| field(name, value)).collect(),
         TypedValue::Siblings(siblings) => {
             object.insert("context".to_string(), json!(to_base64(&siblings.context)));
             let sibling = |sibling: &latitude_client::Sibling| {
@@ -139,28 +141,6 @@ pub(crate) fn value_json(form: KeyForm, key: &[u8], held: &Held) -> Json {
         object.insert("version".to_string(), json!(version.to_string()));
     }
     Json::Object(object)
-}
-
-/// A list element as JSON: a string, or an object with `base64` if it is not UTF-8.
-fn element(bytes: &Bytes) -> Json {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({ "base64": to_base64(bytes) }),
-    }
-}
-
-fn field((field, value): &(Bytes, Bytes)) -> Json {
-    let mut object = Map::new();
-    put_bytes(&mut object, "field", field);
-    put_bytes(&mut object, "value", value);
-    Json::Object(object)
-}
-
-pub(crate) fn put_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => object.insert(name.to_string(), json!(text)),
-        Err(_) => object.insert(format!("{name}_base64"), json!(to_base64(bytes))),
-    };
 }
 
 #[cfg(test)]

@@ -14,12 +14,11 @@
 
 use std::borrow::Cow;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use latitude_client::TypedValue;
+use latitude_http::notation;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 
 use super::RowError;
 use super::object::{Object, compact, parse, text_of};
@@ -149,19 +148,12 @@ impl Value {
             Self::Register(value) => json!(String::from_utf8_lossy(value)),
             Self::Counter(sum) => json!(sum),
             Self::Flag(on) => json!(on),
-            Self::Set(elements) => elements
-                .iter()
-                .map(|element| match std::str::from_utf8(element) {
-                    Ok(text) => json!(text),
-                    Err(_) => json!({ "base64": BASE64.encode(element) }),
-                })
-                .collect(),
-            Self::Map(fields) => fields
-                .iter()
-                .map(|(field, value)| object([("field", field), ("value", value)]))
-                .collect(),
+            Self::Set(elements) => elements.iter().map(notation::element).collect(),
+            Self::Map(fields) => {
+                fields.iter().map(|(name, value)| notation::field(name, value)).collect()
+            }
             Self::Siblings(values) => {
-                values.iter().map(|value| object([("value", value)])).collect()
+                values.iter().map(|value| notation::object(&[("value", Some(value))])).collect()
             }
         }
     }
@@ -259,16 +251,4 @@ fn sibling(json: &RawValue) -> Result<Bytes, RowError> {
 fn field(json: &RawValue) -> Result<(Bytes, Bytes), RowError> {
     let object = Object::parse(json.get())?;
     Ok((object.bytes("field")?, object.bytes("value")?))
-}
-
-/// Builds an object of byte strings. A field that is not UTF-8 gets the suffix `_base64`.
-fn object<const N: usize>(fields: [(&str, &Bytes); N]) -> Json {
-    let mut object = Map::new();
-    for (name, bytes) in fields {
-        match std::str::from_utf8(bytes) {
-            Ok(text) => object.insert(name.to_string(), json!(text)),
-            Err(_) => object.insert(format!("{name}_base64"), json!(BASE64.encode(bytes))),
-        };
-    }
-    Json::Object(object)
 }
