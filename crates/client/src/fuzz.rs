@@ -125,7 +125,7 @@ fn continuations_of_scans() {
             return false;
         }
         [&forward, &reverse].into_iter().all(|scan| {
-            let next = scan.after(&whole, result.resume.clone());
+            let next = scan.rest_after(&whole, result.resume.clone());
             match next.as_ref().map(|next| next.as_ref().map(Scan::target)) {
                 Ok(Some(Target::At(start))) => assert!(start >= "b"),
                 Ok(Some(Target::Below { end, .. })) => assert!(end.is_some_and(|end| end <= "m")),
@@ -234,6 +234,15 @@ fn urls() {
         let Ok(url) = String::from_utf8_lossy(bytes).parse::<crate::Url>() else { return false };
         let again: crate::Url = format!("latitude://{}", url.seeds.join(",")).parse().unwrap();
         assert_eq!(again.seeds, url.seeds);
+        true
+    });
+}
+
+#[test]
+fn built_keys() {
+    fuzz(["acme/~b42/", "a~2Fb~7E//~Y57/", "~t18446744073709551615/"], |bytes| {
+        let Ok(parts) = crate::parse_key(bytes) else { return false };
+        assert_eq!(crate::build_key(parts).as_bytes(), bytes);
         true
     });
 }

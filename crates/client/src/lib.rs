@@ -57,6 +57,7 @@
 mod api;
 #[cfg(test)]
 mod fuzz;
+mod key_parts;
 mod model;
 mod net;
 mod recipes;
@@ -73,6 +74,7 @@ pub use api::scan::{Page, Scan};
 pub use api::transaction::{TransactOutcome, Transaction};
 pub use api::url::Url;
 pub use api::watch::{Changes, Event, Position, Watch, WatchBuilder};
+pub use key_parts::{KeyPart, build_key, parse_key};
 pub use latitude_rpc::Credentials;
 pub use latitude_rpc::net::{Net, Tcp};
 /// The protobuf messages that [`Admin`] accepts and returns.

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use latitude_client::wire::command::Operation as Wire;
 use latitude_client::{
-    Error, Level, Operation, Reason, Scan, Timestamp, TransactOutcome, Transaction, wire,
+    Error, Level, Operation, Reason, Scan, Timestamp, TransactOutcome, Transaction, Tx, wire,
 };
 
 use crate::support::{Act, Cluster, NODES, address};
@@ -48,7 +48,7 @@ async fn bad_arguments_are_rejected_before_anything_is_sent() {
     assert_rejected(keys.get_many(["a", ""]).await, Reason::KeyEmpty);
     assert_rejected(keys.get_many(std::iter::repeat("k")).await, Reason::BatchTooLarge);
 
-    let large = (0..129).fold(Transaction::new(), |all, n| all.if_absent(n.to_string()));
+    let large = (0..1025).fold(Transaction::new(), |all, n| all.if_absent(n.to_string()));
     for (transaction, reason) in [
         (large, Reason::BatchTooLarge),
         (Transaction::new(), Reason::ArgumentInvalid),
@@ -88,6 +88,33 @@ async fn an_old_node_receives_none_of_the_new_requests() {
     client.admin().create_keyspace(Default::default()).await.unwrap();
     keys.put("k", "v").await.unwrap();
     assert_eq!(keys.get_entry("k").await.unwrap().value.unwrap().expiry, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_scan_runs_unprotected_at_an_old_node() {
+    let cluster = Cluster::start().await;
+    NODES.into_iter().for_each(|node| cluster.set_feature_level(node, 6));
+    let keys = &cluster.client().keyspace("default").with_level(Level::Strict);
+    assert!(!keys.scan_entries(Scan::all()).await.unwrap().value.snapshot);
+    assert_rejected(keys.scan(Scan::all().snapshot()).await, Reason::NotEnabled);
+    let book = |tx: Tx| async move {
+        tx.scan(keys, Scan::all()).await?;
+        tx.put(keys, "k", "v");
+        Ok(())
+    };
+    assert_rejected(keys.transaction(book).await, Reason::NotEnabled);
+
+    // A newer node may serve the scan, and an older one get the commit.
+    let add_mark = Act::Change(|reply| {
+        if let Some(wire::reply::Result::Scan(page)) = &mut reply.result {
+            page.marks.push(wire::SpanMark::default());
+        }
+    });
+    cluster.set_default(1, add_mark);
+    assert_rejected(keys.transaction(book).await, Reason::NotEnabled);
+    assert!(
+        cluster.seen().iter().all(|seen| matches!(seen.command.operation, Some(Wire::Scan(_))))
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,12 +23,13 @@ mod names;
 pub mod net;
 mod operation;
 mod rate;
+mod scan;
 mod status;
 
 pub use commands::{COMMANDS_MAX, Commands};
 pub use convert::{FromWire, ToWire};
 pub use credentials::Credentials;
-pub use keys::KEYS_MAX;
+pub use keys::{ITEMS_MAX, KEYS_MAX};
 pub use names::NAMES_MAX;
 pub use operation::{OperationClass, WireTraits};
 pub use status::{error_from_status, error_to_pb, status_from_error};

@@ -80,6 +80,8 @@ pub struct Aggregate {
     pub max: Option<Number>,
     /// The keys with the highest numbers, highest first. Equal numbers are in key order.
     pub top: Vec<(Vec<u8>, Number)>,
+    /// Whether the rows are known to be those of one moment. A merge clears it.
+    pub snapshot: bool,
 }
 
 impl Aggregate {
@@ -110,6 +112,7 @@ impl Aggregate {
         self.min = self.min.into_iter().chain(other.min).min_by(|a, b| a.compare(*b));
         self.max = self.max.into_iter().chain(other.max).max_by(|a, b| a.compare(*b));
         self.top.extend(other.top);
+        self.snapshot = false;
     }
 
     /// Sorts [`Aggregate::top`], and keeps its first keys.

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use futures::StreamExt;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Aggregate, Error, Reason, Result};
+use latitude_types::{Aggregate, Error, Level, Reason, Result};
 use tokio::time::Instant;
 
 use crate::api::keyspace::{Keyspace, receipt};
-use crate::api::scan::Scan;
+use crate::api::scan::{PartKind, Scan, empty_report};
 use crate::api::warnings::{filter_report, log_once};
 use crate::model::answer::{Answer, unexpected_reply};
 use crate::model::receipt::Receipt;
@@ -75,6 +75,14 @@ struct Gathered {
 }
 
 impl Gathered {
+    /// Lists the keys of a failed read as missing, unless the error is permanent.
+    fn of_failure(unread: &Scan, error: Error) -> Result<Self> {
+        if !error.is_retryable() && error.reason != Reason::DeadlineExceeded {
+            return Err(error);
+        }
+        Ok(Self { missing: vec![missing(unread, error)], ..Self::default() })
+    }
+
     fn merge(&mut self, other: Self, reduce: &Reduce) -> Result<()> {
         self.aggregate.try_merge(other.aggregate)?;
         self.aggregate.keep_top(reduce.0.top as usize);
@@ -96,8 +104,9 @@ impl Keyspace {
 
     /// Aggregates the rows of a scan on the nodes. The scan's limit has no effect.
     ///
-    /// Each page of rows is a read at the handle's level, with the handle's timeout. Each key counts at most once,
-    /// but the whole is not a snapshot. If a range cannot be read, the error names its keys.
+    /// Each page of rows is a read at the handle's level, with the handle's timeout. Each key counts at most once.
+    /// [`Aggregate::snapshot`] reports whether the whole is a snapshot, and [`Scan::snapshot`] requires it. If a range
+    /// cannot be read, the error names its keys.
     ///
     /// ```no_run
     /// # async fn example(shop: latitude_client::Keyspace) -> latitude_client::Result<()> {
@@ -129,17 +138,20 @@ impl Keyspace {
     ) -> Result<Answer<(Aggregate, Vec<Missing>)>> {
         self.check()?;
         let (started, keyspace, seen) = (Instant::now(), self.clone().pinned(), Session::new());
-        let pieces = scan.by_range(&keyspace).await?;
+        let Some(scan) = scan.narrowed()? else {
+            return Ok(Answer::without_request((empty_report(), Vec::new())));
+        };
+        let (mut all, pieces) =
+            Box::pin(keyspace.try_one_page(scan.forward(), reduce, &seen)).await?;
         let pieces =
             futures::stream::iter(pieces).map(|piece| keyspace.reduce(piece, reduce, &seen));
-        let (mut pieces, mut all) =
-            (pieces.buffer_unordered(self.ranges_at_once()), Gathered::default());
-        while let Some(piece) = pieces.next().await {
-            let piece = piece?;
-            if let Some(missing) = piece.missing.first().filter(|_| !is_partial) {
+        let mut pieces = pieces.buffer_unordered(self.ranges_at_once());
+        loop {
+            if let Some(missing) = all.missing.first().filter(|_| !is_partial) {
                 return Err(missing.error.clone());
             }
-            all.merge(piece, reduce)?;
+            let Some(piece) = pieces.next().await else { break };
+            all.merge(piece?, reduce)?;
         }
         self.options().session.iter().try_for_each(|session| session.join(&seen))?;
         all.missing.sort_by(|a, b| a.start.cmp(&b.start));
@@ -162,40 +174,75 @@ impl Keyspace {
         }
     }
 
-    /// Reads the pages of a scan one after another. Each starts from the handle's session, and is added to `seen`.
+    /// Requests the whole span in one page, if that page can be a snapshot. Also returns the unread keys, by range.
+    async fn try_one_page(
+        &self,
+        scan: Scan,
+        reduce: &Reduce,
+        seen: &Session,
+    ) -> Result<(Gathered, Vec<Scan>)> {
+        if scan.is_snapshot() {
+            let (whole, _) = self.reduce_page(&scan, PartKind::Snapshot, reduce, seen).await?;
+            return Ok((whole, Vec::new()));
+        }
+        let mut pieces = scan.clone().by_range(self).await?;
+        if pieces.len() > 1 {
+            let default_level =
+                scan.first_route(self).await.ok().and_then(|route| route.default_level);
+            if self.options().level.or(default_level) != Some(Level::Strict) {
+                return Ok((Gathered::default(), pieces));
+            }
+        }
+        match self.reduce_page(&scan, PartKind::Full, reduce, seen).await {
+            Ok((whole, None)) => Ok((whole, Vec::new())),
+            Ok((first, Some(rest))) => Ok((first, rest.by_range(self).await?)),
+            // A later range that is unavailable only ends the page, so the error belongs to the first.
+            Err(error) => Ok((Gathered::of_failure(&pieces.remove(0), error)?, pieces)),
+        }
+    }
+
+    /// Reads the pages of a scan one after another.
     async fn reduce(&self, scan: Scan, reduce: &Reduce, seen: &Session) -> Result<Gathered> {
         let (mut gathered, mut next) = (Gathered::default(), Some(scan));
         while let Some(rest) = next {
-            let (own, session) = (self.options().session.as_ref(), Session::new());
-            own.iter().try_for_each(|own| session.join(own))?;
-            let (keyspace, started) = (self.clone().with_session(session.clone()), Instant::now());
-            let page = rest.read_part(&keyspace, usize::MAX, Some(&reduce.0), started).await;
-            let (served, page, following) = match page {
-                Ok(page) => page,
-                Err(error) if error.is_retryable() || error.reason == Reason::DeadlineExceeded => {
-                    gathered.missing.push(missing(&rest, error));
-                    break;
-                }
-                Err(error) => {
-                    if let (Some(own), Reason::TokenForeign) = (own, error.reason) {
-                        own.refused(&own.to_send(), &error);
-                    }
-                    return Err(error);
-                }
-            };
-            seen.join(&session)?;
-            let report = filter_report(&page);
+            let (page, following) =
+                match self.reduce_page(&rest, PartKind::Ordinary, reduce, seen).await {
+                    Ok(read) => read,
+                    Err(error) => (Gathered::of_failure(&rest, error)?, None),
+                };
+            gathered.merge(page, reduce)?;
             next = following;
-            let aggregate = page.aggregate.filter(|_| next.as_ref() != Some(&rest));
-            let mut aggregate = Aggregate::from_wire(
-                aggregate.ok_or_else(|| unexpected_reply("aggregate", false))?,
-            )?;
-            aggregate.merge(report);
-            let (receipt, attempts) = (receipt(served.reply.receipt), served.attempts);
-            gathered
-                .merge(Gathered { aggregate, missing: Vec::new(), receipt, attempts }, reduce)?;
         }
         Ok(gathered)
+    }
+
+    /// Reads one page, and returns the rest of the scan. It starts from the handle's session, and is added to `seen`.
+    async fn reduce_page(
+        &self,
+        scan: &Scan,
+        kind: PartKind,
+        reduce: &Reduce,
+        seen: &Session,
+    ) -> Result<(Gathered, Option<Scan>)> {
+        let (own, session) = (self.options().session.as_ref(), Session::new());
+        own.iter().try_for_each(|own| session.join(own))?;
+        let (keyspace, started) = (self.clone().with_session(session.clone()), Instant::now());
+        let read = scan.read_part(&keyspace, kind, usize::MAX, Some(&reduce.0), started).await;
+        let (served, page, rest) = read.inspect_err(|error| {
+            if let (Some(own), Reason::TokenForeign) = (own, error.reason) {
+                own.refused(&own.to_send(), error);
+            }
+        })?;
+        seen.join(&session)?;
+        let report = filter_report(&page);
+        let aggregate = page.aggregate.filter(|_| rest.as_ref() != Some(scan));
+        let mut aggregate =
+            Aggregate::from_wire(aggregate.ok_or_else(|| unexpected_reply("aggregate", false))?)?;
+        aggregate.merge(report);
+        aggregate.keep_top(reduce.0.top as usize);
+        aggregate.snapshot = page.snapshot;
+        let (receipt, attempts) = (receipt(served.reply.receipt), served.attempts);
+        Ok((Gathered { aggregate, missing: Vec::new(), receipt, attempts }, rest))
     }
 }
 

@@ -7,6 +7,7 @@ use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
 use latitude_rpc::pb::v1::commit_result::Failed;
+use latitude_rpc::pb::v1::condition::Expected;
 use latitude_types::{Error, Reason, Result, WriteTime};
 use tokio::time::{Instant, sleep_until};
 
@@ -22,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Conditions and writes on any keys in any keyspaces. Run it with [`Client::commit`].
 ///
-/// It has at most 128 conditions and writes together, and at most one write for each key.
+/// It has at most 1,024 conditions and writes together, and at most one write for each key.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct Commit {
@@ -99,6 +100,15 @@ impl Commit {
         if let Err(error) = self.add_part(keyspace, part) {
             self.invalid.get_or_insert(error);
         }
+        self
+    }
+
+    /// Requires that no key of a span has changed since the scan that returned the mark.
+    pub(crate) fn if_span_unchanged(mut self, keyspace: &str, mark: v1::SpanMark) -> Self {
+        let (keyspace, keyspace_id) = (keyspace.to_string(), mark.keyspace_id);
+        let condition =
+            Some(v1::Condition { key: Bytes::new(), expected: Some(Expected::Span(mark)) });
+        self.wire.conditions.push(v1::CommitCondition { keyspace, condition, keyspace_id });
         self
     }
 

@@ -1,7 +1,5 @@
 //! The reads that return entries.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
@@ -28,12 +26,14 @@ pub struct EntryPage {
     pub incomparable: u64,
     /// Likely mistakes in the filter.
     pub warnings: Vec<String>,
+    /// Whether the entries of this page are known to be those of one moment. The next page has another moment.
+    pub snapshot: bool,
 }
 
 impl EntryPage {
     fn new(entries: Vec<Entry>, next: Option<Scan>, report: Aggregate) -> Self {
-        let Aggregate { skipped, incomparable, warnings, .. } = report;
-        Self { entries, next, skipped, incomparable, warnings }
+        let Aggregate { skipped, incomparable, warnings, snapshot, .. } = report;
+        Self { entries, next, skipped, incomparable, warnings, snapshot }
     }
 }
 
@@ -67,7 +67,7 @@ impl Keyspace {
         })
     }
 
-    /// Like [`Keyspace::scan`], but also returns the expiry of each key.
+    /// Like [`Keyspace::scan`], but also returns the expiry of each key, and whether the page is a snapshot.
     pub async fn scan_entries(&self, scan: Scan) -> Result<Answer<EntryPage>> {
         if let Some(hit) = scan.read_cached(self) {
             return Ok(
@@ -112,14 +112,7 @@ impl Keyspace {
 
     async fn read_many(&self, keys: &[Bytes]) -> Result<Answer<Vec<KeyState>>> {
         let Some(first) = keys.first() else {
-            let (value, token) = (Vec::new(), Bytes::new());
-            return Ok(Answer {
-                value,
-                receipt: None,
-                token,
-                attempts: 0,
-                latency: Duration::ZERO,
-            });
+            return Ok(Answer::without_request(Vec::new()));
         };
         let get = |_: &_| Wire::GetMany(v1::GetMany { keys: keys.to_vec() });
         let answer = self.send(&Call::read("read of several keys", self, first, &get)).await?;

@@ -329,7 +329,10 @@ impl Keyspace {
 
     /// Reads one page of keys in order, across range boundaries. [`Page::next`] continues the scan.
     ///
-    /// A page is not a snapshot: its ranges are read one after another. The receipt names the node and range
+    /// A strict page of up to 1 MiB is normally a snapshot. [`Keyspace::scan_entries`] reports whether it is, and
+    /// [`Scan::snapshot`] requires it. Otherwise its ranges are read one after another.
+    ///
+    /// The receipt names the node and range
     /// of the last read, and the guarantees that hold for the whole page. If the keyspace is dropped during a
     /// scan or between its pages, the scan fails.
     pub async fn scan(&self, scan: Scan) -> Result<Answer<Page>> {

@@ -23,19 +23,37 @@ use crate::net::routes::{Route, Target};
 const LIMIT_DEFAULT: usize = 1000;
 /// The maximum number of rows in one reply.
 const PART_ROWS_MAX: usize = 10_000;
+/// The maximum size of one reply's keys and values.
+const PART_BYTES_MAX: u32 = 8 << 20;
 
 /// The span and options of a scan. Run it with [`Keyspace::scan`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scan {
     start: Bytes,
     end: Option<Bytes>,
-    limit: usize,
+    /// Becomes a bound when the scan starts, because only then is the direction known.
+    after: Option<Bytes>,
+    limit: Option<usize>,
     page_bytes: usize,
     reverse: bool,
     keys_only: bool,
     filter: Vec<String>,
     timeout_per_request: bool,
+    snapshot: bool,
     origin: Origin,
+}
+
+/// The kind of reply that one request of a scan needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PartKind {
+    /// It may end at the bound of any range.
+    Ordinary,
+    /// At strict, it crosses ranges as a snapshot if the node can assemble one.
+    Full,
+    /// It has all requested rows as a snapshot, or fails.
+    Snapshot,
+    /// An ordinary one with marks, for the conditions of a transaction.
+    Marked,
 }
 
 /// The name and id of the keyspace that earlier pages came from, if there were any.
@@ -73,20 +91,40 @@ impl Scan {
         Self {
             start: Bytes::copy_from_slice(span.start()),
             end: span.end().map(Bytes::copy_from_slice),
-            limit: LIMIT_DEFAULT,
+            after: None,
+            limit: None,
             page_bytes: usize::MAX,
             reverse: false,
             keys_only: false,
             filter: Vec::new(),
             timeout_per_request: false,
+            snapshot: false,
             origin: Origin::default(),
         }
     }
 
-    /// Sets the maximum number of rows in a page. The default is 1000, and the minimum is 1.
+    /// Sets the maximum number of rows in a page. The minimum is 1. The default is 1000, but all rows for a
+    /// [snapshot](Scan::snapshot) and in a [transaction](crate::Tx::scan).
     #[must_use]
     pub fn limit(self, rows: usize) -> Self {
-        Self { limit: rows.max(1), ..self }
+        Self { limit: Some(rows.max(1)), ..self }
+    }
+
+    /// Continues behind a key: with greater keys, or in a reverse scan with smaller ones. The key need not exist.
+    /// An empty one has no effect, so it can stand for the first page.
+    #[must_use]
+    pub fn after(self, key: impl AsRef<[u8]>) -> Self {
+        Self {
+            after: Some(Bytes::copy_from_slice(key.as_ref())).filter(|key| !key.is_empty()),
+            ..self
+        }
+    }
+
+    /// Reads the whole span, or its first [`Scan::limit`] rows, as they were at one moment. It needs the level strict
+    /// or sequential. Beyond 10,000 rows or 8 MiB, the scan fails with [`Reason::BatchTooLarge`].
+    #[must_use]
+    pub fn snapshot(self) -> Self {
+        Self { snapshot: true, ..self }
     }
 
     /// Ends a page once its keys and values reach this size. By default there is no limit.
@@ -135,7 +173,42 @@ impl Scan {
         (self.start.clone(), self.end.clone())
     }
 
-    fn key_span(&self) -> Result<KeySpan> {
+    pub(crate) fn row_limit(&self) -> Option<usize> {
+        self.limit
+    }
+
+    pub(crate) fn is_reverse(&self) -> bool {
+        self.reverse
+    }
+
+    pub(crate) fn has_values(&self) -> bool {
+        !self.keys_only
+    }
+
+    pub(crate) fn has_filter(&self) -> bool {
+        !self.filter.is_empty()
+    }
+
+    pub(crate) fn is_snapshot(&self) -> bool {
+        self.snapshot
+    }
+
+    pub(crate) fn forward(self) -> Self {
+        Self { reverse: false, ..self }
+    }
+
+    /// Checks the span, and removes its keys up to [`Scan::after`]. `None`: no key is left.
+    pub(crate) fn narrowed(mut self) -> Result<Option<Self>> {
+        self.key_span()?;
+        let Some(key) = self.after.take() else { return Ok(Some(self)) };
+        match self.reverse {
+            true => self.end = self.end.into_iter().chain([key]).min(),
+            false => self.start = self.start.max(successor(&key)),
+        }
+        Ok(self.key_span().is_ok().then_some(self))
+    }
+
+    pub(crate) fn key_span(&self) -> Result<KeySpan> {
         let span = KeySpan::new(&self.start, self.end.as_deref());
         span.ok_or_else(|| empty_span(&self.start, self.end.as_deref().unwrap_or_default()))
     }
@@ -149,7 +222,7 @@ impl Scan {
     /// Divides the keys into a forward scan for each range. After a failed lookup, the last scan has all the rest.
     pub(crate) async fn by_range(self, keyspace: &Keyspace) -> Result<Vec<Self>> {
         self.key_span()?;
-        let (mut pieces, mut rest) = (Vec::new(), Self { reverse: false, ..self });
+        let (mut pieces, mut rest) = (Vec::new(), self.forward());
         while let Ok(route) = rest.first_route(keyspace).await
             && let Some(end) =
                 route.end.clone().filter(|end| rest.end.as_ref().is_none_or(|last| end < last))
@@ -169,14 +242,16 @@ impl Scan {
         if keyspace.options().cache.is_none()
             || self.reverse
             || self.keys_only
-            || !self.filter.is_empty()
+            || self.snapshot
+            || self.has_filter()
         {
             return None;
         }
-        let hit = keyspace.scan_cached(&self.key_span().ok()?, self.limit.saturating_add(1))?;
+        let (scan, limit) = (self.clone().narrowed().ok()??, self.limit.unwrap_or(LIMIT_DEFAULT));
+        let hit = keyspace.scan_cached(&scan.key_span().ok()?, limit.saturating_add(1))?;
         Some(hit.map(|mut entries| {
-            let next = entries.split_off(self.limit.min(entries.len())).pop();
-            (entries, next.map(|first| Self { start: first.key, ..self.clone() }))
+            let next = entries.split_off(limit.min(entries.len())).pop();
+            (entries, next.map(|first| Self { start: first.key, ..scan }))
         }))
     }
 
@@ -185,16 +260,25 @@ impl Scan {
     pub(crate) async fn read_part(
         &self,
         keyspace: &Keyspace,
+        kind: PartKind,
         rows: usize,
         reduce: Option<&v1::Reduction>,
         started: Instant,
     ) -> Result<(Served, v1::ScanResult, Option<Self>)> {
+        if kind == PartKind::Snapshot {
+            return self.request(keyspace, &|_| self.whole(rows), reduce, started).await;
+        }
+        let level = |route: &Route| keyspace.options().level.or(route.default_level);
+        let in_range = |route: &Route| v1::Scan {
+            full_page: kind == PartKind::Full && level(route) == Some(Level::Strict),
+            report_marks: kind == PartKind::Marked,
+            ..self.part(route, rows)
+        };
         // A strict or sequential scan requests all its keys, so that the node can read ahead.
         let was_widened = AtomicBool::new(false);
         let widened = |route: &Route| {
-            let level = keyspace.options().level.or(route.default_level);
-            let part = self.part(route, rows);
-            if !level.is_some_and(Level::writes_through_log) {
+            let part = in_range(route);
+            if !level(route).is_some_and(Level::writes_through_log) {
                 return part;
             }
             was_widened.store(part.start != self.start || part.end != self.end, Ordering::Relaxed);
@@ -207,7 +291,7 @@ impl Scan {
             result => return result,
         }
         // A scan needs rights only in the ranges that it reaches.
-        self.request(keyspace, &|route| self.part(route, rows), reduce, started).await
+        self.request(keyspace, &in_range, reduce, started).await
     }
 
     async fn request(
@@ -217,7 +301,7 @@ impl Scan {
         reduce: Option<&v1::Reduction>,
         started: Instant,
     ) -> Result<(Served, v1::ScanResult, Option<Self>)> {
-        let is_query = reduce.is_some() || !self.filter.is_empty();
+        let is_query = reduce.is_some() || self.has_filter();
         let operation = |route: &Route| match part(route) {
             scan if is_query => Wire::Query(v1::Query {
                 scan: Some(scan),
@@ -238,13 +322,17 @@ impl Scan {
             _ => error,
         })?;
         let part = part(&served.route);
-        match served.reply.result.take() {
-            Some(v1::reply::Result::Scan(page)) if page.rows.len() <= part.limit as usize => {
-                let rest = self.after(&part, page.resume.clone())?;
-                Ok((served, page, rest))
-            }
-            _ => Err(unexpected_reply("scan", false)),
+        let Some(v1::reply::Result::Scan(page)) = served.reply.result.take() else {
+            return Err(unexpected_reply("scan", false));
+        };
+        page.check_support(part.snapshot, part.report_marks)?;
+        let rest = self.rest_after(&part, page.resume.clone())?;
+        let limit = if part.limit == 0 { usize::MAX } else { part.limit as usize };
+        let is_cut_short = rest.is_some() && page.rows.len() < limit;
+        if page.rows.len() > limit || (part.snapshot && is_cut_short) {
+            return Err(unexpected_reply("scan", false));
         }
+        Ok((served, page, rest))
     }
 
     /// The range that holds the next rows.
@@ -268,8 +356,22 @@ impl Scan {
             limit: rows.min(PART_ROWS_MAX) as u32,
             reverse: self.reverse,
             keys_only: self.keys_only,
-            max_bytes: 0,
-            report_folded: false,
+            ..v1::Scan::default()
+        }
+    }
+
+    /// The request for a snapshot of the first `rows` rows.
+    fn whole(&self, rows: usize) -> v1::Scan {
+        v1::Scan {
+            start: self.start.clone(),
+            end: self.end.clone(),
+            // A higher limit is never reached: either all rows fit, or the scan fails.
+            limit: if rows <= PART_ROWS_MAX { rows as u32 } else { 0 },
+            reverse: self.reverse,
+            keys_only: self.keys_only,
+            max_bytes: PART_BYTES_MAX,
+            snapshot: true,
+            ..v1::Scan::default()
         }
     }
 
@@ -278,7 +380,11 @@ impl Scan {
     ///
     /// # Errors
     /// If `resume` is outside the part, which would repeat or skip rows.
-    pub(crate) fn after(&self, part: &v1::Scan, resume: Option<Bytes>) -> Result<Option<Self>> {
+    pub(crate) fn rest_after(
+        &self,
+        part: &v1::Scan,
+        resume: Option<Bytes>,
+    ) -> Result<Option<Self>> {
         let is_in_part = |resume: &Bytes| {
             part.start <= *resume && part.end.as_ref().is_none_or(|end| resume <= end)
         };
@@ -309,6 +415,18 @@ pub struct Page {
     pub next: Option<Scan>,
 }
 
+/// The smallest key above `key`.
+pub(crate) fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
+/// The report of a span without keys, which is the same at every moment.
+pub(crate) fn empty_report() -> Aggregate {
+    let mut report = Aggregate::default();
+    report.snapshot = true;
+    report
+}
+
 /// The error for a span without keys.
 pub(crate) fn empty_span(start: &[u8], end: &[u8]) -> Error {
     let (start, end) = (start.escape_ascii(), end.escape_ascii());
@@ -317,7 +435,7 @@ pub(crate) fn empty_span(start: &[u8], end: &[u8]) -> Error {
 }
 
 /// Reads range after range until the page is full or the span ends.
-/// Returns the converted rows, the scan for the next page, and the report of its filter.
+/// Returns the converted rows, the scan for the next page, and a report on its filter and on whether it is a snapshot.
 pub(crate) async fn run<T>(
     keyspace: &Keyspace,
     scan: Scan,
@@ -340,8 +458,14 @@ pub(crate) async fn run<T>(
         false => keyspace.clone(),
     };
     let is_requested = !own_session || keyspace.options().receipt != ReceiptDetail::None;
-    scan.key_span()?;
-    let (limit, page_bytes) = (scan.limit, scan.page_bytes);
+    let Some(scan) = scan.narrowed()? else {
+        return Ok(Answer::without_request((Vec::new(), None, empty_report())));
+    };
+    let (mut kind, limit_default) = match scan.snapshot {
+        true => (PartKind::Snapshot, usize::MAX),
+        false => (PartKind::Full, LIMIT_DEFAULT),
+    };
+    let (limit, page_bytes) = (scan.limit.unwrap_or(limit_default), scan.page_bytes);
     let mut rows: Vec<T> = Vec::new();
     let mut bytes = 0usize;
     let (mut attempts, mut report) = (0, Aggregate::default());
@@ -350,8 +474,9 @@ pub(crate) async fn run<T>(
     loop {
         let wanted = limit - rows.len();
         let began = if rest.timeout_per_request { Instant::now() } else { started };
-        let (served, result, next) = rest.read_part(&of_parts, wanted, None, began).await?;
+        let (served, result, next) = rest.read_part(&of_parts, kind, wanted, None, began).await?;
         report.merge(filter_report(&result));
+        report.snapshot = result.snapshot && kind != PartKind::Ordinary;
         attempts += served.attempts;
         let level = keyspace.options().level.or(served.route.default_level);
         if own_session && level.is_some_and(|level| may_be_local(&level)) {
@@ -385,7 +510,8 @@ pub(crate) async fn run<T>(
             // Without progress, the loop would never end.
             return Err(unexpected_reply("scan", false));
         }
-        rest = next;
+        // A page of several parts is no snapshot, so the cheaper kind is enough.
+        (rest, kind) = (next, PartKind::Ordinary);
     }
 }
 
@@ -394,9 +520,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn after_only_narrows_the_span_in_the_direction_of_the_scan() {
+        for (key, forward, reverse) in [
+            ("", Some(("d", "m")), Some(("d", "m"))),
+            ("a", Some(("d", "m")), None),
+            ("d", Some(("d\0", "m")), None),
+            ("g", Some(("g\0", "m")), Some(("d", "g"))),
+            ("z", None, Some(("d", "m"))),
+        ] {
+            let (scan, span) =
+                (Scan::span("d", "m").after(key), |(start, end)| Scan::span(start, end));
+            assert_eq!(scan.clone().narrowed(), Ok(forward.map(span)));
+            assert_eq!(scan.reverse().narrowed(), Ok(reverse.map(span).map(Scan::reverse)));
+        }
+    }
+
+    #[test]
     fn a_scan_resumes_within_its_span_or_fails() {
         let part = v1::Scan { start: "d".into(), end: Some("m".into()), ..v1::Scan::default() };
-        let next = |scan: Scan, resume: &'static str| scan.after(&part, Some(resume.into()));
+        let next = |scan: Scan, resume: &'static str| scan.rest_after(&part, Some(resume.into()));
         let (forward, reverse) = (Scan::span("d", "z"), Scan::span("a", "m").reverse());
         assert_eq!(next(forward.clone(), "g"), Ok(Some(Scan::span("g", "z"))));
         assert_eq!(next(reverse.clone(), "g"), Ok(Some(Scan::span("a", "g").reverse())));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
 use latitude_rpc::pb::v1::condition::Expected;
-use latitude_rpc::{FromWire, ToWire};
+use latitude_rpc::{FromWire, ITEMS_MAX, ToWire};
 use latitude_types::{Error, Reason, Result, Timestamp, WriteTime};
 
 use crate::api::keyspace::Keyspace;
@@ -14,13 +14,13 @@ use crate::api::run::Call;
 use crate::api::warnings::log_once;
 use crate::model::answer::{Answer, unexpected_reply};
 use crate::model::edit::Edit;
-use crate::model::entry::{Entry, KEYS_MAX, checked_key, ttl_ms};
+use crate::model::entry::{Entry, checked_key, ttl_ms};
 use crate::model::operation::Operation;
 
 /// Conditions, and writes that are applied together if all conditions hold. Add it to a
 /// [`Commit`](crate::Commit), or run it with [`Keyspace::transact`] if its keys are in one group.
 ///
-/// A transaction has at most 128 conditions and writes together, and at most one write for each key. The
+/// A transaction has at most 1,024 conditions and writes together, and at most one write for each key. The
 /// conditions see the state before the writes. An invalid argument makes [`Keyspace::transact`] fail.
 #[derive(Debug, Clone, Default)]
 #[must_use]
@@ -198,14 +198,14 @@ impl Transaction {
 }
 
 /// Checks the number of conditions and writes.
-pub(super) fn check_count(count: usize) -> Result<()> {
+pub(crate) fn check_count(count: usize) -> Result<()> {
     if count == 0 {
         let message = "the transaction is empty: add a condition or a write";
         return Err(Error::new(Reason::ArgumentInvalid, message));
     }
-    if count > KEYS_MAX {
+    if count > ITEMS_MAX {
         let message = format!(
-            "the transaction has {count} conditions and writes, and the limit is {KEYS_MAX}: split it"
+            "the transaction has {count} conditions and writes, and the limit is {ITEMS_MAX}: split it"
         );
         return Err(Error::new(Reason::BatchTooLarge, message));
     }

@@ -30,6 +30,11 @@ pub struct Answer<T> {
 }
 
 impl<T> Answer<T> {
+    /// The answer to a read of no keys.
+    pub(crate) fn without_request(value: T) -> Self {
+        Self { value, receipt: None, token: Bytes::new(), attempts: 0, latency: Duration::ZERO }
+    }
+
     /// Applies a function to the result and keeps the other fields.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
         Answer {

@@ -10,7 +10,7 @@ use latitude_types::{Error, Key, Reason, Result, Timestamp, WriteTime};
 use crate::model::answer::unexpected_reply;
 use crate::model::typed::{Held, TypedValue};
 
-/// The most keys in one read, and the most conditions and writes in one transaction.
+/// The most keys in one read.
 pub(crate) const KEYS_MAX: usize = 128;
 /// The longest TTL.
 const TTL_MAX: Duration = Duration::from_secs(3650 * 86_400);

@@ -5,6 +5,7 @@
 
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
+use latitude_rpc::pb::v1::condition::Expected;
 use latitude_types::{Error, Reason};
 
 /// The feature level that has TTLs, locks, watches, transactions and reads of several keys.
@@ -13,8 +14,14 @@ pub(crate) const VERSIONS_LEVEL: u32 = 5;
 /// The feature level that has touches, edits, partial reads and records of backups.
 pub(crate) const EDITS_LEVEL: u32 = 6;
 
+/// The feature level that has scans in transactions.
+const SCANS_LEVEL: u32 = 7;
+
 /// Returns the name of a feature that a command uses, and that a node with this feature level lacks.
 pub(crate) fn missing(command: &v1::Command, level: u32) -> Option<&'static str> {
+    if level < SCANS_LEVEL && has_span_condition(command) {
+        return Some("scans in transactions");
+    }
     if level >= EDITS_LEVEL {
         return None;
     }
@@ -30,6 +37,12 @@ fn used_by(command: &v1::Command) -> Option<&'static str> {
         Some(Operation::Lock(_) | Operation::RenewLock(_) | Operation::Unlock(_)) => Some("locks"),
         _ => command.ttl_ms.map(|_| "TTLs"),
     }
+}
+
+fn has_span_condition(command: &v1::Command) -> bool {
+    let Some(Operation::Commit(commit)) = &command.operation else { return false };
+    let mut conditions = commit.conditions.iter().filter_map(|item| item.condition.as_ref());
+    conditions.any(|condition| matches!(condition.expected, Some(Expected::Span(_))))
 }
 
 pub(crate) fn not_enabled(address: &str, feature: &str) -> Error {

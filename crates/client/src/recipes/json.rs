@@ -8,6 +8,7 @@ use crate::api::keyspace::Keyspace;
 use crate::model::answer::Answer;
 use crate::model::entry::{Entry, EntryValue};
 use crate::model::typed::wrong_type;
+use crate::recipes::transaction::Tx;
 
 impl Keyspace {
     /// Writes a value as compact JSON, which [filters](crate::Scan::filter) can read.
@@ -16,8 +17,7 @@ impl Keyspace {
         key: impl AsRef<[u8]>,
         value: &(impl Serialize + ?Sized),
     ) -> Result<Answer<WriteTime>> {
-        let json = serde_json::to_vec(value)
-            .map_err(|error| invalid(key.as_ref(), "cannot be written as JSON", &error))?;
+        let json = encode(key.as_ref(), value)?;
         self.put(key, json).await
     }
 
@@ -30,15 +30,45 @@ impl Keyspace {
     }
 }
 
+impl Tx {
+    /// Like [`Tx::put`], with a value that is written as compact JSON.
+    pub fn put_json(
+        &self,
+        keyspace: &Keyspace,
+        key: impl AsRef<[u8]>,
+        value: &(impl Serialize + ?Sized),
+    ) -> Result<()> {
+        self.put(keyspace, &key, encode(key.as_ref(), value)?);
+        Ok(())
+    }
+
+    /// Like [`Tx::get`], and parses the value as [`Entry::json`] does.
+    pub async fn get_json<T: DeserializeOwned>(
+        &self,
+        keyspace: &Keyspace,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<T>> {
+        let key = key.as_ref();
+        self.get(keyspace, key).await?.map(|json| decode(key, &json)).transpose()
+    }
+}
+
 impl Entry {
     /// Parses the value of a register. Fails with [`Reason::ArgumentInvalid`] if it is not the JSON of a `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
         match &self.value {
-            EntryValue::Register(bytes) => serde_json::from_slice(bytes)
-                .map_err(|error| invalid(&self.key, "is not the expected JSON", &error)),
+            EntryValue::Register(bytes) => decode(&self.key, bytes),
             EntryValue::Typed(typed) => Err(wrong_type("register", typed)),
         }
     }
+}
+
+fn encode(key: &[u8], value: &(impl Serialize + ?Sized)) -> Result<Vec<u8>> {
+    serde_json::to_vec(value).map_err(|error| invalid(key, "cannot be written as JSON", &error))
+}
+
+fn decode<T: DeserializeOwned>(key: &[u8], json: &[u8]) -> Result<T> {
+    serde_json::from_slice(json).map_err(|error| invalid(key, "is not the expected JSON", &error))
 }
 
 fn invalid(key: &[u8], problem: &str, cause: &serde_json::Error) -> Error {

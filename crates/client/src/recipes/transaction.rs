@@ -4,21 +4,26 @@
 //! are buffered. One [`Commit`] then sends both. The function runs again only after a failed condition, which proves
 //! that nothing was written.
 
+mod scan;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use latitude_types::{Error, Outcome, Reason, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::scan::Scanned;
 use crate::api::client::Client;
 use crate::api::commit::{Commit, CommitOutcome};
 use crate::api::keyspace::Keyspace;
-use crate::api::transaction::Transaction;
+use crate::api::transaction::{Transaction, check_count};
 use crate::api::warnings::log_once;
 use crate::model::edit::Edit;
+use crate::model::entry::KEYS_MAX;
 use crate::model::operation::Operation;
 use crate::model::typed::{TypedValue, wrong_type};
 
@@ -49,6 +54,8 @@ struct Buffer {
     conditions: Commit,
     /// The key of each condition.
     checked: Vec<Address>,
+    /// In a commit, their conditions follow those of the keys.
+    spans: Vec<Scanned>,
     writes: BTreeMap<Address, Write>,
     written_twice: Option<Address>,
     reads_in_flight: usize,
@@ -81,9 +88,9 @@ struct Write {
 impl Client {
     /// Runs a function as one strictly serializable transaction, and returns its result.
     ///
-    /// If another client changes a key that the function has read, the function runs again, until the timeout. So it
-    /// must have no other effects, and must not panic if two reads disagree. It never runs again after an unknown
-    /// outcome. If it fails, nothing is written.
+    /// If another client changes a key that the function has read or a span that it has scanned, the function runs
+    /// again, until the timeout. So it must have no other effects, and must not panic if two reads disagree. It never
+    /// runs again after an unknown outcome. If it fails, nothing is written.
     ///
     /// A transaction inside the function commits separately, and cannot write a key that the function has read.
     /// After its writes, a conflict is an error instead of another run.
@@ -180,8 +187,8 @@ impl Tx {
         }
     }
 
-    /// Reads keys of any type in one request. Later reads of these keys need no request. Only a register can be read
-    /// after this transaction has written it.
+    /// Reads keys of any type with one request for every 128. Later reads of these keys need no request. Only a
+    /// register can be read after this transaction has written it.
     pub async fn get_many(
         &self,
         keyspace: &Keyspace,
@@ -192,7 +199,12 @@ impl Tx {
         self.handle.client().check_same_cluster(keyspace.client()).await?;
         let unread = self.buffer.lock().unread(&addresses);
         let reader = self.handle.strict_in(keyspace.full_name());
-        let states = reader.get_states(unread.clone()).await?.value;
+        if !unread.is_empty() {
+            check_count(unread.len())?;
+        }
+        let reads: Vec<_> =
+            unread.chunks(KEYS_MAX).map(|keys| reader.get_states(keys.to_vec())).collect();
+        let states = try_join_all(reads).await?.into_iter().flat_map(|answer| answer.value);
         let mut buffer = self.buffer.lock();
         buffer.check_open()?;
         for (key, state) in unread.iter().zip(states) {
@@ -302,18 +314,17 @@ impl Buffer {
         unread.map(|address| address.key.clone()).collect()
     }
 
+    fn has_read(&self, address: &Address) -> bool {
+        self.reads.contains_key(address) || self.spans.iter().any(|span| span.contains(address))
+    }
+
     fn value(&self, address: &Address) -> Result<TypedValue> {
         match (self.reads.get(address), self.writes.get(address)) {
             (Some(value), None)
             | (Some(TypedValue::Register(_)), Some(Write { register: Some(value), .. })) => {
                 Ok(value.clone())
             }
-            _ => {
-                let message = format!(
-                    "the transaction reads {address} after writing it, which only registers allow: read it first"
-                );
-                Err(Error::new(Reason::ArgumentInvalid, message))
-            }
+            _ => Err(address.read_after_write()),
         }
     }
 
@@ -329,8 +340,8 @@ impl Buffer {
         }
     }
 
-    /// Applies the writes, or else returns a key that has changed since it was read.
-    async fn commit(&self, handle: &Keyspace, enclosing: &[Tx]) -> Result<Option<&Address>> {
+    /// Applies the writes, or else names a key or a span that has changed since it was read.
+    async fn commit(&self, handle: &Keyspace, enclosing: &[Tx]) -> Result<Option<String>> {
         if self.is_unfinished {
             return Err(Error::new(Reason::ArgumentInvalid, USED_LATE));
         }
@@ -341,7 +352,7 @@ impl Buffer {
         let error = match self.to_commit() {
             Ok(commit) => match handle.commit(commit).await?.value {
                 CommitOutcome::OutOfBounds { write } => self.out_of_bounds(write),
-                outcome => return Ok(self.changed_key(outcome)),
+                outcome => return Ok(self.name_changed(outcome)),
             },
             Err(error) => error,
         };
@@ -353,9 +364,7 @@ impl Buffer {
     fn announce_writes(&self, client: &Client, enclosing: &[Tx]) -> Result<()> {
         for outer in enclosing.iter().filter(|outer| outer.handle.client().shares_cluster(client)) {
             let outer = outer.buffer.lock();
-            if let Some(address) =
-                self.writes.keys().find(|address| outer.reads.contains_key(address))
-            {
+            if let Some(address) = self.writes.keys().find(|address| outer.has_read(address)) {
                 let message = format!(
                     "a nested transaction writes {address}, which the outer one has read: pass `tx` on instead"
                 );
@@ -371,26 +380,33 @@ impl Buffer {
         Ok(())
     }
 
-    fn changed_key(&self, outcome: CommitOutcome) -> Option<&Address> {
+    fn name_changed(&self, outcome: CommitOutcome) -> Option<String> {
         let CommitOutcome::Failed { condition } = outcome else { return None };
-        Some(&self.checked[condition])
+        Some(match self.checked.get(condition) {
+            Some(address) => address.to_string(),
+            None => self.spans[condition - self.checked.len()].to_string(),
+        })
     }
 
-    /// Returns a key that has changed since it was read. Without one, all reads agree with each other.
-    async fn validate(&self, handle: &Keyspace) -> Result<Option<&Address>> {
-        if self.reads.is_empty() {
+    /// Names a key or a span that has changed since it was read. Without one, all reads agree with each other.
+    async fn validate(&self, handle: &Keyspace) -> Result<Option<String>> {
+        if self.reads.is_empty() && self.spans.is_empty() {
             return Ok(None);
         }
-        match handle.commit(self.conditions.clone()).await {
-            Ok(answer) => Ok(self.changed_key(answer.value)),
+        match handle.commit(self.all_conditions()).await {
+            Ok(answer) => Ok(self.name_changed(answer.value)),
             // The request has no writes.
             Err(error) => Err(Error { outcome: Outcome::NotApplied, ..error }),
         }
     }
 
+    fn all_conditions(&self) -> Commit {
+        self.spans.iter().fold(self.conditions.clone(), |commit, span| span.add_to(commit))
+    }
+
     fn to_commit(&self) -> Result<Commit> {
         let add = |commit: Commit, write: &Write| commit.on(&write.keyspace, write.part.clone());
-        let commit = self.writes.values().fold(self.conditions.clone(), add);
+        let commit = self.writes.values().fold(self.all_conditions(), add);
         commit.check()?;
         let Some(address) = &self.written_twice else { return Ok(commit) };
         let message = format!("the transaction writes {address} twice: use one add or one edit");
@@ -407,6 +423,13 @@ impl Buffer {
 impl Address {
     fn new(keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Self {
         Self { keyspace: keyspace.full_name().into(), key: Bytes::copy_from_slice(key.as_ref()) }
+    }
+
+    fn read_after_write(&self) -> Error {
+        let message = format!(
+            "the transaction reads {self} after writing it, which only registers allow: read it first"
+        );
+        Error::new(Reason::ArgumentInvalid, message)
     }
 }
 

@@ -162,8 +162,8 @@ async fn folded_to(keyspace: &Keyspace, keys: Scan) -> Result<Timestamp> {
             limit: 1,
             keys_only: true,
             max_bytes: 1,
-            reverse: false,
             report_folded: true,
+            ..v1::Scan::default()
         };
         let operation = |_: &_| v1::command::Operation::Scan(scan.clone());
         let answer = keyspace.send(&Call::read("scan", keyspace, &start, &operation)).await?;
