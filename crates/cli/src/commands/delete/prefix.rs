@@ -1,9 +1,8 @@
-//! `delete --prefix`: scans the keys and deletes them, page by page.
+//! `delete --prefix`: confirms the deletion of a prefix, and reports its result.
 
 use std::io::{IsTerminal, stderr, stdin};
 
-use bytes::Bytes;
-use latitude_client::{Error, Keyspace, Operation, ReceiptDetail, Scan, TypedValue};
+use latitude_client::{Keyspace, ReceiptDetail, Scan};
 use serde_json::json;
 
 use super::DeleteArgs;
@@ -15,9 +14,6 @@ use crate::flags::session::{CommandSession, durable};
 use crate::output::human::count;
 use crate::output::{Format, Output};
 use crate::text;
-
-const PAGE_KEYS: usize = 1000;
-const DELETES_IN_FLIGHT: usize = 64;
 
 pub(super) async fn run(
     prefix: &str,
@@ -43,11 +39,11 @@ pub(super) async fn run(
     let keyspace = context.keyspace(&args.data.at, &args.data.connect)?;
     let keyspace = durable(keyspace.with_receipt(ReceiptDetail::None), &args.durability);
     let keyspace = session.on(keyspace, &args.data.session).pinned();
-    let scan = Scan::prefix(&prefix).keys_only().limit(PAGE_KEYS);
+    let scan = Scan::prefix(&prefix).keys_only();
 
     let mut deleted = 0;
-    if args.yes || confirm(&keyspace, scan.clone(), &which, output).await? {
-        let done = delete_all(&keyspace, scan, &mut deleted).await;
+    if args.yes || confirm(&keyspace, scan, &which, output).await? {
+        let done = keyspace.delete_visible(&prefix, &mut deleted).await;
         let saved = session.save();
         if done.is_err() && deleted > 0 {
             let keys = count(deleted, "key");
@@ -84,29 +80,4 @@ async fn confirm(
     let is_yes = stdin().read_line(&mut answer).is_ok()
         && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
     if is_yes { Ok(true) } else { Err(Failure::Usage("not confirmed: no key was deleted".into())) }
-}
-
-/// Deletes the keys of a scan and counts them in `deleted`. Stops after the first batch with a failure.
-async fn delete_all(keyspace: &Keyspace, scan: Scan, deleted: &mut u64) -> Result<(), Error> {
-    let mut next = Some(scan);
-    while let Some(scan) = next {
-        let page = keyspace.scan(scan).await?.value;
-        next = page.next;
-        let Some(first) = page.rows.first() else { continue };
-        // A flag has no delete: it is absent when it is off.
-        let is_flag =
-            matches!(keyspace.get_any(&first.key).await?.value.value, TypedValue::Flag(_));
-        let delete =
-            |key: &Bytes| if is_flag { Operation::disable(key) } else { Operation::delete(key) };
-        for rows in page.rows.chunks(DELETES_IN_FLIGHT) {
-            let answers = keyspace.batch(rows.iter().map(|row| delete(&row.key)).collect()).await;
-            let failures: Vec<Error> = answers.into_iter().filter_map(Result::err).collect();
-            *deleted += (rows.len() - failures.len()) as u64;
-            // An unknown outcome decides the exit code.
-            if let Some(error) = failures.into_iter().max_by_key(Error::may_have_applied) {
-                return Err(error);
-            }
-        }
-    }
-    Ok(())
 }

@@ -11,7 +11,6 @@ use latitude_client::wire::{
 use latitude_client::{Client, Level, Reason, Scan};
 
 use super::job::{Job, State};
-use crate::commands::admin::keyspace::home::until_ready;
 use crate::failure::Failure;
 
 const VALUE_LEN_MAX: u32 = 8 << 20;
@@ -107,7 +106,7 @@ pub(super) async fn prepare(
         for home in wanted.homes.iter().filter(|home| !known.contains(home)) {
             admin.set_home(&wanted.name, home.clone()).await.map_err(refused)?;
         }
-        until_ready(&admin, &wanted.name, &wanted.homes, HOMES_WAIT).await?;
+        admin.wait_for_homes(&wanted.name, &wanted.homes, HOMES_WAIT).await?;
     }
     let state = State { keyspace_id, ..State::default() };
     job.set_state(&wanted.name, &state).await?;

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
+use latitude_client::Admin;
 use latitude_client::wire::{Home, HomeStatus, Survive};
-use latitude_client::{Admin, Error, Reason};
 use serde_json::{Value as Json, json};
-use tokio::time::{Instant, sleep};
 
 use crate::address::PlaceName;
 use crate::exit::Exit;
@@ -15,8 +14,6 @@ use crate::output::table::{print_all, table};
 use crate::output::{Format, Output};
 use crate::text::{self, one_line};
 use crate::units::duration;
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The generated usage would list the region before the keyspace.
 pub(super) const USAGE: &str = "latitude admin keyspace home [OPTIONS] <NAME> [<PREFIX> (<REGION> --survive <zone|region> | --remove)]";
@@ -99,43 +96,8 @@ pub(super) async fn run(
     let region = home.map(String::from).unwrap_or_default();
     let home = Home { prefix, region, survive: survive as i32 };
     admin.set_home(&name, home.clone()).await?;
-    print_all(&until_ready(admin, &name, &[home], wait).await?, homes_table, home_json, output)?;
+    print_all(&admin.wait_for_homes(&name, &[home], wait).await?, homes_table, home_json, output)?;
     Ok(Exit::Success)
-}
-
-/// Waits until the replicas of these homes are in place, and all others are deleted.
-pub(crate) async fn until_ready(
-    admin: &Admin,
-    keyspace: &str,
-    homes: &[Home],
-    wait: Duration,
-) -> Result<Vec<HomeStatus>, Error> {
-    let began = Instant::now();
-    loop {
-        let waits_for = match admin.homes(keyspace).await {
-            Ok(mut listed) => {
-                listed
-                    .retain(|status| status.home.as_ref().is_some_and(|home| homes.contains(home)));
-                match listed.iter().find(|status| !status.waits_for.is_empty()) {
-                    Some(status) => status.waits_for.clone(),
-                    None if listed.len() == homes.len() => return Ok(listed),
-                    None => {
-                        "the node does not list it, so another command may have changed it".into()
-                    }
-                }
-            }
-            Err(error) if error.is_retryable() => error.message,
-            Err(error) => return Err(error),
-        };
-        if began.elapsed() >= wait {
-            let message = format!(
-                "the home is set, but not ready: {waits_for}. Repeat the command to wait longer, and see \
-                 `latitude admin plan`"
-            );
-            return Err(Error::unknown(Reason::DeadlineExceeded, message));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 fn homes_table(homes: &[HomeStatus]) -> String {
