@@ -15,8 +15,8 @@ use crate::output::value::KeyForm;
 use crate::output::{Format, Output};
 
 pub(super) const COUNT_EXAMPLES: &str = "\
-Nodes count the keys of several ranges at once. Each page of keys is a read at the chosen level, but the whole is not \
-a snapshot. --timeout applies to each page.
+Nodes count the keys of several ranges at once. Each page of keys is a read at the chosen level, and has its own \
+--timeout. JSON output shows whether the whole was a snapshot.
 
 Examples:
   latitude count
@@ -49,6 +49,9 @@ pub struct CountArgs {
     /// Leave out ranges that are unavailable: print the rest, name their keys, and exit with 1
     #[arg(long)]
     partial: bool,
+    /// Read the rows as they were at one moment; fails beyond 10000 rows or 8 MiB
+    #[arg(long, conflicts_with = "partial")]
+    snapshot: bool,
     #[command(flatten)]
     freshness: FreshnessFlags,
     #[command(flatten)]
@@ -144,12 +147,13 @@ async fn gather(
         session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
     let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
     let scan = args.filter.on(span_of(prefix, start, end, args.data.hex)?);
+    let scan = if args.snapshot { scan.snapshot() } else { scan };
     let answer = match args.partial {
         true => keyspace.aggregate_partial(scan, reduce).await?,
         false => keyspace.aggregate(scan, reduce).await?.map(|aggregate| (aggregate, Vec::new())),
     };
     session.save()?;
-    print_page_receipt(&answer, args.data.receipt, output)?;
+    print_page_receipt(&answer, answer.value.0.snapshot, args.data.receipt, output)?;
     Ok(answer.value)
 }
 
@@ -180,6 +184,7 @@ fn finish(
         object.insert("incomparable".into(), json!(aggregate.incomparable));
         object.insert("warnings".into(), json!(aggregate.warnings));
         object.insert("missing".into(), missing.iter().map(span).collect());
+        object.insert("snapshot".into(), json!(aggregate.snapshot));
         output.json(&object)?;
     }
     Ok(if missing.is_empty() { Exit::Success } else { Exit::No })

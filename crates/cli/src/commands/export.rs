@@ -26,8 +26,8 @@ Exports a keyspace of any type in a form that `latitude import` restores; `latit
 formats. Rows are sorted by key bytes, and equal contents give identical files. TSV and JSON Lines can hold any \
 bytes; CSV holds only text.
 
-An export is not a snapshot. It reads the keyspace page by page at the requested level, so it may include some \
-concurrent writes and miss others.
+Without --snapshot, an export reads page by page at the requested level, so it may include some concurrent writes \
+and miss others. JSON output shows whether it was a snapshot.
 
 A key that expires is written with that time, as expires_at. A CSV file has this column only if a key needs it.
 
@@ -70,6 +70,9 @@ pub struct ExportArgs {
     /// Omit the expiries
     #[arg(long)]
     no_expiry: bool,
+    /// Read the rows as they were at one moment; fails beyond 10000 rows or 8 MiB
+    #[arg(long)]
+    snapshot: bool,
     #[command(flatten)]
     at: KeyspaceArgs,
     #[command(flatten)]
@@ -92,9 +95,20 @@ pub(super) async fn run(
     };
     let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
     let span = span_of(prefix, start, end, args.hex)?;
+    let span = match args.snapshot {
+        true => span.snapshot(),
+        false => span.limit(PAGE_ROWS as usize).page_bytes(PAGE_BYTES).timeout_per_request(),
+    };
     let keyspace =
         context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
-    let mut export = Export { keyspace, span, format, has_expiry: args.with_expiry, args: &args };
+    let mut export = Export {
+        keyspace,
+        span,
+        format,
+        has_expiry: args.with_expiry,
+        is_snapshot: false,
+        args: &args,
+    };
     let (rows, bytes) = loop {
         if let Some(counts) = export.write(output).await? {
             break counts;
@@ -103,7 +117,10 @@ pub(super) async fn run(
     let summary = format!("{} exported, {}", count(rows, "row"), count(bytes, "byte"));
     match output.format() {
         Format::Json if !to_stdout => {
-            output.json(&json!({ "rows": rows, "bytes": bytes, "file": args.out }))?;
+            let (file, snapshot) = (&args.out, export.is_snapshot);
+            output.json(
+                &json!({ "rows": rows, "bytes": bytes, "file": file, "snapshot": snapshot }),
+            )?;
         }
         _ => output.note(&summary)?,
     }
@@ -116,6 +133,8 @@ struct Export<'a> {
     format: RowFormat,
     /// Whether the header announces expiries.
     has_expiry: bool,
+    /// Whether all rows are from one page, which is a snapshot.
+    is_snapshot: bool,
     args: &'a ExportArgs,
 }
 
@@ -128,8 +147,8 @@ impl Export<'_> {
         let (mut rows, mut bytes) = (0u64, 0u64);
         let (mut next, mut header, mut line) = (Some(self.span.clone()), None, Vec::new());
         while let Some(scan) = next {
-            let scan = scan.limit(PAGE_ROWS as usize).page_bytes(PAGE_BYTES).timeout_per_request();
             let page = self.keyspace.scan_entries(scan).await?.value;
+            self.is_snapshot = page.snapshot && header.is_none();
             let keeps_expiry = !self.args.no_expiry;
             self.has_expiry |=
                 keeps_expiry && page.entries.iter().any(|entry| entry.expiry.is_some());

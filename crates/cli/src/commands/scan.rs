@@ -12,8 +12,9 @@ use crate::flags::filter::{FilterFlags, note_report};
 use crate::flags::receipt::ReceiptArg;
 use crate::flags::session::{CommandSession, FreshnessFlags, fresh};
 use crate::output::entry::{entry_json, entry_line, with_expiry};
-use crate::output::receipt::{full_receipt, print_receipt};
+use crate::output::receipt::{full_receipt, print_receipt, yes_or_no};
 use crate::output::{Format, Output};
+use crate::text;
 
 pub(super) const EXAMPLES: &str = "\
 Prints `key<TAB>value` lines sorted by key bytes, and escapes backslashes, tabs, newlines and invalid UTF-8. If the \
@@ -38,12 +39,18 @@ pub struct ScanArgs {
     /// Stop before this key (exclusive)
     #[arg(long, value_name = "KEY")]
     end: Option<String>,
+    /// Continue behind this key, in the direction of the scan
+    #[arg(long, value_name = "KEY")]
+    after: Option<String>,
     /// The maximum number of keys to read
     #[arg(long, short = 'n', value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
     /// Read all keys, without a limit
     #[arg(long, conflicts_with = "limit")]
     all: bool,
+    /// Read the rows as they were at one moment; fails beyond 10000 rows or 8 MiB
+    #[arg(long)]
+    snapshot: bool,
     /// Read in descending order
     #[arg(long)]
     reverse: bool,
@@ -77,18 +84,21 @@ pub(super) async fn run(
     let mut next = Some(span(&args)?.timeout_per_request());
     // The number of rows still to read.
     let mut left = if args.all { u64::MAX } else { args.limit };
+    let page_rows = if args.snapshot { u32::MAX.into() } else { PAGE_ROWS };
+    let mut is_first = true;
     let mut report = Aggregate::default();
     while let Some(scan) = next.take().filter(|_| left > 0) {
         let answer = keyspace
-            .scan_entries(scan.limit(left.min(PAGE_ROWS) as usize).page_bytes(PAGE_BYTES))
+            .scan_entries(scan.limit(left.min(page_rows) as usize).page_bytes(PAGE_BYTES))
             .await?;
         let saved = session.save();
         for entry in &answer.value.entries {
             print_entry(entry, &args, output)?;
         }
-        print_page_receipt(&answer, args.data.receipt, output)?;
-        saved?;
         left = left.saturating_sub(answer.value.entries.len() as u64);
+        let is_whole = std::mem::take(&mut is_first) && (left == 0 || answer.value.next.is_none());
+        print_page_receipt(&answer, is_whole && answer.value.snapshot, args.data.receipt, output)?;
+        saved?;
         let mut page = Aggregate::default();
         (page.skipped, page.incomparable) = (answer.value.skipped, answer.value.incomparable);
         page.warnings = answer.value.warnings;
@@ -109,6 +119,12 @@ fn span(args: &ScanArgs) -> Result<Scan, Failure> {
     if args.reverse {
         scan = scan.reverse();
     }
+    if let Some(key) = &args.after {
+        scan = scan.after(text::bytes(key, args.data.hex)?);
+    }
+    if args.snapshot {
+        scan = scan.snapshot();
+    }
     if args.keys_only {
         scan = scan.keys_only();
     }
@@ -127,17 +143,24 @@ fn print_entry(entry: &Entry, args: &ScanArgs, output: &mut Output<'_>) -> Resul
     Ok(())
 }
 
-/// Prints a page's receipt on stderr, also as JSON, because it belongs to no single row.
+/// Prints a page's receipt on stderr, also as JSON, because it belongs to no single row. `is_snapshot` describes the
+/// whole result.
 pub(super) fn print_page_receipt<T>(
     answer: &Answer<T>,
+    is_snapshot: bool,
     receipt: ReceiptArg,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     if output.format() == Format::Json && receipt.is_wanted() {
-        let json = full_receipt(answer).1;
+        let mut json = full_receipt(answer).1;
+        json["snapshot"] = is_snapshot.into();
         return Ok(output.error_line(&json!({ "receipt": json }).to_string())?);
     }
-    print_receipt(answer, receipt, output)
+    print_receipt(answer, receipt, output)?;
+    if receipt == ReceiptArg::Full {
+        output.error_line(&format!("snapshot        {}", yes_or_no(is_snapshot)))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

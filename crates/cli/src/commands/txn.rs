@@ -29,7 +29,7 @@ pub(super) const EXAMPLES: &str = "\
 If all conditions and bounds hold, the command applies all writes at once, prints their version and exits with 0. Otherwise it \
 writes nothing, names one that failed, and exits with 1.
 
-Repeat the flags as needed, up to 128 conditions and writes, with at most one write for each key. Changes of \
+Repeat the flags as needed, up to 1024 conditions and writes, with at most one write for each key. Changes of \
 different elements or fields of a key count as one write. The flags after --in apply to \
 that keyspace. Keys of several groups need --in. A key ends at the first `=`. For keys that contain `=`, \
 choose another --delimiter, or use --hex.
