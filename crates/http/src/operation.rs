@@ -1,13 +1,14 @@
 //! Builds operations from JSON objects and queries. The node validates them, as it does for gRPC.
 
 use bytes::Bytes;
-use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_rpc::pb::v1::{self, compare_and_set, condition, transact_write};
-use latitude_types::{KeySpan, Result, Timestamp, WriteTime};
+use latitude_rpc::{ITEMS_MAX, ToWire};
+use latitude_types::{Error, KeySpan, Reason, Result, Timestamp, WriteTime};
 
 use crate::fields::{Fields, from_base64, into_text};
 use crate::invalid;
+use crate::response::PageOptions;
 
 const AMOUNT: &str = "a 64-bit integer: for a set, use `insert`";
 
@@ -131,11 +132,37 @@ fn expectation(fields: &mut Fields) -> Result<condition::Expected> {
 pub(crate) fn commit(body: &mut Fields) -> Result<Operation> {
     let conditions = body.objects("conditions", |item| {
         let keyspace = item.text("keyspace")?.unwrap_or_default();
-        let key = item.required_bytes("key")?;
-        let condition = Some(v1::Condition { key, expected: Some(expectation(item)?) });
+        let (key, expected) =
+            match item.take("span", "one of the `marks` of a scan", Fields::of_object)? {
+                Some(mark) => (Bytes::new(), condition::Expected::Span(span_mark(mark)?)),
+                None => (item.required_bytes("key")?, expectation(item)?),
+            };
+        let condition = Some(v1::Condition { key, expected: Some(expected) });
         Ok(v1::CommitCondition { keyspace, condition, keyspace_id: 0 })
     })?;
-    Ok(Operation::Commit(v1::Commit { conditions, writes: body.objects("writes", commit_write)? }))
+    let writes = body.objects("writes", commit_write)?;
+    let count = conditions.len() + writes.len();
+    if count > ITEMS_MAX {
+        let message = format!(
+            "the transaction has {count} conditions and writes, and the limit is {ITEMS_MAX}: split it"
+        );
+        return Err(Error::new(Reason::BatchTooLarge, message));
+    }
+    Ok(Operation::Commit(v1::Commit { conditions, writes }))
+}
+
+fn span_mark(mut fields: Fields) -> Result<v1::SpanMark> {
+    let (start, end) = (fields.required_bytes("start")?, fields.bytes("end")?);
+    let mark = fields.parsed("mark", "a timestamp, such as \"7.0\"", Timestamp::parse)?;
+    let keyspace_id =
+        fields.take("keyspace_id", "a 32-bit number", |json| u32::try_from(json.as_u64()?).ok())?;
+    fields.finish()?;
+    let (Some(Timestamp(mark)), Some(keyspace_id @ 1..)) = (mark, keyspace_id) else {
+        return Err(invalid(
+            "a span needs `mark` and `keyspace_id`: pass one of the `marks` of a scan unchanged",
+        ));
+    };
+    Ok(v1::SpanMark { start, end, mark, keyspace_id })
 }
 
 fn commit_write(item: &mut Fields) -> Result<v1::CommitWrite> {
@@ -173,7 +200,7 @@ pub(crate) fn span(query: &mut Fields) -> Result<(Bytes, Option<Bytes>)> {
 }
 
 /// One page of a scan or an aggregate.
-pub(crate) fn scan(query: &mut Fields, keys_only: bool) -> Result<Operation> {
+pub(crate) fn scan(query: &mut Fields, options: PageOptions) -> Result<Operation> {
     let (mut start, mut end) = span(query)?;
     let (limit, reverse) = (query.count("limit")?, query.is_set("reverse")?);
     let next = query.parsed("next", "the `next` of the previous page", from_base64)?;
@@ -182,7 +209,19 @@ pub(crate) fn scan(query: &mut Fields, keys_only: bool) -> Result<Operation> {
         Some(next) => start = start.max(next),
         None => {}
     }
-    let scan = v1::Scan { start, end, limit, reverse, keys_only, ..v1::Scan::default() };
+    let PageOptions { keys_only, snapshot, report_marks } = options;
+    let full_page = !snapshot && !report_marks;
+    let scan = v1::Scan {
+        start,
+        end,
+        limit,
+        reverse,
+        keys_only,
+        full_page,
+        snapshot,
+        report_marks,
+        ..v1::Scan::default()
+    };
     let filter = query.list("where", "a comparison", into_text)?.unwrap_or_default();
     let reduction = v1::Reduction {
         sum: query.text("sum")?,

@@ -9,7 +9,7 @@ use latitude_types::{Error, Level, Reason, Result, Timestamp};
 
 use crate::etags::Etags;
 use crate::fields::{Fields, from_base64, unescape};
-use crate::response::Shape;
+use crate::response::{PageOptions, Shape};
 use crate::{
     Format, IDEMPOTENCY_KEY, OPENAPI_PATH, Refusal, SESSION, events, ids, invalid, operation,
 };
@@ -126,9 +126,13 @@ impl<'a> Request<'a> {
             }
             Route::Key => self.on_key()?,
             Route::Scan => {
-                let keys_only = self.query.is_set("keys_only")?;
-                let operation = Some(operation::scan(&mut self.query, keys_only)?);
-                (v1::Command { operation, ..self.options()? }, Shape::Page { keys_only })
+                let page = PageOptions {
+                    keys_only: self.query.is_set("keys_only")?,
+                    snapshot: self.query.is_set("snapshot")?,
+                    report_marks: self.query.is_set("marks")?,
+                };
+                let operation = Some(operation::scan(&mut self.query, page)?);
+                (v1::Command { operation, ..self.options()? }, Shape::Page(page))
             }
             Route::GetMany | Route::Commit => (self.on_keys()?, Shape::Object),
             Route::Batch => return self.batch(),

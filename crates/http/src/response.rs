@@ -81,11 +81,17 @@ pub(crate) enum Shape {
     },
     /// The `PUT` of a key.
     Stored,
-    Page {
-        keys_only: bool,
-    },
+    Page(PageOptions),
     Batch,
     Object,
+}
+
+/// The options of a scan that its response depends on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PageOptions {
+    pub(crate) keys_only: bool,
+    pub(crate) snapshot: bool,
+    pub(crate) report_marks: bool,
 }
 
 impl Format {
@@ -143,6 +149,11 @@ impl Format {
     }
 
     fn whole(&self, reply: &v1::Reply, has_registers: bool) -> Response {
+        if let (Shape::Page(options), Some(reply::Result::Scan(scanned))) =
+            (&self.shape, &reply.result)
+        {
+            return page(scanned, *options);
+        }
         if let (Shape::Value { required, cached }, Some(reply::Result::Get(got))) =
             (&self.shape, &reply.result)
             && let Some(version) = &got.version
@@ -191,9 +202,6 @@ impl Format {
                     json::entry(key, None, found.as_ref(), version.as_ref(), expiry.as_ref());
                 with(entry, "size", Some(*size))
             }
-            Some(Wire::Scan(page)) => {
-                json::page(page, matches!(self.shape, Shape::Page { keys_only: true }))
-            }
             Some(Wire::Write(write)) => written(&write.version),
             Some(Wire::CompareAndSet(cas)) => written(&cas.version),
             Some(Wire::CounterAdd(add)) => with_exact(written(&add.version), "sum", add.sum),
@@ -213,7 +221,7 @@ impl Format {
                 None => written(&commit.version),
             },
             Some(Wire::Touch(_)) => json!({}),
-            Some(Wire::GetMany(_) | Wire::Transact(_) | Wire::Join(_)) | None => {
+            Some(Wire::Scan(_) | Wire::GetMany(_) | Wire::Transact(_) | Wire::Join(_)) | None => {
                 let error = Error::unknown(Reason::Internal, "the reply does not fit the request");
                 return failure(&error_to_pb(&error));
             }
@@ -260,6 +268,22 @@ fn unmet(result: &reply::Result) -> Option<(StatusCode, &'static str, &'static s
         }
         _ => None,
     }
+}
+
+fn page(page: &v1::ScanResult, options: PageOptions) -> Response {
+    if let Err(error) = page.check_support(options.snapshot, options.report_marks) {
+        return failed(&error_to_pb(&error));
+    }
+    let mark = |span: &v1::SpanMark| {
+        let mut mark = json::object(&[("start", Some(&span.start)), ("end", span.end.as_ref())]);
+        mark["mark"] = json::timestamp(span.mark).into();
+        with(mark, "keyspace_id", Some(span.keyspace_id))
+    };
+    let marks = options.report_marks.then(|| page.marks.iter().map(mark).collect::<Json>());
+    let mut response =
+        with_json(StatusCode::OK, &with(json::page(page, options.keys_only), "marks", marks));
+    set(&mut response, "latitude-snapshot", &page.snapshot.to_string());
+    response
 }
 
 /// The bytes of a register, unless the client has them.

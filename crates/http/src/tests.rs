@@ -67,6 +67,8 @@ fn a_bad_request_gets_its_status_and_cause() {
     let (deep, wide) = ("[".repeat(100_000), format!("[{}0]", "0,".repeat(100_000)));
     let long = format!("{PUT}\nname: {}", "x".repeat(HEAD_LEN_MAX));
     let uuid_v4 = format!("{PUT}\nidempotency-key: 12345678-1234-4234-8234-123456789012");
+    let commit = POST.replace("kv/a/k", "commit");
+    let items = format!(r#"{{"writes":[{}]}}"#, vec![r#"{"key":"k","add":1}"#; 1025].join(","));
     let etags = format!("{PUT}\nif-match: {}", ["7.0@n1#0"; 9].join(","));
     for (text, body, status, cause) in [
         (etags.as_str(), "", 400, "up to 8"),
@@ -100,6 +102,13 @@ fn a_bad_request_gets_its_status_and_cause() {
         (POST, r#"{"add":1,"reset":true}"#, 400, "one operation"),
         (POST, r#"{"add":1,"add":2}"#, 400, "twice"),
         (POST, r#"{"delete":false}"#, 400, "no operation"),
+        (
+            commit.as_str(),
+            r#"{"conditions":[{"span":{"start":"","mark":"7.0"}}]}"#,
+            400,
+            "unchanged",
+        ),
+        (commit.as_str(), items.as_str(), 413, "has 1025"),
         (POST, deep.as_str(), 400, "nested"),
         (POST, wide.as_str(), 413, "values"),
     ] {
@@ -154,6 +163,41 @@ fn a_list_of_etags_reports_a_failed_condition_only_if_no_write_can_have_applied(
         let (response, _) =
             Format::new(response::Shape::Stored, &[]).response(replies.clone(), &[], true);
         assert_eq!(response.status().as_u16(), status);
+    }
+}
+
+/// The response to a scan with this query, if the node replies with this page.
+fn scanned(query: &str, page: v1::ScanResult) -> Json {
+    let call = Call::parse(&head(&format!("GET /v1/kv/a?{query}")), Bytes::new(), "", None);
+    let Ok(Call::Commands(_, format)) = call else { panic!("{query}: {call:?}") };
+    let reply = v1::Reply { result: Some(v1::reply::Result::Scan(page)), ..Default::default() };
+    serde_json::from_slice(format.response(vec![reply], &[], true).0.body()).unwrap()
+}
+
+#[test]
+fn the_page_of_an_older_node_is_refused_if_it_lacks_a_guarantee() {
+    for query in ["snapshot=true", "snapshot=true&count=true", "marks=true"] {
+        assert_eq!(scanned(query, v1::ScanResult::default())["reason"], "NOT_ENABLED");
+    }
+    assert_eq!(scanned("", v1::ScanResult::default()).to_string(), r#"{"rows":[]}"#);
+}
+
+#[test]
+fn a_mark_comes_back_as_a_span_condition() {
+    for end in [None, Some(Bytes::from("k\0")), Some(Bytes::from_static(b"\xff"))] {
+        let mark = v1::SpanMark { start: Bytes::new(), end, mark: u64::MAX, keyspace_id: 16 };
+        let page = scanned(
+            "marks=true",
+            v1::ScanResult { marks: vec![mark.clone()], ..Default::default() },
+        );
+        let body = format!(r#"{{"conditions":[{{"span":{}}}]}}"#, page["marks"][0]);
+        let operation = commands(&POST.replace("kv/a/k", "commit"), &body, "").remove(0).operation;
+        let Some(v1::command::Operation::Commit(commit)) = operation else { panic!("{body}") };
+        let expected = Some(v1::condition::Expected::Span(mark));
+        assert_eq!(
+            commit.conditions[0].condition,
+            Some(v1::Condition { key: Bytes::new(), expected })
+        );
     }
 }
 
