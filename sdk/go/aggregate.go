@@ -1,7 +1,6 @@
 package latitude
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -28,6 +27,8 @@ type Aggregate struct {
 	Incomparable uint64
 	// Warnings name likely mistakes in the filter. Each is also logged once.
 	Warnings []string
+	// Snapshot is true if all rows were those of one moment.
+	Snapshot bool
 }
 
 // Ranked is a key with its number.
@@ -66,37 +67,34 @@ func Top(count int, field string) Option {
 	return option{"Top", reduceOptions, func(o *options) { o.top, o.topBy = count, field }, err}
 }
 
-// Count returns the number of keys with a prefix. It takes [Where], [Start] and [End].
+// Count returns the number of keys with a prefix. It takes [Where], [Start], [End] and [Snapshot].
 func (c *Client) Count(ctx context.Context, prefix string, opts ...Option) (uint64, error) {
 	total, err := c.aggregate(ctx, prefix, opts, 0)
 	return total.Count, err
 }
 
 // Aggregate summarizes the keys with a prefix on the nodes. Each page is a read of its own. It takes
-// [Sum], [Min], [Max], [Top], [Where], [Start] and [End].
+// [Sum], [Min], [Max], [Top], [Where], [Start], [End] and [Snapshot].
 func (c *Client) Aggregate(ctx context.Context, prefix string, opts ...Option) (Aggregate, error) {
 	return c.aggregate(ctx, prefix, opts, reduceOptions)
 }
 
 func (c *Client) aggregate(ctx context.Context, prefix string, opts []Option, takes optionKind) (Aggregate, error) {
-	o, err := c.options(opts, callOptions|spanOptions|filterOption|unusedTTL|takes)
+	o, err := c.options(opts, callOptions|spanOptions|filterOption|snapshotOption|unusedTTL|takes)
 	if err != nil {
 		return Aggregate{}, err
 	}
-	scan, total := &pb.Scan{}, Aggregate{Sum: numberOf(nil)}
-	scan.Start, scan.End = o.span(prefix)
+	total := Aggregate{Sum: numberOf(nil), Snapshot: true}
 	reduce := &pb.Reduction{Sum: o.sum, Min: o.min, Max: o.max, Top: uint32(o.top), TopBy: o.topBy}
-	query := &pb.Command_Query{Query: &pb.Query{Scan: scan, Filter: o.filter, Reduce: reduce}}
-	for scan.End == nil || bytes.Compare(scan.Start, scan.End) < 0 {
-		reply, err := c.runWith(ctx, &pb.Command{Operation: query}, o)
+	for unread := o.cursor(prefix); !unread.isDone(); {
+		start := unread.start
+		reply, isSnapshot, err := c.nextPage(ctx, &unread, reduce, o)
 		if failed := (*Error)(nil); errors.As(err, &failed) {
-			failed.Message = fmt.Sprintf("the keys from %q cannot be read: %s", scan.Start, failed.Message)
+			failed.Message = fmt.Sprintf("the keys from %q cannot be read: %s", start, failed.Message)
 			return Aggregate{}, err
 		}
 		total.add(reply.GetScan(), o.top)
-		if scan.Start = reply.GetScan().GetResume(); scan.Start == nil {
-			break
-		}
+		total.Snapshot = isSnapshot
 	}
 	return total, nil
 }

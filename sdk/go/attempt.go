@@ -16,6 +16,9 @@ const (
 	// The timeout of an attempt without an alternative. It is limited, because only errors reset a
 	// blocked session.
 	soleTimeout = 10 * time.Second
+	// The timeout of an attempt that reads several ranges at one moment, which takes several
+	// round trips between regions.
+	snapshotTimeout = 4 * time.Second
 )
 
 // attempt sends the command once. It returns the link too, unless the command was not sent or the
@@ -70,7 +73,11 @@ func (c *call) timeoutAt(l *link, now time.Time) time.Duration {
 	if len(c.nodes.target.seeds) == 1 {
 		return max(c.patience, soleTimeout)
 	}
-	timeout := min(c.nodes.window.allowance(now), c.deadline.Sub(now)/2)
+	allowance := c.nodes.window.allowance(now)
+	if mayBeSnapshot(c.command) {
+		allowance = max(allowance, snapshotTimeout)
+	}
+	timeout := min(allowance, c.deadline.Sub(now)/2)
 	return max(c.patience, timeout)
 }
 

@@ -1,6 +1,7 @@
 package latitude
 
 import (
+	"cmp"
 	"slices"
 
 	pb "latitude.invalid/sdk/latitudepb"
@@ -8,6 +9,9 @@ import (
 
 // The feature level of Touch, Persist, Edit, GetPart and Commit.
 const editFeatureLevel = 6
+
+// The feature level of a condition on a span.
+const spanFeatureLevel = 7
 
 func isWrite(command *pb.Command) bool {
 	switch command.Operation.(type) {
@@ -28,10 +32,21 @@ func isConditional(command *pb.Command) bool {
 	return false
 }
 
+func mayBeSnapshot(command *pb.Command) bool {
+	scan := cmp.Or(command.GetScan(), command.GetQuery().GetScan())
+	mayBeStrict := command.Level == pb.Level_LEVEL_UNSPECIFIED || command.Level == pb.Level_LEVEL_STRICT
+	return scan.GetSnapshot() || scan.GetFullPage() && mayBeStrict
+}
+
 // featureLevelOf returns the feature level that a node needs for the command, or 0 for any node.
 func featureLevelOf(command *pb.Command) uint32 {
 	switch operation := command.Operation.(type) {
-	case *pb.Command_Touch, *pb.Command_Persist, *pb.Command_Edit, *pb.Command_GetPart, *pb.Command_Commit:
+	case *pb.Command_Touch, *pb.Command_Persist, *pb.Command_Edit, *pb.Command_GetPart:
+		return editFeatureLevel
+	case *pb.Command_Commit:
+		if slices.ContainsFunc(operation.Commit.Conditions, func(item *pb.CommitCondition) bool { return item.Condition.GetSpan() != nil }) {
+			return spanFeatureLevel
+		}
 		return editFeatureLevel
 	case *pb.Command_Transact:
 		if slices.ContainsFunc(operation.Transact.Writes, func(write *pb.TransactWrite) bool { return write.GetEdit() != nil }) {

@@ -10,6 +10,9 @@ import (
 // The options of a transaction on any keys.
 const commitOptions = timeoutOption | ackOption | receiptOption | traceOption
 
+// The most conditions and writes of a transaction.
+const itemsMax = 1024
+
 // Changes are the conditions and writes of a [Client.Commit] in one keyspace.
 type Changes struct {
 	// Keyspace also gives the writes its default [TTL]. Its other options do not apply.
@@ -68,7 +71,18 @@ func (c *Client) addChanges(commit *pb.Commit, part Changes) error {
 	return nil
 }
 
+// checkSize names the number of items. A node cannot, because it stops counting at the limit.
+func checkSize(items int) error {
+	if items > itemsMax {
+		return newError("BATCH_TOO_LARGE", "the transaction has %d conditions and writes, but the limit is %d: split it", items, itemsMax)
+	}
+	return nil
+}
+
 func (c *Client) commit(ctx context.Context, commit *pb.Commit, o *options) (Committed, error) {
+	if err := checkSize(len(commit.Conditions) + len(commit.Writes)); err != nil {
+		return Committed{}, err
+	}
 	var first string
 	switch {
 	case len(commit.Conditions) > 0:

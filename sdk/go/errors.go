@@ -111,6 +111,14 @@ func gaveUp(ctx context.Context, last *pb.Error) *Error {
 	return err
 }
 
+// unfinished is the error of a call that has failed after it had an effect. err may be nil.
+func unfinished(err error, progress string) error {
+	if failed, ok := errors.AsType[*Error](err); ok {
+		return &Error{failed.Reason, Unknown, failed.Message + ": " + progress, failed.cause}
+	}
+	return err
+}
+
 // unsent is the failure of an attempt that has not reached a node.
 func unsent(format string, args ...any) *pb.Error {
 	failure := unanswered(format, args...)

@@ -8,13 +8,22 @@ import (
 
 // PutJSON is like [Client.Put], and encodes the value as JSON.
 func (c *Client) PutJSON(ctx context.Context, key string, value any, opts ...Option) (Written, error) {
+	return c.write(ctx, opPutJSON(key, value, opts))
+}
+
+// PutJSON is like [Tx.Put], and encodes the value as JSON.
+func (tx *Tx) PutJSON(keyspace *Client, key string, value any, opts ...Option) {
+	tx.Write(keyspace, opPutJSON(key, value, opts))
+}
+
+func opPutJSON(key string, value any, opts []Option) Op {
 	var encoded bytes.Buffer
 	encoder := json.NewEncoder(&encoded)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(value); err != nil {
-		return Written{}, invalid("the value for %q cannot be encoded as JSON: %v", key, err)
+		return Op{err: invalid("the value for %q cannot be encoded as JSON: %v", key, err)}
 	}
-	return c.Put(ctx, key, bytes.TrimSpace(encoded.Bytes()), opts...)
+	return OpPut(key, bytes.TrimSpace(encoded.Bytes()), opts...)
 }
 
 // GetJSON decodes a register into target. If the key does not exist, target stays unchanged.
@@ -24,6 +33,16 @@ func (c *Client) GetJSON(ctx context.Context, key string, target any, opts ...Op
 		return false, err
 	}
 	return entry.Found, entry.JSON(target)
+}
+
+// GetJSON is like [Tx.Get], and decodes the value into target. If the key does not exist, target
+// stays unchanged, so declare it inside the transaction's function.
+func (tx *Tx) GetJSON(ctx context.Context, keyspace *Client, key string, target any) (found bool, err error) {
+	value, err := tx.Get(ctx, keyspace, key)
+	if value == nil {
+		return false, err
+	}
+	return true, State{Found: true, Value: value}.decode(key, target)
 }
 
 // JSON decodes the register into target. If the key does not exist, target stays unchanged.

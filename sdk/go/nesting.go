@@ -47,5 +47,10 @@ func (tx *Tx) announceWrites() error {
 func (tx *Tx) hasRead(target address) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
+	for _, read := range tx.conditions {
+		if mark := read.Condition.GetSpan(); mark != nil && read.Keyspace == target.keyspace && spanOf(mark).contains(target.key) {
+			return true
+		}
+	}
 	return tx.reads[target] != nil
 }

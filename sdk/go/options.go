@@ -39,6 +39,7 @@ const (
 	boundOptions
 	spanOptions
 	scanOptions
+	snapshotOption
 	filterOption
 	reduceOptions
 	watchOptions
@@ -67,10 +68,11 @@ type options struct {
 	siblings    []byte
 	least, most *int64
 
-	start                      string
+	start, after               string
 	end                        *string
 	limit                      *int
 	reverse, keysOnly, initial bool
+	snapshot                   bool
 	position                   string
 
 	filter        []string
@@ -268,6 +270,17 @@ func Start(key string) Option {
 // End omits this key and all later ones from a scan, an aggregate or a watch.
 func End(key string) Option {
 	return option{"End", spanOptions, func(o *options) { o.end = &key }, nil}
+}
+
+// After continues a scan behind a key, in either direction. An empty key has no effect.
+func After(key string) Option {
+	return option{"After", scanOptions, func(o *options) { o.after = key }, nil}
+}
+
+// Snapshot makes a scan or an aggregate read all rows at one moment, or fail. It needs level strict
+// or sequential.
+func Snapshot() Option {
+	return option{"Snapshot", snapshotOption, func(o *options) { o.snapshot = true }, nil}
 }
 
 // Limit ends a scan after this many keys.

@@ -57,7 +57,9 @@ type Entry struct {
 	Key string
 	State
 	Receipt Receipt
-	changed uint64
+	// Snapshot is true in [Client.Scan] if all rows of the scan are those of one moment.
+	Snapshot bool
+	changed  uint64
 }
 
 // Written is the result of a write.

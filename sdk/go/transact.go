@@ -55,6 +55,9 @@ func IfUnchanged(entry Entry) Condition {
 // Transact applies all writes atomically if all conditions hold. All keys must be in one group. It
 // takes [TTL], for the writes that have none of their own. [Client.Commit] takes any keys.
 func (c *Client) Transact(ctx context.Context, conditions []Condition, writes []Op, opts ...Option) (Written, error) {
+	if err := checkSize(len(conditions) + len(writes)); err != nil {
+		return Written{}, err
+	}
 	transact := &pb.Transact{}
 	for _, condition := range conditions {
 		if err := condition.check(); err != nil {

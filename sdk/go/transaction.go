@@ -22,13 +22,19 @@ const (
 	rerunPauseMax   = 500 * time.Millisecond
 )
 
-const usedLate = "the transaction is used after its function has returned: wait for each goroutine"
+// The most keys of one GetMany.
+const readKeysMax = 128
+
+const (
+	usedLate       = "the transaction is used after its function has returned: wait for each goroutine"
+	readAfterWrite = "the transaction reads %v after writing it, which only registers allow"
+)
 
 // A Tx is one run of the function of [Client.Transaction]. It is safe for concurrent use. The
 // transaction fails if its function returns while a read is in flight. Once the commit is sent, a
 // read fails, and a write only logs a warning.
 //
-// It takes no locks. Each key that it reads becomes a condition on that key's last change, and its
+// It takes no locks. Each key and each span that it reads becomes a condition of the commit, and its
 // writes are buffered. An invalid write fails the transaction.
 type Tx struct {
 	client  *Client
@@ -76,7 +82,7 @@ func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts
 		// A goroutine that the function has only started can show itself before the commit.
 		runtime.Gosched()
 		changed, err := tx.finish(ctx, failure)
-		if changed == nil {
+		if changed == "" {
 			return err
 		}
 		if tx.hasNestedWrites {
@@ -84,7 +90,7 @@ func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts
 				"pass tx on instead of nesting", changed)
 		}
 		if time.Until(deadline) <= pause || !sleep(ctx, pause/2+rand.N(pause/2)) {
-			message := "other writes changed a key during every run of the transaction, last " + changed.String()
+			message := "other writes changed a key during every run of the transaction, last " + changed
 			return gaveUp(ctx, refusal("DEADLINE_EXCEEDED", message))
 		}
 	}
@@ -142,8 +148,8 @@ func (tx *Tx) Counter(ctx context.Context, keyspace *Client, key string) (int64,
 	return 0, newError("TYPE_MISMATCH", "the keyspace has no counters: use Get or GetMany")
 }
 
-// GetMany reads keys of any type in one request. Only a register can be read after this transaction
-// has written it.
+// GetMany reads keys of any type, 128 in each request. Only a register can be read after this
+// transaction has written it.
 func (tx *Tx) GetMany(ctx context.Context, keyspace *Client, keys []string) ([]State, error) {
 	results, err := tx.read(ctx, keyspace, keys)
 	var states []State
@@ -206,7 +212,12 @@ func (tx *Tx) read(ctx context.Context, keyspace *Client, keys []string) ([]*pb.
 	if err := tx.countReads(1); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(tx.fetch(ctx, name, keys), tx.countReads(-1)); err != nil {
+	for chunk := range slices.Chunk(keys, readKeysMax) {
+		if err = tx.fetch(ctx, name, chunk); err != nil {
+			break
+		}
+	}
+	if err := cmp.Or(err, tx.countReads(-1)); err != nil {
 		return nil, err
 	}
 	tx.mu.Lock()
@@ -217,12 +228,17 @@ func (tx *Tx) read(ctx context.Context, keyspace *Client, keys []string) ([]*pb.
 		result := tx.reads[target]
 		if index, isWritten := tx.written[target]; isWritten {
 			if result = registerAfter(tx.writes[index]); result == nil || tx.reads[target].Typed != nil {
-				return nil, invalid("the transaction reads %v after writing it, which only registers allow", target)
+				return nil, invalid(readAfterWrite, target)
 			}
 		}
 		results[i] = proto.CloneOf(result)
 	}
 	return results, nil
+}
+
+// reader returns the handle for the transaction's reads in a keyspace.
+func (tx *Tx) reader(name string) *Client {
+	return tx.client.Keyspace(name, Strict, Accept(), Timeout(tx.options.timeout))
 }
 
 // fetch reads the keys that the transaction has not read yet.
@@ -234,7 +250,7 @@ func (tx *Tx) fetch(ctx context.Context, name string, keys []string) error {
 	if len(unread) == 0 {
 		return nil
 	}
-	reply, err := tx.client.Keyspace(name).getMany(ctx, unread, Strict, Accept(), Timeout(tx.options.timeout))
+	reply, err := tx.reader(name).getMany(ctx, unread)
 	if err != nil {
 		return err
 	}
@@ -251,9 +267,9 @@ func (tx *Tx) fetch(ctx context.Context, name string, keys []string) error {
 	return nil
 }
 
-// finish applies the writes unless the function has failed. If a key has changed since it was
-// read, it writes nothing and returns that key.
-func (tx *Tx) finish(ctx context.Context, failure error) (changed *address, err error) {
+// finish applies the writes unless the function has failed. If a key or a span has changed since it
+// was read, it writes nothing and names that.
+func (tx *Tx) finish(ctx context.Context, failure error) (changed string, err error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	if failure == nil {
@@ -261,20 +277,20 @@ func (tx *Tx) finish(ctx context.Context, failure error) (changed *address, err 
 	}
 	if failure == nil && len(tx.writes) > 0 {
 		if err := tx.announceWrites(); err != nil {
-			return nil, err
+			return "", err
 		}
 		result, err := tx.client.commit(ctx, &pb.Commit{Conditions: tx.conditions, Writes: tx.writes}, tx.options)
 		if err != nil {
-			return nil, err
+			return "", err
 		}
 		if result.FailedBound < 0 {
-			return tx.changedKey(result), nil
+			return tx.changedRead(result), nil
 		}
 		counter := addressOf(tx.writes[result.FailedBound])
 		failure = newError(ErrOutOfBounds, "the add would take %v out of bounds: nothing was written", counter)
 	}
 	if len(tx.conditions) == 0 {
-		return nil, failure
+		return "", failure
 	}
 	// A result or a failure counts only if the reads that led to it agree.
 	result, err := tx.client.commit(ctx, &pb.Commit{Conditions: tx.conditions}, tx.options)
@@ -282,17 +298,21 @@ func (tx *Tx) finish(ctx context.Context, failure error) (changed *address, err 
 		if failed, ok := errors.AsType[*Error](err); ok {
 			failed.Outcome = NotApplied // The request has no writes.
 		}
-		return nil, err
+		return "", err
 	}
-	return tx.changedKey(result), failure
+	return tx.changedRead(result), failure
 }
 
-func (tx *Tx) changedKey(result Committed) *address {
+// changedRead names the key or the span of the failed condition, if there is one.
+func (tx *Tx) changedRead(result Committed) string {
 	if result.Applied {
-		return nil
+		return ""
 	}
 	failed := tx.conditions[result.FailedCondition]
-	return &address{failed.Keyspace, string(failed.Condition.Key)}
+	if span := failed.Condition.GetSpan(); span != nil {
+		return "the span from " + address{failed.Keyspace, string(span.Start)}.String()
+	}
+	return address{failed.Keyspace, string(failed.Condition.Key)}.String()
 }
 
 func addressOf(write *pb.CommitWrite) address {

@@ -7618,7 +7618,9 @@ type TransactionKey struct {
 	Key     []byte `protobuf:"bytes,2,opt,name=key,proto3,oneof" json:"key,omitempty"`
 	RangeId uint64 `protobuf:"varint,3,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	// Whether a reachable replica has a lock on it.
-	Locked        bool `protobuf:"varint,4,opt,name=locked,proto3" json:"locked,omitempty"`
+	Locked bool `protobuf:"varint,4,opt,name=locked,proto3" json:"locked,omitempty"`
+	// The item is a span that the transaction has scanned, and `key` is its lower bound.
+	StartsSpan    bool `protobuf:"varint,5,opt,name=starts_span,json=startsSpan,proto3" json:"starts_span,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7677,6 +7679,13 @@ func (x *TransactionKey) GetRangeId() uint64 {
 func (x *TransactionKey) GetLocked() bool {
 	if x != nil {
 		return x.Locked
+	}
+	return false
+}
+
+func (x *TransactionKey) GetStartsSpan() bool {
+	if x != nil {
+		return x.StartsSpan
 	}
 	return false
 }
@@ -9543,12 +9552,14 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\tcommitted\x18\x04 \x01(\bR\tcommitted\x12/\n" +
 	"\x04keys\x18\x05 \x03(\v2\x1b.latitude.v1.TransactionKeyR\x04keys\x126\n" +
 	"\twaits_for\x18\x06 \x03(\v2\x19.latitude.v1.AwaitedRangeR\bwaitsFor\x12=\n" +
-	"\rstopped_folds\x18\a \x03(\v2\x18.latitude.v1.StoppedFoldR\fstoppedFolds\"~\n" +
+	"\rstopped_folds\x18\a \x03(\v2\x18.latitude.v1.StoppedFoldR\fstoppedFolds\"\x9f\x01\n" +
 	"\x0eTransactionKey\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x15\n" +
 	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x88\x01\x01\x12\x19\n" +
 	"\brange_id\x18\x03 \x01(\x04R\arangeId\x12\x16\n" +
-	"\x06locked\x18\x04 \x01(\bR\x06lockedB\x06\n" +
+	"\x06locked\x18\x04 \x01(\bR\x06locked\x12\x1f\n" +
+	"\vstarts_span\x18\x05 \x01(\bR\n" +
+	"startsSpanB\x06\n" +
 	"\x04_key\"?\n" +
 	"\fAwaitedRange\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +

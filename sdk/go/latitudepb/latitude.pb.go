@@ -1278,7 +1278,16 @@ type Scan struct {
 	// The approximate maximum size of the keys and values, capped at 8 MiB. 0: 1 MiB.
 	MaxBytes uint32 `protobuf:"varint,6,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
 	// At causal: sets `folded_to` in the result.
-	ReportFolded  bool `protobuf:"varint,7,opt,name=report_folded,json=reportFolded,proto3" json:"report_folded,omitempty"`
+	ReportFolded bool `protobuf:"varint,7,opt,name=report_folded,json=reportFolded,proto3" json:"report_folded,omitempty"`
+	// At strict: the page continues over the bounds of ranges until it is full, as one snapshot. A node that cannot
+	// assemble such a page returns an ordinary one.
+	FullPage bool `protobuf:"varint,8,opt,name=full_page,json=fullPage,proto3" json:"full_page,omitempty"`
+	// At strict or sequential: the reply is one snapshot of the span, or of its first `limit` rows. If those do not fit
+	// the largest page, the scan fails with BATCH_TOO_LARGE. A `limit` of 0 means all rows. Older nodes ignore this
+	// field, so check `snapshot` in the result.
+	Snapshot bool `protobuf:"varint,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// At strict: sets `marks` in the result. Not with `full_page`, `snapshot` or a Query.
+	ReportMarks   bool `protobuf:"varint,10,opt,name=report_marks,json=reportMarks,proto3" json:"report_marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1358,6 +1367,27 @@ func (x *Scan) GetMaxBytes() uint32 {
 func (x *Scan) GetReportFolded() bool {
 	if x != nil {
 		return x.ReportFolded
+	}
+	return false
+}
+
+func (x *Scan) GetFullPage() bool {
+	if x != nil {
+		return x.FullPage
+	}
+	return false
+}
+
+func (x *Scan) GetSnapshot() bool {
+	if x != nil {
+		return x.Snapshot
+	}
+	return false
+}
+
+func (x *Scan) GetReportMarks() bool {
+	if x != nil {
+		return x.ReportMarks
 	}
 	return false
 }
@@ -2215,7 +2245,7 @@ func (x *GetPart) GetNames() [][]byte {
 }
 
 // Checks conditions and, if all hold, applies all writes atomically. It always goes through the Raft log. All
-// keys must be in one group of the keyspace (see CreateKeyspaceRequest). The limits are 128 conditions and
+// keys must be in one group of the keyspace (see CreateKeyspaceRequest). The limits are 1024 conditions and
 // writes together, and 1 MiB.
 type Transact struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -2280,6 +2310,7 @@ type Condition struct {
 	//	*Condition_Value
 	//	*Condition_Version
 	//	*Condition_Changed
+	//	*Condition_Span
 	Expected      isCondition_Expected `protobuf_oneof:"expected"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2365,6 +2396,15 @@ func (x *Condition) GetChanged() uint64 {
 	return 0
 }
 
+func (x *Condition) GetSpan() *SpanMark {
+	if x != nil {
+		if x, ok := x.Expected.(*Condition_Span); ok {
+			return x.Span
+		}
+	}
+	return nil
+}
+
 type isCondition_Expected interface {
 	isCondition_Expected()
 }
@@ -2389,6 +2429,12 @@ type Condition_Changed struct {
 	Changed uint64 `protobuf:"fixed64,5,opt,name=changed,proto3,oneof"`
 }
 
+type Condition_Span struct {
+	// Only in a Commit, and with an empty `key`: no key of the span has changed, appeared or gone since the Scan that
+	// returned this mark.
+	Span *SpanMark `protobuf:"bytes,6,opt,name=span,proto3,oneof"`
+}
+
 func (*Condition_Exists) isCondition_Expected() {}
 
 func (*Condition_Value) isCondition_Expected() {}
@@ -2396,6 +2442,81 @@ func (*Condition_Value) isCondition_Expected() {}
 func (*Condition_Version) isCondition_Expected() {}
 
 func (*Condition_Changed) isCondition_Expected() {}
+
+func (*Condition_Span) isCondition_Expected() {}
+
+// A span that a Scan has read from one range, and how far that range's log had advanced.
+type SpanMark struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Inclusive.
+	Start []byte `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	// Exclusive. Absent: to the last key.
+	End []byte `protobuf:"bytes,2,opt,name=end,proto3,oneof" json:"end,omitempty"`
+	// The timestamp of the last log entry that the Scan saw.
+	Mark uint64 `protobuf:"fixed64,3,opt,name=mark,proto3" json:"mark,omitempty"`
+	// Distinguishes the keyspace from a later one with the same name.
+	KeyspaceId    uint32 `protobuf:"varint,4,opt,name=keyspace_id,json=keyspaceId,proto3" json:"keyspace_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SpanMark) Reset() {
+	*x = SpanMark{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SpanMark) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SpanMark) ProtoMessage() {}
+
+func (x *SpanMark) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SpanMark.ProtoReflect.Descriptor instead.
+func (*SpanMark) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *SpanMark) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *SpanMark) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *SpanMark) GetMark() uint64 {
+	if x != nil {
+		return x.Mark
+	}
+	return 0
+}
+
+func (x *SpanMark) GetKeyspaceId() uint32 {
+	if x != nil {
+		return x.KeyspaceId
+	}
+	return 0
+}
 
 // One write of a transaction. A CounterAdd may have bounds in a Commit, but not in a Transact.
 type TransactWrite struct {
@@ -2422,7 +2543,7 @@ type TransactWrite struct {
 
 func (x *TransactWrite) Reset() {
 	*x = TransactWrite{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[26]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2434,7 +2555,7 @@ func (x *TransactWrite) String() string {
 func (*TransactWrite) ProtoMessage() {}
 
 func (x *TransactWrite) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[26]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2447,7 +2568,7 @@ func (x *TransactWrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactWrite.ProtoReflect.Descriptor instead.
 func (*TransactWrite) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{26}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TransactWrite) GetTtlMs() uint64 {
@@ -2634,8 +2755,8 @@ func (*TransactWrite_FlagDisable) isTransactWrite_Operation() {}
 func (*TransactWrite_Edit) isTransactWrite_Operation() {}
 
 // A transaction on any keys in any keyspaces. If all conditions and bounds hold, it applies all writes atomically.
-// It is strictly serializable, and its level is strict unless the command sets one. The limits are 128 conditions
-// and writes together, 1 MiB, and 64 KiB of keys. The receiving node coordinates it, even with `no_forward`.
+// It is strictly serializable, and its level is strict unless the command sets one. The limits are 1024 conditions
+// and writes together, 1 MiB, and 256 KiB of keys. The receiving node coordinates it, even with `no_forward`.
 //
 // After CONFLICT, no attempt with this id has taken effect or ever will: send the command again with a new id. It
 // fails with NOT_ENABLED until the cluster has enabled feature level 6. A node whose HelloReply has a lower
@@ -2651,7 +2772,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2663,7 +2784,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2676,7 +2797,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{27}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Commit) GetConditions() []*CommitCondition {
@@ -2706,7 +2827,7 @@ type CommitCondition struct {
 
 func (x *CommitCondition) Reset() {
 	*x = CommitCondition{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2718,7 +2839,7 @@ func (x *CommitCondition) String() string {
 func (*CommitCondition) ProtoMessage() {}
 
 func (x *CommitCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2731,7 +2852,7 @@ func (x *CommitCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCondition.ProtoReflect.Descriptor instead.
 func (*CommitCondition) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{28}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CommitCondition) GetKeyspace() string {
@@ -2768,7 +2889,7 @@ type CommitWrite struct {
 
 func (x *CommitWrite) Reset() {
 	*x = CommitWrite{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2780,7 +2901,7 @@ func (x *CommitWrite) String() string {
 func (*CommitWrite) ProtoMessage() {}
 
 func (x *CommitWrite) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2793,7 +2914,7 @@ func (x *CommitWrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitWrite.ProtoReflect.Descriptor instead.
 func (*CommitWrite) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{29}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CommitWrite) GetKeyspace() string {
@@ -2832,7 +2953,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2844,7 +2965,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2857,7 +2978,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{30}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Lock) GetKey() []byte {
@@ -2894,7 +3015,7 @@ type RenewLock struct {
 
 func (x *RenewLock) Reset() {
 	*x = RenewLock{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +3027,7 @@ func (x *RenewLock) String() string {
 func (*RenewLock) ProtoMessage() {}
 
 func (x *RenewLock) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +3040,7 @@ func (x *RenewLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLock.ProtoReflect.Descriptor instead.
 func (*RenewLock) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{31}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RenewLock) GetKey() []byte {
@@ -2954,7 +3075,7 @@ type Unlock struct {
 
 func (x *Unlock) Reset() {
 	*x = Unlock{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3087,7 @@ func (x *Unlock) String() string {
 func (*Unlock) ProtoMessage() {}
 
 func (x *Unlock) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3100,7 @@ func (x *Unlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unlock.ProtoReflect.Descriptor instead.
 func (*Unlock) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{32}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Unlock) GetKey() []byte {
@@ -3031,7 +3152,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3043,7 +3164,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3056,7 +3177,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{33}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Reply) GetTag() uint64 {
@@ -3320,7 +3441,7 @@ type JoinResult struct {
 
 func (x *JoinResult) Reset() {
 	*x = JoinResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3453,7 @@ func (x *JoinResult) String() string {
 func (*JoinResult) ProtoMessage() {}
 
 func (x *JoinResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3466,7 @@ func (x *JoinResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResult.ProtoReflect.Descriptor instead.
 func (*JoinResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{34}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{35}
 }
 
 type TouchResult struct {
@@ -3358,7 +3479,7 @@ type TouchResult struct {
 
 func (x *TouchResult) Reset() {
 	*x = TouchResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3491,7 @@ func (x *TouchResult) String() string {
 func (*TouchResult) ProtoMessage() {}
 
 func (x *TouchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3504,7 @@ func (x *TouchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchResult.ProtoReflect.Descriptor instead.
 func (*TouchResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{35}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *TouchResult) GetExists() bool {
@@ -3406,7 +3527,7 @@ type EditResult struct {
 
 func (x *EditResult) Reset() {
 	*x = EditResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3418,7 +3539,7 @@ func (x *EditResult) String() string {
 func (*EditResult) ProtoMessage() {}
 
 func (x *EditResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3431,7 +3552,7 @@ func (x *EditResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EditResult.ProtoReflect.Descriptor instead.
 func (*EditResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{36}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *EditResult) GetVersion() *Version {
@@ -3463,7 +3584,7 @@ type GetPartResult struct {
 
 func (x *GetPartResult) Reset() {
 	*x = GetPartResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3475,7 +3596,7 @@ func (x *GetPartResult) String() string {
 func (*GetPartResult) ProtoMessage() {}
 
 func (x *GetPartResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3488,7 +3609,7 @@ func (x *GetPartResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPartResult.ProtoReflect.Descriptor instead.
 func (*GetPartResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{37}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetPartResult) GetFound() *TypedValue {
@@ -3539,7 +3660,7 @@ type GetResult struct {
 
 func (x *GetResult) Reset() {
 	*x = GetResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3551,7 +3672,7 @@ func (x *GetResult) String() string {
 func (*GetResult) ProtoMessage() {}
 
 func (x *GetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3564,7 +3685,7 @@ func (x *GetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResult.ProtoReflect.Descriptor instead.
 func (*GetResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{38}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetResult) GetValue() []byte {
@@ -3615,7 +3736,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3627,7 +3748,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3640,7 +3761,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{39}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Expiry) GetAtUnixMs() uint64 {
@@ -3667,7 +3788,7 @@ type GetManyResult struct {
 
 func (x *GetManyResult) Reset() {
 	*x = GetManyResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3800,7 @@ func (x *GetManyResult) String() string {
 func (*GetManyResult) ProtoMessage() {}
 
 func (x *GetManyResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3813,7 @@ func (x *GetManyResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetManyResult.ProtoReflect.Descriptor instead.
 func (*GetManyResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{40}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetManyResult) GetResults() []*GetResult {
@@ -3718,7 +3839,7 @@ type TransactResult struct {
 
 func (x *TransactResult) Reset() {
 	*x = TransactResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3730,7 +3851,7 @@ func (x *TransactResult) String() string {
 func (*TransactResult) ProtoMessage() {}
 
 func (x *TransactResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3743,7 +3864,7 @@ func (x *TransactResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactResult.ProtoReflect.Descriptor instead.
 func (*TransactResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{41}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *TransactResult) GetApplied() bool {
@@ -3794,7 +3915,7 @@ type CommitResult struct {
 
 func (x *CommitResult) Reset() {
 	*x = CommitResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3806,7 +3927,7 @@ func (x *CommitResult) String() string {
 func (*CommitResult) ProtoMessage() {}
 
 func (x *CommitResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3819,7 +3940,7 @@ func (x *CommitResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResult.ProtoReflect.Descriptor instead.
 func (*CommitResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{42}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CommitResult) GetApplied() bool {
@@ -3895,7 +4016,7 @@ type LockResult struct {
 
 func (x *LockResult) Reset() {
 	*x = LockResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3907,7 +4028,7 @@ func (x *LockResult) String() string {
 func (*LockResult) ProtoMessage() {}
 
 func (x *LockResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3920,7 +4041,7 @@ func (x *LockResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResult.ProtoReflect.Descriptor instead.
 func (*LockResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{43}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LockResult) GetApplied() bool {
@@ -3961,7 +4082,7 @@ type TypedValue struct {
 
 func (x *TypedValue) Reset() {
 	*x = TypedValue{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3973,7 +4094,7 @@ func (x *TypedValue) String() string {
 func (*TypedValue) ProtoMessage() {}
 
 func (x *TypedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3986,7 +4107,7 @@ func (x *TypedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypedValue.ProtoReflect.Descriptor instead.
 func (*TypedValue) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{44}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *TypedValue) GetValue() isTypedValue_Value {
@@ -4087,7 +4208,7 @@ type Elements struct {
 
 func (x *Elements) Reset() {
 	*x = Elements{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4099,7 +4220,7 @@ func (x *Elements) String() string {
 func (*Elements) ProtoMessage() {}
 
 func (x *Elements) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4112,7 +4233,7 @@ func (x *Elements) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Elements.ProtoReflect.Descriptor instead.
 func (*Elements) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{45}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Elements) GetElements() [][]byte {
@@ -4132,7 +4253,7 @@ type Fields struct {
 
 func (x *Fields) Reset() {
 	*x = Fields{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4144,7 +4265,7 @@ func (x *Fields) String() string {
 func (*Fields) ProtoMessage() {}
 
 func (x *Fields) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4157,7 +4278,7 @@ func (x *Fields) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fields.ProtoReflect.Descriptor instead.
 func (*Fields) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{46}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Fields) GetFields() []*Field {
@@ -4177,7 +4298,7 @@ type Field struct {
 
 func (x *Field) Reset() {
 	*x = Field{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4189,7 +4310,7 @@ func (x *Field) String() string {
 func (*Field) ProtoMessage() {}
 
 func (x *Field) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4202,7 +4323,7 @@ func (x *Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Field.ProtoReflect.Descriptor instead.
 func (*Field) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{47}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Field) GetField() []byte {
@@ -4232,7 +4353,7 @@ type Siblings struct {
 
 func (x *Siblings) Reset() {
 	*x = Siblings{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4244,7 +4365,7 @@ func (x *Siblings) String() string {
 func (*Siblings) ProtoMessage() {}
 
 func (x *Siblings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4257,7 +4378,7 @@ func (x *Siblings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Siblings.ProtoReflect.Descriptor instead.
 func (*Siblings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{48}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Siblings) GetSiblings() []*Sibling {
@@ -4285,7 +4406,7 @@ type Sibling struct {
 
 func (x *Sibling) Reset() {
 	*x = Sibling{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4297,7 +4418,7 @@ func (x *Sibling) String() string {
 func (*Sibling) ProtoMessage() {}
 
 func (x *Sibling) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4310,7 +4431,7 @@ func (x *Sibling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sibling.ProtoReflect.Descriptor instead.
 func (*Sibling) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{49}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Sibling) GetValue() []byte {
@@ -4337,7 +4458,7 @@ type WriteResult struct {
 
 func (x *WriteResult) Reset() {
 	*x = WriteResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4349,7 +4470,7 @@ func (x *WriteResult) String() string {
 func (*WriteResult) ProtoMessage() {}
 
 func (x *WriteResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4362,7 +4483,7 @@ func (x *WriteResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResult.ProtoReflect.Descriptor instead.
 func (*WriteResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{50}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *WriteResult) GetVersion() *Version {
@@ -4387,7 +4508,7 @@ type CounterAddResult struct {
 
 func (x *CounterAddResult) Reset() {
 	*x = CounterAddResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4399,7 +4520,7 @@ func (x *CounterAddResult) String() string {
 func (*CounterAddResult) ProtoMessage() {}
 
 func (x *CounterAddResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4412,7 +4533,7 @@ func (x *CounterAddResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CounterAddResult.ProtoReflect.Descriptor instead.
 func (*CounterAddResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{51}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CounterAddResult) GetApplied() bool {
@@ -4449,7 +4570,7 @@ type CompareAndSetResult struct {
 
 func (x *CompareAndSetResult) Reset() {
 	*x = CompareAndSetResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4461,7 +4582,7 @@ func (x *CompareAndSetResult) String() string {
 func (*CompareAndSetResult) ProtoMessage() {}
 
 func (x *CompareAndSetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4474,7 +4595,7 @@ func (x *CompareAndSetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndSetResult.ProtoReflect.Descriptor instead.
 func (*CompareAndSetResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{52}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CompareAndSetResult) GetApplied() bool {
@@ -4510,14 +4631,19 @@ type ScanResult struct {
 	// number. Only `!=` holds for such a pair. Nulls are not counted.
 	Incomparable uint64 `protobuf:"varint,7,opt,name=incomparable,proto3" json:"incomparable,omitempty"`
 	// For a Query: likely mistakes in the filter. Pages repeat them, so show each text once.
-	Warnings      []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// With `full_page` or `snapshot`: this page shows the keys that it covers at one moment.
+	Snapshot bool `protobuf:"varint,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// With `report_marks`: the keys that this page covers, present or not, with one entry for each range. Only an older
+	// node sends none for a span that is not empty.
+	Marks         []*SpanMark `protobuf:"bytes,10,rep,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanResult) Reset() {
 	*x = ScanResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4655,7 @@ func (x *ScanResult) String() string {
 func (*ScanResult) ProtoMessage() {}
 
 func (x *ScanResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4668,7 @@ func (x *ScanResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResult.ProtoReflect.Descriptor instead.
 func (*ScanResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{53}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ScanResult) GetRows() []*Row {
@@ -4601,6 +4727,20 @@ func (x *ScanResult) GetWarnings() []string {
 	return nil
 }
 
+func (x *ScanResult) GetSnapshot() bool {
+	if x != nil {
+		return x.Snapshot
+	}
+	return false
+}
+
+func (x *ScanResult) GetMarks() []*SpanMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 type Aggregate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of matching rows.
@@ -4618,7 +4758,7 @@ type Aggregate struct {
 
 func (x *Aggregate) Reset() {
 	*x = Aggregate{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4630,7 +4770,7 @@ func (x *Aggregate) String() string {
 func (*Aggregate) ProtoMessage() {}
 
 func (x *Aggregate) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4643,7 +4783,7 @@ func (x *Aggregate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Aggregate.ProtoReflect.Descriptor instead.
 func (*Aggregate) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{54}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Aggregate) GetCount() uint64 {
@@ -4694,7 +4834,7 @@ type Number struct {
 
 func (x *Number) Reset() {
 	*x = Number{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4706,7 +4846,7 @@ func (x *Number) String() string {
 func (*Number) ProtoMessage() {}
 
 func (x *Number) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4719,7 +4859,7 @@ func (x *Number) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Number.ProtoReflect.Descriptor instead.
 func (*Number) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{55}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Number) GetKind() isNumber_Kind {
@@ -4774,7 +4914,7 @@ type Ranked struct {
 
 func (x *Ranked) Reset() {
 	*x = Ranked{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +4926,7 @@ func (x *Ranked) String() string {
 func (*Ranked) ProtoMessage() {}
 
 func (x *Ranked) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +4939,7 @@ func (x *Ranked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ranked.ProtoReflect.Descriptor instead.
 func (*Ranked) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{56}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Ranked) GetKey() []byte {
@@ -4832,7 +4972,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4844,7 +4984,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4857,7 +4997,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{57}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Row) GetKey() []byte {
@@ -4925,7 +5065,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5077,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5090,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{58}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WatchRequest) GetKeyspace() string {
@@ -5056,7 +5196,7 @@ type WatchFrame struct {
 
 func (x *WatchFrame) Reset() {
 	*x = WatchFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5068,7 +5208,7 @@ func (x *WatchFrame) String() string {
 func (*WatchFrame) ProtoMessage() {}
 
 func (x *WatchFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5081,7 +5221,7 @@ func (x *WatchFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchFrame.ProtoReflect.Descriptor instead.
 func (*WatchFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{59}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WatchFrame) GetEvents() []*Event {
@@ -5178,7 +5318,7 @@ type PassedTransaction struct {
 
 func (x *PassedTransaction) Reset() {
 	*x = PassedTransaction{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5190,7 +5330,7 @@ func (x *PassedTransaction) String() string {
 func (*PassedTransaction) ProtoMessage() {}
 
 func (x *PassedTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5203,7 +5343,7 @@ func (x *PassedTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassedTransaction.ProtoReflect.Descriptor instead.
 func (*PassedTransaction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PassedTransaction) GetId() string {
@@ -5245,7 +5385,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5257,7 +5397,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5270,7 +5410,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Span) GetStart() []byte {
@@ -5311,7 +5451,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5323,7 +5463,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5336,7 +5476,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Event) GetKind() EventKind {
@@ -5412,7 +5552,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5424,7 +5564,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5437,7 +5577,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *BatchRequest) GetCommands() []*Command {
@@ -5458,7 +5598,7 @@ type BatchReply struct {
 
 func (x *BatchReply) Reset() {
 	*x = BatchReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5470,7 +5610,7 @@ func (x *BatchReply) String() string {
 func (*BatchReply) ProtoMessage() {}
 
 func (x *BatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5483,7 +5623,7 @@ func (x *BatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReply.ProtoReflect.Descriptor instead.
 func (*BatchReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BatchReply) GetReplies() []*Reply {
@@ -5507,7 +5647,7 @@ type CommandFrame struct {
 
 func (x *CommandFrame) Reset() {
 	*x = CommandFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5519,7 +5659,7 @@ func (x *CommandFrame) String() string {
 func (*CommandFrame) ProtoMessage() {}
 
 func (x *CommandFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5532,7 +5672,7 @@ func (x *CommandFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandFrame.ProtoReflect.Descriptor instead.
 func (*CommandFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *CommandFrame) GetCommands() []*Command {
@@ -5568,7 +5708,7 @@ type ReplyFrame struct {
 
 func (x *ReplyFrame) Reset() {
 	*x = ReplyFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5580,7 +5720,7 @@ func (x *ReplyFrame) String() string {
 func (*ReplyFrame) ProtoMessage() {}
 
 func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5593,7 +5733,7 @@ func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyFrame.ProtoReflect.Descriptor instead.
 func (*ReplyFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReplyFrame) GetReplies() []*Reply {
@@ -5634,7 +5774,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5646,7 +5786,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5659,7 +5799,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *HelloRequest) GetRegion() string {
@@ -5695,7 +5835,7 @@ type HelloReply struct {
 
 func (x *HelloReply) Reset() {
 	*x = HelloReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5707,7 +5847,7 @@ func (x *HelloReply) String() string {
 func (*HelloReply) ProtoMessage() {}
 
 func (x *HelloReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5720,7 +5860,7 @@ func (x *HelloReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloReply.ProtoReflect.Descriptor instead.
 func (*HelloReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{68}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *HelloReply) GetClusterId() []byte {
@@ -5811,7 +5951,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5823,7 +5963,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5836,7 +5976,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{69}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *LocateRequest) GetKeyspace() string {
@@ -5893,7 +6033,7 @@ type LocateReply struct {
 
 func (x *LocateReply) Reset() {
 	*x = LocateReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5905,7 +6045,7 @@ func (x *LocateReply) String() string {
 func (*LocateReply) ProtoMessage() {}
 
 func (x *LocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5918,7 +6058,7 @@ func (x *LocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateReply.ProtoReflect.Descriptor instead.
 func (*LocateReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{70}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LocateReply) GetKeyspaceId() uint32 {
@@ -5977,7 +6117,7 @@ type RangeLocation struct {
 
 func (x *RangeLocation) Reset() {
 	*x = RangeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5989,7 +6129,7 @@ func (x *RangeLocation) String() string {
 func (*RangeLocation) ProtoMessage() {}
 
 func (x *RangeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6002,7 +6142,7 @@ func (x *RangeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLocation.ProtoReflect.Descriptor instead.
 func (*RangeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{71}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RangeLocation) GetRangeId() uint64 {
@@ -6067,7 +6207,7 @@ type NodeLocation struct {
 
 func (x *NodeLocation) Reset() {
 	*x = NodeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6079,7 +6219,7 @@ func (x *NodeLocation) String() string {
 func (*NodeLocation) ProtoMessage() {}
 
 func (x *NodeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6092,7 +6232,7 @@ func (x *NodeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLocation.ProtoReflect.Descriptor instead.
 func (*NodeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{72}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *NodeLocation) GetNode() uint32 {
@@ -6222,7 +6362,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\n" +
 	"\bexpectedB\f\n" +
 	"\n" +
-	"_new_value\"\xca\x01\n" +
+	"_new_value\"\xa6\x02\n" +
 	"\x04Scan\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x15\n" +
 	"\x03end\x18\x02 \x01(\fH\x00R\x03end\x88\x01\x01\x12\x14\n" +
@@ -6230,7 +6370,11 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\areverse\x18\x04 \x01(\bR\areverse\x12\x1b\n" +
 	"\tkeys_only\x18\x05 \x01(\bR\bkeysOnly\x12\x1b\n" +
 	"\tmax_bytes\x18\x06 \x01(\rR\bmaxBytes\x12#\n" +
-	"\rreport_folded\x18\a \x01(\bR\freportFoldedB\x06\n" +
+	"\rreport_folded\x18\a \x01(\bR\freportFolded\x12\x1b\n" +
+	"\tfull_page\x18\b \x01(\bR\bfullPage\x12\x1a\n" +
+	"\bsnapshot\x18\t \x01(\bR\bsnapshot\x12!\n" +
+	"\freport_marks\x18\n" +
+	" \x01(\bR\vreportMarksB\x06\n" +
 	"\x04_end\"v\n" +
 	"\x05Query\x12%\n" +
 	"\x04scan\x18\x01 \x01(\v2\x11.latitude.v1.ScanR\x04scan\x12\x16\n" +
@@ -6295,15 +6439,23 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\n" +
 	"conditions\x18\x01 \x03(\v2\x16.latitude.v1.ConditionR\n" +
 	"conditions\x122\n" +
-	"\x06writes\x18\x02 \x03(\v2\x1a.latitude.v1.TransactWriteR\x06writes\"\xa9\x01\n" +
+	"\x06writes\x18\x02 \x03(\v2\x1a.latitude.v1.TransactWriteR\x06writes\"\xd6\x01\n" +
 	"\tCondition\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\x06exists\x18\x02 \x01(\bH\x00R\x06exists\x12\x16\n" +
 	"\x05value\x18\x03 \x01(\fH\x00R\x05value\x120\n" +
 	"\aversion\x18\x04 \x01(\v2\x14.latitude.v1.VersionH\x00R\aversion\x12\x1a\n" +
-	"\achanged\x18\x05 \x01(\x06H\x00R\achangedB\n" +
+	"\achanged\x18\x05 \x01(\x06H\x00R\achanged\x12+\n" +
+	"\x04span\x18\x06 \x01(\v2\x15.latitude.v1.SpanMarkH\x00R\x04spanB\n" +
 	"\n" +
-	"\bexpected\"\x8c\x05\n" +
+	"\bexpected\"t\n" +
+	"\bSpanMark\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x15\n" +
+	"\x03end\x18\x02 \x01(\fH\x00R\x03end\x88\x01\x01\x12\x12\n" +
+	"\x04mark\x18\x03 \x01(\x06R\x04mark\x12\x1f\n" +
+	"\vkeyspace_id\x18\x04 \x01(\rR\n" +
+	"keyspaceIdB\x06\n" +
+	"\x04_end\"\x8c\x05\n" +
 	"\rTransactWrite\x12\x1a\n" +
 	"\x06ttl_ms\x18\x01 \x01(\x04H\x01R\x05ttlMs\x88\x01\x01\x12$\n" +
 	"\x03put\x18\x02 \x01(\v2\x10.latitude.v1.PutH\x00R\x03put\x12-\n" +
@@ -6443,7 +6595,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x04_sum\"_\n" +
 	"\x13CompareAndSetResult\x12\x18\n" +
 	"\aapplied\x18\x01 \x01(\bR\aapplied\x12.\n" +
-	"\aversion\x18\x02 \x01(\v2\x14.latitude.v1.VersionR\aversion\"\xa6\x02\n" +
+	"\aversion\x18\x02 \x01(\v2\x14.latitude.v1.VersionR\aversion\"\xef\x02\n" +
 	"\n" +
 	"ScanResult\x12$\n" +
 	"\x04rows\x18\x01 \x03(\v2\x10.latitude.v1.RowR\x04rows\x12\x1b\n" +
@@ -6454,7 +6606,10 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"bytes_read\x18\x05 \x01(\x04R\tbytesRead\x12\x1b\n" +
 	"\tfolded_to\x18\x06 \x01(\x06R\bfoldedTo\x12\"\n" +
 	"\fincomparable\x18\a \x01(\x04R\fincomparable\x12\x1a\n" +
-	"\bwarnings\x18\b \x03(\tR\bwarningsB\t\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\x12\x1a\n" +
+	"\bsnapshot\x18\t \x01(\bR\bsnapshot\x12+\n" +
+	"\x05marks\x18\n" +
+	" \x03(\v2\x15.latitude.v1.SpanMarkR\x05marksB\t\n" +
 	"\a_resume\"\xbd\x01\n" +
 	"\tAggregate\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12%\n" +
@@ -6612,7 +6767,7 @@ func file_latitude_v1_latitude_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_latitude_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
 var file_latitude_v1_latitude_proto_goTypes = []any{
 	(EventKind)(0),              // 0: latitude.v1.EventKind
 	(*TakeRequest)(nil),         // 1: latitude.v1.TakeRequest
@@ -6641,67 +6796,68 @@ var file_latitude_v1_latitude_proto_goTypes = []any{
 	(*GetPart)(nil),             // 24: latitude.v1.GetPart
 	(*Transact)(nil),            // 25: latitude.v1.Transact
 	(*Condition)(nil),           // 26: latitude.v1.Condition
-	(*TransactWrite)(nil),       // 27: latitude.v1.TransactWrite
-	(*Commit)(nil),              // 28: latitude.v1.Commit
-	(*CommitCondition)(nil),     // 29: latitude.v1.CommitCondition
-	(*CommitWrite)(nil),         // 30: latitude.v1.CommitWrite
-	(*Lock)(nil),                // 31: latitude.v1.Lock
-	(*RenewLock)(nil),           // 32: latitude.v1.RenewLock
-	(*Unlock)(nil),              // 33: latitude.v1.Unlock
-	(*Reply)(nil),               // 34: latitude.v1.Reply
-	(*JoinResult)(nil),          // 35: latitude.v1.JoinResult
-	(*TouchResult)(nil),         // 36: latitude.v1.TouchResult
-	(*EditResult)(nil),          // 37: latitude.v1.EditResult
-	(*GetPartResult)(nil),       // 38: latitude.v1.GetPartResult
-	(*GetResult)(nil),           // 39: latitude.v1.GetResult
-	(*Expiry)(nil),              // 40: latitude.v1.Expiry
-	(*GetManyResult)(nil),       // 41: latitude.v1.GetManyResult
-	(*TransactResult)(nil),      // 42: latitude.v1.TransactResult
-	(*CommitResult)(nil),        // 43: latitude.v1.CommitResult
-	(*LockResult)(nil),          // 44: latitude.v1.LockResult
-	(*TypedValue)(nil),          // 45: latitude.v1.TypedValue
-	(*Elements)(nil),            // 46: latitude.v1.Elements
-	(*Fields)(nil),              // 47: latitude.v1.Fields
-	(*Field)(nil),               // 48: latitude.v1.Field
-	(*Siblings)(nil),            // 49: latitude.v1.Siblings
-	(*Sibling)(nil),             // 50: latitude.v1.Sibling
-	(*WriteResult)(nil),         // 51: latitude.v1.WriteResult
-	(*CounterAddResult)(nil),    // 52: latitude.v1.CounterAddResult
-	(*CompareAndSetResult)(nil), // 53: latitude.v1.CompareAndSetResult
-	(*ScanResult)(nil),          // 54: latitude.v1.ScanResult
-	(*Aggregate)(nil),           // 55: latitude.v1.Aggregate
-	(*Number)(nil),              // 56: latitude.v1.Number
-	(*Ranked)(nil),              // 57: latitude.v1.Ranked
-	(*Row)(nil),                 // 58: latitude.v1.Row
-	(*WatchRequest)(nil),        // 59: latitude.v1.WatchRequest
-	(*WatchFrame)(nil),          // 60: latitude.v1.WatchFrame
-	(*PassedTransaction)(nil),   // 61: latitude.v1.PassedTransaction
-	(*Span)(nil),                // 62: latitude.v1.Span
-	(*Event)(nil),               // 63: latitude.v1.Event
-	(*BatchRequest)(nil),        // 64: latitude.v1.BatchRequest
-	(*BatchReply)(nil),          // 65: latitude.v1.BatchReply
-	(*CommandFrame)(nil),        // 66: latitude.v1.CommandFrame
-	(*ReplyFrame)(nil),          // 67: latitude.v1.ReplyFrame
-	(*HelloRequest)(nil),        // 68: latitude.v1.HelloRequest
-	(*HelloReply)(nil),          // 69: latitude.v1.HelloReply
-	(*LocateRequest)(nil),       // 70: latitude.v1.LocateRequest
-	(*LocateReply)(nil),         // 71: latitude.v1.LocateReply
-	(*RangeLocation)(nil),       // 72: latitude.v1.RangeLocation
-	(*NodeLocation)(nil),        // 73: latitude.v1.NodeLocation
-	(*Rate)(nil),                // 74: latitude.v1.Rate
-	(Level)(0),                  // 75: latitude.v1.Level
-	(*OperationId)(nil),         // 76: latitude.v1.OperationId
-	(ReceiptDetail)(0),          // 77: latitude.v1.ReceiptDetail
-	(*Version)(nil),             // 78: latitude.v1.Version
-	(*Receipt)(nil),             // 79: latitude.v1.Receipt
-	(*Error)(nil),               // 80: latitude.v1.Error
+	(*SpanMark)(nil),            // 27: latitude.v1.SpanMark
+	(*TransactWrite)(nil),       // 28: latitude.v1.TransactWrite
+	(*Commit)(nil),              // 29: latitude.v1.Commit
+	(*CommitCondition)(nil),     // 30: latitude.v1.CommitCondition
+	(*CommitWrite)(nil),         // 31: latitude.v1.CommitWrite
+	(*Lock)(nil),                // 32: latitude.v1.Lock
+	(*RenewLock)(nil),           // 33: latitude.v1.RenewLock
+	(*Unlock)(nil),              // 34: latitude.v1.Unlock
+	(*Reply)(nil),               // 35: latitude.v1.Reply
+	(*JoinResult)(nil),          // 36: latitude.v1.JoinResult
+	(*TouchResult)(nil),         // 37: latitude.v1.TouchResult
+	(*EditResult)(nil),          // 38: latitude.v1.EditResult
+	(*GetPartResult)(nil),       // 39: latitude.v1.GetPartResult
+	(*GetResult)(nil),           // 40: latitude.v1.GetResult
+	(*Expiry)(nil),              // 41: latitude.v1.Expiry
+	(*GetManyResult)(nil),       // 42: latitude.v1.GetManyResult
+	(*TransactResult)(nil),      // 43: latitude.v1.TransactResult
+	(*CommitResult)(nil),        // 44: latitude.v1.CommitResult
+	(*LockResult)(nil),          // 45: latitude.v1.LockResult
+	(*TypedValue)(nil),          // 46: latitude.v1.TypedValue
+	(*Elements)(nil),            // 47: latitude.v1.Elements
+	(*Fields)(nil),              // 48: latitude.v1.Fields
+	(*Field)(nil),               // 49: latitude.v1.Field
+	(*Siblings)(nil),            // 50: latitude.v1.Siblings
+	(*Sibling)(nil),             // 51: latitude.v1.Sibling
+	(*WriteResult)(nil),         // 52: latitude.v1.WriteResult
+	(*CounterAddResult)(nil),    // 53: latitude.v1.CounterAddResult
+	(*CompareAndSetResult)(nil), // 54: latitude.v1.CompareAndSetResult
+	(*ScanResult)(nil),          // 55: latitude.v1.ScanResult
+	(*Aggregate)(nil),           // 56: latitude.v1.Aggregate
+	(*Number)(nil),              // 57: latitude.v1.Number
+	(*Ranked)(nil),              // 58: latitude.v1.Ranked
+	(*Row)(nil),                 // 59: latitude.v1.Row
+	(*WatchRequest)(nil),        // 60: latitude.v1.WatchRequest
+	(*WatchFrame)(nil),          // 61: latitude.v1.WatchFrame
+	(*PassedTransaction)(nil),   // 62: latitude.v1.PassedTransaction
+	(*Span)(nil),                // 63: latitude.v1.Span
+	(*Event)(nil),               // 64: latitude.v1.Event
+	(*BatchRequest)(nil),        // 65: latitude.v1.BatchRequest
+	(*BatchReply)(nil),          // 66: latitude.v1.BatchReply
+	(*CommandFrame)(nil),        // 67: latitude.v1.CommandFrame
+	(*ReplyFrame)(nil),          // 68: latitude.v1.ReplyFrame
+	(*HelloRequest)(nil),        // 69: latitude.v1.HelloRequest
+	(*HelloReply)(nil),          // 70: latitude.v1.HelloReply
+	(*LocateRequest)(nil),       // 71: latitude.v1.LocateRequest
+	(*LocateReply)(nil),         // 72: latitude.v1.LocateReply
+	(*RangeLocation)(nil),       // 73: latitude.v1.RangeLocation
+	(*NodeLocation)(nil),        // 74: latitude.v1.NodeLocation
+	(*Rate)(nil),                // 75: latitude.v1.Rate
+	(Level)(0),                  // 76: latitude.v1.Level
+	(*OperationId)(nil),         // 77: latitude.v1.OperationId
+	(ReceiptDetail)(0),          // 78: latitude.v1.ReceiptDetail
+	(*Version)(nil),             // 79: latitude.v1.Version
+	(*Receipt)(nil),             // 80: latitude.v1.Receipt
+	(*Error)(nil),               // 81: latitude.v1.Error
 }
 var file_latitude_v1_latitude_proto_depIdxs = []int32{
-	74,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
-	75,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
-	75,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
-	76,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
-	77,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
+	75,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
+	76,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
+	76,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
+	77,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
+	78,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
 	5,   // 5: latitude.v1.Command.get:type_name -> latitude.v1.Get
 	7,   // 6: latitude.v1.Command.put:type_name -> latitude.v1.Put
 	8,   // 7: latitude.v1.Command.delete:type_name -> latitude.v1.Delete
@@ -6717,116 +6873,118 @@ var file_latitude_v1_latitude_proto_depIdxs = []int32{
 	20,  // 17: latitude.v1.Command.flag_disable:type_name -> latitude.v1.FlagDisable
 	6,   // 18: latitude.v1.Command.get_many:type_name -> latitude.v1.GetMany
 	25,  // 19: latitude.v1.Command.transact:type_name -> latitude.v1.Transact
-	31,  // 20: latitude.v1.Command.lock:type_name -> latitude.v1.Lock
-	32,  // 21: latitude.v1.Command.renew_lock:type_name -> latitude.v1.RenewLock
-	33,  // 22: latitude.v1.Command.unlock:type_name -> latitude.v1.Unlock
+	32,  // 20: latitude.v1.Command.lock:type_name -> latitude.v1.Lock
+	33,  // 21: latitude.v1.Command.renew_lock:type_name -> latitude.v1.RenewLock
+	34,  // 22: latitude.v1.Command.unlock:type_name -> latitude.v1.Unlock
 	4,   // 23: latitude.v1.Command.join:type_name -> latitude.v1.Join
 	11,  // 24: latitude.v1.Command.query:type_name -> latitude.v1.Query
 	21,  // 25: latitude.v1.Command.touch:type_name -> latitude.v1.Touch
 	22,  // 26: latitude.v1.Command.persist:type_name -> latitude.v1.Persist
 	23,  // 27: latitude.v1.Command.edit:type_name -> latitude.v1.Edit
 	24,  // 28: latitude.v1.Command.get_part:type_name -> latitude.v1.GetPart
-	28,  // 29: latitude.v1.Command.commit:type_name -> latitude.v1.Commit
-	78,  // 30: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
+	29,  // 29: latitude.v1.Command.commit:type_name -> latitude.v1.Commit
+	79,  // 30: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
 	10,  // 31: latitude.v1.Query.scan:type_name -> latitude.v1.Scan
 	12,  // 32: latitude.v1.Query.reduce:type_name -> latitude.v1.Reduction
-	48,  // 33: latitude.v1.Edit.put:type_name -> latitude.v1.Field
+	49,  // 33: latitude.v1.Edit.put:type_name -> latitude.v1.Field
 	26,  // 34: latitude.v1.Transact.conditions:type_name -> latitude.v1.Condition
-	27,  // 35: latitude.v1.Transact.writes:type_name -> latitude.v1.TransactWrite
-	78,  // 36: latitude.v1.Condition.version:type_name -> latitude.v1.Version
-	7,   // 37: latitude.v1.TransactWrite.put:type_name -> latitude.v1.Put
-	8,   // 38: latitude.v1.TransactWrite.delete:type_name -> latitude.v1.Delete
-	13,  // 39: latitude.v1.TransactWrite.counter_add:type_name -> latitude.v1.CounterAdd
-	14,  // 40: latitude.v1.TransactWrite.counter_reset:type_name -> latitude.v1.CounterReset
-	15,  // 41: latitude.v1.TransactWrite.set_add:type_name -> latitude.v1.SetAdd
-	16,  // 42: latitude.v1.TransactWrite.set_remove:type_name -> latitude.v1.SetRemove
-	17,  // 43: latitude.v1.TransactWrite.map_put:type_name -> latitude.v1.MapPut
-	18,  // 44: latitude.v1.TransactWrite.map_remove:type_name -> latitude.v1.MapRemove
-	19,  // 45: latitude.v1.TransactWrite.flag_enable:type_name -> latitude.v1.FlagEnable
-	20,  // 46: latitude.v1.TransactWrite.flag_disable:type_name -> latitude.v1.FlagDisable
-	23,  // 47: latitude.v1.TransactWrite.edit:type_name -> latitude.v1.Edit
-	29,  // 48: latitude.v1.Commit.conditions:type_name -> latitude.v1.CommitCondition
-	30,  // 49: latitude.v1.Commit.writes:type_name -> latitude.v1.CommitWrite
-	26,  // 50: latitude.v1.CommitCondition.condition:type_name -> latitude.v1.Condition
-	27,  // 51: latitude.v1.CommitWrite.write:type_name -> latitude.v1.TransactWrite
-	79,  // 52: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
-	39,  // 53: latitude.v1.Reply.get:type_name -> latitude.v1.GetResult
-	51,  // 54: latitude.v1.Reply.write:type_name -> latitude.v1.WriteResult
-	53,  // 55: latitude.v1.Reply.compare_and_set:type_name -> latitude.v1.CompareAndSetResult
-	54,  // 56: latitude.v1.Reply.scan:type_name -> latitude.v1.ScanResult
-	52,  // 57: latitude.v1.Reply.counter_add:type_name -> latitude.v1.CounterAddResult
-	41,  // 58: latitude.v1.Reply.get_many:type_name -> latitude.v1.GetManyResult
-	42,  // 59: latitude.v1.Reply.transact:type_name -> latitude.v1.TransactResult
-	44,  // 60: latitude.v1.Reply.lock:type_name -> latitude.v1.LockResult
-	35,  // 61: latitude.v1.Reply.join:type_name -> latitude.v1.JoinResult
-	36,  // 62: latitude.v1.Reply.touch:type_name -> latitude.v1.TouchResult
-	37,  // 63: latitude.v1.Reply.edit:type_name -> latitude.v1.EditResult
-	38,  // 64: latitude.v1.Reply.get_part:type_name -> latitude.v1.GetPartResult
-	43,  // 65: latitude.v1.Reply.commit:type_name -> latitude.v1.CommitResult
-	80,  // 66: latitude.v1.Reply.error:type_name -> latitude.v1.Error
-	78,  // 67: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
-	45,  // 68: latitude.v1.GetPartResult.found:type_name -> latitude.v1.TypedValue
-	78,  // 69: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
-	40,  // 70: latitude.v1.GetPartResult.expiry:type_name -> latitude.v1.Expiry
-	78,  // 71: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
-	45,  // 72: latitude.v1.GetResult.typed:type_name -> latitude.v1.TypedValue
-	40,  // 73: latitude.v1.GetResult.expiry:type_name -> latitude.v1.Expiry
-	39,  // 74: latitude.v1.GetManyResult.results:type_name -> latitude.v1.GetResult
-	78,  // 75: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
-	78,  // 76: latitude.v1.CommitResult.version:type_name -> latitude.v1.Version
-	46,  // 77: latitude.v1.TypedValue.set:type_name -> latitude.v1.Elements
-	47,  // 78: latitude.v1.TypedValue.map:type_name -> latitude.v1.Fields
-	49,  // 79: latitude.v1.TypedValue.siblings:type_name -> latitude.v1.Siblings
-	48,  // 80: latitude.v1.Fields.fields:type_name -> latitude.v1.Field
-	50,  // 81: latitude.v1.Siblings.siblings:type_name -> latitude.v1.Sibling
-	78,  // 82: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
-	78,  // 83: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
-	78,  // 84: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
-	78,  // 85: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
-	58,  // 86: latitude.v1.ScanResult.rows:type_name -> latitude.v1.Row
-	55,  // 87: latitude.v1.ScanResult.aggregate:type_name -> latitude.v1.Aggregate
-	56,  // 88: latitude.v1.Aggregate.sum:type_name -> latitude.v1.Number
-	56,  // 89: latitude.v1.Aggregate.min:type_name -> latitude.v1.Number
-	56,  // 90: latitude.v1.Aggregate.max:type_name -> latitude.v1.Number
-	57,  // 91: latitude.v1.Aggregate.top:type_name -> latitude.v1.Ranked
-	56,  // 92: latitude.v1.Ranked.number:type_name -> latitude.v1.Number
-	78,  // 93: latitude.v1.Row.version:type_name -> latitude.v1.Version
-	45,  // 94: latitude.v1.Row.typed:type_name -> latitude.v1.TypedValue
-	40,  // 95: latitude.v1.Row.expiry:type_name -> latitude.v1.Expiry
-	75,  // 96: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
-	63,  // 97: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
-	62,  // 98: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
-	61,  // 99: latitude.v1.WatchFrame.passed:type_name -> latitude.v1.PassedTransaction
-	0,   // 100: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
-	45,  // 101: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
-	78,  // 102: latitude.v1.Event.version:type_name -> latitude.v1.Version
-	40,  // 103: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
-	3,   // 104: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
-	34,  // 105: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
-	3,   // 106: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
-	34,  // 107: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
-	75,  // 108: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
-	72,  // 109: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
-	73,  // 110: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
-	3,   // 111: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
-	64,  // 112: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
-	66,  // 113: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
-	59,  // 114: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
-	68,  // 115: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
-	70,  // 116: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
-	1,   // 117: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
-	34,  // 118: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
-	65,  // 119: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
-	67,  // 120: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
-	60,  // 121: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
-	69,  // 122: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
-	71,  // 123: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
-	2,   // 124: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
-	118, // [118:125] is the sub-list for method output_type
-	111, // [111:118] is the sub-list for method input_type
-	111, // [111:111] is the sub-list for extension type_name
-	111, // [111:111] is the sub-list for extension extendee
-	0,   // [0:111] is the sub-list for field type_name
+	28,  // 35: latitude.v1.Transact.writes:type_name -> latitude.v1.TransactWrite
+	79,  // 36: latitude.v1.Condition.version:type_name -> latitude.v1.Version
+	27,  // 37: latitude.v1.Condition.span:type_name -> latitude.v1.SpanMark
+	7,   // 38: latitude.v1.TransactWrite.put:type_name -> latitude.v1.Put
+	8,   // 39: latitude.v1.TransactWrite.delete:type_name -> latitude.v1.Delete
+	13,  // 40: latitude.v1.TransactWrite.counter_add:type_name -> latitude.v1.CounterAdd
+	14,  // 41: latitude.v1.TransactWrite.counter_reset:type_name -> latitude.v1.CounterReset
+	15,  // 42: latitude.v1.TransactWrite.set_add:type_name -> latitude.v1.SetAdd
+	16,  // 43: latitude.v1.TransactWrite.set_remove:type_name -> latitude.v1.SetRemove
+	17,  // 44: latitude.v1.TransactWrite.map_put:type_name -> latitude.v1.MapPut
+	18,  // 45: latitude.v1.TransactWrite.map_remove:type_name -> latitude.v1.MapRemove
+	19,  // 46: latitude.v1.TransactWrite.flag_enable:type_name -> latitude.v1.FlagEnable
+	20,  // 47: latitude.v1.TransactWrite.flag_disable:type_name -> latitude.v1.FlagDisable
+	23,  // 48: latitude.v1.TransactWrite.edit:type_name -> latitude.v1.Edit
+	30,  // 49: latitude.v1.Commit.conditions:type_name -> latitude.v1.CommitCondition
+	31,  // 50: latitude.v1.Commit.writes:type_name -> latitude.v1.CommitWrite
+	26,  // 51: latitude.v1.CommitCondition.condition:type_name -> latitude.v1.Condition
+	28,  // 52: latitude.v1.CommitWrite.write:type_name -> latitude.v1.TransactWrite
+	80,  // 53: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
+	40,  // 54: latitude.v1.Reply.get:type_name -> latitude.v1.GetResult
+	52,  // 55: latitude.v1.Reply.write:type_name -> latitude.v1.WriteResult
+	54,  // 56: latitude.v1.Reply.compare_and_set:type_name -> latitude.v1.CompareAndSetResult
+	55,  // 57: latitude.v1.Reply.scan:type_name -> latitude.v1.ScanResult
+	53,  // 58: latitude.v1.Reply.counter_add:type_name -> latitude.v1.CounterAddResult
+	42,  // 59: latitude.v1.Reply.get_many:type_name -> latitude.v1.GetManyResult
+	43,  // 60: latitude.v1.Reply.transact:type_name -> latitude.v1.TransactResult
+	45,  // 61: latitude.v1.Reply.lock:type_name -> latitude.v1.LockResult
+	36,  // 62: latitude.v1.Reply.join:type_name -> latitude.v1.JoinResult
+	37,  // 63: latitude.v1.Reply.touch:type_name -> latitude.v1.TouchResult
+	38,  // 64: latitude.v1.Reply.edit:type_name -> latitude.v1.EditResult
+	39,  // 65: latitude.v1.Reply.get_part:type_name -> latitude.v1.GetPartResult
+	44,  // 66: latitude.v1.Reply.commit:type_name -> latitude.v1.CommitResult
+	81,  // 67: latitude.v1.Reply.error:type_name -> latitude.v1.Error
+	79,  // 68: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
+	46,  // 69: latitude.v1.GetPartResult.found:type_name -> latitude.v1.TypedValue
+	79,  // 70: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
+	41,  // 71: latitude.v1.GetPartResult.expiry:type_name -> latitude.v1.Expiry
+	79,  // 72: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
+	46,  // 73: latitude.v1.GetResult.typed:type_name -> latitude.v1.TypedValue
+	41,  // 74: latitude.v1.GetResult.expiry:type_name -> latitude.v1.Expiry
+	40,  // 75: latitude.v1.GetManyResult.results:type_name -> latitude.v1.GetResult
+	79,  // 76: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
+	79,  // 77: latitude.v1.CommitResult.version:type_name -> latitude.v1.Version
+	47,  // 78: latitude.v1.TypedValue.set:type_name -> latitude.v1.Elements
+	48,  // 79: latitude.v1.TypedValue.map:type_name -> latitude.v1.Fields
+	50,  // 80: latitude.v1.TypedValue.siblings:type_name -> latitude.v1.Siblings
+	49,  // 81: latitude.v1.Fields.fields:type_name -> latitude.v1.Field
+	51,  // 82: latitude.v1.Siblings.siblings:type_name -> latitude.v1.Sibling
+	79,  // 83: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
+	79,  // 84: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
+	79,  // 85: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
+	79,  // 86: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
+	59,  // 87: latitude.v1.ScanResult.rows:type_name -> latitude.v1.Row
+	56,  // 88: latitude.v1.ScanResult.aggregate:type_name -> latitude.v1.Aggregate
+	27,  // 89: latitude.v1.ScanResult.marks:type_name -> latitude.v1.SpanMark
+	57,  // 90: latitude.v1.Aggregate.sum:type_name -> latitude.v1.Number
+	57,  // 91: latitude.v1.Aggregate.min:type_name -> latitude.v1.Number
+	57,  // 92: latitude.v1.Aggregate.max:type_name -> latitude.v1.Number
+	58,  // 93: latitude.v1.Aggregate.top:type_name -> latitude.v1.Ranked
+	57,  // 94: latitude.v1.Ranked.number:type_name -> latitude.v1.Number
+	79,  // 95: latitude.v1.Row.version:type_name -> latitude.v1.Version
+	46,  // 96: latitude.v1.Row.typed:type_name -> latitude.v1.TypedValue
+	41,  // 97: latitude.v1.Row.expiry:type_name -> latitude.v1.Expiry
+	76,  // 98: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
+	64,  // 99: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
+	63,  // 100: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
+	62,  // 101: latitude.v1.WatchFrame.passed:type_name -> latitude.v1.PassedTransaction
+	0,   // 102: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
+	46,  // 103: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
+	79,  // 104: latitude.v1.Event.version:type_name -> latitude.v1.Version
+	41,  // 105: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
+	3,   // 106: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
+	35,  // 107: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
+	3,   // 108: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
+	35,  // 109: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
+	76,  // 110: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
+	73,  // 111: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
+	74,  // 112: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
+	3,   // 113: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
+	65,  // 114: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
+	67,  // 115: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
+	60,  // 116: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
+	69,  // 117: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
+	71,  // 118: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
+	1,   // 119: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
+	35,  // 120: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
+	66,  // 121: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
+	68,  // 122: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
+	61,  // 123: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
+	70,  // 124: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
+	72,  // 125: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
+	2,   // 126: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
+	120, // [120:127] is the sub-list for method output_type
+	113, // [113:120] is the sub-list for method input_type
+	113, // [113:113] is the sub-list for extension type_name
+	113, // [113:113] is the sub-list for extension extendee
+	0,   // [0:113] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_latitude_proto_init() }
@@ -6875,8 +7033,10 @@ func file_latitude_v1_latitude_proto_init() {
 		(*Condition_Value)(nil),
 		(*Condition_Version)(nil),
 		(*Condition_Changed)(nil),
+		(*Condition_Span)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[26].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[26].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[27].OneofWrappers = []any{
 		(*TransactWrite_Put)(nil),
 		(*TransactWrite_Delete)(nil),
 		(*TransactWrite_CounterAdd)(nil),
@@ -6889,7 +7049,7 @@ func file_latitude_v1_latitude_proto_init() {
 		(*TransactWrite_FlagDisable)(nil),
 		(*TransactWrite_Edit)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[33].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[34].OneofWrappers = []any{
 		(*Reply_Get)(nil),
 		(*Reply_Write)(nil),
 		(*Reply_CompareAndSet)(nil),
@@ -6905,36 +7065,36 @@ func file_latitude_v1_latitude_proto_init() {
 		(*Reply_Commit)(nil),
 		(*Reply_Error)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[38].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[42].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[39].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[43].OneofWrappers = []any{
 		(*CommitResult_FailedCondition)(nil),
 		(*CommitResult_FailedBound)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[44].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[45].OneofWrappers = []any{
 		(*TypedValue_Counter)(nil),
 		(*TypedValue_Set)(nil),
 		(*TypedValue_Map)(nil),
 		(*TypedValue_Flag)(nil),
 		(*TypedValue_Siblings)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[51].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[53].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[55].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[52].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[54].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[56].OneofWrappers = []any{
 		(*Number_Integer)(nil),
 		(*Number_Real)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[58].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[61].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[59].OneofWrappers = []any{}
 	file_latitude_v1_latitude_proto_msgTypes[62].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[69].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[71].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[63].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[70].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[72].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_latitude_proto_rawDesc), len(file_latitude_v1_latitude_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   73,
+			NumMessages:   74,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

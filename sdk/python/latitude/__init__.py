@@ -2,6 +2,7 @@
 
 from . import aio, ops, testing
 from ._blocking import Client, Guard, Observer, Transaction, Watch, connect
+from ._keys import key, parse_key
 from ._keyspaces import KeyspaceInfo, KeyspaceSettings, ValueType
 from ._options import Defaults, Options
 from ._version import parse_version
@@ -38,7 +39,9 @@ __all__ = [
     "Written",
     "aio",
     "connect",
+    "key",
     "ops",
+    "parse_key",
     "parse_version",
     "testing",
 ]

@@ -162,6 +162,8 @@ class Transaction(_Handle, Writes):
     get = _blocking(aio.Transaction.get)
     counter = _blocking(aio.Transaction.counter)
     get_many = _blocking(aio.Transaction.get_many)
+    get_json = _blocking(aio.Transaction.get_json)
+    scan = _blocking(aio.Transaction.scan)
 
 
 class Client(_Handle):
@@ -189,6 +191,7 @@ class Client(_Handle):
     touch = _blocking(aio.Client.touch)
     persist = _blocking(aio.Client.persist)
     delete = _blocking(aio.Client.delete)
+    delete_prefix = _blocking(aio.Client.delete_prefix)
     compare_and_set = _blocking(aio.Client.compare_and_set)
     put_if_absent = _blocking(aio.Client.put_if_absent)
     add = _blocking(aio.Client.add)
@@ -208,6 +211,7 @@ class Client(_Handle):
     ensure_keyspace = _blocking(aio.Client.ensure_keyspace)
     list_keyspaces = _blocking(aio.Client.list_keyspaces)
     drop_keyspace = _blocking(aio.Client.drop_keyspace)
+    set_home = _blocking(aio.Client.set_home)
     watch = _then(aio.Client.watch, Watch)
     watch_key = _then(aio.Client.watch_key, Watch)
     observe = _then(aio.Client.observe, Observer)

@@ -17,6 +17,8 @@ from .v1 import types_pb2 as types
 # The timeout of an attempt if no other node or level could serve instead. It has a limit, because a node reports a
 # blocked session only at the timeout.
 _ONLY_CHOICE_SECONDS = 10.0
+# The timeout of an attempt that reads several ranges at one moment, which takes several round trips between regions.
+_SNAPSHOT_SECONDS = 4.0
 # How long a client's own session may be blocked before it begins again.
 _BLOCKED_SECONDS_MAX = 30.0
 # The least time for merging the token of a call that has succeeded.
@@ -33,6 +35,8 @@ _NO_ROOM = ("DISK_FULL", "UNFOLDED_QUOTA")
 READS = ("get", "get_many", "get_part", "scan", "query", "join")
 # Nodes below this feature level cannot parse these operations.
 _EDITS_LEVEL, _EDITS = 6, ("touch", "persist", "edit", "get_part", "commit")
+# The same for a condition on a span.
+_SPANS_LEVEL = 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +129,7 @@ class Call:
             link = await nodes.detour(context.waiters, self._deadline) or link
             if not link.is_detour:
                 self._return_home("UNREACHABLE")
-        if link.feature_level < _EDITS_LEVEL and _is_edit(command):
+        if link.feature_level < _SPANS_LEVEL and link.feature_level < _feature_level(command):
             raise LatitudeError(
                 "NOT_ENABLED", f"{link.connection.address} is too old for this call: upgrade the cluster"
             )
@@ -169,6 +173,8 @@ class Call:
         """How long the node may work on an attempt. Ending it early helps only if there is another choice."""
         context = self._context
         usual = self._patience if context.is_urgent else max(self._patience, 4 * link.window.latency)
+        if _may_be_snapshot(self._command) and link.progress.is_reported and not self._command.accept:
+            usual = max(usual, min(_SNAPSHOT_SECONDS, (self._deadline - now()) / 2))
         has_choice = len(context.nodes.url.seeds) > 1 or self._weaker or self._command.accept or context.session.blocked
         is_only_choice = link.progress.is_reported and not (has_choice or link.is_detour)
         return max(usual, _ONLY_CHOICE_SECONDS) if is_only_choice else usual
@@ -365,5 +371,16 @@ def _tells_more(later: types.Error, earlier: types.Error, *, is_short: bool) -> 
     return not is_short and not (earlier.reason in _NO_ROOM and later.reason in NODE_FAULTS + _OF_THE_REPLICA)
 
 
-def _is_edit(command: pb.Command) -> bool:
-    return command.WhichOneof("operation") in _EDITS or any(write.HasField("edit") for write in command.transact.writes)
+def _may_be_snapshot(command: pb.Command) -> bool:
+    if (kind := command.WhichOneof("operation")) not in ("scan", "query"):
+        return False
+    scan = command.scan if kind == "scan" else command.query.scan
+    return scan.snapshot or (scan.full_page and command.level in (types.LEVEL_UNSPECIFIED, types.LEVEL_STRICT))
+
+
+def _feature_level(command: pb.Command) -> int:
+    """The feature level that a node needs for a command, or 0 for any node."""
+    if any(item.condition.HasField("span") for item in command.commit.conditions):
+        return _SPANS_LEVEL
+    has_edit = any(write.HasField("edit") for write in command.transact.writes)
+    return _EDITS_LEVEL if has_edit or command.WhichOneof("operation") in _EDITS else 0

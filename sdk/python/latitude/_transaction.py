@@ -1,19 +1,22 @@
 """Transactions on any keys.
 
-A transaction's function takes no locks. Each key that it reads becomes a condition on that key's last change, and its
+A transaction's function takes no locks. Each key and each span that it reads becomes a condition of the commit, and its
 writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
 """
 
+import contextlib
 import inspect
 import random
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
-from . import _options, ops
+from . import _options, _scan, ops
 from ._call import Call, Context
 from ._options import Defaults
+from ._scan import Scan
+from ._span import Span
 from ._wait import now
 from ._warn import warn
 from .errors import LatitudeError, UnknownOutcomeError, invalid
@@ -26,6 +29,10 @@ T = TypeVar("T")
 _Address = tuple[str, bytes]
 # The first and the longest pause before a function runs again.
 _PAUSE_MIN_SECONDS, _PAUSE_MAX_SECONDS = 0.002, 0.5
+# The most conditions and writes of a transaction.
+_ITEMS_MAX = 1024
+# The most keys of one GetMany.
+_READ_KEYS_MAX = 128
 _USED_LATE = "the transaction is used after its function has returned: wait for each read, task and thread"
 
 
@@ -46,6 +53,13 @@ def to_write(operation: ops.Operation, default_ttl: Seconds | None = None) -> pb
     default_ms = None if default_ttl is None else milliseconds(default_ttl, "ttl")
     ttl_ms = operation.ttl_ms if operation.HasField("ttl_ms") else default_ms
     return pb.TransactWrite(ttl_ms=ttl_ms, **{kind: getattr(operation, kind)})
+
+
+def check_size(transaction: pb.Commit | pb.Transact) -> None:
+    """A node stops counting at the limit, so only the client can name the number of items."""
+    if (items := len(transaction.conditions) + len(transaction.writes)) > _ITEMS_MAX:
+        message = f"the transaction has {items} conditions and writes, but the limit is {_ITEMS_MAX}: split it"
+        raise LatitudeError("BATCH_TOO_LARGE", message)
 
 
 def to_commit(sender: "Sender", changes: Iterable[Changes]) -> pb.Commit:
@@ -71,6 +85,7 @@ class Sender:
         return keyspace._name_and_ttl(self.context.nodes.cluster_id)
 
     async def commit(self, commit: pb.Commit) -> Written:
+        check_size(commit)
         if not (items := commit.conditions or commit.writes):
             raise invalid("the transaction is empty: add a condition or a write")
         return written(await self.send(pb.Command(keyspace=items[0].keyspace, commit=commit)))
@@ -90,24 +105,32 @@ class Buffer:
         self.has_nested_writes = False
         # Whether a part of the function was still running when it returned.
         self._is_unfinished = False
-        # The keys of each read in flight. Unlike a counter, a list needs no lock among threads.
-        self._in_flight: list[list[bytes]] = []
+        # An item for each read in flight. Unlike a counter, a list needs no lock among threads.
+        self._in_flight: list[None] = []
         self._reads: dict[_Address, Entry] = {}
+        self._marks: list[tuple[str, pb.SpanMark]] = []
         self._writes: dict[_Address, pb.TransactWrite] = {}
 
     async def read(self, name: str, keys: list[bytes]) -> list[Entry]:
-        self._check_open()
-        if unread := [key for key in keys if (name, key) not in self._reads]:
-            self._in_flight.append(unread)
-            try:
-                reply = await self.sender.send(pb.Command(keyspace=name, get_many=pb.GetMany(keys=unread)))
-            finally:
-                self._in_flight.remove(unread)
-            self._check_open()
-            for key, result in zip(unread, reply.get_many.results, strict=True):
-                # A concurrent read may have come first.
-                self._reads.setdefault((name, key), Entry(key, result, Receipt(reply.receipt)))
+        with self._reading():
+            unread = [key for key in keys if (name, key) not in self._reads]
+            for start in range(0, len(unread), _READ_KEYS_MAX):
+                chunk = unread[start : start + _READ_KEYS_MAX]
+                reply = await self._send(pb.Command(keyspace=name, get_many=pb.GetMany(keys=chunk)))
+                for key, result in zip(chunk, reply.get_many.results, strict=True):
+                    # A concurrent read may have come first.
+                    self._reads.setdefault((name, key), Entry(key, result, Receipt(reply.receipt)))
         return [self._entry((name, key)) for key in keys]
+
+    async def scan(self, name: str, scan: Scan) -> list[Entry]:
+        def read(page: pb.Scan) -> Awaitable[pb.Reply]:
+            return self._send(pb.Command(keyspace=name, scan=page))
+
+        with self._reading():
+            keys = [key for keyspace, key in list(self._writes) if keyspace == name and key in scan.span]
+            entries, marks = await _scan.marked(read, scan, {key: self._buffered((name, key)) for key in keys})
+            self._marks.extend([(name, mark) for mark in marks])
+        return entries
 
     def write(self, name: str, write: pb.TransactWrite) -> None:
         self._check_open()
@@ -118,14 +141,14 @@ class Buffer:
 
     @property
     def is_empty(self) -> bool:
-        return not (self._reads or self._writes)
+        return not (self._reads or self._marks or self._writes)
 
     def close(self) -> None:
         self.is_open = False
         self._is_unfinished |= bool(self._in_flight)
 
-    async def commit(self) -> _Address | None:
-        """Applies the writes, or else returns a key that has changed since it was read."""
+    async def commit(self) -> str | None:
+        """Applies the writes, or else names a key or a span that has changed since it was read."""
         # A task that the function has only created can show itself before the commit.
         await self.sender.context.sleep(0)
         if self._is_unfinished:
@@ -134,32 +157,29 @@ class Buffer:
             return await self.validate()
         self._announce_writes()
         writes = [pb.CommitWrite(keyspace=name, write=write) for (name, _), write in self._writes.items()]
-        result = await self.sender.commit(pb.Commit(conditions=self._conditions(), writes=writes))
+        commit = pb.Commit(conditions=self._key_conditions() + self._span_conditions(), writes=writes)
+        result = await self.sender.commit(commit)
         if result.failed_bound is None:
-            return self._changed_key(result)
+            return _changed(commit, result)
         # With current values, the function might not have made the add.
         if changed := await self.validate():
             return changed
         counter = _shown(list(self._writes)[result.failed_bound])
         raise LatitudeError("OUT_OF_BOUNDS", f"the add would take {counter} out of bounds: nothing was written")
 
-    async def validate(self) -> _Address | None:
-        """Returns a key that has changed since it was read. Without one, all reads agree with each other."""
-        if not self._reads:
-            return None
+    async def validate(self) -> str | None:
+        """Names a key or a span that has changed since it was read. Without one, all reads agree with each other."""
+        commit = pb.Commit(conditions=self._key_conditions() + self._span_conditions())
         try:
-            return self._changed_key(await self.sender.commit(pb.Commit(conditions=self._conditions())))
+            return _changed(commit, await self.sender.commit(commit)) if commit.conditions else None
         except UnknownOutcomeError as error:
             # The request has no writes.
             raise LatitudeError(error.reason, error.message) from None
 
-    def _changed_key(self, result: Written) -> _Address | None:
-        return None if result.applied else list(self._reads)[result.failed_condition or 0]
-
     def _announce_writes(self) -> None:
         """Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict."""
         for outer in _enclosing():
-            shared = self._writes.keys() & outer._reads.keys()
+            shared = list(filter(outer._has_read, self._writes))
             if shared and outer.sender.context.nodes.cluster_id == self.sender.context.nodes.cluster_id:
                 key = _shown(min(shared))
                 raise invalid(f"a nested transaction writes {key}, which the outer one has read: pass `tx` on instead")
@@ -167,18 +187,49 @@ class Buffer:
             warn("a nested transaction commits separately from the outer one: pass `tx` on instead")
             outer.has_nested_writes = True
 
-    def _conditions(self) -> list[pb.CommitCondition]:
+    def _has_read(self, address: _Address) -> bool:
+        name, key = address
+        spans = (_scan.span_of(mark) for keyspace, mark in self._marks if keyspace == name)
+        return address in self._reads or any(key in span for span in spans)
+
+    def _key_conditions(self) -> list[pb.CommitCondition]:
         reads = self._reads.items()
         return [pb.CommitCondition(keyspace=name, condition=ops.unchanged(entry)) for (name, _), entry in reads]
 
+    def _span_conditions(self) -> list[pb.CommitCondition]:
+        """The earliest mark of a span also protects its later scans."""
+        conditions: dict[tuple[int, Span], pb.CommitCondition] = {}
+        for name, mark in sorted(self._marks, key=lambda named: named[1].mark):
+            condition = pb.CommitCondition(keyspace=name, condition=pb.Condition(span=mark))
+            conditions.setdefault((mark.keyspace_id, _scan.span_of(mark)), condition)
+        return list(conditions.values())
+
     def _entry(self, address: _Address) -> Entry:
-        entry, write = self._reads[address], self._writes.get(address)
-        if write is None:
+        entry = self._reads[address]
+        if address not in self._writes:
             return entry
-        if entry.raw.HasField("typed") or not _replaces(write):
+        return Entry(entry.key, self._buffered(address, is_typed=entry.raw.HasField("typed")), entry.receipt)
+
+    def _buffered(self, address: _Address, *, is_typed: bool = False) -> pb.GetResult:
+        """The state of a register after the transaction's write."""
+        write = self._writes[address]
+        if is_typed or not _replaces(write):
             raise invalid(f"the transaction reads {_shown(address)} after writing it, which only registers allow")
-        result = pb.GetResult(value=write.put.value, version=Version()) if write.HasField("put") else pb.GetResult()
-        return Entry(entry.key, result, entry.receipt)
+        return pb.GetResult(value=write.put.value, version=Version()) if write.HasField("put") else pb.GetResult()
+
+    @contextlib.contextmanager
+    def _reading(self) -> Iterator[None]:
+        self._check_open()
+        self._in_flight.append(None)
+        try:
+            yield
+        finally:
+            self._in_flight.pop()
+
+    async def _send(self, read: pb.Command) -> pb.Reply:
+        reply = await self.sender.send(read)
+        self._check_open()
+        return reply
 
     def _check_open(self) -> None:
         if not self.is_open:
@@ -195,6 +246,10 @@ class Writes:
     def put(self, keyspace: Keyspace, key: Data, value: Data, *, ttl: Seconds | None = None) -> None:
         """Writes a register. It replaces an earlier put or delete of the key in this transaction."""
         self.write(keyspace, ops.put(key, value, ttl=ttl))
+
+    def put_json(self, keyspace: Keyspace, key: Data, value: Any, *, ttl: Seconds | None = None) -> None:
+        """Like `put`, and encodes the value as JSON."""
+        self.put(keyspace, key, ops.encode_json(value), ttl=ttl)
 
     def delete(self, keyspace: Keyspace, key: Data) -> None:
         """Deletes a key."""
@@ -226,13 +281,37 @@ class Transaction(Writes):
         """Reads a register, or returns the value that this transaction has written. None: the key does not exist."""
         return (await self._get(keyspace, key, "register")).value
 
+    async def get_json(self, keyspace: Keyspace, key: Data) -> Any:
+        """Like `get`, and parses the value as JSON."""
+        return (await self._get(keyspace, key, "register")).json()
+
     async def counter(self, keyspace: Keyspace, key: Data) -> int:
         """Reads a counter."""
         return (await self._get(keyspace, key, "counter")).counter
 
     async def get_many(self, keyspace: Keyspace, keys: Iterable[Data]) -> list[Entry]:
-        """Reads keys of any type in one request. Only a register can be read after this transaction has written it."""
+        """Reads keys of any type, 128 in each request. Only a register can be read after it was written."""
         return await self._buffer.read(self._buffer.sender.name_and_ttl(keyspace)[0], encode_each(keys, "get_many"))
+
+    async def scan(
+        self,
+        keyspace: Keyspace,
+        prefix: Data = b"",
+        *,
+        start: Data = b"",
+        end: Data | None = None,
+        after: Data | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        limit: int | None = None,
+    ) -> list[Entry]:
+        """Like `Client.scan`, with this transaction's puts and deletes of registers.
+
+        The function runs again if a key appears, changes or goes in the span, up to the last row within `limit`.
+        """
+        span = Span.select(prefix, start, end).after(after, reverse=reverse)
+        name, _ = self._buffer.sender.name_and_ttl(keyspace)
+        return await self._buffer.scan(name, Scan(span, reverse, keys_only, limit))
 
     async def _get(self, keyspace: Keyspace, key: Data, wanted: str) -> Entry:
         [entry] = await self.get_many(keyspace, [key])
@@ -259,11 +338,11 @@ async def run(sender: Sender, function: Callable[[Transaction], Awaitable[T]]) -
                 return result
         if buffer.has_nested_writes:
             raise invalid(
-                f"{_shown(changed)} has changed, and another run would repeat the writes of a nested transaction, "
+                f"{changed} has changed, and another run would repeat the writes of a nested transaction, "
                 "which stay: pass `tx` on instead of nesting"
             )
         if now() + pause >= deadline:
-            message = f"other writes changed a key during every run of the transaction, last {_shown(changed)}"
+            message = f"other writes changed a key during every run of the transaction, last {changed}"
             raise LatitudeError("DEADLINE_EXCEEDED", message)
         await sender.context.sleep(pause * random.uniform(0.5, 1))
         pause = min(2 * pause, _PAUSE_MAX_SECONDS)
@@ -308,6 +387,16 @@ def _reject_suspended(result: object, buffer: Buffer) -> None:
 
 def _replaces(write: pb.TransactWrite) -> bool:
     return write.WhichOneof("operation") in ("put", "delete") and not (write.put.context or write.delete.context)
+
+
+def _changed(commit: pb.Commit, result: Written) -> str | None:
+    """Names the key or the span of the failed condition."""
+    if result.applied:
+        return None
+    failed = commit.conditions[result.failed_condition or 0]
+    if failed.condition.HasField("span"):
+        return f"the span from {_shown((failed.keyspace, failed.condition.span.start))}"
+    return _shown((failed.keyspace, failed.condition.key))
 
 
 def _shown(address: _Address) -> str:

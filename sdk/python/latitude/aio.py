@@ -6,26 +6,27 @@ If a task is cancelled during a write, that write may still be applied.
 import base64
 import copy
 import dataclasses
-import json
 import random
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Self, TypeVar, Unpack
 
-from . import _connection, _fork, _keyspaces, _lock, _options, _transaction, _unary, _url, ops
+from . import _connection, _fork, _homes, _keyspaces, _lock, _options, _scan, _transaction, _unary, _url, ops
 from ._call import Call, Context
 from ._keyspaces import KeyspaceInfo, KeyspaceSettings, ValueType
 from ._lock import Guard
 from ._nodes import Nodes
 from ._observer import Observer
 from ._options import Defaults, Options, check, check_defaults, listed
+from ._scan import Scan
 from ._session import Session
+from ._span import Span
 from ._transaction import Changes, Transaction
 from ._wait import TaskWaiter, Waiters, now
 from ._warn import warn, warn_of_filter
 from ._watch import Watch
 from ._window import IN_FLIGHT_MAX
-from .errors import LatitudeError, as_result, invalid
+from .errors import LatitudeError, UnknownOutcomeError, as_result, invalid
 from .ops import Data, Seconds, encode, encode_each, milliseconds, time_limit
 from .results import Aggregate, Entry, Level, Part, Receipt, Taken, Version, Written, add_page, part, written
 from .v1 import latitude_pb2 as pb
@@ -174,27 +175,30 @@ class Client:
         *,
         start: Data = b"",
         end: Data | None = None,
+        after: Data | None = None,
         reverse: bool = False,
         keys_only: bool = False,
         limit: int | None = None,
         where: str | Sequence[str] = (),
+        snapshot: bool = False,
         **options: Unpack[Options],
     ) -> AsyncIterator[Entry]:
-        """The keys with a prefix, from `start` and before `end`. Each page is a read of its own.
+        """The keys with a prefix, from `start` and before `end`. `after` continues behind a key, in either direction.
 
         `where` has comparisons that must all hold, such as "/total>100". Nodes evaluate them.
+
+        Each page is a read of its own. With `snapshot`, all rows are those of one moment, or the scan fails.
         """
-        (first, last), given = _span(prefix, start, end), check("scan", options, _options.READ)
-        while (limit is None or limit > 0) and (last is None or first < last):
-            scan = pb.Scan(start=first, end=last, reverse=reverse, keys_only=keys_only, limit=min(limit or 1000, 1000))
-            command = pb.Command(query=pb.Query(scan=scan, filter=listed(where))) if where else pb.Command(scan=scan)
-            reply = await self._read_page(command, given)
+        span, given = Span.select(prefix, start, end), check("scan", options, _options.READ)
+
+        def read(page: pb.Scan) -> Awaitable[pb.Reply]:
+            command = pb.Command(query=pb.Query(scan=page, filter=listed(where))) if where else pb.Command(scan=page)
+            return self._read_page(command, given)
+
+        scan = Scan(span.after(after, reverse=reverse), reverse, keys_only, limit)
+        async for reply, is_snapshot in _scan.pages(read, scan, snapshot=snapshot):
             for row in reply.scan.rows:
-                yield Entry(row.key, row, Receipt(reply.receipt))
-            if not reply.scan.HasField("resume"):
-                return
-            first, last = (first, reply.scan.resume) if reverse else (reply.scan.resume, last)
-            limit = None if limit is None else limit - len(reply.scan.rows)
+                yield Entry(row.key, row, Receipt(reply.receipt), snapshot=is_snapshot)
 
     async def count(
         self,
@@ -203,11 +207,12 @@ class Client:
         start: Data = b"",
         end: Data | None = None,
         where: str | Sequence[str] = (),
+        snapshot: bool = False,
         **options: Unpack[Options],
     ) -> int:
         """The number of keys with a prefix, from `start` and before `end`, that match `where`."""
         given = check("count", options, (*_options.READ, "full_receipt"))
-        return (await self._reduce(*_span(prefix, start, end), where, pb.Reduction(), given)).count
+        return (await self._reduce(Span.select(prefix, start, end), where, pb.Reduction(), given, snapshot)).count
 
     async def aggregate(
         self,
@@ -221,6 +226,7 @@ class Client:
         max: str | None = None,
         top: int = 0,
         top_by: str = "",
+        snapshot: bool = False,
         **options: Unpack[Options],
     ) -> Aggregate:
         """Aggregates the rows of a `scan` on the nodes. A field is a JSON pointer, or "" for the whole value."""
@@ -230,7 +236,7 @@ class Client:
             warn("`top_by` has no effect on `aggregate` without `top`")
         given = check("aggregate", options, (*_options.READ, "full_receipt"))
         reduce = pb.Reduction(sum=sum, min=min, max=max, top=top, top_by=top_by)
-        return await self._reduce(*_span(prefix, start, end), where, reduce, given)
+        return await self._reduce(Span.select(prefix, start, end), where, reduce, given, snapshot)
 
     async def update(
         self,
@@ -268,8 +274,7 @@ class Client:
         self, key: Data, value: Any, *, ttl: Seconds | None = None, **options: Unpack[Options]
     ) -> Written:
         """Writes a register as JSON. Like `json.dumps`, it raises TypeError or ValueError if JSON has no such value."""
-        text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
-        return await self._write("put_json", ops.put(key, text, ttl=ttl), options)
+        return await self._write("put_json", ops.put(key, ops.encode_json(value), ttl=ttl), options)
 
     async def touch(self, key: Data, ttl: Seconds, **options: Unpack[Options]) -> bool:
         """Makes a key expire after `ttl`, and returns whether it exists. It never undoes a delete."""
@@ -282,6 +287,32 @@ class Client:
     async def delete(self, key: Data, *, context: bytes = b"", **options: Unpack[Options]) -> Written:
         """Deletes a key, or the siblings that `context` names. The key need not exist."""
         return await self._write("delete", ops.delete(key, context=context), options)
+
+    async def delete_prefix(self, prefix: Data, *, timeout: Seconds | None = None) -> int:
+        """Deletes the keys with a prefix at level strict, and returns their number. Each request has the timeout.
+
+        It is not atomic, and concurrent writes can survive. After an `UnknownOutcomeError`, call it again.
+        """
+        if not encode(prefix):
+            raise invalid("the prefix is empty, so it would match every key: name one, or drop the keyspace")
+        strict = self.keyspace(self._keyspace, level="strict", accept=(), timeout=self._timeout(timeout))
+        unread, deleted = Scan(Span.select(prefix, b"", None), keys_only=True), 0
+        try:
+            while not unread.is_done:
+                page = (await strict._execute(pb.Command(scan=unread.request(_BATCH_WINDOW)), {})).scan
+                unread = unread.rest(page, len(page.rows))
+                # A flag has no delete: it is absent when it is off.
+                is_flag = page.rows and (await strict.get(page.rows[0].key)).raw.typed.HasField("flag")
+                results = await strict.batch((ops.disable if is_flag else ops.delete)(row.key) for row in page.rows)
+                failures = [result for result in results if isinstance(result, LatitudeError)]
+                deleted += len(results) - len(failures)
+                if failures:
+                    raise max(failures, key=lambda failure: isinstance(failure, UnknownOutcomeError))
+        except LatitudeError as error:
+            if deleted:
+                raise UnknownOutcomeError(error.reason, f"after {deleted} deleted keys: {error.message}") from None
+            raise
+        return deleted
 
     async def compare_and_set(
         self,
@@ -369,6 +400,7 @@ class Client:
     ) -> Written:
         """Like `commit`, for the keys of one group."""
         transact = pb.Transact(conditions=conditions, writes=[_transaction.to_write(write) for write in writes])
+        _transaction.check_size(transact)
         given = check_defaults("transact", options, _options.CONDITIONAL)
         return written(await self._execute(pb.Command(transact=transact), given))
 
@@ -415,9 +447,11 @@ class Client:
         level: Level | None = None,
     ) -> Watch:
         """Reports all later changes, or those after a `position`. With `initial`, the existing keys come first."""
-        first, last = _span(prefix, start, end)
+        span = Span.select(prefix, start, end)
         chosen = _options.level(level or self._options.get("level"))
-        request = pb.WatchRequest(keyspace=self._keyspace, start=first, end=last, level=chosen, initial=initial)
+        request = pb.WatchRequest(
+            keyspace=self._keyspace, start=span.start, end=span.end, level=chosen, initial=initial
+        )
         if not position:
             # Replaces a token that the cluster no longer accepts.
             await self.join()
@@ -488,6 +522,13 @@ class Client:
         """Permanently deletes a keyspace and all its keys."""
         await _keyspaces.drop(self._context, name, self._admin_deadline(timeout))
 
+    async def set_home(
+        self, prefix: Data, region: str, *, survive: _homes.Survive, timeout: Seconds | None = None
+    ) -> None:
+        """Gives the keys with a prefix a home region, and waits until their replicas are there. Safe to repeat."""
+        keyspace, deadline = self._keyspace or "default", self._admin_deadline(timeout)
+        await _homes.set_home(self._context, keyspace, encode(prefix), region, survive, deadline)
+
     def _name_and_ttl(self, cluster_id: bytes) -> tuple[str, Seconds | None]:
         if cluster_id != self._context.nodes.cluster_id:
             raise invalid("a keyspace handle belongs to another cluster: use handles of the transaction's client")
@@ -532,19 +573,20 @@ class Client:
         return reply
 
     async def _reduce(
-        self, first: bytes, last: bytes | None, where: str | Sequence[str], reduce: pb.Reduction, given: Defaults
+        self, span: Span, where: str | Sequence[str], reduce: pb.Reduction, given: Defaults, snapshot: bool
     ) -> Aggregate:
-        total = Aggregate()
-        while last is None or first < last:
-            query = pb.Query(scan=pb.Scan(start=first, end=last), filter=listed(where), reduce=reduce)
+        async def read(page: pb.Scan) -> pb.Reply:
+            query = pb.Query(scan=page, filter=listed(where), reduce=reduce)
             try:
-                page = (await self._read_page(pb.Command(query=query), given)).scan
+                return await self._read_page(pb.Command(query=query), given)
             except LatitudeError as error:
-                raise LatitudeError(error.reason, f"the keys from {first!r} cannot be read: {error.message}") from None
-            add_page(total, page, reduce.top)
-            if not page.HasField("resume"):
-                break
-            first = page.resume
+                message = f"the keys from {page.start!r} cannot be read: {error.message}"
+                raise LatitudeError(error.reason, message) from None
+
+        total = Aggregate(snapshot=True)
+        async for reply, is_snapshot in _scan.pages(read, Scan(span), snapshot=snapshot):
+            add_page(total, reply.scan, reduce.top)
+            total.snapshot = is_snapshot
         return total
 
     async def _run_together(self, commands: list[pb.Command], given: Defaults) -> list[Entry | Written | LatitudeError]:
@@ -590,10 +632,3 @@ def _decode_token(text: str) -> bytes:
     except ValueError:
         pass
     raise LatitudeError("TOKEN_INVALID", "the session token is damaged: begin a new session")
-
-
-def _span(prefix: Data, start: Data, end: Data | None) -> tuple[bytes, bytes | None]:
-    """The keys with the prefix that are also between the bounds."""
-    stem = encode(prefix).rstrip(b"\xff")
-    ends = [stem[:-1] + bytes([stem[-1] + 1])] if stem else []
-    return max(encode(prefix), encode(start)), min(ends + ([] if end is None else [encode(end)]), default=None)

@@ -1,6 +1,7 @@
 """Operations for batches and transactions, and conditions for `commit` and `transact`. Text is encoded as UTF-8."""
 
 import enum
+import json
 import math
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
@@ -40,6 +41,11 @@ def encode_each(items: Iterable[Data], name: str) -> list[bytes]:
     if isinstance(items, Data):
         raise invalid(f"`{name}` needs a list")
     return [encode(item) for item in items]
+
+
+def encode_json(value: Any) -> bytes:
+    """Like `json.dumps`, it raises TypeError or ValueError if JSON has no such value."""
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
 
 
 def milliseconds(seconds: Seconds, name: str) -> int:

@@ -135,6 +135,8 @@ class Entry(_Stored):
     key: bytes
     raw: pb.GetResult | pb.Row
     receipt: Receipt
+    snapshot: bool = dataclasses.field(default=False, kw_only=True, compare=False)
+    """In `Client.scan`: whether all rows of the scan are those of one moment."""
 
     def __bool__(self) -> bool:
         return self.exists
@@ -243,6 +245,8 @@ class Aggregate:
     """The rows in which a field has another type than the filter's constant, such as text and a number."""
     warnings: list[str] = dataclasses.field(default_factory=list)
     """Likely mistakes in the filter."""
+    snapshot: bool = dataclasses.field(default=False, kw_only=True, compare=False)
+    """Whether all rows were those of one moment."""
 
 
 def add_page(total: Aggregate, page: pb.ScanResult, top: int) -> None:

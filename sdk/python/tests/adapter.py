@@ -69,13 +69,13 @@ def plain(result):
             return fields("name", "type", "log_only")
         case latitude.Entry():
             more = {"context": result.context.hex(), "expires": result.ttl is not None}
-            return fields(*content, "exists", "version", "receipt") | more
+            return fields(*content, "exists", "version", "receipt", "snapshot") | more
         case latitude.Event():
             return fields(*content, "kind")
         case latitude.Written():
             return fields("applied", "version", "sum", "failed_condition", "failed_bound", "existed", "receipt")
         case latitude.Aggregate():
-            return fields("count", "skipped", "sum", "min", "max", "top", "incomparable", "warnings")
+            return fields("count", "skipped", "sum", "min", "max", "top", "incomparable", "warnings", "snapshot")
         case latitude.Taken():
             return fields("allowed")
         case latitude.LatitudeError():
@@ -101,10 +101,18 @@ async def transaction(db: Any, steps: list[Any]) -> dict[str, Any]:
         runs, found = runs + 1, []
         for step in steps:
             match step:
-                case ["get" | "counter" as call, name, key]:
+                case ["get" | "get_json" | "counter" as call, name, key]:
                     found.append(await done(getattr(tx, call)(db.keyspace(name), key)))
-                case ["put" | "delete" as call, name, *args]:
+                case ["put" | "put_json" | "delete" as call, name, *args]:
                     getattr(tx, call)(db.keyspace(name), *args)
+                case ["get_many", name, keys]:
+                    found.append(len(await done(tx.get_many(db.keyspace(name), keys))))
+                case ["scan", name, prefix, options]:
+                    rows = await done(tx.scan(db.keyspace(name), prefix, **options))
+                    found.append(b" ".join(row.key + b"=" + row.value for row in rows))
+                case ["nest", *args]:
+                    if isinstance(error := (await transaction(db, [["put", *args]]))["result"], Exception):
+                        raise error
                 case ["add", name, key, amount]:
                     tx.add(db.keyspace(name), key, amount, least=0)
                 case ["append", name, key, suffix]:

@@ -16,6 +16,8 @@ export interface Aggregate {
   incomparable?: number;
   /** Likely mistakes in the filter. Each is also emitted once as a process warning. */
   warnings?: string[];
+  /** Whether all rows were those of one moment. */
+  snapshot?: boolean;
   sum: Numeric;
   min: Numeric | undefined;
   max: Numeric | undefined;
@@ -28,7 +30,8 @@ function numeric(number: pb.Number | undefined): Numeric {
 }
 
 export function emptyAggregate(): Required<Aggregate> {
-  return { count: 0, skipped: 0, incomparable: 0, warnings: [], sum: 0n, min: undefined, max: undefined, top: [] };
+  const counts = { count: 0, skipped: 0, incomparable: 0 };
+  return { ...counts, warnings: [], snapshot: true, sum: 0n, min: undefined, max: undefined, top: [] };
 }
 
 export function addPage(total: Required<Aggregate>, result: pb.ScanResult, top: number): void {

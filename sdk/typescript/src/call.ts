@@ -21,6 +21,8 @@ const COMMAND_BYTES_MAX = 16 << 20;
 const PATIENCE_MS_MAX = 300_000;
 // The timeout of an attempt without an alternative. It is limited, because only errors reset a blocked session.
 const SOLE_TIMEOUT_MS = 10_000;
+// The timeout of an attempt that reads several ranges at one moment, which takes several round trips between regions.
+const SNAPSHOT_TIMEOUT_MS = 4000;
 // How long after its deadline a call waits for the node's reply with the cause.
 const DEADLINE_GRACE_MS = 50;
 // How long a client's own session may be blocked before it begins again.
@@ -29,6 +31,8 @@ const BLOCKED_MS_MAX = 30_000;
 const MERGE_TIMEOUT_MS = 3000;
 // These operations need nodes of this feature level.
 const [EDITS, EDIT_FEATURE_LEVEL] = [["touch", "persist", "edit", "getPart", "commit"], 6];
+// The same for a condition on a span.
+const SPAN_FEATURE_LEVEL = 7;
 const OF_THE_SESSION = ["REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE"];
 export const OF_THE_TOKEN = ["TOKEN_FOREIGN", "TOKEN_INVALID"];
 const READS = ["get", "getMany", "getPart", "scan", "query", "join"];
@@ -87,8 +91,15 @@ export class Context {
 
 /** The feature level that a node needs for a command, or 0 for any node. */
 function featureLevel({ operation }: Command): number {
+  const conditions = operation?.case === "commit" ? operation.value.conditions : undefined;
+  if (conditions?.some(({ condition }) => condition?.expected?.case === "span")) return SPAN_FEATURE_LEVEL;
   const hasEdit = operation?.case === "transact" && operation.value.writes?.some((write) => write.operation?.case === "edit");
   return hasEdit || EDITS.includes(operation?.case ?? "") ? EDIT_FEATURE_LEVEL : 0;
+}
+
+function mayBeSnapshot({ operation, level }: Command): boolean {
+  const scan = operation?.case === "query" ? operation.value.scan : operation?.case === "scan" && operation.value;
+  return Boolean(scan && (scan.snapshot || (scan.fullPage && (!level || level === Level.STRICT))));
 }
 
 /** Retries a command until the deadline. A write keeps its id, so it is applied at most once. */
@@ -104,6 +115,7 @@ class Call {
   readonly #keyspace: string | undefined;
   readonly #weaker: Level[];
   readonly #featureLevel: number;
+  readonly #mayBeSnapshot: boolean;
   #route: Route;
   /** Whether the last attempt has used the detour. */
   #isAway = false;
@@ -137,6 +149,7 @@ class Call {
     this.#joinsTokens = operation?.case === "join" && Boolean(operation.value.tokens?.length);
     this.#keyspace = command.keyspace;
     this.#featureLevel = featureLevel(command);
+    this.#mayBeSnapshot = mayBeSnapshot(command);
     this.#route = new Route(context, command);
     this.#level = level;
     // A write needs a new id at a weaker level, so the client falls back, and not the node.
@@ -266,7 +279,8 @@ class Call {
     // Without progress frames, only its timeouts show that a slow node is alive.
     if (this.#isUrgent || this.#acceptsWeaker || !link.progress.framesRead) return this.#patienceMs;
     if (url.seeds.length === 1) return Math.max(this.#patienceMs, SOLE_TIMEOUT_MS);
-    return Math.max(this.#patienceMs, Math.min(window.allowanceMs, (this.deadline - now()) / 2));
+    const allowanceMs = Math.max(window.allowanceMs, this.#mayBeSnapshot ? SNAPSHOT_TIMEOUT_MS : 0);
+    return Math.max(this.#patienceMs, Math.min(allowanceMs, (this.deadline - now()) / 2));
   }
 
   /** Undefined at the deadline. It gives up earlier only if the command is stuck, and another node can take it. */

@@ -9,7 +9,8 @@ const CONDITIONAL = [...LIMITS, "level", "ackReplicas", "fullReceipt", "tracepar
 const WRITE = [...LIMITS, "level", "accept", "ackReplicas", "fullReceipt", "traceparent"];
 const EXPIRING = [...WRITE, "ttlMs"];
 const DEFAULTS = ["timeoutMs", "level", "accept", "maxStalenessMs", "ackReplicas", "fullReceipt", "traceparent", "ttlMs"];
-const QUERY = [...READ, "start", "end", "where"];
+const QUERY = [...READ, "start", "end", "where", "snapshot"];
+const ROWS = ["after", "reverse", "keysOnly", "limit"];
 const AGGREGATE = [...QUERY, "sum", "min", "max", "top", "topBy"];
 const WATCH = [...LIMITS, "level", "initial", "position"];
 const LOCK = [...LIMITS, "ttlMs", "value", "keyspace", "ackReplicas"];
@@ -22,11 +23,13 @@ const APPLIED = {
   get: READ,
   getMany: READ,
   getPart: READ,
-  scan: [...QUERY, "reverse", "keysOnly", "limit"],
+  scan: [...QUERY, ...ROWS],
+  "tx.scan": ["start", "end", ...ROWS],
   count: AGGREGATE,
   aggregate: AGGREGATE,
   put: [...EXPIRING, "context"],
   delete: [...WRITE, "context"],
+  deletePrefix: LIMITS,
   compareAndSet: CONDITIONAL,
   update: [...LIMITS, "ttlMs", "ackReplicas"],
   add: [...EXPIRING, "least", "most"],
@@ -54,6 +57,7 @@ const APPLIED = {
   ensureKeyspace: KEYSPACE,
   listKeyspaces: LIMITS,
   dropKeyspace: LIMITS,
+  setHome: [...LIMITS, "survive"],
 };
 
 export type CallName = keyof typeof APPLIED;
@@ -65,6 +69,8 @@ const HARMLESS: Partial<Record<CallName, string[]>> = {
   persist: ["maxStalenessMs"],
   commit: ["level", "accept", "maxStalenessMs"],
   transaction: ["level", "accept", "maxStalenessMs"],
+  "tx.scan": ["level", "accept", "maxStalenessMs", "snapshot"],
+  deletePrefix: ["level", "accept", "maxStalenessMs"],
   createKeyspace: [],
   ensureKeyspace: [],
   watchKey: DEFAULTS,

@@ -4,8 +4,8 @@ import { addPage, type Aggregate, emptyAggregate } from "./aggregate.js";
 import { level, merge, milliseconds, natural, ttl } from "./arguments.js";
 import { type Command, Context } from "./call.js";
 import { type CallName, checkOptions, checkRecord } from "./check.js";
-import { copy, type Data, encode, encodeAll, span } from "./data.js";
-import { invalid, LatitudeError } from "./errors.js";
+import { copy, type Data, encode, encodeAll } from "./data.js";
+import { invalid, LatitudeError, unfinished } from "./errors.js";
 import type * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { ReceiptDetail } from "./generated/latitude/v1/types_pb.js";
 import { encodeJson, json, serializable, type VersionJson } from "./json.js";
@@ -22,6 +22,7 @@ import type {
   Defaults,
   Expiring,
   Filter,
+  HomeOptions,
   KeyspaceSettings,
   Limits,
   LockOptions,
@@ -29,6 +30,7 @@ import type {
   Options,
   Replacing,
   ScanOptions,
+  Snapshot,
   Span,
   TakeOptions,
   TryLockOptions,
@@ -36,8 +38,10 @@ import type {
 } from "./options.js";
 import type { Entry, Part, Taken, Version, Written } from "./results.js";
 import { entry, part, resultOf, written } from "./results.js";
+import { pages, select } from "./scan.js";
 import { decodeToken, Session } from "./session.js";
-import { type Changes, checkWrite, commit, type Sender, Transaction } from "./transaction.js";
+import { span, successor } from "./span.js";
+import { type Changes, checkSize, checkWrite, commit, type Sender, Transaction } from "./transaction.js";
 import { parse } from "./url.js";
 import { now, sleep } from "./wait.js";
 import { warn } from "./warn.js";
@@ -46,7 +50,6 @@ import { Watch } from "./watch.js";
 const TIMEOUT_MS = 10_000;
 // The commands of a batch that are in flight together.
 const BATCH_WINDOW = 256;
-const SCAN_PAGE = 1000;
 const TOP_MAX = 1000;
 // The least default timeout of admin calls. The ranges of a new keyspace must elect leaders.
 const ADMIN_TIMEOUT_MS = 30_000;
@@ -121,6 +124,11 @@ export class Client {
     await this.#keyspaces("dropKeyspace", options).drop(name);
   }
 
+  /** Gives the keys with a prefix a home region, and waits until their replicas are there. Safe to repeat. */
+  async setHome(prefix: Data, region: string, options: HomeOptions): Promise<void> {
+    await this.#keyspaces("setHome", options).setHome(this.#keyspace || "default", copy(prefix), region, options);
+  }
+
   /** A handle with another session: a new one, or the one that `token` continues. */
   session(token?: string): Client {
     const session = new Session(false, decodeToken(token ?? ""), this.#context.nodes.ids.confirmedEpoch);
@@ -181,27 +189,21 @@ export class Client {
   /** The keys with a prefix. Each page is a read of its own. */
   async *scan(prefix: Data = "", options: ScanOptions = {}): AsyncGenerator<Entry, void> {
     checkOptions("scan", options);
-    const { reverse, keysOnly, where = [] } = options;
+    const { where = [] } = options;
     const filter = [where].flat();
-    let { start, end } = span(prefix, options.start, options.end);
-    let left = options.limit === undefined ? Infinity : natural(options.limit, "limit");
-    while (left > 0 && (!end || Buffer.compare(start, end) < 0)) {
-      const scan = { start, end, reverse, keysOnly, limit: Math.min(left, SCAN_PAGE) };
-      const reply = await this.#execute(
+    const read = (scan: pb.Scan) =>
+      this.#execute(
         { operation: filter.length ? { case: "query", value: { scan, filter } } : { case: "scan", value: scan } },
         options,
       );
-      const { rows, resume, warnings } = resultOf(reply, "scan");
-      warnings.forEach(warn);
-      for (const row of rows) yield entry(row.key, row, reply);
-      if (!resume) return;
-      [start, end] = reverse ? [start, resume] : [resume, end];
-      left -= rows.length;
+    for await (const { reply, result, isSnapshot } of pages(read, select(prefix, options), options.snapshot)) {
+      result.warnings.forEach(warn);
+      for (const row of result.rows) yield Object.assign(entry(row.key, row, reply), { snapshot: isSnapshot });
     }
   }
 
   /** The number of keys with a prefix that match `where`. */
-  async count(prefix: Data = "", options: Options & Span & Filter = {}): Promise<number> {
+  async count(prefix: Data = "", options: Options & Span & Filter & Snapshot = {}): Promise<number> {
     checkOptions("count", options);
     return (await this.#aggregate(prefix, options)).count;
   }
@@ -213,17 +215,15 @@ export class Client {
   }
 
   async #aggregate(prefix: Data, options: AggregateOptions): Promise<Aggregate> {
-    const { where = [], sum, min, max, top = 0, topBy } = options;
+    const { start, end, where = [], sum, min, max, top = 0, topBy } = options;
     if (natural(top, "top") > TOP_MAX) throw invalid(`\`top\` must be at most ${TOP_MAX}`);
     if (topBy !== undefined && options.top === undefined) warn("the option `topBy` has no effect without `top`");
-    const scan = span(prefix, options.start, options.end);
-    const value = { scan, filter: [where].flat(), reduce: { sum, min, max, top, topBy } };
+    const query = { filter: [where].flat(), reduce: { sum, min, max, top, topBy } };
+    const read = (scan: pb.Scan) => this.#execute({ operation: { case: "query", value: { ...query, scan } } }, options);
     const total = serializable(emptyAggregate());
-    while (!scan.end || Buffer.compare(scan.start, scan.end) < 0) {
-      const page = resultOf(await this.#execute({ operation: { case: "query", value } }, options), "scan");
-      addPage(total, page, top);
-      if (!page.resume) break;
-      scan.start = page.resume;
+    for await (const { result, isSnapshot } of pages(read, select(prefix, { start, end }), options.snapshot)) {
+      addPage(total, result, top);
+      total.snapshot = isSnapshot;
     }
     return total;
   }
@@ -278,6 +278,36 @@ export class Client {
   async delete(key: Data, options: Options & Replacing = {}): Promise<Written> {
     checkOptions("delete", options);
     return written(await this.#execute(ops.delete(key, options), options));
+  }
+
+  /**
+   * Deletes the keys with a prefix at level strict, and returns their number. Each request has the timeout. It is not
+   * atomic, and concurrent writes can survive. After an `UnknownOutcomeError`, call it again.
+   */
+  async deletePrefix(prefix: Data, options: Limits = {}): Promise<number> {
+    checkOptions("deletePrefix", options);
+    if (!encode(prefix).length) {
+      throw invalid("the prefix is empty, so it would match every key: name one, or drop the keyspace");
+    }
+    const strict = { timeoutMs: options.timeoutMs, signal: options.signal, level: "strict", accept: [] } as const;
+    const read = (scan: pb.Scan) =>
+      this.#execute({ operation: { case: "scan", value: { ...scan, limit: BATCH_WINDOW, fullPage: false } } }, strict);
+    let deleted = 0;
+    try {
+      for await (const { result } of pages(read, select(prefix, { keysOnly: true }))) {
+        const keys = result.rows.map((row) => row.key);
+        if (!keys[0]) continue;
+        // A flag has no delete: it is absent when it is off.
+        const isFlag = resultOf(await this.#execute(ops.get(keys[0]), strict), "get").typed?.value.case === "flag";
+        const results = await this.batch(keys.map((key) => (isFlag ? ops.disable(key) : ops.delete(key))), strict);
+        const failures = results.filter((outcome) => outcome instanceof LatitudeError);
+        deleted += keys.length - failures.length;
+        if (failures[0]) throw failures.find(({ outcome }) => outcome === "unknown") ?? failures[0];
+      }
+    } catch (error) {
+      throw deleted ? unfinished(error, `${deleted} keys are deleted`) : error;
+    }
+    return deleted;
   }
 
   /** Writes `next` if the key has the expected value or version. Undefined stands for a key that does not exist. */
@@ -368,6 +398,7 @@ export class Client {
     checkOptions("transact", options);
     for (const write of writes) checkWrite(write, options);
     const value = { conditions: [...conditions], writes: writes as pb.TransactWrite[] };
+    checkSize(value.conditions.length + writes.length);
     return written(await this.#execute({ operation: { case: "transact", value } }, options));
   }
 
@@ -409,7 +440,7 @@ export class Client {
   watchKey(key: Data, options: Omit<WatchOptions, keyof Span> = {}): Watch {
     checkOptions("watchKey", options);
     if (!encode(key).length) throw new LatitudeError("KEY_EMPTY", "a key needs at least one byte");
-    return this.#watch(key, { ...options, end: Buffer.concat([encode(key), Uint8Array.of(0)]) });
+    return this.#watch(key, { ...options, end: successor(encode(key)) });
   }
 
   #watch(prefix: Data, options: WatchOptions): Watch {

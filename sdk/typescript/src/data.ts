@@ -31,13 +31,3 @@ export function text(bytes: Uint8Array | undefined): string | undefined;
 export function text(bytes: Uint8Array | undefined): string | undefined {
   return bytes && Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString();
 }
-
-/** The keys that have the prefix and are also between the bounds. Without `end`, there is no upper bound. */
-export function span(prefix: Data, start: Data = EMPTY, end?: Data): { start: Uint8Array; end?: Uint8Array } {
-  const [first, from] = [copy(prefix), copy(start)];
-  const length = first.findLastIndex((byte) => byte < 0xff) + 1;
-  const ends: Uint8Array[] = [];
-  if (length) ends.push(first.slice(0, length).map((byte, at) => (at === length - 1 ? byte + 1 : byte)));
-  if (end !== undefined) ends.push(copy(end));
-  return { start: Buffer.compare(first, from) < 0 ? from : first, end: ends.sort((a, b) => Buffer.compare(a, b))[0] };
-}

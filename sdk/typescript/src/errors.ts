@@ -43,6 +43,14 @@ export function invalid(message: string): LatitudeError {
   return new LatitudeError("ARGUMENT_INVALID", message);
 }
 
+/** The error of a call that has failed after it had an effect. */
+export function unfinished(error: unknown, progress: string): unknown {
+  if (!(error instanceof LatitudeError)) return error;
+  const unknown = error instanceof UnknownOutcomeError ? error : new UnknownOutcomeError(error);
+  unknown.message += `: ${progress}`;
+  return unknown;
+}
+
 export function cancelled(signal: AbortSignal): LatitudeError {
   return new LatitudeError("CANCELLED", "the call was aborted", { cause: signal.reason });
 }

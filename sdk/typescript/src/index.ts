@@ -5,6 +5,7 @@ export { Client, connect } from "./client.js";
 export { type Data, text } from "./data.js";
 export { LatitudeError, LockLostError, type Outcome, UnknownOutcomeError } from "./errors.js";
 export { json, type VersionJson } from "./json.js";
+export { key, type KeyPart, parseKey } from "./keys.js";
 export type { KeyspaceInfo } from "./keyspaces.js";
 export type { Guard } from "./lock.js";
 export type { Leader } from "./observe.js";

@@ -1,16 +1,16 @@
-/** Creates, lists and drops keyspaces through the admin service. */
+/** Manages keyspaces and their homes through the admin service. */
 
-import { fromBinary } from "@bufbuild/protobuf";
+import { create, equals, fromBinary } from "@bufbuild/protobuf";
 
 import { level, milliseconds, serialize } from "./arguments.js";
 import { Backoff, OVERLOAD_PAUSE_MS_MAX } from "./backoff.js";
 import { Context } from "./call.js";
 import { encode, text } from "./data.js";
-import { invalid, LatitudeError, UnknownOutcomeError } from "./errors.js";
+import { invalid, LatitudeError, unfinished, UnknownOutcomeError } from "./errors.js";
 import { Failure } from "./failure.js";
 import * as pb from "./generated/latitude/v1/admin_pb.js";
 import type { Nodes } from "./nodes.js";
-import type { KeyspaceSettings, Level, ValueType } from "./options.js";
+import type { HomeOptions, KeyspaceSettings, Level, ValueType } from "./options.js";
 import { levelName } from "./results.js";
 import { Session } from "./session.js";
 import { now, sleep, within } from "./wait.js";
@@ -74,9 +74,31 @@ export class Keyspaces {
     await this.#call("DropKeyspace", serialize(pb.DropKeyspaceRequestSchema, { name }));
   }
 
+  async setHome(keyspace: string, prefix: Uint8Array, region: string, { survive }: HomeOptions): Promise<void> {
+    if (survive !== "zone" && survive !== "region") throw invalid("`survive` must be zone or region");
+    const home = create(pb.HomeSchema, { prefix, region, survive: pb.Survive[survive === "zone" ? "ZONE" : "REGION"] });
+    await this.#call("SetHome", serialize(pb.SetHomeRequestSchema, { keyspace, home }));
+    try {
+      for (let obstacle; (obstacle = await this.#obstacle(keyspace, home)); ) {
+        if (now() + 2 * PAUSE_MS >= this.deadline) throw new LatitudeError("DEADLINE_EXCEEDED", obstacle);
+        await sleep(PAUSE_MS, this.signal);
+      }
+    } catch (error) {
+      throw unfinished(error, "the home is set, but not ready: repeat the call to wait longer");
+    }
+  }
+
+  /** Empty if the home is ready. */
+  async #obstacle(keyspace: string, wanted: pb.Home): Promise<string> {
+    const reply = await this.#call("ListHomes", serialize(pb.ListHomesRequestSchema, { keyspace }));
+    const { homes } = fromBinary(pb.ListHomesReplySchema, reply);
+    const status = homes.find(({ home }) => home && equals(pb.HomeSchema, home, wanted));
+    return status?.waitsFor ?? "the node does not list the home";
+  }
+
   /** Retries at the home node. A change has no id, so it ends at an unknown outcome. */
   async #call(method: string, request: Uint8Array): Promise<Uint8Array> {
-    const isChange = method !== "ListKeyspaces";
+    const isChange = !method.startsWith("List");
     const backoff = new Backoff(this.nodes.budget, this.deadline, this.signal);
     for (;;) {
       const outcome = await this.#attempt(method, request, isChange);

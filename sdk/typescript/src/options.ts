@@ -64,8 +64,13 @@ export interface Filter {
   where?: string | readonly string[];
 }
 
+export interface Snapshot {
+  /** All rows are those of one moment, or the call fails. It needs level strict or sequential. */
+  snapshot?: boolean;
+}
+
 /** A field is a JSON pointer, or "" for the whole value. */
-export interface AggregateOptions extends Options, Span, Filter {
+export interface AggregateOptions extends Options, Span, Filter, Snapshot {
   sum?: string;
   min?: string;
   max?: string;
@@ -74,7 +79,12 @@ export interface AggregateOptions extends Options, Span, Filter {
   topBy?: string;
 }
 
-export interface ScanOptions extends Options, Span, Filter {
+export interface ScanOptions extends Options, Rows, Filter, Snapshot {}
+
+/** The rows of a scan. */
+export interface Rows extends Span {
+  /** Continues behind this key, in either direction. */
+  after?: Data;
   reverse?: boolean;
   keysOnly?: boolean;
   limit?: number;
@@ -121,6 +131,11 @@ export interface ObserveOptions {
   keyspace?: string;
   /** Ends the loop with CANCELLED. */
   signal?: AbortSignal;
+}
+
+export interface HomeOptions extends Limits {
+  /** The loss that the keys must survive. */
+  survive: "zone" | "region";
 }
 
 export type ValueType = "register" | "siblings" | "counter" | "set" | "map" | "flag";

@@ -46,6 +46,8 @@ export interface Stored {
 export interface Entry extends Stored {
   /** The time of the last change, for `ops.unchanged`. Only a strict or sequential `getMany` sets it. */
   changed: bigint;
+  /** In `Client.scan`: whether all rows of the scan are those of one moment. */
+  snapshot?: boolean;
   receipt: Receipt;
 }
 

@@ -1,7 +1,7 @@
 /**
  * Transactions on any keys.
  *
- * A transaction's function takes no locks. Each key that it reads becomes a condition on that key's last change, and
+ * A transaction's function takes no locks. Each key and each span that it reads becomes a condition of the commit, and
  * its writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
  */
 
@@ -11,20 +11,27 @@ import { types } from "node:util";
 
 import { create } from "@bufbuild/protobuf";
 
-import { checkTransactWrite } from "./check.js";
+import { checkOptions, checkTransactWrite } from "./check.js";
 import type { Client } from "./client.js";
 import { copy, type Data, encodeAll, text } from "./data.js";
 import { invalid, LatitudeError, UnknownOutcomeError } from "./errors.js";
 import * as pb from "./generated/latitude/v1/latitude_pb.js";
+import { encodeJson, json } from "./json.js";
 import type { Nodes } from "./nodes.js";
 import * as ops from "./ops.js";
-import type { Bounds, Expiring, Limits } from "./options.js";
+import type { Bounds, Expiring, Limits, Rows } from "./options.js";
 import { type Entry, entry, resultOf, type Written, written } from "./results.js";
+import { marked, select } from "./scan.js";
+import { contains } from "./span.js";
 import { now, sleep } from "./wait.js";
 import { warn } from "./warn.js";
 
 // The first and the longest pause before a function runs again.
 const [PAUSE_MS_MIN, PAUSE_MS_MAX] = [2, 500];
+// The most conditions and writes of a transaction.
+const ITEMS_MAX = 1024;
+// The most keys of one GetMany.
+const READ_KEYS_MAX = 128;
 const USED_LATE = "the transaction is used after its function has returned: await each read, and avoid `forEach(async …)`";
 
 // The runs whose functions have called the current code, from the outermost one.
@@ -58,6 +65,7 @@ interface Read {
 export class Transaction {
   readonly #sender: Sender;
   readonly #reads = new Map<string, Read>();
+  readonly #spans = new Map<string, { keyspace: string; span: pb.SpanMark }>();
   readonly #writes = new Map<string, pb.CommitWrite>();
   #isOpen = true;
   #readsInFlight = 0;
@@ -81,10 +89,10 @@ export class Transaction {
       if (!changed) return started;
       if (tx.#hasNestedWrites) {
         const problem = "another run would repeat the writes of a nested transaction, which stay";
-        throw invalid(`${shown(changed)} has changed, and ${problem}: pass \`tx\` on instead of nesting`);
+        throw invalid(`${changed} has changed, and ${problem}: pass \`tx\` on instead of nesting`);
       }
       if (now() + pauseMs >= deadline) {
-        const message = `other writes changed a key during every run of the transaction, last ${shown(changed)}`;
+        const message = `other writes changed a key during every run of the transaction, last ${changed}`;
         throw new LatitudeError("DEADLINE_EXCEEDED", message);
       }
       await sleep((pauseMs * (1 + Math.random())) / 2, sender.limits.signal);
@@ -96,18 +104,49 @@ export class Transaction {
     return (await this.#read(keyspace, [key], "register"))[0]!.value;
   }
 
+  /** Like `get`, and parses the value as JSON. The type is not checked. */
+  async getJson<T = unknown>(keyspace: Client, key: Data): Promise<T | undefined> {
+    return json<T>((await this.#read(keyspace, [key], "register"))[0]!);
+  }
+
   async counter(keyspace: Client, key: Data): Promise<bigint> {
     return (await this.#read(keyspace, [key], "counter"))[0]!.counter;
   }
 
-  /** Reads keys of any type in one request. Only a register can be read after this transaction has written it. */
+  /** Reads keys of any type, 128 in each request. Only a register can be read after it was written. */
   async getMany(keyspace: Client, keys: readonly Data[]): Promise<Entry[]> {
     return this.#read(keyspace, keys);
+  }
+
+  /**
+   * Like `Client.scan`, with this transaction's puts and deletes of registers. The function runs again if a key
+   * appears, changes or goes in the span, up to the last row within `limit`.
+   */
+  async scan(keyspace: Client, prefix: Data = "", options: Rows = {}): Promise<Entry[]> {
+    this.#checkOpen();
+    checkOptions("tx.scan", options);
+    const [{ name }, scan] = [this.#sender.describe(keyspace), select(prefix, options)];
+    const writes = [...this.#writes.values()].filter((write) => write.keyspace === name && contains(scan, keyOf(write)));
+    const states = writes.map((write) => ({ key: keyOf(write), state: buffered(write) }));
+    const { entries, marks } = await marked((value) => this.#send(name, { case: "scan", value }), scan, states);
+    this.#checkOpen();
+    for (const span of marks) {
+      const target = [span.keyspaceId, span.start.join(), span.end?.join()].join(" ");
+      // The earliest mark of a span also protects its later scans.
+      const known = this.#spans.get(target);
+      if (!known || span.mark < known.span.mark) this.#spans.set(target, { keyspace: name, span });
+    }
+    return entries;
   }
 
   /** Writes a register. It replaces an earlier put or delete of the key. */
   put(keyspace: Client, key: Data, value: Data, options: Expiring = {}): void {
     this.write(keyspace, ops.put(key, value, options));
+  }
+
+  /** Like `put`, and encodes the value as JSON. */
+  putJson(keyspace: Client, key: Data, value: unknown, options: Expiring = {}): void {
+    this.put(keyspace, key, encodeJson(value), options);
   }
 
   delete(keyspace: Client, key: Data): void {
@@ -136,24 +175,26 @@ export class Transaction {
     this.#checkOpen();
     const [{ name }, keys] = [this.#sender.describe(keyspace), encodeAll(names, "`keys`").map(copy)];
     const unread = keys.filter((key) => !this.#reads.has(address(name, key)));
-    if (unread.length) await this.#fetch(name, unread);
+    while (unread.length) await this.#fetch(name, unread.splice(0, READ_KEYS_MAX));
     return keys.map((key) => {
       const [{ result, reply }, write] = [this.#reads.get(address(name, key))!, this.#writes.get(address(name, key))];
       const type = result.typed?.value.case ?? "register";
       if (wanted && type !== wanted) {
         throw new LatitudeError("TYPE_MISMATCH", `the keyspace's type is ${type}, not ${wanted}: use \`getMany\``);
       }
-      if (!write) return entry(key, result, reply);
-      const buffered = type === "register" && registerAfter(write);
-      if (!buffered) throw invalid(`the transaction reads ${shown(write)} after writing it, which only registers allow`);
-      return entry(key, buffered, reply);
+      return entry(key, write ? buffered(write, type) : result, reply);
     });
   }
 
-  async #fetch(keyspace: string, keys: Uint8Array[]): Promise<void> {
-    const sent = this.#sender.send(keyspace, { case: "getMany", value: { keys } });
+  async #send(keyspace: string, read: ops.Operation["operation"]): Promise<pb.Reply> {
+    this.#checkOpen();
+    const sent = this.#sender.send(keyspace, read);
     this.#readsInFlight++;
-    const reply = await sent.finally(() => this.#readsInFlight--);
+    return sent.finally(() => this.#readsInFlight--);
+  }
+
+  async #fetch(keyspace: string, keys: Uint8Array[]): Promise<void> {
+    const reply = await this.#send(keyspace, { case: "getMany", value: { keys } });
     this.#checkOpen();
     resultOf(reply, "getMany").results.forEach((result, index) => {
       const key = keys[index]!;
@@ -166,7 +207,7 @@ export class Transaction {
   /** Rejects a function that has returned before all its code has run. */
   async #checkFinished(result: unknown): Promise<void> {
     // After reads alone, a generator may only process their values.
-    if (types.isGeneratorObject(result) && (this.#writes.size || !this.#reads.size)) {
+    if (types.isGeneratorObject(result) && (this.#writes.size || !(this.#reads.size || this.#spans.size))) {
       throw invalid("the transaction's function returned a generator, whose code has not run: use an async function");
     }
     // A promise that waits for no request can show itself before the commit.
@@ -174,13 +215,14 @@ export class Transaction {
     if (this.#isUnfinished) throw invalid(USED_LATE);
   }
 
-  /** Applies the writes, or else returns a read whose key has changed. */
-  async #commit(): Promise<Read | undefined> {
+  /** Applies the writes, or else names a key or a span that has changed since it was read. */
+  async #commit(): Promise<string | undefined> {
     const writes = [...this.#writes.values()];
     if (!writes.length) return this.#validate();
     this.#announceWrites();
-    const result = await send(this.#sender, this.#conditions(), writes);
-    if (result.failedBound === undefined) return this.#changedRead(result);
+    const conditions = this.#conditions();
+    const result = await send(this.#sender, conditions, writes);
+    if (result.failedBound === undefined) return changedRead(conditions, result);
     // With current values, the function might not have made the add.
     const changed = await this.#validate();
     if (changed) return changed;
@@ -191,7 +233,7 @@ export class Transaction {
   /** Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict. */
   #announceWrites(): void {
     for (const outer of Transaction.#enclosing()) {
-      const [, write] = [...this.#writes].find(([target]) => outer.#reads.has(target)) ?? [];
+      const write = [...this.#writes.values()].find((own) => outer.#hasRead(own.keyspace, keyOf(own)));
       if (!write || !outer.#sender.nodes.sharesCluster(this.#sender.nodes)) continue;
       throw invalid(`a nested transaction writes ${shown(write)}, which the outer one has read: pass \`tx\` on instead`);
     }
@@ -206,17 +248,16 @@ export class Transaction {
     return running.getStore()?.filter((outer) => outer.#isOpen) ?? [];
   }
 
-  #changedRead({ applied, failedCondition = 0 }: Written): Read | undefined {
-    if (applied) return undefined;
-    const read = [...this.#reads.values()][failedCondition];
-    if (!read) throw new Error("the node reported a failed condition that the transaction does not have");
-    return read;
+  #hasRead(name: string, key: Uint8Array): boolean {
+    const isScanned = [...this.#spans.values()].some(({ keyspace, span }) => keyspace === name && contains(span, key));
+    return isScanned || this.#reads.has(address(name, key));
   }
 
-  /** Returns a read whose key has changed. Without one, all reads agree with each other. */
-  async #validate(): Promise<Read | undefined> {
+  /** Names a key or a span that has changed since it was read. Without one, all reads agree with each other. */
+  async #validate(): Promise<string | undefined> {
+    const conditions = this.#conditions();
     try {
-      return this.#reads.size ? this.#changedRead(await send(this.#sender, this.#conditions(), [])) : undefined;
+      return conditions.length ? changedRead(conditions, await send(this.#sender, conditions, [])) : undefined;
     } catch (error) {
       if (!(error instanceof UnknownOutcomeError)) throw error;
       // The request has no writes.
@@ -225,9 +266,13 @@ export class Transaction {
   }
 
   #conditions(): pb.CommitCondition[] {
-    return Array.from(this.#reads.values(), ({ keyspace, key, result }) =>
+    const keys = Array.from(this.#reads.values(), ({ keyspace, key, result }) =>
       toCondition(keyspace, { key, expected: { case: "changed", value: result.changed } }),
     );
+    const spans = Array.from(this.#spans.values(), ({ keyspace, span }) =>
+      toCondition(keyspace, { expected: { case: "span", value: span } }),
+    );
+    return [...keys, ...spans];
   }
 
   #checkOpen(): void {
@@ -257,10 +302,28 @@ export function checkWrite({ operation, options = {} }: ops.Operation, shared: o
   }
 }
 
+/** A node stops counting at the limit, so only the client can name the number of items. */
+export function checkSize(items: number): void {
+  if (items <= ITEMS_MAX) return;
+  const message = `the transaction has ${items} conditions and writes, but the limit is ${ITEMS_MAX}: split it`;
+  throw new LatitudeError("BATCH_TOO_LARGE", message);
+}
+
 async function send(sender: Sender, conditions: pb.CommitCondition[], writes: pb.CommitWrite[]): Promise<Written> {
+  checkSize(conditions.length + writes.length);
   const first = conditions[0] ?? writes[0];
   if (!first) throw invalid("the transaction is empty: add a condition or a write");
   return written(await sender.send(first.keyspace, { case: "commit", value: { conditions, writes } }));
+}
+
+/** Names the key or the span of the failed condition. */
+function changedRead(conditions: pb.CommitCondition[], { applied, failedCondition = 0 }: Written): string | undefined {
+  if (applied) return undefined;
+  const failed = conditions[failedCondition];
+  if (!failed) throw new Error("the node reported a failed condition that the transaction does not have");
+  const [{ keyspace }, { key, expected }] = [failed, failed.condition!];
+  if (expected.case === "span") return `the span from ${shown({ keyspace, key: expected.value.start })}`;
+  return shown({ keyspace, key });
 }
 
 function toCondition(keyspace: string, condition: ops.Condition): pb.CommitCondition {
@@ -281,6 +344,13 @@ function registerAfter({ write }: pb.CommitWrite): pb.GetResult | undefined {
   return create(pb.GetResultSchema, kind === "put" ? { value: value.value, version: {} } : {});
 }
 
+/** The state that a read sees after the transaction's own write. */
+function buffered(write: pb.CommitWrite, type = "register"): pb.GetResult {
+  const state = type === "register" && registerAfter(write);
+  if (!state) throw invalid(`the transaction reads ${shown(write)} after writing it, which only registers allow`);
+  return state;
+}
+
 function keyOf({ write }: pb.CommitWrite): Uint8Array {
   return write!.operation.value!.key;
 }
@@ -289,6 +359,6 @@ function address(keyspace: string, key: Uint8Array): string {
   return `${Buffer.from(key).toString("hex")} ${keyspace}`;
 }
 
-function shown(step: Read | pb.CommitWrite): string {
+function shown(step: Pick<Read, "keyspace" | "key"> | pb.CommitWrite): string {
   return `${JSON.stringify(text("key" in step ? step.key : keyOf(step)))} in keyspace "${step.keyspace}"`;
 }

@@ -90,6 +90,14 @@ async function transaction(db, steps) {
       const keys = db.keyspace(name);
       if (step === "get" || step === "counter") found.push(await tx[step](keys, key));
       if (step === "put" || step === "delete") tx[step](keys, key, value);
+      if (step === "get_json") found.push(await tx.getJson(keys, key));
+      if (step === "put_json") tx.putJson(keys, key, value);
+      if (step === "get_many") found.push((await tx.getMany(keys, key)).length);
+      if (step === "nest") await db.transaction((inner) => inner.put(keys, key, value));
+      if (step === "scan") {
+        const rows = await tx.scan(keys, key, Object.fromEntries(Object.entries(value).map(toOption)));
+        found.push(rows.map((row) => `${text(row.key)}=${text(row.value)}`).join(" "));
+      }
       if (step === "add") tx.add(keys, key, BigInt(value), { least: 0n });
       if (step === "append") tx.put(keys, key, (text(await tx.get(keys, key)) ?? "") + value);
       if (step === "interfere" && runs === 1) await keys.put(key, value);

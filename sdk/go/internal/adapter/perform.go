@@ -146,6 +146,10 @@ func call(ctx context.Context, db *latitude.Client, r request) (any, error) {
 		return db.Put(ctx, args.text(0), args.bytes(1), opts...)
 	case "delete":
 		return db.Delete(ctx, args.text(0), opts...)
+	case "delete_prefix":
+		return db.DeletePrefix(ctx, args.text(0), opts...)
+	case "set_home":
+		return nil, db.SetHome(ctx, args.text(0), args.text(1), latitude.Survive(r.text("survive")), opts...)
 	case "put_if_absent":
 		return db.PutIfAbsent(ctx, args.text(0), args.bytes(1), opts...)
 	case "compare_and_set":

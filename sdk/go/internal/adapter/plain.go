@@ -40,7 +40,7 @@ func plain(result any) any {
 	case latitude.Entry:
 		return withState(r.State, object{
 			"key": r.Key, "exists": r.Found, "version": plain(r.Version), "receipt": plain(r.Receipt),
-			"context": hex.EncodeToString(r.Context), "expires": r.Expires,
+			"context": hex.EncodeToString(r.Context), "expires": r.Expires, "snapshot": r.Snapshot,
 		})
 	case latitude.Event:
 		return withState(r.State, object{"key": r.Key, "kind": r.Kind})
@@ -65,7 +65,7 @@ func plain(result any) any {
 	case latitude.Aggregate:
 		return object{
 			"count": r.Count, "skipped": r.Skipped, "sum": plain(&r.Sum), "min": plain(r.Min), "max": plain(r.Max),
-			"top": plainEach(r.Top), "incomparable": r.Incomparable, "warnings": plainEach(r.Warnings),
+			"top": plainEach(r.Top), "incomparable": r.Incomparable, "warnings": plainEach(r.Warnings), "snapshot": r.Snapshot,
 		}
 	case latitude.Ranked:
 		return []any{r.Key, plain(&r.Number)}

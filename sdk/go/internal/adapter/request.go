@@ -28,7 +28,7 @@ func (r request) options() []latitude.Option {
 	for name, value := range r {
 		switch name {
 		case "id", "op", "args", "session", "name", "keyspace", "wait", "per", "top_by", "handle",
-			"add", "put", "remove", "report", "type", "group", "log_only", "default_ttl":
+			"add", "put", "remove", "report", "type", "group", "log_only", "default_ttl", "survive":
 			continue
 		case "max_in_flight":
 			opts = append(opts, latitude.MaxInFlight(int(integer(value))))
@@ -94,6 +94,10 @@ func option(name string, value any) latitude.Option {
 		return latitude.Start(value.(string))
 	case "end":
 		return latitude.End(value.(string))
+	case "after":
+		return latitude.After(value.(string))
+	case "snapshot":
+		return latitude.Snapshot()
 	case "limit":
 		return latitude.Limit(int(integer(value)))
 	case "reverse":

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"encoding/json"
+	"strings"
 
 	latitude "latitude.invalid/sdk"
 )
@@ -34,11 +36,33 @@ func runTransaction(ctx context.Context, db *latitude.Client, steps list) object
 
 // runStep returns a value only for a read.
 func runStep(ctx context.Context, db *latitude.Client, tx *latitude.Tx, step list, isFirst bool) (value any, err error) {
-	switch keyspace, key := db.Keyspace(step.text(1)), step.text(2); step.text(0) {
+	key, _ := step.at(2).(string)
+	switch keyspace := db.Keyspace(step.text(1)); step.text(0) {
 	case "get":
 		return tx.Get(ctx, keyspace, key)
 	case "counter":
 		return tx.Counter(ctx, keyspace, key)
+	case "get_json":
+		var document json.RawMessage
+		_, err = tx.GetJSON(ctx, keyspace, key, &document)
+		return document, err
+	case "get_many":
+		states, err := tx.GetMany(ctx, keyspace, each(step[2], text))
+		return len(states), err
+	case "scan":
+		entries, err := tx.Scan(ctx, keyspace, key, request(step[3].(object)).options()...)
+		var rows []string
+		for _, entry := range entries {
+			rows = append(rows, entry.Key+"="+string(entry.Value))
+		}
+		return strings.Join(rows, " "), err
+	case "nest":
+		err = db.Transaction(ctx, func(inner *latitude.Tx) error {
+			inner.Put(keyspace, key, step.bytes(3))
+			return nil
+		})
+	case "put_json":
+		tx.PutJSON(keyspace, key, step[3])
 	case "put":
 		tx.Put(keyspace, key, step.bytes(3))
 	case "delete":

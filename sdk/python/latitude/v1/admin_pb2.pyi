@@ -1387,16 +1387,18 @@ class SurveyStoreRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class TransactionKey(_message.Message):
-    __slots__ = ["key", "keyspace", "locked", "range_id"]
+    __slots__ = ["key", "keyspace", "locked", "range_id", "starts_span"]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     LOCKED_FIELD_NUMBER: _ClassVar[int]
     RANGE_ID_FIELD_NUMBER: _ClassVar[int]
+    STARTS_SPAN_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     keyspace: str
     locked: bool
     range_id: int
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., range_id: _Optional[int] = ..., locked: bool = ...) -> None: ...
+    starts_span: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., range_id: _Optional[int] = ..., locked: bool = ..., starts_span: bool = ...) -> None: ...
 
 class TransferLeaderReply(_message.Message):
     __slots__ = []

@@ -205,18 +205,20 @@ class CompareAndSetResult(_message.Message):
     def __init__(self, applied: bool = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ...) -> None: ...
 
 class Condition(_message.Message):
-    __slots__ = ["changed", "exists", "key", "value", "version"]
+    __slots__ = ["changed", "exists", "key", "span", "value", "version"]
     CHANGED_FIELD_NUMBER: _ClassVar[int]
     EXISTS_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    SPAN_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     changed: int
     exists: bool
     key: bytes
+    span: SpanMark
     value: bytes
     version: _types_pb2.Version
-    def __init__(self, key: _Optional[bytes] = ..., exists: bool = ..., value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., changed: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., exists: bool = ..., value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., changed: _Optional[int] = ..., span: _Optional[_Union[SpanMark, _Mapping]] = ...) -> None: ...
 
 class CounterAdd(_message.Message):
     __slots__ = ["amount", "key", "least", "most"]
@@ -679,42 +681,52 @@ class Row(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ...) -> None: ...
 
 class Scan(_message.Message):
-    __slots__ = ["end", "keys_only", "limit", "max_bytes", "report_folded", "reverse", "start"]
+    __slots__ = ["end", "full_page", "keys_only", "limit", "max_bytes", "report_folded", "report_marks", "reverse", "snapshot", "start"]
     END_FIELD_NUMBER: _ClassVar[int]
+    FULL_PAGE_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
     REPORT_FOLDED_FIELD_NUMBER: _ClassVar[int]
+    REPORT_MARKS_FIELD_NUMBER: _ClassVar[int]
     REVERSE_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     end: bytes
+    full_page: bool
     keys_only: bool
     limit: int
     max_bytes: int
     report_folded: bool
+    report_marks: bool
     reverse: bool
+    snapshot: bool
     start: bytes
-    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., max_bytes: _Optional[int] = ..., report_folded: bool = ...) -> None: ...
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., max_bytes: _Optional[int] = ..., report_folded: bool = ..., full_page: bool = ..., snapshot: bool = ..., report_marks: bool = ...) -> None: ...
 
 class ScanResult(_message.Message):
-    __slots__ = ["aggregate", "bytes_read", "folded_to", "incomparable", "resume", "rows", "skipped", "warnings"]
+    __slots__ = ["aggregate", "bytes_read", "folded_to", "incomparable", "marks", "resume", "rows", "skipped", "snapshot", "warnings"]
     AGGREGATE_FIELD_NUMBER: _ClassVar[int]
     BYTES_READ_FIELD_NUMBER: _ClassVar[int]
     FOLDED_TO_FIELD_NUMBER: _ClassVar[int]
     INCOMPARABLE_FIELD_NUMBER: _ClassVar[int]
+    MARKS_FIELD_NUMBER: _ClassVar[int]
     RESUME_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     aggregate: Aggregate
     bytes_read: int
     folded_to: int
     incomparable: int
+    marks: _containers.RepeatedCompositeFieldContainer[SpanMark]
     resume: bytes
     rows: _containers.RepeatedCompositeFieldContainer[Row]
     skipped: int
+    snapshot: bool
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., resume: _Optional[bytes] = ..., aggregate: _Optional[_Union[Aggregate, _Mapping]] = ..., skipped: _Optional[int] = ..., bytes_read: _Optional[int] = ..., folded_to: _Optional[int] = ..., incomparable: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., resume: _Optional[bytes] = ..., aggregate: _Optional[_Union[Aggregate, _Mapping]] = ..., skipped: _Optional[int] = ..., bytes_read: _Optional[int] = ..., folded_to: _Optional[int] = ..., incomparable: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., snapshot: bool = ..., marks: _Optional[_Iterable[_Union[SpanMark, _Mapping]]] = ...) -> None: ...
 
 class SetAdd(_message.Message):
     __slots__ = ["element", "key"]
@@ -755,6 +767,18 @@ class Span(_message.Message):
     end: bytes
     start: bytes
     def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
+
+class SpanMark(_message.Message):
+    __slots__ = ["end", "keyspace_id", "mark", "start"]
+    END_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    MARK_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    end: bytes
+    keyspace_id: int
+    mark: int
+    start: bytes
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., mark: _Optional[int] = ..., keyspace_id: _Optional[int] = ...) -> None: ...
 
 class TakeReply(_message.Message):
     __slots__ = ["allowed", "remaining", "reset_after_ms", "retry_after_ms"]

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file latitude/v1/latitude.proto.
  */
 export const file_latitude_v1_latitude: GenFile = /*@__PURE__*/
-  fileDesc("ChpsYXRpdHVkZS92MS9sYXRpdHVkZS5wcm90bxILbGF0aXR1ZGUudjEiXQoLVGFrZVJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEh8KBHJhdGUYAyABKAsyES5sYXRpdHVkZS52MS5SYXRlEg4KBnRva2VucxgEIAEoBCJfCglUYWtlUmVwbHkSDwoHYWxsb3dlZBgBIAEoCBIWCg5yZXRyeV9hZnRlcl9tcxgCIAEoBBIRCglyZW1haW5pbmcYAyABKAQSFgoOcmVzZXRfYWZ0ZXJfbXMYBCABKAQiqgwKB0NvbW1hbmQSCwoDdGFnGAEgASgEEhAKCGtleXNwYWNlGAIgASgJEhMKC2tleXNwYWNlX2lkGAMgASgNEhAKCHJhbmdlX2lkGAQgASgEEhMKC3JhbmdlX2Vwb2NoGAUgASgNEiEKBWxldmVsGAYgASgOMhIubGF0aXR1ZGUudjEuTGV2ZWwSIgoGYWNjZXB0GAcgAygOMhIubGF0aXR1ZGUudjEuTGV2ZWwSJAoCaWQYCCABKAsyGC5sYXRpdHVkZS52MS5PcGVyYXRpb25JZBINCgV0b2tlbhgJIAEoDBISCgp0aW1lb3V0X21zGAogASgNEisKB3JlY2VpcHQYCyABKA4yGi5sYXRpdHVkZS52MS5SZWNlaXB0RGV0YWlsEh0KEG1heF9zdGFsZW5lc3NfbXMYDCABKA1IAYgBARISCgpyZXF1ZXN0X2lkGA0gASgJEhIKCm5vX2ZvcndhcmQYDiABKAgSFAoMYWNrX3JlcGxpY2FzGA8gASgNEg4KBnJlZ2lvbhgdIAEoCRITCgZ0dGxfbXMYHiABKARIAogBARIUCgxzZXNzaW9uX3Nsb3QYJSABKA0SEgoKc2xvdF9yZXNldBgmIAEoCBINCgVyZWxheRgtIAEoCBITCgt0cmFjZXBhcmVudBg8IAEoCRIfCgNnZXQYECABKAsyEC5sYXRpdHVkZS52MS5HZXRIABIfCgNwdXQYESABKAsyEC5sYXRpdHVkZS52MS5QdXRIABIlCgZkZWxldGUYEiABKAsyEy5sYXRpdHVkZS52MS5EZWxldGVIABI1Cg9jb21wYXJlX2FuZF9zZXQYEyABKAsyGi5sYXRpdHVkZS52MS5Db21wYXJlQW5kU2V0SAASIQoEc2NhbhgUIAEoCzIRLmxhdGl0dWRlLnYxLlNjYW5IABIuCgtjb3VudGVyX2FkZBgVIAEoCzIXLmxhdGl0dWRlLnYxLkNvdW50ZXJBZGRIABIyCg1jb3VudGVyX3Jlc2V0GBYgASgLMhkubGF0aXR1ZGUudjEuQ291bnRlclJlc2V0SAASJgoHc2V0X2FkZBgXIAEoCzITLmxhdGl0dWRlLnYxLlNldEFkZEgAEiwKCnNldF9yZW1vdmUYGCABKAsyFi5sYXRpdHVkZS52MS5TZXRSZW1vdmVIABImCgdtYXBfcHV0GBkgASgLMhMubGF0aXR1ZGUudjEuTWFwUHV0SAASLAoKbWFwX3JlbW92ZRgaIAEoCzIWLmxhdGl0dWRlLnYxLk1hcFJlbW92ZUgAEi4KC2ZsYWdfZW5hYmxlGBsgASgLMhcubGF0aXR1ZGUudjEuRmxhZ0VuYWJsZUgAEjAKDGZsYWdfZGlzYWJsZRgcIAEoCzIYLmxhdGl0dWRlLnYxLkZsYWdEaXNhYmxlSAASKAoIZ2V0X21hbnkYICABKAsyFC5sYXRpdHVkZS52MS5HZXRNYW55SAASKQoIdHJhbnNhY3QYISABKAsyFS5sYXRpdHVkZS52MS5UcmFuc2FjdEgAEiEKBGxvY2sYIiABKAsyES5sYXRpdHVkZS52MS5Mb2NrSAASLAoKcmVuZXdfbG9jaxgjIAEoCzIWLmxhdGl0dWRlLnYxLlJlbmV3TG9ja0gAEiUKBnVubG9jaxgkIAEoCzITLmxhdGl0dWRlLnYxLlVubG9ja0gAEiEKBGpvaW4YJyABKAsyES5sYXRpdHVkZS52MS5Kb2luSAASIwoFcXVlcnkYKCABKAsyEi5sYXRpdHVkZS52MS5RdWVyeUgAEiMKBXRvdWNoGDAgASgLMhIubGF0aXR1ZGUudjEuVG91Y2hIABInCgdwZXJzaXN0GDEgASgLMhQubGF0aXR1ZGUudjEuUGVyc2lzdEgAEiEKBGVkaXQYMiABKAsyES5sYXRpdHVkZS52MS5FZGl0SAASKAoIZ2V0X3BhcnQYMyABKAsyFC5sYXRpdHVkZS52MS5HZXRQYXJ0SAASJQoGY29tbWl0GDggASgLMhMubGF0aXR1ZGUudjEuQ29tbWl0SABCCwoJb3BlcmF0aW9uQhMKEV9tYXhfc3RhbGVuZXNzX21zQgkKB190dGxfbXMiFgoESm9pbhIOCgZ0b2tlbnMYASADKAwiEgoDR2V0EgsKA2tleRgBIAEoDCIXCgdHZXRNYW55EgwKBGtleXMYASADKAwiMgoDUHV0EgsKA2tleRgBIAEoDBINCgV2YWx1ZRgCIAEoDBIPCgdjb250ZXh0GAMgASgMIiYKBkRlbGV0ZRILCgNrZXkYASABKAwSDwoHY29udGV4dBgCIAEoDCKaAQoNQ29tcGFyZUFuZFNldBILCgNrZXkYASABKAwSEAoGYWJzZW50GAIgASgISAASDwoFdmFsdWUYAyABKAxIABInCgd2ZXJzaW9uGAQgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbkgAEhYKCW5ld192YWx1ZRgFIAEoDEgBiAEBQgoKCGV4cGVjdGVkQgwKCl9uZXdfdmFsdWUijAEKBFNjYW4SDQoFc3RhcnQYASABKAwSEAoDZW5kGAIgASgMSACIAQESDQoFbGltaXQYAyABKA0SDwoHcmV2ZXJzZRgEIAEoCBIRCglrZXlzX29ubHkYBSABKAgSEQoJbWF4X2J5dGVzGAYgASgNEhUKDXJlcG9ydF9mb2xkZWQYByABKAhCBgoEX2VuZCJgCgVRdWVyeRIfCgRzY2FuGAEgASgLMhEubGF0aXR1ZGUudjEuU2NhbhIOCgZmaWx0ZXIYAiADKAkSJgoGcmVkdWNlGAMgASgLMhYubGF0aXR1ZGUudjEuUmVkdWN0aW9uInYKCVJlZHVjdGlvbhIQCgNzdW0YASABKAlIAIgBARIQCgNtaW4YAiABKAlIAYgBARIQCgNtYXgYAyABKAlIAogBARILCgN0b3AYBCABKA0SDgoGdG9wX2J5GAUgASgJQgYKBF9zdW1CBgoEX21pbkIGCgRfbWF4ImMKCkNvdW50ZXJBZGQSCwoDa2V5GAEgASgMEg4KBmFtb3VudBgCIAEoEhISCgVsZWFzdBgDIAEoEkgAiAEBEhEKBG1vc3QYBCABKBJIAYgBAUIICgZfbGVhc3RCBwoFX21vc3QiGwoMQ291bnRlclJlc2V0EgsKA2tleRgBIAEoDCImCgZTZXRBZGQSCwoDa2V5GAEgASgMEg8KB2VsZW1lbnQYAiABKAwiKQoJU2V0UmVtb3ZlEgsKA2tleRgBIAEoDBIPCgdlbGVtZW50GAIgASgMIjMKBk1hcFB1dBILCgNrZXkYASABKAwSDQoFZmllbGQYAiABKAwSDQoFdmFsdWUYAyABKAwiJwoJTWFwUmVtb3ZlEgsKA2tleRgBIAEoDBINCgVmaWVsZBgCIAEoDCIZCgpGbGFnRW5hYmxlEgsKA2tleRgBIAEoDCIaCgtGbGFnRGlzYWJsZRILCgNrZXkYASABKAwiJAoFVG91Y2gSCwoDa2V5GAEgASgMEg4KBnR0bF9tcxgCIAEoBCIWCgdQZXJzaXN0EgsKA2tleRgBIAEoDCKpAQoERWRpdBILCgNrZXkYASABKAwSCwoDYWRkGAIgAygMEh8KA3B1dBgDIAMoCzISLmxhdGl0dWRlLnYxLkZpZWxkEg4KBnJlbW92ZRgEIAMoDBIOCgZyZXBvcnQYBSABKAgSEAoIc2V0X29ubHkYBiABKAgSEAoIbWFwX29ubHkYByABKAgSDAoEbG9hZBgIIAEoDBIUCgxsb2FkX2FwcGVuZHMYCSABKAgiJQoHR2V0UGFydBILCgNrZXkYASABKAwSDQoFbmFtZXMYAiADKAwiYgoIVHJhbnNhY3QSKgoKY29uZGl0aW9ucxgBIAMoCzIWLmxhdGl0dWRlLnYxLkNvbmRpdGlvbhIqCgZ3cml0ZXMYAiADKAsyGi5sYXRpdHVkZS52MS5UcmFuc2FjdFdyaXRlIoMBCglDb25kaXRpb24SCwoDa2V5GAEgASgMEhAKBmV4aXN0cxgCIAEoCEgAEg8KBXZhbHVlGAMgASgMSAASJwoHdmVyc2lvbhgEIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb25IABIRCgdjaGFuZ2VkGAUgASgGSABCCgoIZXhwZWN0ZWQimQQKDVRyYW5zYWN0V3JpdGUSEwoGdHRsX21zGAEgASgESAGIAQESHwoDcHV0GAIgASgLMhAubGF0aXR1ZGUudjEuUHV0SAASJQoGZGVsZXRlGAMgASgLMhMubGF0aXR1ZGUudjEuRGVsZXRlSAASLgoLY291bnRlcl9hZGQYBCABKAsyFy5sYXRpdHVkZS52MS5Db3VudGVyQWRkSAASMgoNY291bnRlcl9yZXNldBgFIAEoCzIZLmxhdGl0dWRlLnYxLkNvdW50ZXJSZXNldEgAEiYKB3NldF9hZGQYBiABKAsyEy5sYXRpdHVkZS52MS5TZXRBZGRIABIsCgpzZXRfcmVtb3ZlGAcgASgLMhYubGF0aXR1ZGUudjEuU2V0UmVtb3ZlSAASJgoHbWFwX3B1dBgIIAEoCzITLmxhdGl0dWRlLnYxLk1hcFB1dEgAEiwKCm1hcF9yZW1vdmUYCSABKAsyFi5sYXRpdHVkZS52MS5NYXBSZW1vdmVIABIuCgtmbGFnX2VuYWJsZRgKIAEoCzIXLmxhdGl0dWRlLnYxLkZsYWdFbmFibGVIABIwCgxmbGFnX2Rpc2FibGUYCyABKAsyGC5sYXRpdHVkZS52MS5GbGFnRGlzYWJsZUgAEiEKBGVkaXQYDCABKAsyES5sYXRpdHVkZS52MS5FZGl0SABCCwoJb3BlcmF0aW9uQgkKB190dGxfbXMiZAoGQ29tbWl0EjAKCmNvbmRpdGlvbnMYASADKAsyHC5sYXRpdHVkZS52MS5Db21taXRDb25kaXRpb24SKAoGd3JpdGVzGAIgAygLMhgubGF0aXR1ZGUudjEuQ29tbWl0V3JpdGUiYwoPQ29tbWl0Q29uZGl0aW9uEhAKCGtleXNwYWNlGAEgASgJEikKCWNvbmRpdGlvbhgCIAEoCzIWLmxhdGl0dWRlLnYxLkNvbmRpdGlvbhITCgtrZXlzcGFjZV9pZBgDIAEoDSJfCgtDb21taXRXcml0ZRIQCghrZXlzcGFjZRgBIAEoCRIpCgV3cml0ZRgCIAEoCzIaLmxhdGl0dWRlLnYxLlRyYW5zYWN0V3JpdGUSEwoLa2V5c3BhY2VfaWQYAyABKA0iMgoETG9jaxILCgNrZXkYASABKAwSDQoFdmFsdWUYAiABKAwSDgoGdHRsX21zGAMgASgEIjcKCVJlbmV3TG9jaxILCgNrZXkYASABKAwSDQoFZmVuY2UYAiABKAQSDgoGdHRsX21zGAMgASgEIiQKBlVubG9jaxILCgNrZXkYASABKAwSDQoFZmVuY2UYAiABKAQi2gUKBVJlcGx5EgsKA3RhZxgBIAEoBBINCgVjbG9jaxgCIAEoBhINCgV0b2tlbhgDIAEoDBIlCgdyZWNlaXB0GAQgASgLMhQubGF0aXR1ZGUudjEuUmVjZWlwdBIlCgNnZXQYECABKAsyFi5sYXRpdHVkZS52MS5HZXRSZXN1bHRIABIpCgV3cml0ZRgRIAEoCzIYLmxhdGl0dWRlLnYxLldyaXRlUmVzdWx0SAASOwoPY29tcGFyZV9hbmRfc2V0GBIgASgLMiAubGF0aXR1ZGUudjEuQ29tcGFyZUFuZFNldFJlc3VsdEgAEicKBHNjYW4YEyABKAsyFy5sYXRpdHVkZS52MS5TY2FuUmVzdWx0SAASNAoLY291bnRlcl9hZGQYFCABKAsyHS5sYXRpdHVkZS52MS5Db3VudGVyQWRkUmVzdWx0SAASLgoIZ2V0X21hbnkYFSABKAsyGi5sYXRpdHVkZS52MS5HZXRNYW55UmVzdWx0SAASLwoIdHJhbnNhY3QYFiABKAsyGy5sYXRpdHVkZS52MS5UcmFuc2FjdFJlc3VsdEgAEicKBGxvY2sYFyABKAsyFy5sYXRpdHVkZS52MS5Mb2NrUmVzdWx0SAASJwoEam9pbhgYIAEoCzIXLmxhdGl0dWRlLnYxLkpvaW5SZXN1bHRIABIpCgV0b3VjaBgZIAEoCzIYLmxhdGl0dWRlLnYxLlRvdWNoUmVzdWx0SAASJwoEZWRpdBgaIAEoCzIXLmxhdGl0dWRlLnYxLkVkaXRSZXN1bHRIABIuCghnZXRfcGFydBgbIAEoCzIaLmxhdGl0dWRlLnYxLkdldFBhcnRSZXN1bHRIABIrCgZjb21taXQYHCABKAsyGS5sYXRpdHVkZS52MS5Db21taXRSZXN1bHRIABIjCgVlcnJvchgfIAEoCzISLmxhdGl0dWRlLnYxLkVycm9ySABCCAoGcmVzdWx0IgwKCkpvaW5SZXN1bHQiHQoLVG91Y2hSZXN1bHQSDgoGZXhpc3RzGAEgASgIIkQKCkVkaXRSZXN1bHQSJQoHdmVyc2lvbhgBIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SDwoHZXhpc3RlZBgCIAMoCCKRAQoNR2V0UGFydFJlc3VsdBImCgVmb3VuZBgBIAEoCzIXLmxhdGl0dWRlLnYxLlR5cGVkVmFsdWUSDAoEc2l6ZRgCIAEoBBIlCgd2ZXJzaW9uGAMgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbhIjCgZleHBpcnkYBCABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkirgEKCUdldFJlc3VsdBISCgV2YWx1ZRgBIAEoDEgAiAEBEiUKB3ZlcnNpb24YAiABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiYKBXR5cGVkGAMgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIjCgZleHBpcnkYBCABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkSDwoHY2hhbmdlZBgFIAEoBkIICgZfdmFsdWUiMgoGRXhwaXJ5EhIKCmF0X3VuaXhfbXMYASABKAQSFAoMcmVtYWluaW5nX21zGAIgASgEIjgKDUdldE1hbnlSZXN1bHQSJwoHcmVzdWx0cxgBIAMoCzIWLmxhdGl0dWRlLnYxLkdldFJlc3VsdCJzCg5UcmFuc2FjdFJlc3VsdBIPCgdhcHBsaWVkGAEgASgIEiUKB3ZlcnNpb24YAiABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEhgKEGZhaWxlZF9jb25kaXRpb24YAyABKA0SDwoHZXhpc3RlZBgEIAMoCCKEAQoMQ29tbWl0UmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SGgoQZmFpbGVkX2NvbmRpdGlvbhgDIAEoDUgAEhYKDGZhaWxlZF9ib3VuZBgEIAEoDUgAQggKBmZhaWxlZCI+CgpMb2NrUmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSDQoFZmVuY2UYAiABKAQSEAoIdmFsaWRfbXMYAyABKAQirQEKClR5cGVkVmFsdWUSEQoHY291bnRlchgBIAEoEkgAEiQKA3NldBgCIAEoCzIVLmxhdGl0dWRlLnYxLkVsZW1lbnRzSAASIgoDbWFwGAMgASgLMhMubGF0aXR1ZGUudjEuRmllbGRzSAASDgoEZmxhZxgEIAEoCEgAEikKCHNpYmxpbmdzGAUgASgLMhUubGF0aXR1ZGUudjEuU2libGluZ3NIAEIHCgV2YWx1ZSIcCghFbGVtZW50cxIQCghlbGVtZW50cxgBIAMoDCIsCgZGaWVsZHMSIgoGZmllbGRzGAEgAygLMhIubGF0aXR1ZGUudjEuRmllbGQiJQoFRmllbGQSDQoFZmllbGQYASABKAwSDQoFdmFsdWUYAiABKAwiQwoIU2libGluZ3MSJgoIc2libGluZ3MYASADKAsyFC5sYXRpdHVkZS52MS5TaWJsaW5nEg8KB2NvbnRleHQYAiABKAwiPwoHU2libGluZxINCgV2YWx1ZRgBIAEoDBIlCgd2ZXJzaW9uGAIgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbiI0CgtXcml0ZVJlc3VsdBIlCgd2ZXJzaW9uGAEgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbiJkChBDb3VudGVyQWRkUmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SEAoDc3VtGAMgASgSSACIAQFCBgoEX3N1bSJNChNDb21wYXJlQW5kU2V0UmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24i1wEKClNjYW5SZXN1bHQSHgoEcm93cxgBIAMoCzIQLmxhdGl0dWRlLnYxLlJvdxITCgZyZXN1bWUYAiABKAxIAIgBARIpCglhZ2dyZWdhdGUYAyABKAsyFi5sYXRpdHVkZS52MS5BZ2dyZWdhdGUSDwoHc2tpcHBlZBgEIAEoBBISCgpieXRlc19yZWFkGAUgASgEEhEKCWZvbGRlZF90bxgGIAEoBhIUCgxpbmNvbXBhcmFibGUYByABKAQSEAoId2FybmluZ3MYCCADKAlCCQoHX3Jlc3VtZSKiAQoJQWdncmVnYXRlEg0KBWNvdW50GAEgASgEEiAKA3N1bRgCIAEoCzITLmxhdGl0dWRlLnYxLk51bWJlchIgCgNtaW4YAyABKAsyEy5sYXRpdHVkZS52MS5OdW1iZXISIAoDbWF4GAQgASgLMhMubGF0aXR1ZGUudjEuTnVtYmVyEiAKA3RvcBgFIAMoCzITLmxhdGl0dWRlLnYxLlJhbmtlZCIzCgZOdW1iZXISEQoHaW50ZWdlchgBIAEoCUgAEg4KBHJlYWwYAiABKAFIAEIGCgRraW5kIjoKBlJhbmtlZBILCgNrZXkYASABKAwSIwoGbnVtYmVyGAIgASgLMhMubGF0aXR1ZGUudjEuTnVtYmVyIpUBCgNSb3cSCwoDa2V5GAEgASgMEg0KBXZhbHVlGAIgASgMEiUKB3ZlcnNpb24YAyABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiYKBXR5cGVkGAQgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIjCgZleHBpcnkYBSABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnki6QEKDFdhdGNoUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRINCgVzdGFydBgCIAEoDBIQCgNlbmQYAyABKAxIAIgBARIhCgVsZXZlbBgEIAEoDjISLmxhdGl0dWRlLnYxLkxldmVsEhAKCHBvc2l0aW9uGAUgASgMEg8KB2luaXRpYWwYBiABKAgSDwoHYmFycmllchgHIAEoCBINCgV0b2tlbhgIIAEoDBIXCg9yZXBvcnRfcHJvZ3Jlc3MYCSABKAgSHwoXcGFzc19zdHVja190cmFuc2FjdGlvbnMYCiABKAhCBgoEX2VuZCKdAgoKV2F0Y2hGcmFtZRIiCgZldmVudHMYASADKAsyEi5sYXRpdHVkZS52MS5FdmVudBIQCghwb3NpdGlvbhgCIAEoDBIaChJwb3NpdGlvbl9jb250aW51ZXMYAyABKAgSDQoFdG9rZW4YBCABKAwSEQoJY2F1Z2h0X3VwGAUgASgIEiIKB3N0YWxsZWQYBiADKAsyES5sYXRpdHVkZS52MS5TcGFuEhMKC2NvbXBsZXRlX3RvGAcgASgGEhEKCW1lcmdlZF90bxgIIAEoBhIMCgRwYXJ0GAkgASgMEhEKCWxhc3RfcGFydBgKIAEoCBIuCgZwYXNzZWQYCyADKAsyHi5sYXRpdHVkZS52MS5QYXNzZWRUcmFuc2FjdGlvbiJVChFQYXNzZWRUcmFuc2FjdGlvbhIKCgJpZBgBIAEoCRIUCgxrZXlzcGFjZV9pZHMYAiADKA0SDgoGbG9ja2VkGAMgAygNEg4KBndyaXRlcxgEIAEoCCIvCgRTcGFuEg0KBXN0YXJ0GAEgASgMEhAKA2VuZBgCIAEoDEgAiAEBQgYKBF9lbmQi+AEKBUV2ZW50EiQKBGtpbmQYASABKA4yFi5sYXRpdHVkZS52MS5FdmVudEtpbmQSCwoDa2V5GAIgASgMEhAKA2VuZBgDIAEoDEgAiAEBEg0KBXZhbHVlGAQgASgMEiYKBXR5cGVkGAUgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIlCgd2ZXJzaW9uGAYgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbhIjCgZleHBpcnkYByABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkSDwoHY2hhbmdlZBgIIAEoBhIOCgZtZXJnZWQYCSABKAhCBgoEX2VuZCI2CgxCYXRjaFJlcXVlc3QSJgoIY29tbWFuZHMYASADKAsyFC5sYXRpdHVkZS52MS5Db21tYW5kIjEKCkJhdGNoUmVwbHkSIwoHcmVwbGllcxgBIAMoCzISLmxhdGl0dWRlLnYxLlJlcGx5Ik8KDENvbW1hbmRGcmFtZRImCghjb21tYW5kcxgBIAMoCzIULmxhdGl0dWRlLnYxLkNvbW1hbmQSFwoPcmVwb3J0X3Byb2dyZXNzGAIgASgIImcKClJlcGx5RnJhbWUSIwoHcmVwbGllcxgBIAMoCzISLmxhdGl0dWRlLnYxLlJlcGx5EhMKC2ZyYW1lc19yZWFkGAIgASgEEgwKBHBhcnQYAyABKAwSEQoJbGFzdF9wYXJ0GAQgASgIIh4KDEhlbGxvUmVxdWVzdBIOCgZyZWdpb24YASABKAkizAEKCkhlbGxvUmVwbHkSEgoKY2x1c3Rlcl9pZBgBIAEoDBIbChNjbHVzdGVyX2luY2FybmF0aW9uGAIgASgNEgwKBG5vZGUYAyABKA0SDgoGcmVnaW9uGAQgASgJEgwKBHpvbmUYBSABKAkSDQoFY2xvY2sYBiABKAYSDwoHdmVyc2lvbhgHIAEoCRITCgtub3Rfc2VydmluZxgIIAEoCRIVCg1mZWF0dXJlX2xldmVsGAkgASgNEhUKDXNlc3Npb25fc2xvdHMYCiABKA0iaQoNTG9jYXRlUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRINCgVzdGFydBgCIAEoDBIQCgNlbmQYAyABKAxIAIgBARIOCgZyZWdpb24YBCABKAkSDQoFbGltaXQYBSABKA1CBgoEX2VuZCK0AQoLTG9jYXRlUmVwbHkSEwoLa2V5c3BhY2VfaWQYASABKA0SKQoNZGVmYXVsdF9sZXZlbBgCIAEoDjISLmxhdGl0dWRlLnYxLkxldmVsEioKBnJhbmdlcxgDIAMoCzIaLmxhdGl0dWRlLnYxLlJhbmdlTG9jYXRpb24SKAoFbm9kZXMYBCADKAsyGS5sYXRpdHVkZS52MS5Ob2RlTG9jYXRpb24SDwoHdmVyc2lvbhgFIAEoBCKIAQoNUmFuZ2VMb2NhdGlvbhIQCghyYW5nZV9pZBgBIAEoBBINCgVlcG9jaBgCIAEoDRINCgVzdGFydBgDIAEoDBIQCgNlbmQYBCABKAxIAIgBARINCgVub2RlcxgFIAMoDRIOCgZsZWFkZXIYBiABKA0SDgoGcmVsYXlzGAcgAygNQgYKBF9lbmQiSwoMTm9kZUxvY2F0aW9uEgwKBG5vZGUYASABKA0SDwoHYWRkcmVzcxgCIAEoCRIOCgZyZWdpb24YAyABKAkSDAoEem9uZRgEIAEoCSp/CglFdmVudEtpbmQSGgoWRVZFTlRfS0lORF9VTlNQRUNJRklFRBAAEhIKDkVWRU5UX0tJTkRfUFVUEAESFQoRRVZFTlRfS0lORF9ERUxFVEUQAhIVChFFVkVOVF9LSU5EX0VYUElSRRADEhQKEEVWRU5UX0tJTkRfUkVTRVQQBDL6AgoITGF0aXR1ZGUSMwoHRXhlY3V0ZRIULmxhdGl0dWRlLnYxLkNvbW1hbmQaEi5sYXRpdHVkZS52MS5SZXBseRI7CgVCYXRjaBIZLmxhdGl0dWRlLnYxLkJhdGNoUmVxdWVzdBoXLmxhdGl0dWRlLnYxLkJhdGNoUmVwbHkSQAoGU3RyZWFtEhkubGF0aXR1ZGUudjEuQ29tbWFuZEZyYW1lGhcubGF0aXR1ZGUudjEuUmVwbHlGcmFtZSgBMAESPQoFV2F0Y2gSGS5sYXRpdHVkZS52MS5XYXRjaFJlcXVlc3QaFy5sYXRpdHVkZS52MS5XYXRjaEZyYW1lMAESOwoFSGVsbG8SGS5sYXRpdHVkZS52MS5IZWxsb1JlcXVlc3QaFy5sYXRpdHVkZS52MS5IZWxsb1JlcGx5Ej4KBkxvY2F0ZRIaLmxhdGl0dWRlLnYxLkxvY2F0ZVJlcXVlc3QaGC5sYXRpdHVkZS52MS5Mb2NhdGVSZXBseTJDCgdMaW1pdGVyEjgKBFRha2USGC5sYXRpdHVkZS52MS5UYWtlUmVxdWVzdBoWLmxhdGl0dWRlLnYxLlRha2VSZXBseWIGcHJvdG8z", [file_latitude_v1_types]);
+  fileDesc("ChpsYXRpdHVkZS92MS9sYXRpdHVkZS5wcm90bxILbGF0aXR1ZGUudjEiXQoLVGFrZVJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEh8KBHJhdGUYAyABKAsyES5sYXRpdHVkZS52MS5SYXRlEg4KBnRva2VucxgEIAEoBCJfCglUYWtlUmVwbHkSDwoHYWxsb3dlZBgBIAEoCBIWCg5yZXRyeV9hZnRlcl9tcxgCIAEoBBIRCglyZW1haW5pbmcYAyABKAQSFgoOcmVzZXRfYWZ0ZXJfbXMYBCABKAQiqgwKB0NvbW1hbmQSCwoDdGFnGAEgASgEEhAKCGtleXNwYWNlGAIgASgJEhMKC2tleXNwYWNlX2lkGAMgASgNEhAKCHJhbmdlX2lkGAQgASgEEhMKC3JhbmdlX2Vwb2NoGAUgASgNEiEKBWxldmVsGAYgASgOMhIubGF0aXR1ZGUudjEuTGV2ZWwSIgoGYWNjZXB0GAcgAygOMhIubGF0aXR1ZGUudjEuTGV2ZWwSJAoCaWQYCCABKAsyGC5sYXRpdHVkZS52MS5PcGVyYXRpb25JZBINCgV0b2tlbhgJIAEoDBISCgp0aW1lb3V0X21zGAogASgNEisKB3JlY2VpcHQYCyABKA4yGi5sYXRpdHVkZS52MS5SZWNlaXB0RGV0YWlsEh0KEG1heF9zdGFsZW5lc3NfbXMYDCABKA1IAYgBARISCgpyZXF1ZXN0X2lkGA0gASgJEhIKCm5vX2ZvcndhcmQYDiABKAgSFAoMYWNrX3JlcGxpY2FzGA8gASgNEg4KBnJlZ2lvbhgdIAEoCRITCgZ0dGxfbXMYHiABKARIAogBARIUCgxzZXNzaW9uX3Nsb3QYJSABKA0SEgoKc2xvdF9yZXNldBgmIAEoCBINCgVyZWxheRgtIAEoCBITCgt0cmFjZXBhcmVudBg8IAEoCRIfCgNnZXQYECABKAsyEC5sYXRpdHVkZS52MS5HZXRIABIfCgNwdXQYESABKAsyEC5sYXRpdHVkZS52MS5QdXRIABIlCgZkZWxldGUYEiABKAsyEy5sYXRpdHVkZS52MS5EZWxldGVIABI1Cg9jb21wYXJlX2FuZF9zZXQYEyABKAsyGi5sYXRpdHVkZS52MS5Db21wYXJlQW5kU2V0SAASIQoEc2NhbhgUIAEoCzIRLmxhdGl0dWRlLnYxLlNjYW5IABIuCgtjb3VudGVyX2FkZBgVIAEoCzIXLmxhdGl0dWRlLnYxLkNvdW50ZXJBZGRIABIyCg1jb3VudGVyX3Jlc2V0GBYgASgLMhkubGF0aXR1ZGUudjEuQ291bnRlclJlc2V0SAASJgoHc2V0X2FkZBgXIAEoCzITLmxhdGl0dWRlLnYxLlNldEFkZEgAEiwKCnNldF9yZW1vdmUYGCABKAsyFi5sYXRpdHVkZS52MS5TZXRSZW1vdmVIABImCgdtYXBfcHV0GBkgASgLMhMubGF0aXR1ZGUudjEuTWFwUHV0SAASLAoKbWFwX3JlbW92ZRgaIAEoCzIWLmxhdGl0dWRlLnYxLk1hcFJlbW92ZUgAEi4KC2ZsYWdfZW5hYmxlGBsgASgLMhcubGF0aXR1ZGUudjEuRmxhZ0VuYWJsZUgAEjAKDGZsYWdfZGlzYWJsZRgcIAEoCzIYLmxhdGl0dWRlLnYxLkZsYWdEaXNhYmxlSAASKAoIZ2V0X21hbnkYICABKAsyFC5sYXRpdHVkZS52MS5HZXRNYW55SAASKQoIdHJhbnNhY3QYISABKAsyFS5sYXRpdHVkZS52MS5UcmFuc2FjdEgAEiEKBGxvY2sYIiABKAsyES5sYXRpdHVkZS52MS5Mb2NrSAASLAoKcmVuZXdfbG9jaxgjIAEoCzIWLmxhdGl0dWRlLnYxLlJlbmV3TG9ja0gAEiUKBnVubG9jaxgkIAEoCzITLmxhdGl0dWRlLnYxLlVubG9ja0gAEiEKBGpvaW4YJyABKAsyES5sYXRpdHVkZS52MS5Kb2luSAASIwoFcXVlcnkYKCABKAsyEi5sYXRpdHVkZS52MS5RdWVyeUgAEiMKBXRvdWNoGDAgASgLMhIubGF0aXR1ZGUudjEuVG91Y2hIABInCgdwZXJzaXN0GDEgASgLMhQubGF0aXR1ZGUudjEuUGVyc2lzdEgAEiEKBGVkaXQYMiABKAsyES5sYXRpdHVkZS52MS5FZGl0SAASKAoIZ2V0X3BhcnQYMyABKAsyFC5sYXRpdHVkZS52MS5HZXRQYXJ0SAASJQoGY29tbWl0GDggASgLMhMubGF0aXR1ZGUudjEuQ29tbWl0SABCCwoJb3BlcmF0aW9uQhMKEV9tYXhfc3RhbGVuZXNzX21zQgkKB190dGxfbXMiFgoESm9pbhIOCgZ0b2tlbnMYASADKAwiEgoDR2V0EgsKA2tleRgBIAEoDCIXCgdHZXRNYW55EgwKBGtleXMYASADKAwiMgoDUHV0EgsKA2tleRgBIAEoDBINCgV2YWx1ZRgCIAEoDBIPCgdjb250ZXh0GAMgASgMIiYKBkRlbGV0ZRILCgNrZXkYASABKAwSDwoHY29udGV4dBgCIAEoDCKaAQoNQ29tcGFyZUFuZFNldBILCgNrZXkYASABKAwSEAoGYWJzZW50GAIgASgISAASDwoFdmFsdWUYAyABKAxIABInCgd2ZXJzaW9uGAQgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbkgAEhYKCW5ld192YWx1ZRgFIAEoDEgBiAEBQgoKCGV4cGVjdGVkQgwKCl9uZXdfdmFsdWUixwEKBFNjYW4SDQoFc3RhcnQYASABKAwSEAoDZW5kGAIgASgMSACIAQESDQoFbGltaXQYAyABKA0SDwoHcmV2ZXJzZRgEIAEoCBIRCglrZXlzX29ubHkYBSABKAgSEQoJbWF4X2J5dGVzGAYgASgNEhUKDXJlcG9ydF9mb2xkZWQYByABKAgSEQoJZnVsbF9wYWdlGAggASgIEhAKCHNuYXBzaG90GAkgASgIEhQKDHJlcG9ydF9tYXJrcxgKIAEoCEIGCgRfZW5kImAKBVF1ZXJ5Eh8KBHNjYW4YASABKAsyES5sYXRpdHVkZS52MS5TY2FuEg4KBmZpbHRlchgCIAMoCRImCgZyZWR1Y2UYAyABKAsyFi5sYXRpdHVkZS52MS5SZWR1Y3Rpb24idgoJUmVkdWN0aW9uEhAKA3N1bRgBIAEoCUgAiAEBEhAKA21pbhgCIAEoCUgBiAEBEhAKA21heBgDIAEoCUgCiAEBEgsKA3RvcBgEIAEoDRIOCgZ0b3BfYnkYBSABKAlCBgoEX3N1bUIGCgRfbWluQgYKBF9tYXgiYwoKQ291bnRlckFkZBILCgNrZXkYASABKAwSDgoGYW1vdW50GAIgASgSEhIKBWxlYXN0GAMgASgSSACIAQESEQoEbW9zdBgEIAEoEkgBiAEBQggKBl9sZWFzdEIHCgVfbW9zdCIbCgxDb3VudGVyUmVzZXQSCwoDa2V5GAEgASgMIiYKBlNldEFkZBILCgNrZXkYASABKAwSDwoHZWxlbWVudBgCIAEoDCIpCglTZXRSZW1vdmUSCwoDa2V5GAEgASgMEg8KB2VsZW1lbnQYAiABKAwiMwoGTWFwUHV0EgsKA2tleRgBIAEoDBINCgVmaWVsZBgCIAEoDBINCgV2YWx1ZRgDIAEoDCInCglNYXBSZW1vdmUSCwoDa2V5GAEgASgMEg0KBWZpZWxkGAIgASgMIhkKCkZsYWdFbmFibGUSCwoDa2V5GAEgASgMIhoKC0ZsYWdEaXNhYmxlEgsKA2tleRgBIAEoDCIkCgVUb3VjaBILCgNrZXkYASABKAwSDgoGdHRsX21zGAIgASgEIhYKB1BlcnNpc3QSCwoDa2V5GAEgASgMIqkBCgRFZGl0EgsKA2tleRgBIAEoDBILCgNhZGQYAiADKAwSHwoDcHV0GAMgAygLMhIubGF0aXR1ZGUudjEuRmllbGQSDgoGcmVtb3ZlGAQgAygMEg4KBnJlcG9ydBgFIAEoCBIQCghzZXRfb25seRgGIAEoCBIQCghtYXBfb25seRgHIAEoCBIMCgRsb2FkGAggASgMEhQKDGxvYWRfYXBwZW5kcxgJIAEoCCIlCgdHZXRQYXJ0EgsKA2tleRgBIAEoDBINCgVuYW1lcxgCIAMoDCJiCghUcmFuc2FjdBIqCgpjb25kaXRpb25zGAEgAygLMhYubGF0aXR1ZGUudjEuQ29uZGl0aW9uEioKBndyaXRlcxgCIAMoCzIaLmxhdGl0dWRlLnYxLlRyYW5zYWN0V3JpdGUiqgEKCUNvbmRpdGlvbhILCgNrZXkYASABKAwSEAoGZXhpc3RzGAIgASgISAASDwoFdmFsdWUYAyABKAxIABInCgd2ZXJzaW9uGAQgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbkgAEhEKB2NoYW5nZWQYBSABKAZIABIlCgRzcGFuGAYgASgLMhUubGF0aXR1ZGUudjEuU3Bhbk1hcmtIAEIKCghleHBlY3RlZCJWCghTcGFuTWFyaxINCgVzdGFydBgBIAEoDBIQCgNlbmQYAiABKAxIAIgBARIMCgRtYXJrGAMgASgGEhMKC2tleXNwYWNlX2lkGAQgASgNQgYKBF9lbmQimQQKDVRyYW5zYWN0V3JpdGUSEwoGdHRsX21zGAEgASgESAGIAQESHwoDcHV0GAIgASgLMhAubGF0aXR1ZGUudjEuUHV0SAASJQoGZGVsZXRlGAMgASgLMhMubGF0aXR1ZGUudjEuRGVsZXRlSAASLgoLY291bnRlcl9hZGQYBCABKAsyFy5sYXRpdHVkZS52MS5Db3VudGVyQWRkSAASMgoNY291bnRlcl9yZXNldBgFIAEoCzIZLmxhdGl0dWRlLnYxLkNvdW50ZXJSZXNldEgAEiYKB3NldF9hZGQYBiABKAsyEy5sYXRpdHVkZS52MS5TZXRBZGRIABIsCgpzZXRfcmVtb3ZlGAcgASgLMhYubGF0aXR1ZGUudjEuU2V0UmVtb3ZlSAASJgoHbWFwX3B1dBgIIAEoCzITLmxhdGl0dWRlLnYxLk1hcFB1dEgAEiwKCm1hcF9yZW1vdmUYCSABKAsyFi5sYXRpdHVkZS52MS5NYXBSZW1vdmVIABIuCgtmbGFnX2VuYWJsZRgKIAEoCzIXLmxhdGl0dWRlLnYxLkZsYWdFbmFibGVIABIwCgxmbGFnX2Rpc2FibGUYCyABKAsyGC5sYXRpdHVkZS52MS5GbGFnRGlzYWJsZUgAEiEKBGVkaXQYDCABKAsyES5sYXRpdHVkZS52MS5FZGl0SABCCwoJb3BlcmF0aW9uQgkKB190dGxfbXMiZAoGQ29tbWl0EjAKCmNvbmRpdGlvbnMYASADKAsyHC5sYXRpdHVkZS52MS5Db21taXRDb25kaXRpb24SKAoGd3JpdGVzGAIgAygLMhgubGF0aXR1ZGUudjEuQ29tbWl0V3JpdGUiYwoPQ29tbWl0Q29uZGl0aW9uEhAKCGtleXNwYWNlGAEgASgJEikKCWNvbmRpdGlvbhgCIAEoCzIWLmxhdGl0dWRlLnYxLkNvbmRpdGlvbhITCgtrZXlzcGFjZV9pZBgDIAEoDSJfCgtDb21taXRXcml0ZRIQCghrZXlzcGFjZRgBIAEoCRIpCgV3cml0ZRgCIAEoCzIaLmxhdGl0dWRlLnYxLlRyYW5zYWN0V3JpdGUSEwoLa2V5c3BhY2VfaWQYAyABKA0iMgoETG9jaxILCgNrZXkYASABKAwSDQoFdmFsdWUYAiABKAwSDgoGdHRsX21zGAMgASgEIjcKCVJlbmV3TG9jaxILCgNrZXkYASABKAwSDQoFZmVuY2UYAiABKAQSDgoGdHRsX21zGAMgASgEIiQKBlVubG9jaxILCgNrZXkYASABKAwSDQoFZmVuY2UYAiABKAQi2gUKBVJlcGx5EgsKA3RhZxgBIAEoBBINCgVjbG9jaxgCIAEoBhINCgV0b2tlbhgDIAEoDBIlCgdyZWNlaXB0GAQgASgLMhQubGF0aXR1ZGUudjEuUmVjZWlwdBIlCgNnZXQYECABKAsyFi5sYXRpdHVkZS52MS5HZXRSZXN1bHRIABIpCgV3cml0ZRgRIAEoCzIYLmxhdGl0dWRlLnYxLldyaXRlUmVzdWx0SAASOwoPY29tcGFyZV9hbmRfc2V0GBIgASgLMiAubGF0aXR1ZGUudjEuQ29tcGFyZUFuZFNldFJlc3VsdEgAEicKBHNjYW4YEyABKAsyFy5sYXRpdHVkZS52MS5TY2FuUmVzdWx0SAASNAoLY291bnRlcl9hZGQYFCABKAsyHS5sYXRpdHVkZS52MS5Db3VudGVyQWRkUmVzdWx0SAASLgoIZ2V0X21hbnkYFSABKAsyGi5sYXRpdHVkZS52MS5HZXRNYW55UmVzdWx0SAASLwoIdHJhbnNhY3QYFiABKAsyGy5sYXRpdHVkZS52MS5UcmFuc2FjdFJlc3VsdEgAEicKBGxvY2sYFyABKAsyFy5sYXRpdHVkZS52MS5Mb2NrUmVzdWx0SAASJwoEam9pbhgYIAEoCzIXLmxhdGl0dWRlLnYxLkpvaW5SZXN1bHRIABIpCgV0b3VjaBgZIAEoCzIYLmxhdGl0dWRlLnYxLlRvdWNoUmVzdWx0SAASJwoEZWRpdBgaIAEoCzIXLmxhdGl0dWRlLnYxLkVkaXRSZXN1bHRIABIuCghnZXRfcGFydBgbIAEoCzIaLmxhdGl0dWRlLnYxLkdldFBhcnRSZXN1bHRIABIrCgZjb21taXQYHCABKAsyGS5sYXRpdHVkZS52MS5Db21taXRSZXN1bHRIABIjCgVlcnJvchgfIAEoCzISLmxhdGl0dWRlLnYxLkVycm9ySABCCAoGcmVzdWx0IgwKCkpvaW5SZXN1bHQiHQoLVG91Y2hSZXN1bHQSDgoGZXhpc3RzGAEgASgIIkQKCkVkaXRSZXN1bHQSJQoHdmVyc2lvbhgBIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SDwoHZXhpc3RlZBgCIAMoCCKRAQoNR2V0UGFydFJlc3VsdBImCgVmb3VuZBgBIAEoCzIXLmxhdGl0dWRlLnYxLlR5cGVkVmFsdWUSDAoEc2l6ZRgCIAEoBBIlCgd2ZXJzaW9uGAMgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbhIjCgZleHBpcnkYBCABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkirgEKCUdldFJlc3VsdBISCgV2YWx1ZRgBIAEoDEgAiAEBEiUKB3ZlcnNpb24YAiABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiYKBXR5cGVkGAMgASgLMhcubGF0aXR1ZGUudjEuVHlwZWRWYWx1ZRIjCgZleHBpcnkYBCABKAsyEy5sYXRpdHVkZS52MS5FeHBpcnkSDwoHY2hhbmdlZBgFIAEoBkIICgZfdmFsdWUiMgoGRXhwaXJ5EhIKCmF0X3VuaXhfbXMYASABKAQSFAoMcmVtYWluaW5nX21zGAIgASgEIjgKDUdldE1hbnlSZXN1bHQSJwoHcmVzdWx0cxgBIAMoCzIWLmxhdGl0dWRlLnYxLkdldFJlc3VsdCJzCg5UcmFuc2FjdFJlc3VsdBIPCgdhcHBsaWVkGAEgASgIEiUKB3ZlcnNpb24YAiABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEhgKEGZhaWxlZF9jb25kaXRpb24YAyABKA0SDwoHZXhpc3RlZBgEIAMoCCKEAQoMQ29tbWl0UmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SGgoQZmFpbGVkX2NvbmRpdGlvbhgDIAEoDUgAEhYKDGZhaWxlZF9ib3VuZBgEIAEoDUgAQggKBmZhaWxlZCI+CgpMb2NrUmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSDQoFZmVuY2UYAiABKAQSEAoIdmFsaWRfbXMYAyABKAQirQEKClR5cGVkVmFsdWUSEQoHY291bnRlchgBIAEoEkgAEiQKA3NldBgCIAEoCzIVLmxhdGl0dWRlLnYxLkVsZW1lbnRzSAASIgoDbWFwGAMgASgLMhMubGF0aXR1ZGUudjEuRmllbGRzSAASDgoEZmxhZxgEIAEoCEgAEikKCHNpYmxpbmdzGAUgASgLMhUubGF0aXR1ZGUudjEuU2libGluZ3NIAEIHCgV2YWx1ZSIcCghFbGVtZW50cxIQCghlbGVtZW50cxgBIAMoDCIsCgZGaWVsZHMSIgoGZmllbGRzGAEgAygLMhIubGF0aXR1ZGUudjEuRmllbGQiJQoFRmllbGQSDQoFZmllbGQYASABKAwSDQoFdmFsdWUYAiABKAwiQwoIU2libGluZ3MSJgoIc2libGluZ3MYASADKAsyFC5sYXRpdHVkZS52MS5TaWJsaW5nEg8KB2NvbnRleHQYAiABKAwiPwoHU2libGluZxINCgV2YWx1ZRgBIAEoDBIlCgd2ZXJzaW9uGAIgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbiI0CgtXcml0ZVJlc3VsdBIlCgd2ZXJzaW9uGAEgASgLMhQubGF0aXR1ZGUudjEuVmVyc2lvbiJkChBDb3VudGVyQWRkUmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SEAoDc3VtGAMgASgSSACIAQFCBgoEX3N1bSJNChNDb21wYXJlQW5kU2V0UmVzdWx0Eg8KB2FwcGxpZWQYASABKAgSJQoHdmVyc2lvbhgCIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24ijwIKClNjYW5SZXN1bHQSHgoEcm93cxgBIAMoCzIQLmxhdGl0dWRlLnYxLlJvdxITCgZyZXN1bWUYAiABKAxIAIgBARIpCglhZ2dyZWdhdGUYAyABKAsyFi5sYXRpdHVkZS52MS5BZ2dyZWdhdGUSDwoHc2tpcHBlZBgEIAEoBBISCgpieXRlc19yZWFkGAUgASgEEhEKCWZvbGRlZF90bxgGIAEoBhIUCgxpbmNvbXBhcmFibGUYByABKAQSEAoId2FybmluZ3MYCCADKAkSEAoIc25hcHNob3QYCSABKAgSJAoFbWFya3MYCiADKAsyFS5sYXRpdHVkZS52MS5TcGFuTWFya0IJCgdfcmVzdW1lIqIBCglBZ2dyZWdhdGUSDQoFY291bnQYASABKAQSIAoDc3VtGAIgASgLMhMubGF0aXR1ZGUudjEuTnVtYmVyEiAKA21pbhgDIAEoCzITLmxhdGl0dWRlLnYxLk51bWJlchIgCgNtYXgYBCABKAsyEy5sYXRpdHVkZS52MS5OdW1iZXISIAoDdG9wGAUgAygLMhMubGF0aXR1ZGUudjEuUmFua2VkIjMKBk51bWJlchIRCgdpbnRlZ2VyGAEgASgJSAASDgoEcmVhbBgCIAEoAUgAQgYKBGtpbmQiOgoGUmFua2VkEgsKA2tleRgBIAEoDBIjCgZudW1iZXIYAiABKAsyEy5sYXRpdHVkZS52MS5OdW1iZXIilQEKA1JvdxILCgNrZXkYASABKAwSDQoFdmFsdWUYAiABKAwSJQoHdmVyc2lvbhgDIAEoCzIULmxhdGl0dWRlLnYxLlZlcnNpb24SJgoFdHlwZWQYBCABKAsyFy5sYXRpdHVkZS52MS5UeXBlZFZhbHVlEiMKBmV4cGlyeRgFIAEoCzITLmxhdGl0dWRlLnYxLkV4cGlyeSLpAQoMV2F0Y2hSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEg0KBXN0YXJ0GAIgASgMEhAKA2VuZBgDIAEoDEgAiAEBEiEKBWxldmVsGAQgASgOMhIubGF0aXR1ZGUudjEuTGV2ZWwSEAoIcG9zaXRpb24YBSABKAwSDwoHaW5pdGlhbBgGIAEoCBIPCgdiYXJyaWVyGAcgASgIEg0KBXRva2VuGAggASgMEhcKD3JlcG9ydF9wcm9ncmVzcxgJIAEoCBIfChdwYXNzX3N0dWNrX3RyYW5zYWN0aW9ucxgKIAEoCEIGCgRfZW5kIp0CCgpXYXRjaEZyYW1lEiIKBmV2ZW50cxgBIAMoCzISLmxhdGl0dWRlLnYxLkV2ZW50EhAKCHBvc2l0aW9uGAIgASgMEhoKEnBvc2l0aW9uX2NvbnRpbnVlcxgDIAEoCBINCgV0b2tlbhgEIAEoDBIRCgljYXVnaHRfdXAYBSABKAgSIgoHc3RhbGxlZBgGIAMoCzIRLmxhdGl0dWRlLnYxLlNwYW4SEwoLY29tcGxldGVfdG8YByABKAYSEQoJbWVyZ2VkX3RvGAggASgGEgwKBHBhcnQYCSABKAwSEQoJbGFzdF9wYXJ0GAogASgIEi4KBnBhc3NlZBgLIAMoCzIeLmxhdGl0dWRlLnYxLlBhc3NlZFRyYW5zYWN0aW9uIlUKEVBhc3NlZFRyYW5zYWN0aW9uEgoKAmlkGAEgASgJEhQKDGtleXNwYWNlX2lkcxgCIAMoDRIOCgZsb2NrZWQYAyADKA0SDgoGd3JpdGVzGAQgASgIIi8KBFNwYW4SDQoFc3RhcnQYASABKAwSEAoDZW5kGAIgASgMSACIAQFCBgoEX2VuZCL4AQoFRXZlbnQSJAoEa2luZBgBIAEoDjIWLmxhdGl0dWRlLnYxLkV2ZW50S2luZBILCgNrZXkYAiABKAwSEAoDZW5kGAMgASgMSACIAQESDQoFdmFsdWUYBCABKAwSJgoFdHlwZWQYBSABKAsyFy5sYXRpdHVkZS52MS5UeXBlZFZhbHVlEiUKB3ZlcnNpb24YBiABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiMKBmV4cGlyeRgHIAEoCzITLmxhdGl0dWRlLnYxLkV4cGlyeRIPCgdjaGFuZ2VkGAggASgGEg4KBm1lcmdlZBgJIAEoCEIGCgRfZW5kIjYKDEJhdGNoUmVxdWVzdBImCghjb21tYW5kcxgBIAMoCzIULmxhdGl0dWRlLnYxLkNvbW1hbmQiMQoKQmF0Y2hSZXBseRIjCgdyZXBsaWVzGAEgAygLMhIubGF0aXR1ZGUudjEuUmVwbHkiTwoMQ29tbWFuZEZyYW1lEiYKCGNvbW1hbmRzGAEgAygLMhQubGF0aXR1ZGUudjEuQ29tbWFuZBIXCg9yZXBvcnRfcHJvZ3Jlc3MYAiABKAgiZwoKUmVwbHlGcmFtZRIjCgdyZXBsaWVzGAEgAygLMhIubGF0aXR1ZGUudjEuUmVwbHkSEwoLZnJhbWVzX3JlYWQYAiABKAQSDAoEcGFydBgDIAEoDBIRCglsYXN0X3BhcnQYBCABKAgiHgoMSGVsbG9SZXF1ZXN0Eg4KBnJlZ2lvbhgBIAEoCSLMAQoKSGVsbG9SZXBseRISCgpjbHVzdGVyX2lkGAEgASgMEhsKE2NsdXN0ZXJfaW5jYXJuYXRpb24YAiABKA0SDAoEbm9kZRgDIAEoDRIOCgZyZWdpb24YBCABKAkSDAoEem9uZRgFIAEoCRINCgVjbG9jaxgGIAEoBhIPCgd2ZXJzaW9uGAcgASgJEhMKC25vdF9zZXJ2aW5nGAggASgJEhUKDWZlYXR1cmVfbGV2ZWwYCSABKA0SFQoNc2Vzc2lvbl9zbG90cxgKIAEoDSJpCg1Mb2NhdGVSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEg0KBXN0YXJ0GAIgASgMEhAKA2VuZBgDIAEoDEgAiAEBEg4KBnJlZ2lvbhgEIAEoCRINCgVsaW1pdBgFIAEoDUIGCgRfZW5kIrQBCgtMb2NhdGVSZXBseRITCgtrZXlzcGFjZV9pZBgBIAEoDRIpCg1kZWZhdWx0X2xldmVsGAIgASgOMhIubGF0aXR1ZGUudjEuTGV2ZWwSKgoGcmFuZ2VzGAMgAygLMhoubGF0aXR1ZGUudjEuUmFuZ2VMb2NhdGlvbhIoCgVub2RlcxgEIAMoCzIZLmxhdGl0dWRlLnYxLk5vZGVMb2NhdGlvbhIPCgd2ZXJzaW9uGAUgASgEIogBCg1SYW5nZUxvY2F0aW9uEhAKCHJhbmdlX2lkGAEgASgEEg0KBWVwb2NoGAIgASgNEg0KBXN0YXJ0GAMgASgMEhAKA2VuZBgEIAEoDEgAiAEBEg0KBW5vZGVzGAUgAygNEg4KBmxlYWRlchgGIAEoDRIOCgZyZWxheXMYByADKA1CBgoEX2VuZCJLCgxOb2RlTG9jYXRpb24SDAoEbm9kZRgBIAEoDRIPCgdhZGRyZXNzGAIgASgJEg4KBnJlZ2lvbhgDIAEoCRIMCgR6b25lGAQgASgJKn8KCUV2ZW50S2luZBIaChZFVkVOVF9LSU5EX1VOU1BFQ0lGSUVEEAASEgoORVZFTlRfS0lORF9QVVQQARIVChFFVkVOVF9LSU5EX0RFTEVURRACEhUKEUVWRU5UX0tJTkRfRVhQSVJFEAMSFAoQRVZFTlRfS0lORF9SRVNFVBAEMvoCCghMYXRpdHVkZRIzCgdFeGVjdXRlEhQubGF0aXR1ZGUudjEuQ29tbWFuZBoSLmxhdGl0dWRlLnYxLlJlcGx5EjsKBUJhdGNoEhkubGF0aXR1ZGUudjEuQmF0Y2hSZXF1ZXN0GhcubGF0aXR1ZGUudjEuQmF0Y2hSZXBseRJACgZTdHJlYW0SGS5sYXRpdHVkZS52MS5Db21tYW5kRnJhbWUaFy5sYXRpdHVkZS52MS5SZXBseUZyYW1lKAEwARI9CgVXYXRjaBIZLmxhdGl0dWRlLnYxLldhdGNoUmVxdWVzdBoXLmxhdGl0dWRlLnYxLldhdGNoRnJhbWUwARI7CgVIZWxsbxIZLmxhdGl0dWRlLnYxLkhlbGxvUmVxdWVzdBoXLmxhdGl0dWRlLnYxLkhlbGxvUmVwbHkSPgoGTG9jYXRlEhoubGF0aXR1ZGUudjEuTG9jYXRlUmVxdWVzdBoYLmxhdGl0dWRlLnYxLkxvY2F0ZVJlcGx5MkMKB0xpbWl0ZXISOAoEVGFrZRIYLmxhdGl0dWRlLnYxLlRha2VSZXF1ZXN0GhYubGF0aXR1ZGUudjEuVGFrZVJlcGx5YgZwcm90bzM", [file_latitude_v1_types]);
 
 /**
  * Requests with the same keyspace, key and rate share a bucket. The caller needs the right to write the key.
@@ -662,6 +662,30 @@ export type Scan = Message<"latitude.v1.Scan"> & {
    * @generated from field: bool report_folded = 7;
    */
   reportFolded: boolean;
+
+  /**
+   * At strict: the page continues over the bounds of ranges until it is full, as one snapshot. A node that cannot
+   * assemble such a page returns an ordinary one.
+   *
+   * @generated from field: bool full_page = 8;
+   */
+  fullPage: boolean;
+
+  /**
+   * At strict or sequential: the reply is one snapshot of the span, or of its first `limit` rows. If those do not fit
+   * the largest page, the scan fails with BATCH_TOO_LARGE. A `limit` of 0 means all rows. Older nodes ignore this
+   * field, so check `snapshot` in the result.
+   *
+   * @generated from field: bool snapshot = 9;
+   */
+  snapshot: boolean;
+
+  /**
+   * At strict: sets `marks` in the result. Not with `full_page`, `snapshot` or a Query.
+   *
+   * @generated from field: bool report_marks = 10;
+   */
+  reportMarks: boolean;
 };
 
 /**
@@ -1108,7 +1132,7 @@ export const GetPartSchema: GenMessage<GetPart> = /*@__PURE__*/
 
 /**
  * Checks conditions and, if all hold, applies all writes atomically. It always goes through the Raft log. All
- * keys must be in one group of the keyspace (see CreateKeyspaceRequest). The limits are 128 conditions and
+ * keys must be in one group of the keyspace (see CreateKeyspaceRequest). The limits are 1024 conditions and
  * writes together, and 1 MiB.
  *
  * @generated from message latitude.v1.Transact
@@ -1180,6 +1204,15 @@ export type Condition = Message<"latitude.v1.Condition"> & {
      */
     value: bigint;
     case: "changed";
+  } | {
+    /**
+     * Only in a Commit, and with an empty `key`: no key of the span has changed, appeared or gone since the Scan that
+     * returned this mark.
+     *
+     * @generated from field: latitude.v1.SpanMark span = 6;
+     */
+    value: SpanMark;
+    case: "span";
   } | { case: undefined; value?: undefined };
 };
 
@@ -1189,6 +1222,48 @@ export type Condition = Message<"latitude.v1.Condition"> & {
  */
 export const ConditionSchema: GenMessage<Condition> = /*@__PURE__*/
   messageDesc(file_latitude_v1_latitude, 25);
+
+/**
+ * A span that a Scan has read from one range, and how far that range's log had advanced.
+ *
+ * @generated from message latitude.v1.SpanMark
+ */
+export type SpanMark = Message<"latitude.v1.SpanMark"> & {
+  /**
+   * Inclusive.
+   *
+   * @generated from field: bytes start = 1;
+   */
+  start: Uint8Array;
+
+  /**
+   * Exclusive. Absent: to the last key.
+   *
+   * @generated from field: optional bytes end = 2;
+   */
+  end?: Uint8Array | undefined;
+
+  /**
+   * The timestamp of the last log entry that the Scan saw.
+   *
+   * @generated from field: fixed64 mark = 3;
+   */
+  mark: bigint;
+
+  /**
+   * Distinguishes the keyspace from a later one with the same name.
+   *
+   * @generated from field: uint32 keyspace_id = 4;
+   */
+  keyspaceId: number;
+};
+
+/**
+ * Describes the message latitude.v1.SpanMark.
+ * Use `create(SpanMarkSchema)` to create a new message.
+ */
+export const SpanMarkSchema: GenMessage<SpanMark> = /*@__PURE__*/
+  messageDesc(file_latitude_v1_latitude, 26);
 
 /**
  * One write of a transaction. A CounterAdd may have bounds in a Commit, but not in a Transact.
@@ -1280,12 +1355,12 @@ export type TransactWrite = Message<"latitude.v1.TransactWrite"> & {
  * Use `create(TransactWriteSchema)` to create a new message.
  */
 export const TransactWriteSchema: GenMessage<TransactWrite> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 26);
+  messageDesc(file_latitude_v1_latitude, 27);
 
 /**
  * A transaction on any keys in any keyspaces. If all conditions and bounds hold, it applies all writes atomically.
- * It is strictly serializable, and its level is strict unless the command sets one. The limits are 128 conditions
- * and writes together, 1 MiB, and 64 KiB of keys. The receiving node coordinates it, even with `no_forward`.
+ * It is strictly serializable, and its level is strict unless the command sets one. The limits are 1024 conditions
+ * and writes together, 1 MiB, and 256 KiB of keys. The receiving node coordinates it, even with `no_forward`.
  *
  * After CONFLICT, no attempt with this id has taken effect or ever will: send the command again with a new id. It
  * fails with NOT_ENABLED until the cluster has enabled feature level 6. A node whose HelloReply has a lower
@@ -1312,7 +1387,7 @@ export type Commit = Message<"latitude.v1.Commit"> & {
  * Use `create(CommitSchema)` to create a new message.
  */
 export const CommitSchema: GenMessage<Commit> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 27);
+  messageDesc(file_latitude_v1_latitude, 28);
 
 /**
  * @generated from message latitude.v1.CommitCondition
@@ -1343,7 +1418,7 @@ export type CommitCondition = Message<"latitude.v1.CommitCondition"> & {
  * Use `create(CommitConditionSchema)` to create a new message.
  */
 export const CommitConditionSchema: GenMessage<CommitCondition> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 28);
+  messageDesc(file_latitude_v1_latitude, 29);
 
 /**
  * @generated from message latitude.v1.CommitWrite
@@ -1374,7 +1449,7 @@ export type CommitWrite = Message<"latitude.v1.CommitWrite"> & {
  * Use `create(CommitWriteSchema)` to create a new message.
  */
 export const CommitWriteSchema: GenMessage<CommitWrite> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 29);
+  messageDesc(file_latitude_v1_latitude, 30);
 
 /**
  * Takes a lock if it is free, and does not wait. A lock is a register with a TTL in a `log_only` keyspace. The
@@ -1408,7 +1483,7 @@ export type Lock = Message<"latitude.v1.Lock"> & {
  * Use `create(LockSchema)` to create a new message.
  */
 export const LockSchema: GenMessage<Lock> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 30);
+  messageDesc(file_latitude_v1_latitude, 31);
 
 /**
  * Restarts the TTL of a lock, if it is still held with this fence. Watches do not report it.
@@ -1439,7 +1514,7 @@ export type RenewLock = Message<"latitude.v1.RenewLock"> & {
  * Use `create(RenewLockSchema)` to create a new message.
  */
 export const RenewLockSchema: GenMessage<RenewLock> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 31);
+  messageDesc(file_latitude_v1_latitude, 32);
 
 /**
  * Releases a lock, if it is still held with this fence.
@@ -1463,7 +1538,7 @@ export type Unlock = Message<"latitude.v1.Unlock"> & {
  * Use `create(UnlockSchema)` to create a new message.
  */
 export const UnlockSchema: GenMessage<Unlock> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 32);
+  messageDesc(file_latitude_v1_latitude, 33);
 
 /**
  * The reply to one command.
@@ -1603,7 +1678,7 @@ export type Reply = Message<"latitude.v1.Reply"> & {
  * Use `create(ReplySchema)` to create a new message.
  */
 export const ReplySchema: GenMessage<Reply> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 33);
+  messageDesc(file_latitude_v1_latitude, 34);
 
 /**
  * @generated from message latitude.v1.JoinResult
@@ -1616,7 +1691,7 @@ export type JoinResult = Message<"latitude.v1.JoinResult"> & {
  * Use `create(JoinResultSchema)` to create a new message.
  */
 export const JoinResultSchema: GenMessage<JoinResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 34);
+  messageDesc(file_latitude_v1_latitude, 35);
 
 /**
  * @generated from message latitude.v1.TouchResult
@@ -1635,7 +1710,7 @@ export type TouchResult = Message<"latitude.v1.TouchResult"> & {
  * Use `create(TouchResultSchema)` to create a new message.
  */
 export const TouchResultSchema: GenMessage<TouchResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 35);
+  messageDesc(file_latitude_v1_latitude, 36);
 
 /**
  * @generated from message latitude.v1.EditResult
@@ -1662,7 +1737,7 @@ export type EditResult = Message<"latitude.v1.EditResult"> & {
  * Use `create(EditResultSchema)` to create a new message.
  */
 export const EditResultSchema: GenMessage<EditResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 36);
+  messageDesc(file_latitude_v1_latitude, 37);
 
 /**
  * @generated from message latitude.v1.GetPartResult
@@ -1700,7 +1775,7 @@ export type GetPartResult = Message<"latitude.v1.GetPartResult"> & {
  * Use `create(GetPartResultSchema)` to create a new message.
  */
 export const GetPartResultSchema: GenMessage<GetPartResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 37);
+  messageDesc(file_latitude_v1_latitude, 38);
 
 /**
  * @generated from message latitude.v1.GetResult
@@ -1749,7 +1824,7 @@ export type GetResult = Message<"latitude.v1.GetResult"> & {
  * Use `create(GetResultSchema)` to create a new message.
  */
 export const GetResultSchema: GenMessage<GetResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 38);
+  messageDesc(file_latitude_v1_latitude, 39);
 
 /**
  * The time at which a key expires.
@@ -1777,7 +1852,7 @@ export type Expiry = Message<"latitude.v1.Expiry"> & {
  * Use `create(ExpirySchema)` to create a new message.
  */
 export const ExpirySchema: GenMessage<Expiry> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 39);
+  messageDesc(file_latitude_v1_latitude, 40);
 
 /**
  * @generated from message latitude.v1.GetManyResult
@@ -1796,7 +1871,7 @@ export type GetManyResult = Message<"latitude.v1.GetManyResult"> & {
  * Use `create(GetManyResultSchema)` to create a new message.
  */
 export const GetManyResultSchema: GenMessage<GetManyResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 40);
+  messageDesc(file_latitude_v1_latitude, 41);
 
 /**
  * @generated from message latitude.v1.TransactResult
@@ -1836,7 +1911,7 @@ export type TransactResult = Message<"latitude.v1.TransactResult"> & {
  * Use `create(TransactResultSchema)` to create a new message.
  */
 export const TransactResultSchema: GenMessage<TransactResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 41);
+  messageDesc(file_latitude_v1_latitude, 42);
 
 /**
  * @generated from message latitude.v1.CommitResult
@@ -1886,7 +1961,7 @@ export type CommitResult = Message<"latitude.v1.CommitResult"> & {
  * Use `create(CommitResultSchema)` to create a new message.
  */
 export const CommitResultSchema: GenMessage<CommitResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 42);
+  messageDesc(file_latitude_v1_latitude, 43);
 
 /**
  * @generated from message latitude.v1.LockResult
@@ -1921,7 +1996,7 @@ export type LockResult = Message<"latitude.v1.LockResult"> & {
  * Use `create(LockResultSchema)` to create a new message.
  */
 export const LockResultSchema: GenMessage<LockResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 43);
+  messageDesc(file_latitude_v1_latitude, 44);
 
 /**
  * The value of a key. The variant is the type of its keyspace.
@@ -1974,7 +2049,7 @@ export type TypedValue = Message<"latitude.v1.TypedValue"> & {
  * Use `create(TypedValueSchema)` to create a new message.
  */
 export const TypedValueSchema: GenMessage<TypedValue> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 44);
+  messageDesc(file_latitude_v1_latitude, 45);
 
 /**
  * @generated from message latitude.v1.Elements
@@ -1993,7 +2068,7 @@ export type Elements = Message<"latitude.v1.Elements"> & {
  * Use `create(ElementsSchema)` to create a new message.
  */
 export const ElementsSchema: GenMessage<Elements> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 45);
+  messageDesc(file_latitude_v1_latitude, 46);
 
 /**
  * @generated from message latitude.v1.Fields
@@ -2012,7 +2087,7 @@ export type Fields = Message<"latitude.v1.Fields"> & {
  * Use `create(FieldsSchema)` to create a new message.
  */
 export const FieldsSchema: GenMessage<Fields> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 46);
+  messageDesc(file_latitude_v1_latitude, 47);
 
 /**
  * @generated from message latitude.v1.Field
@@ -2034,7 +2109,7 @@ export type Field = Message<"latitude.v1.Field"> & {
  * Use `create(FieldSchema)` to create a new message.
  */
 export const FieldSchema: GenMessage<Field> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 47);
+  messageDesc(file_latitude_v1_latitude, 48);
 
 /**
  * The concurrently written values of a key.
@@ -2061,7 +2136,7 @@ export type Siblings = Message<"latitude.v1.Siblings"> & {
  * Use `create(SiblingsSchema)` to create a new message.
  */
 export const SiblingsSchema: GenMessage<Siblings> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 48);
+  messageDesc(file_latitude_v1_latitude, 49);
 
 /**
  * @generated from message latitude.v1.Sibling
@@ -2085,7 +2160,7 @@ export type Sibling = Message<"latitude.v1.Sibling"> & {
  * Use `create(SiblingSchema)` to create a new message.
  */
 export const SiblingSchema: GenMessage<Sibling> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 49);
+  messageDesc(file_latitude_v1_latitude, 50);
 
 /**
  * @generated from message latitude.v1.WriteResult
@@ -2104,7 +2179,7 @@ export type WriteResult = Message<"latitude.v1.WriteResult"> & {
  * Use `create(WriteResultSchema)` to create a new message.
  */
 export const WriteResultSchema: GenMessage<WriteResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 50);
+  messageDesc(file_latitude_v1_latitude, 51);
 
 /**
  * @generated from message latitude.v1.CounterAddResult
@@ -2138,7 +2213,7 @@ export type CounterAddResult = Message<"latitude.v1.CounterAddResult"> & {
  * Use `create(CounterAddResultSchema)` to create a new message.
  */
 export const CounterAddResultSchema: GenMessage<CounterAddResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 51);
+  messageDesc(file_latitude_v1_latitude, 52);
 
 /**
  * @generated from message latitude.v1.CompareAndSetResult
@@ -2165,7 +2240,7 @@ export type CompareAndSetResult = Message<"latitude.v1.CompareAndSetResult"> & {
  * Use `create(CompareAndSetResultSchema)` to create a new message.
  */
 export const CompareAndSetResultSchema: GenMessage<CompareAndSetResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 52);
+  messageDesc(file_latitude_v1_latitude, 53);
 
 /**
  * @generated from message latitude.v1.ScanResult
@@ -2227,6 +2302,21 @@ export type ScanResult = Message<"latitude.v1.ScanResult"> & {
    * @generated from field: repeated string warnings = 8;
    */
   warnings: string[];
+
+  /**
+   * With `full_page` or `snapshot`: this page shows the keys that it covers at one moment.
+   *
+   * @generated from field: bool snapshot = 9;
+   */
+  snapshot: boolean;
+
+  /**
+   * With `report_marks`: the keys that this page covers, present or not, with one entry for each range. Only an older
+   * node sends none for a span that is not empty.
+   *
+   * @generated from field: repeated latitude.v1.SpanMark marks = 10;
+   */
+  marks: SpanMark[];
 };
 
 /**
@@ -2234,7 +2324,7 @@ export type ScanResult = Message<"latitude.v1.ScanResult"> & {
  * Use `create(ScanResultSchema)` to create a new message.
  */
 export const ScanResultSchema: GenMessage<ScanResult> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 53);
+  messageDesc(file_latitude_v1_latitude, 54);
 
 /**
  * @generated from message latitude.v1.Aggregate
@@ -2279,7 +2369,7 @@ export type Aggregate = Message<"latitude.v1.Aggregate"> & {
  * Use `create(AggregateSchema)` to create a new message.
  */
 export const AggregateSchema: GenMessage<Aggregate> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 54);
+  messageDesc(file_latitude_v1_latitude, 55);
 
 /**
  * @generated from message latitude.v1.Number
@@ -2310,7 +2400,7 @@ export type Number = Message<"latitude.v1.Number"> & {
  * Use `create(NumberSchema)` to create a new message.
  */
 export const NumberSchema: GenMessage<Number> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 55);
+  messageDesc(file_latitude_v1_latitude, 56);
 
 /**
  * @generated from message latitude.v1.Ranked
@@ -2332,7 +2422,7 @@ export type Ranked = Message<"latitude.v1.Ranked"> & {
  * Use `create(RankedSchema)` to create a new message.
  */
 export const RankedSchema: GenMessage<Ranked> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 56);
+  messageDesc(file_latitude_v1_latitude, 57);
 
 /**
  * @generated from message latitude.v1.Row
@@ -2375,7 +2465,7 @@ export type Row = Message<"latitude.v1.Row"> & {
  * Use `create(RowSchema)` to create a new message.
  */
 export const RowSchema: GenMessage<Row> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 57);
+  messageDesc(file_latitude_v1_latitude, 58);
 
 /**
  * @generated from message latitude.v1.WatchRequest
@@ -2458,7 +2548,7 @@ export type WatchRequest = Message<"latitude.v1.WatchRequest"> & {
  * Use `create(WatchRequestSchema)` to create a new message.
  */
 export const WatchRequestSchema: GenMessage<WatchRequest> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 58);
+  messageDesc(file_latitude_v1_latitude, 59);
 
 /**
  * Changes, and the position after them. An idle watch gets a frame without events once a second.
@@ -2550,7 +2640,7 @@ export type WatchFrame = Message<"latitude.v1.WatchFrame"> & {
  * Use `create(WatchFrameSchema)` to create a new message.
  */
 export const WatchFrameSchema: GenMessage<WatchFrame> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 59);
+  messageDesc(file_latitude_v1_latitude, 60);
 
 /**
  * The locks of an open transaction in one range, during a barrier.
@@ -2592,7 +2682,7 @@ export type PassedTransaction = Message<"latitude.v1.PassedTransaction"> & {
  * Use `create(PassedTransactionSchema)` to create a new message.
  */
 export const PassedTransactionSchema: GenMessage<PassedTransaction> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 60);
+  messageDesc(file_latitude_v1_latitude, 61);
 
 /**
  * A span of keys. `start` is inclusive and `end` is exclusive. Without `end`, it has no upper bound.
@@ -2616,7 +2706,7 @@ export type Span = Message<"latitude.v1.Span"> & {
  * Use `create(SpanSchema)` to create a new message.
  */
 export const SpanSchema: GenMessage<Span> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 61);
+  messageDesc(file_latitude_v1_latitude, 62);
 
 /**
  * @generated from message latitude.v1.Event
@@ -2686,7 +2776,7 @@ export type Event = Message<"latitude.v1.Event"> & {
  * Use `create(EventSchema)` to create a new message.
  */
 export const EventSchema: GenMessage<Event> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 62);
+  messageDesc(file_latitude_v1_latitude, 63);
 
 /**
  * At most 1024 commands and 16 MiB.
@@ -2705,7 +2795,7 @@ export type BatchRequest = Message<"latitude.v1.BatchRequest"> & {
  * Use `create(BatchRequestSchema)` to create a new message.
  */
 export const BatchRequestSchema: GenMessage<BatchRequest> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 63);
+  messageDesc(file_latitude_v1_latitude, 64);
 
 /**
  * One reply for each command, in the same order, and at most 20 MiB in total. A read whose result does not
@@ -2725,7 +2815,7 @@ export type BatchReply = Message<"latitude.v1.BatchReply"> & {
  * Use `create(BatchReplySchema)` to create a new message.
  */
 export const BatchReplySchema: GenMessage<BatchReply> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 64);
+  messageDesc(file_latitude_v1_latitude, 65);
 
 /**
  * Up to 1024 commands that were ready at the same time. A larger frame ends the stream, and none of its
@@ -2753,7 +2843,7 @@ export type CommandFrame = Message<"latitude.v1.CommandFrame"> & {
  * Use `create(CommandFrameSchema)` to create a new message.
  */
 export const CommandFrameSchema: GenMessage<CommandFrame> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 65);
+  messageDesc(file_latitude_v1_latitude, 66);
 
 /**
  * Replies that were ready at the same time.
@@ -2796,7 +2886,7 @@ export type ReplyFrame = Message<"latitude.v1.ReplyFrame"> & {
  * Use `create(ReplyFrameSchema)` to create a new message.
  */
 export const ReplyFrameSchema: GenMessage<ReplyFrame> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 66);
+  messageDesc(file_latitude_v1_latitude, 67);
 
 /**
  * @generated from message latitude.v1.HelloRequest
@@ -2815,7 +2905,7 @@ export type HelloRequest = Message<"latitude.v1.HelloRequest"> & {
  * Use `create(HelloRequestSchema)` to create a new message.
  */
 export const HelloRequestSchema: GenMessage<HelloRequest> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 67);
+  messageDesc(file_latitude_v1_latitude, 68);
 
 /**
  * @generated from message latitude.v1.HelloReply
@@ -2893,7 +2983,7 @@ export type HelloReply = Message<"latitude.v1.HelloReply"> & {
  * Use `create(HelloReplySchema)` to create a new message.
  */
 export const HelloReplySchema: GenMessage<HelloReply> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 68);
+  messageDesc(file_latitude_v1_latitude, 69);
 
 /**
  * @generated from message latitude.v1.LocateRequest
@@ -2939,7 +3029,7 @@ export type LocateRequest = Message<"latitude.v1.LocateRequest"> & {
  * Use `create(LocateRequestSchema)` to create a new message.
  */
 export const LocateRequestSchema: GenMessage<LocateRequest> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 69);
+  messageDesc(file_latitude_v1_latitude, 70);
 
 /**
  * @generated from message latitude.v1.LocateReply
@@ -2987,7 +3077,7 @@ export type LocateReply = Message<"latitude.v1.LocateReply"> & {
  * Use `create(LocateReplySchema)` to create a new message.
  */
 export const LocateReplySchema: GenMessage<LocateReply> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 70);
+  messageDesc(file_latitude_v1_latitude, 71);
 
 /**
  * @generated from message latitude.v1.RangeLocation
@@ -3045,7 +3135,7 @@ export type RangeLocation = Message<"latitude.v1.RangeLocation"> & {
  * Use `create(RangeLocationSchema)` to create a new message.
  */
 export const RangeLocationSchema: GenMessage<RangeLocation> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 71);
+  messageDesc(file_latitude_v1_latitude, 72);
 
 /**
  * @generated from message latitude.v1.NodeLocation
@@ -3079,7 +3169,7 @@ export type NodeLocation = Message<"latitude.v1.NodeLocation"> & {
  * Use `create(NodeLocationSchema)` to create a new message.
  */
 export const NodeLocationSchema: GenMessage<NodeLocation> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_latitude, 72);
+  messageDesc(file_latitude_v1_latitude, 73);
 
 /**
  * @generated from enum latitude.v1.EventKind
