@@ -107,23 +107,28 @@ impl Rust {
                 states.iter().map(|state| content(&state.held.value, state.held.version)).collect()
             }
             "scan" => {
-                keys.scan_entries(scan(call)).await?.value.entries.iter().map(entry).collect()
+                let page = keys.scan_entries(scan(key, call)).await?.value;
+                let mut rows: Vec<_> = page.entries.iter().map(entry).collect();
+                for row in &mut rows {
+                    row["snapshot"] = json!(page.snapshot);
+                }
+                rows.into()
             }
-            "count" => json!(keys.count(scan(call)).await?.value),
+            "count" => json!(keys.count(scan(key, call)).await?.value),
             "aggregate" => {
                 let top = call["top"].as_u64().unwrap_or(0) as u32;
                 let mut reduce = Reduce::count().top(top, text(&call["top_by"]));
                 reduce = call["sum"].as_str().into_iter().fold(reduce, Reduce::sum);
                 reduce = call["min"].as_str().into_iter().fold(reduce, Reduce::min);
                 reduce = call["max"].as_str().into_iter().fold(reduce, Reduce::max);
-                let all = keys.aggregate(scan(call), reduce).await?.value;
+                let all = keys.aggregate(scan(key, call), reduce).await?.value;
                 let number =
                     |of: Number| of.to_string().parse::<Value>().expect("a number is JSON");
                 let top: Vec<_> =
                     all.top.iter().map(|(key, of)| json!([utf8(key), number(*of)])).collect();
                 let (sum, min, max) = (number(all.sum), all.min.map(number), all.max.map(number));
                 json!({
-                    "count": all.count, "sum": sum, "min": min, "max": max, "top": top,
+                    "count": all.count, "sum": sum, "min": min, "max": max, "top": top, "snapshot": all.snapshot,
                     "skipped": all.skipped, "incomparable": all.incomparable, "warnings": all.warnings,
                 })
             }
@@ -268,17 +273,17 @@ fn listed(words: &Value) -> Operation {
     operation(text(&words[0]), &list(words)[1..], &words[3])
 }
 
-fn scan(call: &Value) -> Scan {
+fn scan(prefix: &str, call: &Value) -> Scan {
     let scan = match call["start"].as_str() {
         Some(start) => Scan::span(start, text(&call["end"])),
-        None => Scan::prefix(text(&call["args"][0])),
+        None => Scan::prefix(prefix),
     };
     let scan = if call["reverse"] == true { scan.reverse() } else { scan };
-    list(&call["where"])
-        .iter()
-        .map(text)
-        .fold(scan, Scan::filter)
-        .limit(call["limit"].as_u64().unwrap_or(1000) as usize)
+    let scan = if call["keys_only"] == true { scan.keys_only() } else { scan };
+    let scan = if call["snapshot"] == true { scan.snapshot() } else { scan };
+    let scan = call["after"].as_str().into_iter().fold(scan, Scan::after);
+    let scan = call["limit"].as_u64().map(|rows| rows as usize).into_iter().fold(scan, Scan::limit);
+    list(&call["where"]).iter().map(text).fold(scan, Scan::filter)
 }
 
 fn outcome(result: Result<Answer<Outcome>>) -> Value {

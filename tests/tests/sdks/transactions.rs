@@ -3,9 +3,11 @@
 //! Each argument of `commit` has a keyspace, conditions, writes and optionally the TTL of the keyspace's handle. Each
 //! argument of `transaction` is a step of its function, with a keyspace, a key and a value:
 //!
-//! - `get` and `counter` add a value to the function's result.
-//! - `put`, `delete` and `add` write, and the sum must not become negative. `append` reads and writes.
+//! - `get`, `get_json` and `counter` add a value to the function's result, and `get_many` the number of its results.
+//!   `scan` has options as its value, and adds its rows as `key=value key=value`.
+//! - `put`, `put_json`, `delete` and `add` write, and the sum must not become negative. `append` reads and writes.
 //! - `interfere` writes outside the transaction, in the first run only. `throw` fails with `INTERNAL`.
+//! - `nest` puts in a nested transaction.
 
 use anyhow::{Result, ensure};
 use futures::future::{join_all, try_join_all};
@@ -25,21 +27,27 @@ async fn transactions_span_keyspaces() -> Result<()> {
     node.serves().await?;
     let url = url(&[node.address()]);
     all_passed(join_all(Sdk::ALL.map(|sdk| check(sdk, &url))).await)?;
-    the_programs_of_the_guide_pass(&url).await?;
+    run_guide(include_str!("../../../docs/guide/transactions.md"), &url).await?;
     drop(node);
     dir.discard();
     Ok(())
 }
 
-async fn check(sdk: Sdk, url: &str) -> Result<()> {
-    let adapter = sdk.connect(url).await?;
-    let steps = include_str!("transactions.json").replace('$', &sdk.own(""));
+/// Makes the calls of a script, and compares their results. `$` makes a name unique to the SDK.
+pub(super) async fn run_script(sdk: Sdk, adapter: &Adapter, script: &str) -> Result<()> {
+    let steps = script.replace('$', &sdk.own(""));
     let mut failures = Vec::new();
     for (call, expected) in serde_json::from_str::<Vec<(Value, Value)>>(&steps)? {
         let result = adapter.expect(call, expected).await;
         failures.extend(result.err().map(|error| format!("{error:#}")));
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+async fn check(sdk: Sdk, url: &str) -> Result<()> {
+    let adapter = sdk.connect(url).await?;
+    run_script(sdk, &adapter, include_str!("transactions.json")).await?;
     let (orders, stock) = (sdk.own("orders"), sdk.own("stock"));
     reads_count_towards_the_limit(&adapter, &orders).await?;
     concurrent_functions_lose_no_update(&adapter, &orders, &stock).await
@@ -47,7 +55,7 @@ async fn check(sdk: Sdk, url: &str) -> Result<()> {
 
 async fn reads_count_towards_the_limit(adapter: &Adapter, orders: &str) -> Result<()> {
     let too_large = json!({"error": "BATCH_TOO_LARGE", "unknown": false});
-    for (writes, result) in [(128, too_large), (127, json!([null]))] {
+    for (writes, result) in [(1024, too_large), (1023, json!([null]))] {
         let mut steps = vec![json!(["get", orders, "many/0"])];
         steps.extend((0..writes).map(|key| json!(["put", orders, format!("many/{key}"), "v"])));
         let call = json!({"op": "transaction", "args": steps});
@@ -70,8 +78,9 @@ async fn concurrent_functions_lose_no_update(
     run(read, json!(["xxxxxx", 6])).await.map(drop)
 }
 
-async fn the_programs_of_the_guide_pass(url: &str) -> Result<()> {
-    let blocks = include_str!("../../../docs/guide/transactions.md").split("```python\n").skip(1);
+/// Runs the Python blocks of a page as one program.
+pub(super) async fn run_guide(page: &str, url: &str) -> Result<()> {
+    let blocks = page.split("```python\n").skip(1);
     let program: String = blocks.filter_map(|rest| rest.split("```").next()).collect();
     let program = program.replace("latitude://127.0.0.1:7400", url);
     ensure!(program.contains(url), "the guide connects to another address");

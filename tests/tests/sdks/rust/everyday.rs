@@ -1,6 +1,6 @@
 //! The adapter's calls for keyspaces, JSON values, expiry, and parts of sets and maps.
 
-use latitude_client::wire::{CreateKeyspaceRequest, KeyspaceStatus, ValueType};
+use latitude_client::wire::{CreateKeyspaceRequest, KeyspaceStatus, Survive, ValueType};
 use latitude_client::{Edit, Keyspace, Result};
 use serde_json::{Value, json};
 
@@ -16,6 +16,11 @@ pub(super) async fn perform(keys: &Keyspace, call: &Value) -> Result<Option<Valu
         "ensure_keyspace" => keyspace(&admin.ensure_keyspace(settings(call)).await?),
         "list_keyspaces" => admin.keyspaces().await?.iter().map(keyspace).collect(),
         "drop_keyspace" => admin.drop_keyspace(key).await.map(|_| Value::Null)?,
+        "delete_prefix" => json!(keys.delete_prefix(key).await?),
+        "set_home" => {
+            let survive = if call["survive"] == "zone" { Survive::Zone } else { Survive::Region };
+            keys.set_home(key, text(argument), survive).await.map(|()| Value::Null)?
+        }
         "put_json" => keys.put_json(key, argument).await.map(|_| json!({"applied": true}))?,
         "get_json" => keys.get_json::<Value>(key).await?.value.unwrap_or_default(),
         "touch" => json!(keys.touch(key, seconds(argument)).await?.value),

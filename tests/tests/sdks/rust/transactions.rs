@@ -5,7 +5,7 @@ use latitude_client::{
 };
 use serde_json::{Value, json};
 
-use super::{bytes, everyday, failure, list, listed, seconds, text, utf8};
+use super::{bytes, entry, everyday, failure, list, listed, scan, seconds, text, utf8};
 
 pub(super) fn part(conditions: &Value, writes: &Value) -> Transaction {
     let require = |all: Transaction, one: &Value| match text(&one[0]) {
@@ -59,6 +59,25 @@ async fn run(tx: Tx, client: &Client, steps: &[Value], is_first: bool) -> Result
         match text(&step[0]) {
             "get" => found.push(json!(tx.get(&keys, key).await?.as_deref().map(utf8))),
             "counter" => found.push(json!(tx.counter(&keys, key).await?)),
+            "get_json" => found.push(tx.get_json::<Value>(&keys, key).await?.unwrap_or_default()),
+            "get_many" => {
+                let names: Vec<_> = list(&step[2]).iter().map(bytes).collect();
+                found.push(json!(tx.get_many(&keys, names).await?.len()));
+            }
+            "scan" => {
+                let entries = Box::pin(tx.scan(&keys, scan(key, value))).await?;
+                let show = |row: Value| format!("{}={}", text(&row["key"]), text(&row["value"]));
+                found
+                    .push(json!(entries.iter().map(entry).map(show).collect::<Vec<_>>().join(" ")));
+            }
+            "nest" => {
+                let put = |inner: Tx| {
+                    inner.put(&keys, key, bytes(value));
+                    std::future::ready(Ok::<_, Error>(()))
+                };
+                Box::pin(keys.transaction(put)).await?;
+            }
+            "put_json" => tx.put_json(&keys, key, value)?,
             "put" => tx.put(&keys, key, bytes(value)),
             "delete" => tx.delete(&keys, key),
             "add" => tx.add_within(&keys, key, value.as_i64().unwrap_or(0), Some(0), None),

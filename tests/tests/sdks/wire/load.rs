@@ -54,6 +54,20 @@ async fn a_slow_node_gets_no_command_twice() -> Result<()> {
     .await
 }
 
+/// With less than seven round trips between regions, a node would serve an ordinary page.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_has_the_time_for_a_full_page() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    side_by_side(&REGIONS, async |mut scene| {
+        let _scan = scene.adapter.call(json!({"op": "scan", "args": ["k"], "level": "strict"}));
+        let command = scene.next().await?.command;
+        let is_full = matches!(&command.operation, Some(Operation::Scan(scan)) if scan.full_page);
+        ensure!(is_full && command.timeout_ms >= 4_000, "{command:?}");
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_leaves_a_node_that_is_stuck_or_paused() -> Result<()> {
     latitude_tests::needs!(SDKS);
