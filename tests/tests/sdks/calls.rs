@@ -7,12 +7,10 @@ use futures::future::try_join_all;
 use latitude_client::{Expected, Level};
 use latitude_testbed::EU;
 use latitude_tests::Fixture;
-use latitude_tests::fixture::binary;
+use latitude_tests::cli::Cli;
 use serde_json::{Value, json};
-use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::install::run;
 use super::{Adapter, Sdk, install_all, url};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,8 +40,8 @@ async fn check(sdk: Sdk, fixture: &Fixture) -> Result<()> {
         ("plain", ["--type", "register"]),
     ];
     for (name, flags) in types.into_iter().chain(others) {
-        let line = format!("admin keyspace create {} --to {}", sdk.own(name), addresses[0]);
-        run(Command::new(binary()?).args(line.split(' ')).args(flags)).await?;
+        let line = format!("admin keyspace create {} {}", sdk.own(name), flags.join(" "));
+        Cli::new(&addresses[..1], fixture.dir()).ok(&line).await?;
     }
     let split =
         async || Ok(fixture.client(EU).admin().split_range(&sdk.own("split"), "a3").await?);

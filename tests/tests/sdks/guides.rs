@@ -6,8 +6,9 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::Level;
+use latitude_tests::cli::Cli;
 use latitude_tests::eventually;
-use latitude_tests::fixture::{RunDir, TIMEOUT, binary, turn};
+use latitude_tests::fixture::{RunDir, TIMEOUT, turn};
 use latitude_tests::single::Single;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
@@ -39,11 +40,7 @@ impl Guide {
         node.serves().await?;
         let address = node.address().to_string();
         for line in self.page.lines().filter_map(|line| line.strip_prefix("latitude admin ")) {
-            run(Command::new(binary()?)
-                .arg("admin")
-                .args(line.split(' '))
-                .args(["--to", &address]))
-            .await?;
+            Cli::new(&[node.address()], dir.path()).ok(&format!("admin {line}")).await?;
         }
         let fence = format!("```{}\n", self.blocks.0);
         let blocks = self.page.split(&fence).skip(1).filter_map(|rest| rest.split_once("```"));
