@@ -13,13 +13,13 @@ use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
 
 use crate::cargo::{output, root};
 use crate::pgo;
+use crate::rows::{CPU, RATE, Rows, Spread};
 use crate::run::build_with;
 
-const FLOORS: &str = "benches/floors.toml";
+pub(crate) const FLOORS: &str = "benches/floors.toml";
 
 /// The name of the comparison that runs `latitude bench ycsb`.
 const YCSB: &str = "ycsb";
@@ -35,7 +35,7 @@ struct Comparison {
     workloads: &'static [&'static str],
     level: &'static str,
     clients: &'static str,
-    ranges: &'static [u64],
+    ranges: &'static [u32],
 }
 
 const STRICT_PUT: Comparison = Comparison {
@@ -72,7 +72,7 @@ const COMPARISONS: [Comparison; 8] = [
 
 impl Comparison {
     /// The name, workload and number of ranges of each row. The name identifies the row in [`FLOORS`].
-    fn rows(&self) -> Vec<(String, &'static str, u64)> {
+    fn rows(&self) -> Vec<(String, &'static str, u32)> {
         let mut rows = Vec::new();
         for workload in self.workloads {
             for ranges in self.ranges {
@@ -158,104 +158,39 @@ fn on_path(name: &str) -> Option<PathBuf> {
     env::split_paths(&dirs).map(|dir| dir.join(name)).find(|path| path.is_file())
 }
 
-/// Latitude's figure divided by the peer's, or the inverse for times. A ratio above 1 means that Latitude is
-/// better.
-#[derive(Clone, Copy, Debug, PartialEq)]
-struct Ratio {
-    median: f64,
-    min: f64,
-    max: f64,
-}
-
-impl Ratio {
-    fn of(mut ratios: Vec<f64>) -> Option<Self> {
-        ratios.sort_by(f64::total_cmp);
-        let median = *ratios.get(ratios.len() / 2)?;
-        Some(Self { median, min: *ratios.first()?, max: *ratios.last()? })
-    }
-
-    fn text(self) -> String {
-        format!("{:.2} ({:.2}-{:.2})", self.median, self.min, self.max)
-    }
-}
-
 /// The results of a comparison: the medians of Latitude and of the peer, and their ratios.
 #[derive(Debug)]
 struct Outcome {
     per_second: [f64; 2],
     server_us: [f64; 2],
-    throughput: Ratio,
-    cpu: Ratio,
+    throughput: Spread,
+    cpu: Spread,
     /// The ratio of the median latencies.
-    p50: Ratio,
+    p50: Spread,
     p50_ms: [f64; 2],
-    p99: Ratio,
+    p99: Spread,
     p99_ms: [f64; 2],
 }
 
 impl Outcome {
     /// Reads the rounds of one workload from the output of `latitude bench`: those of Latitude with `ranges`
     /// ranges, and those of the peer.
-    fn parse(lines: &str, workload: &str, ranges: u64, peer: &str) -> Result<Self> {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-        for line in lines.lines() {
-            let line: Value =
-                serde_json::from_str(line).context("cannot parse the output of latitude bench")?;
-            // YCSB reports a round as a total.
-            let (latency, per_ms) = match line["kind"].as_str() {
-                Some("round") => ("latency_us", 1000.0),
-                Some("total" | WATCH | LOCKS) => ("latency_ms", 1.0),
-                _ => continue,
-            };
-            let is_peer = line["binary"] == peer;
-            if line["workload"] != workload || !(is_peer || line["ranges"] == ranges) {
-                continue;
-            }
-            let errors = line["errors"].as_object().is_some_and(|errors| !errors.is_empty());
-            ensure!(
-                !errors,
-                "the comparison is invalid because operations failed: {}",
-                line["errors"]
-            );
-            let figure = |name: &str| {
-                let figure = line
-                    .pointer(&format!("/{name}"))
-                    .and_then(Value::as_f64)
-                    .filter(|figure| *figure > 0.0);
-                figure.with_context(|| format!("a round has no {name}"))
-            };
-            let figures = [
-                figure("operations_per_second")?,
-                figure("server_cpu_us_per_operation")?,
-                figure(&format!("{latency}/p50"))? / per_ms,
-                figure(&format!("{latency}/p99"))? / per_ms,
-            ];
-            let side = if is_peer { &mut theirs } else { &mut ours };
-            side.push(figures);
-        }
-        let pairs: Vec<[[f64; 4]; 2]> = ours.into_iter().zip(theirs).map(Into::into).collect();
-        let median = |side: usize, figure: usize| {
-            Ratio::of(pairs.iter().map(|pair| pair[side][figure]).collect())
-                .map(|ratio| ratio.median)
-        };
-        let both = |figure| Some([median(0, figure)?, median(1, figure)?]);
-        let throughput = pairs.iter().map(|[ours, theirs]| ours[0] / theirs[0]).collect();
-        let time = |figure: usize| {
-            Ratio::of(pairs.iter().map(|[ours, theirs]| theirs[figure] / ours[figure]).collect())
-        };
-        let outcome = || {
-            Some(Self {
-                per_second: both(0)?,
-                server_us: both(1)?,
-                throughput: Ratio::of(throughput)?,
-                cpu: time(1)?,
-                p50: time(2)?,
-                p50_ms: both(2)?,
-                p99: time(3)?,
-                p99_ms: both(3)?,
-            })
-        };
-        outcome().context("latitude bench completed no round on both systems")
+    fn parse(lines: &str, part: &str, workload: &str, ranges: u32) -> Result<Self> {
+        let rows = Rows::parse(lines, part).context("cannot parse the output of latitude bench")?;
+        let pair = rows.pair(part, workload, ranges)?;
+        let is_in_us = pair.peer.0.iter().any(|row| row["kind"] == "round");
+        let (unit, per_ms) = if is_in_us { ("us", 1000.0) } else { ("ms", 1.0) };
+        let [p50, p99] = ["p50", "p99"].map(|name| format!("/latency_{unit}/{name}"));
+        Ok(Self {
+            per_second: pair.medians(RATE)?,
+            server_us: pair.medians(CPU)?,
+            throughput: pair.advantage(RATE)?,
+            cpu: pair.advantage(CPU)?,
+            p50: pair.advantage(&p50)?,
+            p50_ms: pair.medians(&p50)?.map(|time| time / per_ms),
+            p99: pair.advantage(&p99)?,
+            p99_ms: pair.medians(&p99)?.map(|time| time / per_ms),
+        })
     }
 }
 
@@ -325,7 +260,7 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
         let lines = output(&mut command(comparison, &latitude, peer, &args))?;
         for (name, workload, ranges) in comparison.rows() {
             let outcome =
-                Outcome::parse(&lines, workload, ranges, comparison.peer).context(name.clone())?;
+                Outcome::parse(&lines, comparison.name, workload, ranges).context(name.clone())?;
             let floor = floors.get(&name).copied().unwrap_or_default();
             for (metric, ratio, floor) in [
                 ("throughput", outcome.throughput, floor.throughput),
@@ -339,7 +274,7 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
             table.push(row(&name, ranges, comparison.peer, &outcome, floor));
             let [p50, p99] = [outcome.p50_ms, outcome.p99_ms]
                 .map(|[ours, theirs]| format!("{ours:.2} : {theirs:.2}"));
-            latencies.push(latency_line([&name, &p50, &p99, &outcome.p99.text()]));
+            latencies.push(latency_line([&name, &p50, &p99, &ratio_text(outcome.p99)]));
         }
     }
     println!("\n{}\n\n{}", table.join("\n"), latencies.join("\n"));
@@ -362,7 +297,7 @@ fn fastest() -> Result<PathBuf> {
 fn command(comparison: &Comparison, latitude: &Path, peer: &Path, args: &Arguments) -> Command {
     let (rounds, seconds) = (args.rounds.unwrap_or(5), args.seconds.unwrap_or(4));
     let workloads = comparison.workloads.join(",");
-    let ranges: Vec<_> = comparison.ranges.iter().map(u64::to_string).collect();
+    let ranges: Vec<_> = comparison.ranges.iter().map(u32::to_string).collect();
     let mut bench = Command::new(latitude);
     bench.arg("bench");
     let binaries = format!("{},{}", latitude.display(), peer.display());
@@ -404,21 +339,25 @@ fn header() -> String {
     )
 }
 
-fn row(name: &str, ranges: u64, peer: &str, outcome: &Outcome, floor: Floor) -> String {
+fn row(name: &str, ranges: u32, peer: &str, outcome: &Outcome, floor: Floor) -> String {
     let ([ours, theirs], [our_cpu, their_cpu]) = (outcome.per_second, outcome.server_us);
     let if_set = |ratio: f64| if ratio > 0.0 { ratio.to_string() } else { "-".to_string() };
     format!(
         "{name:<14}{ranges:>7}{ours:>12.0}{:>14}{:>20}{:>7}{:>6}{:>14}{:>20}{:>7}{:>20}{:>7}",
         format!("{peer} {theirs:.0}"),
-        outcome.throughput.text(),
+        ratio_text(outcome.throughput),
         if_set(floor.throughput),
         if_set(floor.goal),
         format!("{our_cpu:.0} : {their_cpu:.0}"),
-        outcome.cpu.text(),
+        ratio_text(outcome.cpu),
         if_set(floor.cpu),
-        outcome.p50.text(),
+        ratio_text(outcome.p50),
         if_set(floor.p50)
     )
+}
+
+fn ratio_text(Spread { min, median, max }: Spread) -> String {
+    format!("{median:.2} ({min:.2}-{max:.2})")
 }
 
 fn latency_line([name, p50, p99, ratio]: [&str; 4]) -> String {
@@ -472,18 +411,19 @@ mod tests {
                 round("#1", "1", "a", 90.0, 10.0),
             ]
             .join("\n");
-            let outcome = Outcome::parse(&lines, "a", 1, "etcd").unwrap();
-            assert_eq!(outcome.throughput, Ratio { median: 4.0, min: 2.0, max: 4.0 });
-            assert_eq!(outcome.cpu, Ratio { median: 3.0, min: 1.0, max: 3.0 });
-            assert_eq!(outcome.p50, Ratio { median: 0.5, min: 0.25, max: 0.5 });
+            let outcome = Outcome::parse(&lines, YCSB, "a", 1).unwrap();
+            assert_eq!(outcome.throughput, Spread { median: 4.0, min: 2.0, max: 4.0 });
+            assert_eq!(outcome.cpu, Spread { median: 3.0, min: 1.0, max: 3.0 });
+            assert_eq!(outcome.p50, Spread { median: 0.5, min: 0.25, max: 0.5 });
             assert_eq!(
                 (outcome.p99, outcome.p99_ms),
                 (outcome.cpu, [10.0 / per_ms, 30.0 / per_ms])
             );
-            let many = Outcome::parse(&lines, "a", 64, "etcd").unwrap();
-            assert_eq!(many.throughput, Ratio { median: 0.5, min: 0.5, max: 0.5 });
-            Outcome::parse(&lines, "b", 1, "etcd").unwrap_err();
-            Outcome::parse(&lines.replace("{}", r#"{"NO_QUORUM":1}"#), "a", 1, "etcd").unwrap_err();
+            let many = Outcome::parse(&lines, YCSB, "a", 64).unwrap();
+            assert_eq!(many.throughput, Spread { median: 0.5, min: 0.5, max: 0.5 });
+            Outcome::parse(&lines.replace(":60", ":0"), YCSB, "a", 64).unwrap_err();
+            Outcome::parse(&lines, YCSB, "b", 1).unwrap_err();
+            Outcome::parse(&lines.replace("{}", r#"{"NO_QUORUM":1}"#), YCSB, "a", 1).unwrap_err();
         }
     }
 

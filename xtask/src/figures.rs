@@ -10,7 +10,6 @@
 
 mod chart;
 mod floors;
-mod rows;
 mod tables;
 
 use std::path::{Path, PathBuf};
@@ -21,15 +20,15 @@ use std::{fs, thread};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 
-use self::rows::Rows;
 use crate::cargo::{output, root};
+use crate::compare::FLOORS;
+use crate::rows::{self, Rows};
 use crate::run::build;
 
 const PAGE: &str = "docs/performance.md";
 /// The text of [`PAGE`], with a pair of markers for each table.
 const TEMPLATE: &str = include_str!("figures/page.template");
 const CHART: &str = "docs/images/regions.svg";
-const FLOORS: &str = "benches/floors.toml";
 
 /// Each part's name, and its arguments for `latitude bench`. [`Arguments::expand`] replaces the words in capitals.
 const PARTS: [(&str, &str); 12] = [

@@ -26,6 +26,7 @@ mod planted;
 mod programs;
 mod progress;
 mod release;
+mod rows;
 mod run;
 mod sdks;
 mod setup;

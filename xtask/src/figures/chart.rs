@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::json;
 
-use super::rows::{REGIONS, Rows};
+use crate::rows::{REGIONS, Rows};
 
 const OPERATIONS: [&str; 6] = [
     "strict put, 12 ranges",

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::rows::{CPU, Pair, RATE, Rows};
+use crate::rows::{CPU, RATE, Rows};
 
 /// A floor is this share of the median ratio, which leaves room for the noise between runs.
 const SHARE: f64 = 0.7;
@@ -36,11 +36,10 @@ pub(super) fn derive(text: &str, rows: &Rows) -> Result<String> {
 fn floors_of(section: &str, rows: &Rows) -> Result<Vec<(&'static str, f64)>> {
     let found = SECTIONS.into_iter().find(|(name, ..)| *name == section);
     let Some((_, part, workload, ranges)) = found else { return Ok(Vec::new()) };
-    let Pair { latitude, etcd } = rows.pair(part, workload, ranges)?;
-    let mut ratios =
-        vec![("throughput", latitude.ratio(&etcd, RATE)?), ("cpu", etcd.ratio(&latitude, CPU)?)];
+    let pair = rows.pair(part, workload, ranges)?;
+    let mut ratios = vec![("throughput", pair.advantage(RATE)?), ("cpu", pair.advantage(CPU)?)];
     if part == "single" {
-        ratios.push(("p50", etcd.ratio(&latitude, "/latency_us/p50")?));
+        ratios.push(("p50", pair.advantage("/latency_us/p50")?));
     }
     Ok(ratios.into_iter().map(|(key, ratio)| (key, ratio.median * SHARE)).collect())
 }

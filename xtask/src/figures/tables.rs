@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::rows::{CPU, Pair, RATE, REGIONS, Rows, Spread};
+use crate::rows::{CPU, Pair, RATE, REGIONS, Rows, Spread};
 
 type Render = fn(&Rows) -> Result<String>;
 
@@ -77,7 +77,7 @@ fn throughput(rows: &Rows) -> Result<String> {
         };
         lines.push(format!(
             "{title} | {} | {} | {many}",
-            number(one.etcd.median(RATE)?),
+            number(one.peer.median(RATE)?),
             rate_ratio(&one)?
         ));
     }
@@ -128,7 +128,7 @@ fn beside_etcd(rows: &Rows, cases: &[Case]) -> Result<String> {
     for &(title, part, workload, ranges) in cases {
         let pair = rows.pair(part, workload, ranges)?;
         let both = |pointer: &str| -> Result<String> {
-            let (ours, theirs) = (pair.latitude.median(pointer)?, pair.etcd.median(pointer)?);
+            let [ours, theirs] = pair.medians(pointer)?;
             let loses = pointer != RATE && ours > theirs;
             Ok(format!("{} / {}", bold_if(loses, number(ours)), number(theirs)))
         };
@@ -228,7 +228,7 @@ fn cell(row: &Value, pointer: &str) -> String {
 }
 
 fn rate_ratio(pair: &Pair) -> Result<String> {
-    let Spread { min, median, max } = pair.latitude.ratio(&pair.etcd, RATE)?;
+    let Spread { min, median, max } = pair.advantage(RATE)?;
     Ok(format!("{} ({min:.2} to {max:.2})", bold_if(median < 1.0, format!("{median:.2}"))))
 }
 
