@@ -1,7 +1,7 @@
 //! The load generator: runs clients against a cluster and measures the nodes' resource usage.
 //!
 //! ```text
-//!   workload (each client's next operation) ─▶ load (clients in closed loops) ─▶ service ─▶ latitude-client ─▶ nodes
+//!   workload (each client's next operation) ─▶ load ───▶ closed_loop ───────▶ connection ─▶ latitude-client ─▶ nodes
 //!                                              │                                                             │
 //!   report (rounds, medians, table, JSON) ◀────┴── process (/proc/PID), machine (/proc/stat), scrape (/metrics)
 //! ```
@@ -20,7 +20,9 @@
 //! The workloads follow Cooper, Silberstein, Tam, Ramakrishnan, Sears: *Benchmarking Cloud Serving Systems
 //! with YCSB* (SoCC 2010). This crate reads clocks and files, and spawns processes.
 
+mod closed_loop;
 mod cluster;
+mod connection;
 mod idle;
 mod keys;
 mod latency;
@@ -35,7 +37,6 @@ mod request_options;
 mod run;
 mod scenario;
 mod scrape;
-mod service;
 mod target;
 mod wide_area;
 mod workload;

@@ -51,7 +51,7 @@ pub(crate) async fn measure(
     let end = begin + load.window;
     let running = Running::start(
         common,
-        &side.services,
+        &side.connections,
         (case.workload, case.request_options),
         chooser,
         case.clients,
@@ -63,12 +63,13 @@ pub(crate) async fn measure(
     sleep_until(end).await;
     // Read before waiting for the clients, so that hanging operations do not delay the reading.
     let after = Reading::take(&side.subject).await?;
-    let tally = running.end().await;
+    let (tally, gets) = running.end().await;
+    let writes = tally.took.len() - gets.took.len();
 
     let seconds = load.window.as_secs_f64();
     // The readings are not taken exactly at the window's bounds, so scale them to its length.
     let scale = seconds / (after.at - before.at).as_secs_f64().max(f64::EPSILON);
-    let operations = tally.operations() as f64;
+    let operations = tally.took.len() as f64;
     let per_operation =
         |cpu: Duration| (operations > 0.0).then(|| cpu.as_secs_f64() * scale * 1e6 / operations);
     let own_cpu = after.own.cpu.saturating_sub(before.own.cpu);
@@ -84,7 +85,7 @@ pub(crate) async fn measure(
         .zip(&after.counts)
         .map(|(before, after)| after.since(*before))
         .collect();
-    let syncs = counts.iter().map(|node| node.syncs * scale * 1000.0 / tally.writes as f64);
+    let syncs = counts.iter().map(|node| node.syncs * scale * 1000.0 / writes as f64);
     let entries: f64 = counts.iter().map(|node| node.entries).sum();
     let in_entries: f64 = counts.iter().map(|node| node.entry_operations).sum();
     // The sum over all nodes, if every node has the counter.
@@ -92,25 +93,25 @@ pub(crate) async fn measure(
         let sum: Option<f64> = counts.iter().map(counter).sum();
         sum.filter(|_| !counts.is_empty()).map(|sum| sum * scale)
     };
-    let reads = tally.reads.len() as f64;
-    let percentile = |share: f64| tally.latencies.value_at_quantile(share) as f64;
-    let read_percentile = |share: f64| tally.reads.value_at_quantile(share) as f64;
+    let reads = gets.took.len() as f64;
+    let percentile = |share: f64| tally.took.value_at_quantile(share) as f64;
+    let read_percentile = |share: f64| gets.took.value_at_quantile(share) as f64;
     let share = |some: f64, of: f64| (of > 0.0).then(|| some / of);
     Ok(Round {
         case,
         round: 0,
         seconds,
-        operations: tally.operations(),
+        operations: tally.took.len(),
         per_second: operations / seconds,
         latency_us: [0.5, 0.95, 0.99, 0.999].map(percentile),
-        latency_max_us: tally.latencies.max() as f64,
+        latency_max_us: tally.took.max() as f64,
         read_latency_us: (reads > 0.0).then(|| [0.5, 0.99].map(read_percentile)),
-        by_followers: share(tally.by_followers as f64, tally.receipted as f64),
+        by_followers: share(gets.by_followers as f64, gets.receipted as f64),
         waited: total(|node| node.waits).and_then(|waits| share(waits, reads)),
         server_us: nodes_cpu.and_then(per_operation),
         client_us: per_operation(own_cpu),
-        syncs_per_1000_writes: if tally.writes > 0 { syncs.collect() } else { Vec::new() },
-        operations_per_entry: (tally.writes > 0 && in_entries > 0.0).then(|| in_entries / entries),
+        syncs_per_1000_writes: if writes > 0 { syncs.collect() } else { Vec::new() },
+        operations_per_entry: (writes > 0 && in_entries > 0.0).then(|| in_entries / entries),
         peer_requests: total(|node| node.peer_requests).and_then(|sum| share(sum, operations)),
         peer_frames: total(|node| node.peer_frames).and_then(|sum| share(sum, operations)),
         other_cores: others

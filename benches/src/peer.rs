@@ -18,6 +18,8 @@ use anyhow::{Context, Result, bail};
 use latitude_testbed::{Binary, Process};
 use tokio::time::{Instant, sleep};
 
+use crate::connection::Connection;
+
 pub(crate) use etcd::{DistantEtcd, Etcd, EtcdWatch};
 pub(crate) use redis::Redis;
 
@@ -34,13 +36,6 @@ pub(crate) enum Peer {
     Etcd,
     /// A single Redis server, which serves reads from the memory of one process.
     Redis,
-}
-
-/// A client of a peer.
-#[derive(Clone, Debug)]
-pub(crate) enum PeerClient {
-    Etcd(Etcd),
-    Redis(Redis),
 }
 
 impl Peer {
@@ -120,10 +115,10 @@ impl Running {
     }
 
     /// Opens a connection. Several etcd clients can share one.
-    pub(crate) fn connect(&self) -> Result<PeerClient> {
+    pub(crate) fn connect(&self) -> Result<Connection> {
         Ok(match self.peer {
-            Peer::Etcd => PeerClient::Etcd(Etcd::connect(&self.address)?),
-            Peer::Redis => PeerClient::Redis(Redis::new(&self.address)),
+            Peer::Etcd => Connection::Etcd(Etcd::connect(&self.address)?),
+            Peer::Redis => Connection::Redis(Redis::new(&self.address)),
         })
     }
 

@@ -9,13 +9,13 @@ use latitude_client::Reason;
 use latitude_client::wire::CreateKeyspaceRequest;
 
 use crate::cluster::{Subject, Wiring};
+use crate::connection::Connection;
 use crate::idle;
 use crate::keys::{Chooser, Distribution, Keys};
 use crate::load::{Common, Values, preload};
 use crate::measure::measure;
 use crate::report::{Case, Report, Round};
 use crate::request_options::RequestOptions;
-use crate::service::Service;
 use crate::target::Target;
 use crate::wide_area::{self, WideArea};
 use crate::workload::Workload;
@@ -117,7 +117,7 @@ async fn run_measurements(options: &Options, progress: Progress<'_>) -> Result<R
 /// A cluster and its clients.
 pub(crate) struct Side {
     pub(crate) subject: Subject,
-    pub(crate) services: Vec<Service>,
+    pub(crate) connections: Vec<Connection>,
 }
 
 async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Result<Vec<Round>> {
@@ -133,12 +133,12 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
         Arc::new(Common { keys: Keys::new(load.keys), values: Values::new(load.value_size) });
     let mut sides = Vec::new();
     for subject in subjects {
-        let services = connect(&subject, load).await?;
+        let connections = connect(&subject, load).await?;
         let ranges = load.ranges.first().copied().unwrap_or(1);
         subject.warn_of_other_ranges(&load.keyspace, ranges, progress).await;
         progress(&format!("writing {} keys", load.keys));
-        preload(&common, &services, load.seed).await?;
-        sides.push(Side { subject, services });
+        preload(&common, &connections, load.seed).await?;
+        sides.push(Side { subject, connections });
     }
     let mut rounds = Vec::new();
     for round in 1..=load.rounds {
@@ -176,12 +176,11 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
 
 /// Connects to a cluster, and creates the keyspace if necessary. For a cluster that this process started,
 /// connections are assigned to regions round-robin, like the nodes.
-async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Service>> {
+async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Connection>> {
     let most = load.clients.iter().copied().max().context("--clients needs at least one count")?;
     let connections = load.connections.min(most.max(1)) as usize;
     if let Some(peer) = subject.peer() {
-        let connection = |_| Ok(Service::Peer(peer.connect()?, load.request_options[0]));
-        return (0..connections).map(connection).collect();
+        return (0..connections).map(|_| peer.connect()).collect();
     }
     let client = |region: &str| {
         let client = subject.client().seeds(&subject.addresses).region(region).timeout(TIMEOUT);
@@ -204,6 +203,6 @@ async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Service>> {
     }
     Ok(std::iter::repeat_with(client)
         .take(connections)
-        .map(|client| Service::Latitude(client.keyspace(&load.keyspace)))
+        .map(|client| Connection::Latitude(client.keyspace(&load.keyspace)))
         .collect())
 }

@@ -1,7 +1,7 @@
 //! Scenarios that measure expiry, watches, locks, backups, overload and large data, each on three temporary nodes.
 //!
 //! ```text
-//!   backup, expiry, idle_watch, large, overload ──▶ Latitude
+//!   backup, expiry, idle_watch, large, latency, overload ──▶ Latitude
 //!   http, watch, locks, transactions ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
 //! ```
 //!
@@ -13,6 +13,7 @@ mod expiry;
 mod http;
 mod idle_watch;
 mod large;
+mod latency;
 mod locks;
 mod overload;
 mod steady;
@@ -61,6 +62,9 @@ pub enum Scenario {
     /// Load more data than fits in memory, and measure gets, restarts, outages, a backup and a restore
     #[command(after_help = large::HELP)]
     Large(large::LargeArgs),
+    /// Measure latency beside splits, joining nodes, a paused replica or a count
+    #[command(after_help = latency::HELP)]
+    Latency(latency::LatencyArgs),
 }
 
 impl Scenario {
@@ -84,6 +88,7 @@ impl Scenario {
             Self::Backup(args) => Box::pin(backup::measure(args, &this, progress)).await,
             Self::Overload(args) => Box::pin(overload::measure(args, &this, progress)).await,
             Self::Large(args) => Box::pin(large::measure(args, &this, progress)).await,
+            Self::Latency(args) => Box::pin(latency::measure(args, &this, progress)).await,
             Self::Transactions(args) => Box::pin(transactions::measure(args, this, progress)).await,
             Self::Http(args) => Box::pin(http::measure(args, this, progress)).await,
             Self::Locks(args) => Box::pin(locks::measure(args, this, progress)).await,

@@ -8,7 +8,7 @@
 //!                              tally ◀──────────┘
 //!                                └─▶ measure (by interval) ─▶ outcome ─▶ table (text, JSON)
 //!                                                │                └────▶ page, chart (HTML)
-//!                                                └─▶ log, encoding (HdrHistogram)
+//!                                                └─▶ log (HdrHistogram)
 //! ```
 //!
 //! The workloads are those of Cooper, Silberstein, Tam, Ramakrishnan, Sears: *Benchmarking Cloud Serving Systems with
@@ -17,10 +17,9 @@
 mod about;
 mod args;
 mod chart;
-mod connection;
+mod client;
 mod core;
 mod drive;
-mod encoding;
 mod etcd;
 mod latitude;
 mod levels;

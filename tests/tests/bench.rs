@@ -1,19 +1,24 @@
 //! `latitude bench` cleans up after itself, compares numbers of ranges, rejects programs that it cannot measure, and
 //! runs its scenarios.
 
-use std::process::Command;
+use std::process::{Command, Output};
 use std::{fs, thread};
 
 use anyhow::{Result, bail, ensure};
 use latitude_testbed::{Binary, ClusterBuilder, EU, Process};
+use latitude_tests::cli::Cli;
 use latitude_tests::eventually;
 use latitude_tests::fixture::{TIMEOUT, binary};
 use serde_json::Value;
 use tokio::time::timeout;
 
+fn run(line: &str) -> Result<Output> {
+    Cli::standalone().run_blocking(line, b"")
+}
+
 /// Runs `latitude` with these arguments, and parses its output.
 fn json_lines(line: &str) -> Result<Vec<Value>> {
-    let ran = Command::new(binary()?).args(line.split_whitespace()).output()?;
+    let ran = run(line)?;
     ensure!(ran.status.success(), "{ran:?}");
     Ok(serde_json::Deserializer::from_slice(&ran.stdout).into_iter().collect::<Result<_, _>>()?)
 }
@@ -68,7 +73,7 @@ fn a_program_that_cannot_be_measured_is_refused_by_its_name() -> Result<()> {
         ("bench --binary /", "/ is a directory"),
         ("bench locks --binary redis-server", "redis does not support this measurement"),
     ] {
-        let ran = Command::new(binary()?).args(line.split(' ')).output()?;
+        let ran = run(line)?;
         let printed = String::from_utf8_lossy(&ran.stderr);
         ensure!(!ran.status.success() && printed.contains(wanted), "{line}: {printed}");
     }
@@ -77,7 +82,7 @@ fn a_program_that_cannot_be_measured_is_refused_by_its_name() -> Result<()> {
 
 #[test]
 fn zero_ranges_are_a_usage_error() -> Result<()> {
-    let ran = Command::new(binary()?).args(["bench", "--ranges", "1,0"]).output()?;
+    let ran = run("bench --ranges 1,0")?;
     let printed = String::from_utf8_lossy(&ran.stderr);
     ensure!(ran.status.code() == Some(2) && printed.contains("--ranges must be"), "{ran:?}");
     Ok(())
@@ -92,8 +97,7 @@ async fn an_existing_keyspace_with_another_number_of_ranges_gets_a_warning() -> 
     let line =
         "bench --workload get --clients 1 --keys 1 --rounds 1 --seconds 1 --warm-up 1ms --to";
     for (ranges, warns) in [("2", false), ("3", true)] {
-        let flags = line.split(' ').chain([to.as_str(), "--ranges", ranges]);
-        let ran = Command::new(binary()?).args(flags).output()?;
+        let ran = run(&format!("{line} {to} --ranges {ranges}"))?;
         let printed = String::from_utf8_lossy(&ran.stderr);
         ensure!(ran.status.success() && printed.contains("warning") == warns, "{ran:?}");
         ensure!(!warns || printed.contains("keyspace bench is 2, not 3"), "{printed}");
@@ -147,7 +151,7 @@ fn large_data_is_loaded_read_overwritten_and_restored() -> Result<()> {
 #[test]
 fn large_data_that_exceeds_the_disk_is_refused() -> Result<()> {
     let line = "bench large --rows 1000000000000 --load-seconds 1";
-    let ran = Command::new(binary()?).args(line.split(' ')).output()?;
+    let ran = run(line)?;
     let printed = String::from_utf8_lossy(&ran.stderr);
     ensure!(!ran.status.success() && printed.contains("lower --rows"), "{ran:?}");
     Ok(())
@@ -156,7 +160,7 @@ fn large_data_that_exceeds_the_disk_is_refused() -> Result<()> {
 /// One test runs all scenarios at once, because they spend most of their time waiting for stable leaders.
 #[test]
 fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()> {
-    let [backup, expiry, watch, idle, locks, transactions, http] = thread::scope(|scope| {
+    let [backup, expiry, watch, idle, locks, transactions, http, split] = thread::scope(|scope| {
         let running = [
             "backup --megabytes 1 --seconds 1",
             "expiry --keys 50 --seconds 2 --rate 10",
@@ -165,6 +169,7 @@ fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()>
             "locks --clients 2 --seconds 1 --rounds 1",
             "transactions --clients 2 --seconds 1 --rounds 1",
             "http --clients 2 --seconds 1 --rounds 1",
+            "latency split --splits 2",
         ]
         .map(|line| scope.spawn(move || json_lines(&format!("bench {line} --output json"))));
         running.map(|thread| thread.join().unwrap())
@@ -190,6 +195,9 @@ fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()>
     ensure!(counts(&transactions, "/ranges") == [1, 2, 1, 2, 2], "{transactions:?}");
     let http = http?;
     ensure!(matches!(counts(&http, "/operations")[..], [(1..), (1..)]), "{http:?}");
+    let split = split?;
+    let has_writes = |row: &Value| row["longest_write_ms"]["p50"].as_f64() > Some(0.0);
+    ensure!(split.len() == 4 && split.iter().all(has_writes), "{split:?}");
     // Two clients take turns.
     let [all, least, most] =
         ["/operations", "/by_client/min", "/by_client/max"].map(|name| counts(&locks, name)[0]);

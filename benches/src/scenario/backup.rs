@@ -6,7 +6,6 @@
 //!   cluster 3   │ restore │
 //! ```
 
-use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -79,7 +78,7 @@ pub struct BackupArgs {
 
 /// The cost of one command.
 pub(super) struct Cost {
-    seconds: f64,
+    pub(super) seconds: f64,
     /// `None` on systems other than Linux.
     pub(super) peak_mib: Option<u64>,
 }
@@ -128,11 +127,7 @@ pub(super) async fn measure(
         sleep(period).await;
         let end = Instant::now() + period;
         let before = steady::send(RATE, |_| Instant::now() < end, other).await?;
-        let beside_puts = async |line: &str| {
-            let is_done = Cell::new(false);
-            let command = async { run(&source, line).await.inspect(|_| is_done.set(true)) };
-            tokio::try_join!(command, steady::send(RATE, |_| !is_done.get(), other))
-        };
+        let beside_puts = async |line: &str| steady::during(run(&source, line), RATE, other).await;
         progress("running export and the backup");
         let (export, _) =
             beside_puts(&format!("export --keyspace {KEYSPACE} --out rows.tsv")).await?;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use latitude_client::{Client, Event, Guard, Keyspace, Watch};
 
 use crate::cluster::Subject;
+use crate::connection::Connection;
 use crate::peer::{Etcd, EtcdWatch};
 
 /// The keyspace of the scenarios.
@@ -50,18 +51,11 @@ impl Node {
     }
 }
 
-/// A connection to a node. Clones share it.
-#[derive(Clone)]
-pub(super) enum Connection {
-    Latitude(Keyspace),
-    Etcd(Etcd),
-}
-
 impl Connection {
     pub(super) async fn put(&self, key: String, value: Bytes) -> Result<()> {
         match self {
             Self::Latitude(keyspace) => Ok(keyspace.put(key, value).await.map(drop)?),
-            Self::Etcd(etcd) => Ok(etcd.put(key.as_bytes(), value).await?),
+            peer => Ok(peer.etcd().put(key.as_bytes(), value).await?),
         }
     }
 
@@ -71,9 +65,7 @@ impl Connection {
         let (start, end) = (format!("{folder}/"), format!("{folder}0"));
         Ok(match self {
             Self::Latitude(keyspace) => Watcher::Latitude(Box::new(keyspace.watch(start).await?)),
-            Self::Etcd(etcd) => {
-                Watcher::Etcd(Box::new(etcd.watch(start.into(), end.into()).await?))
-            }
+            peer => Watcher::Etcd(Box::new(peer.etcd().watch(start.into(), end.into()).await?)),
         })
     }
 
@@ -81,10 +73,7 @@ impl Connection {
     pub(super) async fn locker(self, ttl: Duration) -> Result<Locker> {
         Ok(match self {
             Self::Latitude(keyspace) => Locker::Latitude(keyspace, ttl),
-            Self::Etcd(etcd) => {
-                let lease = etcd.grant_lease(ttl).await?;
-                Locker::Etcd(etcd, lease)
-            }
+            peer => Locker::Etcd(peer.etcd().clone(), peer.etcd().grant_lease(ttl).await?),
         })
     }
 }

@@ -8,8 +8,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use clap::{Args, value_parser};
-use futures::future::try_join_all;
-use hdrhistogram::Histogram;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use reqwest::{Client, Method, Url};
@@ -18,8 +16,8 @@ use tokio::time::Instant;
 
 use super::connection::{KEYSPACE, Node};
 use super::turns::{Turn, TurnArgs};
+use crate::closed_loop;
 use crate::cluster::Subject;
-use crate::latency::histogram;
 use crate::report::{Column, Figures};
 use crate::run::Progress;
 
@@ -85,16 +83,17 @@ async fn turn(
         .map(|key| Request::new(&leader, subject.peer().is_some(), is_put, key))
         .collect::<Result<Vec<_>>>()?;
     let pool = Client::builder().no_proxy().tls_certs_only([]).timeout(TIMEOUT).build()?;
-    let run_until = |end| {
-        try_join_all(requests.chunks(KEYS_PER_CLIENT as usize).map(|own| client(&pool, own, end)))
+    let keys = u64::from(KEYS_PER_CLIENT);
+    let request = |client, number: u64| {
+        requests[(u64::from(client) * keys + number % keys) as usize].send(&pool)
     };
     // One pass opens the connections.
-    run_until(Instant::now()).await?;
+    closed_loop::send(args.clients, |number| number < keys, request).await?;
 
-    let (turn, mut took) = (Turn::begin(subject).await?, histogram());
-    for part in run_until(Instant::now() + Duration::from_secs(args.turns.seconds.into())).await? {
-        took += part;
-    }
+    let turn = Turn::begin(subject).await?;
+    let end = Instant::now() + Duration::from_secs(args.turns.seconds.into());
+    let go_on = |number| number < keys || Instant::now() < end;
+    let took = closed_loop::send(args.clients, go_on, request).await?;
     let workload = if is_put { "put" } else { "get" };
     let row =
         json!({ "kind": "http", "workload": workload, "round": round, "clients": args.clients });
@@ -127,22 +126,12 @@ impl Request {
         let response_len_min = if is_put { 0 } else { VALUE_LEN };
         Ok(Self { method, url, body: body.into(), response_len_min })
     }
-}
 
-/// Repeats its requests until `end`, and sends each at least once.
-async fn client(pool: &Client, requests: &[Request], end: Instant) -> Result<Histogram<u64>> {
-    let mut took = histogram();
-    for (sent, Request { method, url, body, response_len_min }) in
-        requests.iter().cycle().enumerate()
-    {
-        let began = Instant::now();
-        if sent >= requests.len() && began >= end {
-            break;
-        }
+    async fn send(&self, pool: &Client) -> Result<()> {
+        let Self { method, url, body, response_len_min } = self;
         let response = pool.request(method.clone(), url.clone()).body(body.clone()).send().await?;
         let (status, content) = (response.status(), response.bytes().await?);
         ensure!(status.is_success() && content.len() >= *response_len_min, "{url}: {content:?}");
-        took.saturating_record(began.elapsed().as_micros() as u64);
+        Ok(())
     }
-    Ok(took)
 }

@@ -13,7 +13,6 @@ mod rows;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -114,7 +113,7 @@ pub(super) async fn measure(
         args,
         this,
         backup: backup.path(),
-        rows: Arc::new(Rows::new(args.rows, args.sorted)),
+        rows: Rows::new(args.rows, args.sorted),
         period: Duration::from_secs(args.seconds),
         load_limit: Duration::from_secs(args.load_seconds),
         wait_limit: Duration::from_secs(args.wait_seconds),
@@ -125,7 +124,7 @@ pub(super) async fn measure(
     let request =
         CreateKeyspaceRequest { name: KEYSPACE.into(), ranges: args.ranges, ..Default::default() };
     source.creator().admin().create_keyspace(request).await?;
-    let mut recorder = Recorder::new(Arc::clone(&run.rows), progress);
+    let mut recorder = Recorder::new(&run.rows, progress);
     recorder.step("load", &source, run.rows.load(&source, run.load_limit, run.wait_limit)).await;
     if run.rows.loaded() == 0 {
         return Ok(recorder.into_figures());
@@ -162,7 +161,7 @@ struct Run<'a> {
     args: &'a LargeArgs,
     this: &'a Path,
     backup: &'a Path,
-    rows: Arc<Rows>,
+    rows: Rows,
     period: Duration,
     load_limit: Duration,
     wait_limit: Duration,

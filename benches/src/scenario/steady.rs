@@ -1,5 +1,6 @@
 //! Sends requests at a steady rate. No request waits for an earlier reply, so a stall delays all that it covers.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -29,4 +30,15 @@ pub(super) async fn send<F: Future<Output = Result<()>>>(
         Ok(all)
     };
     timed.buffer_unordered(usize::MAX).try_fold(histogram(), record).await
+}
+
+/// Sends requests until `work` has ended. Returns its result, and their latencies.
+pub(super) async fn during<T, F: Future<Output = Result<()>>>(
+    work: impl Future<Output = Result<T>>,
+    per_second: u32,
+    request: impl Fn(u32) -> F,
+) -> Result<(T, Histogram<u64>)> {
+    let is_done = Cell::new(false);
+    let work = async { work.await.inspect(|_| is_done.set(true)) };
+    tokio::try_join!(Box::pin(work), send(per_second, |_| !is_done.get(), request))
 }

@@ -2,12 +2,12 @@
 
 mod shop;
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
-use futures::future::try_join_all;
 use latitude_client::wire::{CreateKeyspaceRequest, ValueType};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use self::shop::Shop;
 use super::connection::{KEYSPACE, Node};
 use super::turns::{Turn, TurnArgs};
+use crate::closed_loop;
 use crate::cluster::Subject;
-use crate::latency::histogram;
 use crate::report::{Column, Figures};
 use crate::run::Progress;
 
@@ -123,29 +123,29 @@ async fn turn(
     progress: Progress<'_>,
 ) -> Result<Json> {
     let connection = Node::all(subject).await?[0].connect()?;
-    let shop = |client: u32| Shop {
-        connection: connection.clone(),
-        keyspace,
-        rng: SmallRng::seed_from_u64(client.into()),
-    };
+    let shop =
+        |seed: u64| Shop { connection: &connection, keyspace, rng: SmallRng::seed_from_u64(seed) };
     // One transaction opens the connections.
-    run_client(shop(0), 0, workload, Instant::now()).await?;
+    transact(shop(0), workload, 0, 0).await?;
     let before = totals(&shop(0), args.clients).await?;
 
     let turn = Turn::begin(subject).await?;
     let end = Instant::now() + Duration::from_secs(args.turns.seconds.into());
-    let clients = (0..args.clients).map(|client| run_client(shop(client), client, workload, end));
-    let by_client = try_join_all(clients).await?;
-    let (mut took, mut all_attempts) = (histogram(), 0.0_f64);
-    for (latency, attempts) in by_client.iter().flatten() {
-        took.saturating_record(latency.as_micros() as u64);
-        all_attempts += f64::from(*attempts);
-    }
+    let (all_attempts, by_client) = (&Cell::new(0.0), &vec![Cell::new(0); args.clients as usize]);
+    let request = |client: u32, number: u64| async move {
+        let shop = shop((u64::from(client) << 32) | number);
+        let attempts = transact(shop, workload, client, number).await?;
+        all_attempts.set(all_attempts.get() + f64::from(attempts));
+        by_client[client as usize].set(number + 1);
+        Ok(())
+    };
+    let go_on = |number| number == 0 || Instant::now() < end;
+    let took = closed_loop::send(args.clients, go_on, request).await?;
     let row = json!({
         "kind": "transactions",
         "clients": args.clients,
-        "attempts_mean": all_attempts / took.len() as f64,
-        "by_client": { "min": by_client.iter().map(Vec::len).min() },
+        "attempts_mean": all_attempts.get() / took.len() as f64,
+        "by_client": { "min": by_client.iter().map(Cell::get).min() },
     });
     let row = turn.end(row, &took, progress).await?;
 
@@ -158,35 +158,22 @@ async fn turn(
     Ok(row)
 }
 
-/// Runs at least one transaction. Returns the latency and the attempts of each.
-async fn run_client(
-    mut shop: Shop,
-    client: u32,
-    workload: Workload,
-    end: Instant,
-) -> Result<Vec<(Duration, u32)>> {
-    let mut finished = Vec::new();
-    while finished.is_empty() || Instant::now() < end {
-        let started = Instant::now();
-        let attempts = match workload {
-            Workload::Transfer => shop.transfer(&[key(PAYER, client), key(PAYEE, client)]).await?,
-            Workload::ContendedTransfer => {
-                let accounts =
-                    [PAYER, PAYEE].map(|side| key(side, shop.rng.random_range(0..HOT_ACCOUNTS)));
-                shop.transfer(&accounts).await?
-            }
-            // The stock counts as a payer.
-            Workload::Order => {
-                shop.order(format!("order/{client}/{}", finished.len()), key(PAYER, 0)).await?
-            }
-        };
-        finished.push((started.elapsed(), attempts));
+/// Runs one transaction of a client. Returns the number of attempts.
+async fn transact(mut shop: Shop<'_>, workload: Workload, client: u32, number: u64) -> Result<u32> {
+    match workload {
+        Workload::Transfer => shop.transfer(&[key(PAYER, client), key(PAYEE, client)]).await,
+        Workload::ContendedTransfer => {
+            let accounts =
+                [PAYER, PAYEE].map(|side| key(side, shop.rng.random_range(0..HOT_ACCOUNTS)));
+            shop.transfer(&accounts).await
+        }
+        // The stock counts as a payer.
+        Workload::Order => shop.order(format!("order/{client}/{number}"), key(PAYER, 0)).await,
     }
-    Ok(finished)
 }
 
 /// The sums of all payers and of all payees.
-async fn totals(shop: &Shop, clients: u32) -> Result<[i64; 2]> {
+async fn totals(shop: &Shop<'_>, clients: u32) -> Result<[i64; 2]> {
     let keys = |side: &str| -> Vec<String> {
         (0..clients.max(HOT_ACCOUNTS)).map(|index| key(side, index)).collect()
     };

@@ -173,7 +173,7 @@ mod tests {
     use super::super::store::Response;
     use super::super::tally::Count;
     use super::*;
-    use crate::service::Failure;
+    use crate::connection::Failure;
 
     /// A database that replies immediately.
     struct AtOnce;

@@ -4,8 +4,8 @@ use latitude_client::Level;
 
 use super::core::Kind;
 use super::store::{Request, Response, Store};
+use crate::connection::Failure;
 use crate::peer::Etcd;
-use crate::service::Failure;
 
 impl Store for Etcd {
     async fn perform(&self, request: Request) -> Result<Response, Failure> {

@@ -9,7 +9,7 @@ use latitude_client::{Builder, Client, Keyspace, Level, Operation, Reason, Scan,
 use super::core::Kind;
 use super::records::{FIELD_BYTES, FIELDS};
 use super::store::{Request, Response, Store};
-use crate::service::Failure;
+use crate::connection::Failure;
 
 /// The request timeout: longer than any request takes under benchmark load.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,15 +8,17 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use hdrhistogram::Histogram;
+use hdrhistogram::serialization::{Serializer, V2DeflateSerializer};
 use tokio::time::Instant;
 
-use super::encoding::encode;
 use super::tally::Class;
 
 const NS_PER_MS: f64 = 1e6;
 
-/// A log that is being written.
+/// A log that is being written. `IntervalLogWriter` would omit the legend, and add a line to the header.
 #[derive(Debug)]
 pub(crate) struct Log<W: Write = BufWriter<File>> {
     out: W,
@@ -57,7 +59,9 @@ impl<W: Write> Log<W> {
     ) -> Result<()> {
         let from = from.saturating_duration_since(self.start).as_secs_f64();
         let (length, max) = (length.as_secs_f64(), latencies.max() as f64 / NS_PER_MS);
-        let histogram = encode(latencies);
+        let mut encoded = Vec::new();
+        V2DeflateSerializer::new().serialize(latencies, &mut encoded)?;
+        let histogram = BASE64.encode(encoded);
         writeln!(self.out, "Tag={tag},{from:.3},{length:.3},{max:.3},{histogram}")
             .context("--histogram: cannot write the log")
     }
@@ -82,6 +86,8 @@ pub(crate) fn tag(prefix: Option<&str>, class: Class, regions: &[String]) -> Str
 
 #[cfg(test)]
 mod tests {
+    use hdrhistogram::serialization::Deserializer;
+    use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
     use latitude_client::Level;
 
     use super::super::core::Kind;
@@ -98,6 +104,17 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[1], "#[StartTime: 1.500 (seconds since epoch)]");
         assert!(lines[3].starts_with("Tag=read.causal,4.000,1.000,2.001,HISTF"), "{}", lines[3]);
+
+        // The same histogram as release 0.3.0 encodes it.
+        let released =
+            "HISTFAAAADZ4AQErANT/HISTEwAAAAMAAAAAAAAAAwAAAAAAAAPoAAAAADuaygA/8AAAAAAAAMEuAm0CBfc=";
+        let last = IntervalLogIterator::new(text.as_bytes()).last();
+        let Some(Ok(LogEntry::Interval(interval))) = last else { panic!("{last:?}") };
+        for encoded in [interval.encoded_histogram(), released] {
+            let bytes = BASE64.decode(encoded).unwrap();
+            let decoded: Histogram<u64> = Deserializer::new().deserialize(&mut &bytes[..]).unwrap();
+            assert_eq!(decoded, latencies);
+        }
     }
 
     #[test]

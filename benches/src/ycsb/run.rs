@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use futures::future::{LocalBoxFuture, try_join_all};
 use tokio::time::{Instant, interval_at};
 
 use super::about::{About, Invocation};
-use super::connection::Connection;
+use super::client::Client;
 use super::core::Core;
 use super::drive::load;
 use super::latitude::{RecordType, connect, prepare};
@@ -22,8 +22,8 @@ use super::outcome::{Moment, Outcome};
 use super::page::Page;
 use super::records::Records;
 use crate::cluster::{Subject, Wiring};
+use crate::connection::Connection;
 use crate::idle::await_stable_leaders;
-use crate::peer::PeerClient;
 use crate::run::Progress;
 use crate::target::{Target, title_prefix};
 
@@ -190,10 +190,9 @@ async fn side(options: &Options, subject: Subject) -> Result<Side> {
         prepare(&subject.creator(), &options.keyspace, options.record_type, ranges).await?;
         await_stable_leaders(&latitude(&regions[0])).await?;
     }
-    let connection = |region: &str| match subject.peer().map(|peer| peer.connect()).transpose()? {
+    let connection = |region: &str| match subject.peer() {
         None => Ok(Connection::Latitude(latitude(region).keyspace(&options.keyspace))),
-        Some(PeerClient::Etcd(etcd)) => Ok(Connection::Etcd(etcd)),
-        Some(PeerClient::Redis(_)) => bail!("redis does not support YCSB"),
+        Some(peer) => peer.connect(),
     };
     let mut places = Vec::new();
     for region in regions {
@@ -209,7 +208,7 @@ async fn load_all(options: &Options, side: &Side, progress: Progress<'_>) -> Res
     let (count, cluster) = (options.records, title_prefix(&subject.label, subject.ranges));
     progress(&format!("load phase: {cluster}writing {count} records"));
     let connections = places.iter().flat_map(|place| &place.connections).cycle();
-    let clients = connections.take(LOADERS).map(|one| one.client(options.record_type, false));
+    let clients = connections.take(LOADERS).map(|one| Client::new(one, options.record_type, false));
     let loaded = Arc::new(AtomicU64::new(0));
     let begun = Instant::now();
     let mut loading = Box::pin(load(clients.collect(), records, &loaded, options.seed));
@@ -256,7 +255,7 @@ async fn run_one(
         let (region, nth) = (client % places.len(), client / places.len());
         let connections = &places[region].connections;
         let connection = &connections[nth % connections.len()];
-        (region, connection.client(options.record_type, options.in_session))
+        (region, Client::new(connection, options.record_type, options.in_session))
     });
     let regions: Vec<String> = places.iter().map(|place| place.region.clone()).collect();
     let several = options.workloads.len() * options.levels.len() * options.clients.len() > 1;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use latitude_client::Level;
 
 use super::core::Kind;
-use crate::service::Failure;
+use crate::connection::Failure;
 
 /// A request for a record.
 #[derive(Clone, PartialEq, Eq, Debug)]

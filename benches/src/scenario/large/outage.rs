@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -31,7 +30,7 @@ pub(super) fn victim(subject: &Subject) -> &Node {
 /// Overwrites rows as fast as possible, while another client sends strict gets at a steady rate.
 pub(super) async fn overwrite(
     subject: &Subject,
-    rows: &Arc<Rows>,
+    rows: &Rows,
     level: Level,
     period: Duration,
 ) -> Result<Json> {

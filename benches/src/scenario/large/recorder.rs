@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -12,7 +11,8 @@ use latitude_testbed::Node;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
-use super::rows::{Rows, Tally, WRONG_ROW};
+use super::rows::{Rows, WRONG_ROW};
+use crate::closed_loop::Tally;
 use crate::cluster::Subject;
 use crate::latency::percentiles;
 use crate::process::Usage;
@@ -39,13 +39,13 @@ const COLUMNS: &[Column] = &[
 ];
 
 pub(super) struct Recorder<'a> {
-    rows: Arc<Rows>,
+    rows: &'a Rows,
     progress: Progress<'a>,
     steps: Vec<Json>,
 }
 
 impl<'a> Recorder<'a> {
-    pub(super) fn new(rows: Arc<Rows>, progress: Progress<'a>) -> Self {
+    pub(super) fn new(rows: &'a Rows, progress: Progress<'a>) -> Self {
         Self { rows, progress, steps: Vec::new() }
     }
 

@@ -1,20 +1,18 @@
 //! Writes and reads the rows. A row's key and value follow from its number, so any read can be verified.
 
-use std::collections::BTreeMap;
+use std::iter::repeat_n;
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use hdrhistogram::Histogram;
 use latitude_client::{Keyspace, Level};
 use serde_json::{Value as Json, json};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+use crate::closed_loop::{ClosedLoop, Outcome, Tally};
 use crate::cluster::Subject;
 use crate::keys::{KEY_LEN, ascending_key, key, mix};
-use crate::latency::histogram;
 use crate::scenario::connection::KEYSPACE;
 
 pub(super) const ROW_BYTES: u64 = 1_000;
@@ -32,9 +30,6 @@ const SAMPLES: usize = 16;
 /// Keeps requests that fail at once from taking the nodes' CPU.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Success, or the reason of a failure.
-type Outcome = Result<(), &'static str>;
-
 pub(super) struct Rows {
     count: u64,
     is_sorted: bool,
@@ -42,114 +37,76 @@ pub(super) struct Rows {
     loaded: AtomicU64,
     /// Numbers the rows of the load, and then seeds the random choices.
     sequence: AtomicU64,
-    tally: Mutex<Tally>,
-}
-
-/// The operations of one step.
-pub(super) struct Tally {
-    /// The latencies of successful operations, in microseconds.
-    pub(super) took: Histogram<u64>,
-    pub(super) errors: BTreeMap<&'static str, u64>,
-}
-
-impl Default for Tally {
-    fn default() -> Self {
-        Self { took: histogram(), errors: BTreeMap::new() }
-    }
+    clients: ClosedLoop,
 }
 
 impl Rows {
     pub(super) fn new(count: u64, is_sorted: bool) -> Self {
-        Self { count, is_sorted, loaded: count.into(), sequence: 0.into(), tally: Mutex::default() }
+        let clients = ClosedLoop::new(Instant::now(), FAILURE_PAUSE);
+        Self { count, is_sorted, loaded: count.into(), sequence: 0.into(), clients }
     }
 
     pub(super) fn loaded(&self) -> u64 {
         self.loaded.load(Ordering::Relaxed)
     }
 
+    /// The operations of the current step.
     pub(super) fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().expect("nothing panics while it holds the tally")
+        self.clients.tally()
     }
 
     /// Writes every row. Stops after `limit`, or when one row has failed for `retry_limit`.
     pub(super) async fn load(
-        self: &Arc<Self>,
+        &self,
         subject: &Subject,
         limit: Duration,
         retry_limit: Duration,
     ) -> Result<Json> {
-        let end = Instant::now() + limit;
-        let loader = |rows: Arc<Self>, keyspace: Keyspace| async move {
-            loop {
-                let row = rows.sequence.fetch_add(1, Ordering::Relaxed);
-                let deadline = end.min(Instant::now() + retry_limit);
-                loop {
-                    if row >= rows.loaded() || Instant::now() >= deadline {
-                        rows.loaded.fetch_min(row, Ordering::Relaxed);
-                        return;
-                    }
-                    if rows.record(Instant::now(), rows.put(&keyspace, row).await).await {
-                        break;
-                    }
-                }
+        let (keyspace, end) = (&connect(subject), Instant::now() + limit);
+        // Each loader has its own copy, and takes a new row once it has written the last one.
+        let (mut taken, mut row, mut deadline) = (0, 0, end);
+        let loader = move |written: u64| {
+            if written == taken {
+                taken += 1;
+                row = self.sequence.fetch_add(1, Ordering::Relaxed);
+                deadline = end.min(Instant::now() + retry_limit);
             }
+            if row >= self.loaded() || Instant::now() >= deadline {
+                self.loaded.fetch_min(row, Ordering::Relaxed);
+                return None;
+            }
+            Some(self.put(keyspace, row))
         };
-        self.run(LOADERS, connect(subject), loader).await;
+        self.clients.run(repeat_n(loader, LOADERS)).await;
         ensure!(self.loaded() == self.count, "only {} rows were loaded in time", self.loaded());
         Ok(json!({ "rows": self.count }))
     }
 
     /// Sends uniform strict gets for `period`.
-    pub(super) async fn read(
-        self: &Arc<Self>,
-        subject: &Subject,
-        period: Duration,
-    ) -> Result<Json> {
-        let end = Instant::now() + period;
-        let reader = |rows: Arc<Self>, keyspace: Keyspace| async move {
-            loop {
-                rows.record(Instant::now(), rows.get_any(&keyspace).await).await;
-                if Instant::now() >= end {
-                    return;
-                }
-            }
-        };
-        self.run(READERS, connect(subject), reader).await;
+    pub(super) async fn read(&self, subject: &Subject, period: Duration) -> Result<Json> {
+        let (keyspace, end) = (connect(subject), Instant::now() + period);
+        let reader = |_| (Instant::now() < end).then(|| self.get_any(&keyspace));
+        self.clients.run(repeat_n(reader, READERS)).await;
         ensure!(!self.tally().took.is_empty(), "no get succeeded");
         Ok(Json::Null)
     }
 
     /// Reads a sample of the rows, which is large enough to reach every range.
-    pub(super) async fn verify(
-        self: &Arc<Self>,
-        subject: &Subject,
-        limit: Duration,
-    ) -> Result<Json> {
-        let end = Instant::now() + limit;
-        let reader = |rows: Arc<Self>, keyspace: Keyspace| async move {
-            let mut verified = 0;
-            while verified < SAMPLES && Instant::now() < end {
-                let is_right = rows.record(Instant::now(), rows.get_any(&keyspace).await).await;
-                verified += usize::from(is_right);
-            }
-        };
-        self.run(READERS, connect(subject), reader).await;
+    pub(super) async fn verify(&self, subject: &Subject, limit: Duration) -> Result<Json> {
+        let (keyspace, end) = (connect(subject), Instant::now() + limit);
+        let reader =
+            |done| (done < SAMPLES as u64 && Instant::now() < end).then(|| self.get_any(&keyspace));
+        self.clients.run(repeat_n(reader, READERS)).await;
         let verified = self.tally().took.len() as usize;
         ensure!(verified == READERS * SAMPLES, "only {verified} gets succeeded within {limit:?}");
         Ok(Json::Null)
     }
 
     /// Writes random rows again, with the same values, until `end`.
-    pub(super) async fn overwrite(self: &Arc<Self>, subject: &Subject, level: Level, end: Instant) {
-        let writer = |rows: Arc<Self>, keyspace: Keyspace| async move {
-            loop {
-                rows.record(Instant::now(), rows.put(&keyspace, rows.any()).await).await;
-                if Instant::now() >= end {
-                    return;
-                }
-            }
-        };
-        self.run(WRITERS, connect(subject).with_level(level), writer).await;
+    pub(super) async fn overwrite(&self, subject: &Subject, level: Level, end: Instant) {
+        let keyspace = connect(subject).with_level(level);
+        let writer = |_| (Instant::now() < end).then(|| self.put(&keyspace, self.any()));
+        self.clients.run(repeat_n(writer, WRITERS)).await;
     }
 
     /// Reads a random row, and compares its value.
@@ -161,31 +118,6 @@ impl Rows {
 
     async fn put(&self, keyspace: &Keyspace, row: u64) -> Outcome {
         keyspace.put(self.key(row), value(row)).await.map(drop).map_err(|error| error.reason.name())
-    }
-
-    /// Runs `count` workers, each in a task, until all have ended.
-    async fn run<F>(
-        self: &Arc<Self>,
-        count: usize,
-        keyspace: Keyspace,
-        worker: impl Fn(Arc<Self>, Keyspace) -> F,
-    ) where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let workers: JoinSet<()> =
-            (0..count).map(|_| worker(Arc::clone(self), keyspace.clone())).collect();
-        workers.join_all().await;
-    }
-
-    /// Counts an operation, and returns whether it succeeded.
-    async fn record(&self, started: Instant, outcome: Outcome) -> bool {
-        let Err(reason) = outcome else {
-            self.tally().took.saturating_record(started.elapsed().as_micros() as u64);
-            return true;
-        };
-        *self.tally().errors.entry(reason).or_default() += 1;
-        sleep(FAILURE_PAUSE).await;
-        false
     }
 
     fn any(&self) -> u64 {

@@ -16,6 +16,7 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until};
 
 use super::ledger::Ledger;
+use crate::closed_loop;
 use crate::keys::{key, mix};
 use crate::load::Values;
 use crate::scenario::connection::KEYSPACE;
@@ -24,7 +25,7 @@ const KEYS: u64 = 100_000;
 /// Values are slices of this many random bytes, so that those of one batch rarely overlap.
 const POOL_LEN: usize = 16 << 20;
 /// The number of puts in flight while the capacity is measured, and their timeout.
-const CAPACITY_WRITERS: u64 = 512;
+const CAPACITY_WRITERS: u32 = 512;
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this many puts, the generator lets the connections run.
 const BURST_MAX: u64 = 256;
@@ -45,25 +46,19 @@ impl Generator {
     }
 
     /// Measures the puts per second of a closed loop. The result is above zero.
-    pub(super) async fn capacity(self: &Arc<Self>, time: Duration) -> Result<f64> {
+    pub(super) async fn capacity(&self, time: Duration) -> Result<f64> {
         // Connect before the measurement.
         for number in 0..self.clients.len() as u64 {
             self.put(number, CAPACITY_TIMEOUT).await?;
         }
-        let (begun, mut writers) = (Instant::now(), JoinSet::new());
-        for writer in 0..CAPACITY_WRITERS {
-            let generator = Arc::clone(self);
-            writers.spawn(async move {
-                let mut done = 0;
-                while done == 0 || begun.elapsed() < time {
-                    generator.put(done * CAPACITY_WRITERS + writer, CAPACITY_TIMEOUT).await?;
-                    done += 1;
-                }
-                anyhow::Ok(done)
-            });
-        }
-        let done: Result<u64> = writers.join_all().await.into_iter().sum();
-        Ok(done.context("cannot measure the capacity")? as f64 / begun.elapsed().as_secs_f64())
+        let put = |writer: u32, done: u64| async move {
+            let number = done * u64::from(CAPACITY_WRITERS) + u64::from(writer);
+            self.put(number, CAPACITY_TIMEOUT).await.context("cannot measure the capacity")
+        };
+        let begun = Instant::now();
+        let go_on = |done| done == 0 || begun.elapsed() < time;
+        let took = closed_loop::send(CAPACITY_WRITERS, go_on, put).await?;
+        Ok(took.len() as f64 / begun.elapsed().as_secs_f64())
     }
 
     /// Offers the puts of all phases, and waits until the last has ended.

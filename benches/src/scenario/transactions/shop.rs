@@ -8,24 +8,24 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
 
+use crate::connection::Connection;
 use crate::peer::Etcd;
-use crate::scenario::connection::Connection;
 
 /// The bound of the stock, which no run reaches.
 const STOCK_MIN: i64 = -1_000_000_000;
 
 /// One client.
-pub(super) struct Shop {
-    pub(super) connection: Connection,
+pub(super) struct Shop<'a> {
+    pub(super) connection: &'a Connection,
     /// Latitude's keyspace of the accounts or of the stock.
     pub(super) keyspace: &'static str,
     pub(super) rng: SmallRng,
 }
 
-impl Shop {
+impl Shop<'_> {
     /// Moves 1 from the first account to the second. Returns the number of attempts.
     pub(super) async fn transfer(&mut self, accounts: &[String; 2]) -> Result<u32> {
-        match &self.connection {
+        match self.connection {
             Connection::Latitude(handle) => {
                 let (keyspace, mut runs) = (handle.client().keyspace(self.keyspace), 0);
                 let function = |tx| {
@@ -35,13 +35,13 @@ impl Shop {
                 handle.try_transaction(function).await?;
                 Ok(runs)
             }
-            Connection::Etcd(etcd) => add(etcd, accounts, &[-1, 1], None, &mut self.rng).await,
+            peer => add(peer.etcd(), accounts, &[-1, 1], None, &mut self.rng).await,
         }
     }
 
     /// Stores an order, and takes 1 from the stock of an item. Returns the number of attempts.
     pub(super) async fn order(&mut self, order: String, item: String) -> Result<u32> {
-        match &self.connection {
+        match self.connection {
             Connection::Latitude(orders) => {
                 let take = Operation::add_within(&item, -1, Some(STOCK_MIN), None);
                 let commit = Commit::new()
@@ -51,23 +51,21 @@ impl Shop {
                 ensure!(answer.value.is_applied(), "an order failed: {:?}", answer.value);
                 Ok(answer.attempts)
             }
-            Connection::Etcd(etcd) => {
+            peer => {
                 let put = Some((order, item.clone()));
-                add(etcd, &[item], &[-1], put, &mut self.rng).await
+                add(peer.etcd(), &[item], &[-1], put, &mut self.rng).await
             }
         }
     }
 
     /// The sum of some accounts or stocks.
     pub(super) async fn total(&self, keys: &[String]) -> Result<i64> {
-        match &self.connection {
+        match self.connection {
             Connection::Latitude(handle) => {
                 let states = handle.client().keyspace(self.keyspace).get_states(keys).await?.value;
                 states.iter().map(|state| balance(&state.held.value)).sum()
             }
-            Connection::Etcd(etcd) => {
-                etcd.get_many(keys).await?.iter().map(|(value, _)| number(value)).sum()
-            }
+            peer => peer.etcd().get_many(keys).await?.iter().map(|(value, _)| number(value)).sum(),
         }
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use latitude_client::{Error, Expected, Keyspace, Level, Role};
 use tonic::Status;
 
-use crate::peer::PeerClient;
+use crate::peer::{Etcd, Redis};
 use crate::request_options::RequestOptions;
 use crate::workload::Step;
 
@@ -42,41 +42,56 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// A connection to a database.
+/// A connection to a database. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) enum Service {
+pub(crate) enum Connection {
     Latitude(Keyspace),
-    Peer(PeerClient, RequestOptions),
+    Etcd(Etcd),
+    Redis(Redis),
 }
 
-impl Service {
-    /// Creates a client on this connection with the given options. For peers, the only option that matters is
-    /// whether reads are strict.
+impl Connection {
+    /// Creates a client on this connection. The options apply only to Latitude.
     pub(crate) fn client(&self, request_options: RequestOptions) -> Self {
         match self {
             Self::Latitude(keyspace) => Self::Latitude(request_options.client(keyspace)),
-            Self::Peer(PeerClient::Redis(redis), _) => {
-                Self::Peer(PeerClient::Redis(redis.new_client()), request_options)
-            }
-            Self::Peer(client, _) => Self::Peer(client.clone(), request_options),
+            Self::Etcd(_) => self.clone(),
+            Self::Redis(redis) => Self::Redis(redis.new_client()),
         }
     }
 
-    /// Runs the operation. Returns the role of the replica that served it, if the receipt has it.
+    /// The peer in YCSB or in a scenario.
+    pub(crate) fn etcd(&self) -> &Etcd {
+        let Self::Etcd(etcd) = self else { unreachable!("the flags accept no other peer") };
+        etcd
+    }
+
+    /// Runs the operation. `level` must be the client's. Returns the role of the replica that served it, if the
+    /// receipt has it.
     pub(crate) async fn execute(
         &self,
         step: Step,
         key: &[u8],
         value: Bytes,
+        level: Level,
     ) -> Result<Option<Role>, Failure> {
-        match self {
-            Self::Latitude(keyspace) => Ok(send(keyspace, step, key, value).await?),
-            Self::Peer(client, request_options) => {
-                send_to_peer(client, step, key, value, request_options.level == Level::Strict)
-                    .await?;
-                Ok(None)
+        let exists = match (self, step) {
+            (Self::Latitude(keyspace), _) => return Ok(send(keyspace, step, key, value).await?),
+            (Self::Etcd(etcd), Step::Get) => etcd.get(key, level != Level::Strict).await?.is_some(),
+            (Self::Redis(redis), Step::Get) => redis.get(key).await?.is_some(),
+            (Self::Etcd(etcd), Step::Put) => etcd.put(key, value).await.map(|()| true)?,
+            (Self::Redis(redis), Step::Put) => redis.put(key, &value).await.map(|()| true)?,
+            (_, Step::Delete | Step::CompareAndSet) => {
+                let message = "peers support only puts and gets".to_string();
+                return Err(Failure { reason: "NOT_ASKED", message });
             }
+        };
+        if !exists {
+            // Every key was preloaded. A miss costs less than a hit, and would distort the results.
+            let message = "a preloaded key is missing".to_string();
+            return Err(Failure { reason: "KEY_MISSING", message });
         }
+        Ok(None)
     }
 }
 
@@ -99,29 +114,4 @@ async fn send(
         }
     };
     Ok(receipt.and_then(|receipt| receipt.role))
-}
-
-async fn send_to_peer(
-    client: &PeerClient,
-    step: Step,
-    key: &[u8],
-    value: Bytes,
-    strict: bool,
-) -> Result<(), Failure> {
-    let found = match (client, step) {
-        (PeerClient::Etcd(etcd), Step::Get) => etcd.get(key, !strict).await?.is_some(),
-        (PeerClient::Redis(redis), Step::Get) => redis.get(key).await?.is_some(),
-        (PeerClient::Etcd(etcd), Step::Put) => return Ok(etcd.put(key, value).await?),
-        (PeerClient::Redis(redis), Step::Put) => return Ok(redis.put(key, &value).await?),
-        (_, Step::Delete | Step::CompareAndSet) => {
-            let message = "peers support only puts and gets".to_string();
-            return Err(Failure { reason: "NOT_ASKED", message });
-        }
-    };
-    if !found {
-        // Every key was preloaded. A miss costs less than a hit, and would distort the results.
-        let message = "a preloaded key is missing".to_string();
-        return Err(Failure { reason: "KEY_MISSING", message });
-    }
-    Ok(())
 }
