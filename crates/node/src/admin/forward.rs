@@ -8,12 +8,13 @@ use latitude_rpc::pb::v1::MissingNode;
 use latitude_rpc::pb::v1::admin_client::AdminClient;
 use latitude_rpc::{MESSAGE_LEN_MAX, error_from_status};
 use latitude_types::{Error, NodeId, Reason, ReplicaId};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use crate::cluster::Cluster;
+use crate::cluster::replica_choice::ReplicaChoice;
 use crate::replica::Replicas;
 use crate::replica::proposer::not_leader;
 
@@ -44,13 +45,14 @@ pub(crate) fn admin_client(cluster: &Cluster, node: NodeId) -> Result<AdminClien
     channel.map(AdminClient::new).map_err(|error| Error::new(Reason::Unreachable, error.0))
 }
 
-/// The nodes that may lead a range, the most likely first: the leader that the replica here knows, then live voters.
+/// The nodes that may lead a range, the most likely first: the leader that the replica here knows, then the voters.
+/// Unreachable nodes come last.
 pub(crate) fn likely_leaders(replicas: &Replicas, record: &RangeRecord) -> Vec<NodeId> {
     let known = known_leader(replicas, record).map(|leader| leader.node);
-    let voters = record.voters.iter().map(|voter| voter.node);
-    let mut voters: Vec<_> = voters.filter(|node| Some(*node) != known).collect();
-    voters.sort_by_key(|node| !replicas.cluster.is_live(*node));
-    known.into_iter().chain(voters).collect()
+    let voters = record.voters.iter().map(|voter| voter.node).filter(|node| Some(*node) != known);
+    let mut nodes: Vec<_> = known.into_iter().chain(voters).collect();
+    nodes.sort_by_cached_key(|node| !replicas.cluster.is_reachable(*node));
+    nodes
 }
 
 fn known_leader(replicas: &Replicas, record: &RangeRecord) -> Option<ReplicaId> {
@@ -73,15 +75,24 @@ where
     if forwarded || is_electing {
         return Err(refusal);
     }
-    for node in likely_leaders(replicas, record).into_iter().filter(|node| *node != own) {
+    let (cluster, mut choice) = (&*replicas.cluster, ReplicaChoice::new());
+    let mut nodes = likely_leaders(replicas, record);
+    nodes.retain(|node| *node != own);
+    while let Some(node) = choice.first(cluster, nodes.iter().copied()) {
         match call(node).await {
             Err(error) if error.reason == Reason::NotLeader && !error.may_have_applied() => {
                 refusal = error
             }
             result => return result,
         }
+        choice.failed(node, Instant::now());
     }
-    Err(refusal)
+    let Some(skipped) = nodes.iter().find(|node| !cluster.is_reachable(**node)) else {
+        return Err(refusal);
+    };
+    let message =
+        format!("{skipped} is unreachable, and no other node leads range {}: retry", record.id);
+    Err(Error::new(Reason::Unreachable, message))
 }
 
 /// Calls another node. The error is a phrase that says why there is no reply.
