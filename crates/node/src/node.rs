@@ -315,7 +315,7 @@ fn join(
         Arc::clone(&host.engine),
         host.committer.clone(),
         &host.config.limits,
-        host.metrics.local_write_folded(),
+        host.metrics.local_writes.clone(),
     )
     .map_err(|error| {
         format!("the store's local writes cannot be read: {error}. {REPLACE_STORE}")

@@ -59,7 +59,6 @@ use latitude_storage::{Batch, Column, Engine, key};
 use latitude_streams::{Followers, Frontier, Spans, UsedAdmissions, Visible, Watermarks};
 use latitude_types::{Error, KeySpan, KeyspaceId, NodeId, RangeId, Reason, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
-use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
@@ -68,6 +67,7 @@ use self::overlays::Overlays;
 use self::ownership::{Owner, Unclaimed};
 use crate::host::clock::Clock;
 use crate::host::config::Limits;
+use crate::host::metrics::local_writes::LocalWrites;
 use crate::replica::Replicas;
 pub(crate) use checkpoint::persisted_watermarks;
 pub(crate) use dependencies::{behind_reported, demand_of, follow_base, unmet_logs};
@@ -97,8 +97,7 @@ struct Inner {
     node_quota: usize,
     /// See [`Limits::laggards_bytes_max`].
     laggards_bytes_max: usize,
-    /// Seconds from assigning an origin timestamp to applying its fold, both on this node.
-    folded_after: Histogram,
+    metrics: LocalWrites,
     state: Mutex<State>,
     /// Signals a change of D, W, V or an overlay.
     changed: watch::Sender<()>,
@@ -196,7 +195,7 @@ impl Streams {
         engine: Arc<dyn Engine>,
         committer: Committer,
         limits: &Limits,
-        folded_after: Histogram,
+        metrics: LocalWrites,
     ) -> Result<(Self, Folder), String> {
         let mut unclaimed = Unclaimed::default();
         let (mut last_write, mut own_bytes) = (Timestamp::ZERO, 0);
@@ -263,7 +262,7 @@ impl Streams {
             quota: limits.unfolded_bytes_max,
             node_quota: limits.node_unfolded_bytes_max,
             laggards_bytes_max: limits.laggards_bytes_max,
-            folded_after,
+            metrics,
             state: Mutex::new(state),
             changed: watch::Sender::new(()),
             queued: Notify::new(),

@@ -6,6 +6,7 @@ mod elections;
 pub(crate) mod history;
 mod keyspaces;
 mod latencies;
+pub(crate) mod local_writes;
 pub(crate) mod shedding;
 mod traffic;
 
@@ -28,6 +29,7 @@ use self::elections::Elections;
 use self::history::History;
 use self::keyspaces::KeyspaceRequests;
 use self::latencies::Latencies;
+use self::local_writes::LocalWrites;
 use self::shedding::Shedding;
 use self::traffic::Traffic;
 use super::stages::Stage;
@@ -130,7 +132,7 @@ pub(crate) struct Metrics {
     entry_operations: Histogram,
     sequential_waits: Counter,
     expired_keys: Counter,
-    local_write_folded: Histogram,
+    pub(crate) local_writes: LocalWrites,
     audits: Family<AuditLabels, Counter>,
     watch_events: Family<EventLabels, Counter>,
 }
@@ -165,8 +167,7 @@ impl Metrics {
             entry_operations: Histogram::new(exponential_buckets(1.0, 2.0, 11)),
             sequential_waits: Counter::default(),
             expired_keys: Counter::default(),
-            // Up to 15 s, each bucket an eighth wider: a wide-area round trip more or less must show.
-            local_write_folded: Histogram::new(exponential_buckets(0.005, 1.125, 69)),
+            local_writes: LocalWrites::default(),
             audits: Family::default(),
             watch_events: Family::default(),
         }
@@ -271,11 +272,7 @@ impl Metrics {
             "Sequential reads that waited for the replica to catch up",
             self.sequential_waits.clone(),
         );
-        registry.register(
-            "local_write_folded_seconds",
-            "Time from accepting a local write to applying its fold on this node",
-            self.local_write_folded.clone(),
-        );
+        self.local_writes.register(registry);
         registry.register(
             "audits",
             "Range audits run from this node, by verdict",
@@ -309,11 +306,6 @@ impl Metrics {
 
     pub(crate) fn observe_sequential_wait(&self) {
         self.sequential_waits.inc();
-    }
-
-    /// The histogram of seconds from accepting a local write to applying its fold on this node.
-    pub(crate) fn local_write_folded(&self) -> Histogram {
-        self.local_write_folded.clone()
     }
 
     pub(crate) fn observe_audit(&self, verdict: &'static str) {

@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{State, Streams};
+use crate::host::metrics::local_writes::Delay;
 use crate::host::stages::Stage;
 
 /// The maximum number of batches that await a sync. Later batches are written while an earlier one syncs.
@@ -76,12 +77,14 @@ impl Streams {
             (state.take_credit(&draft), self.throttle_delay(&state, draft.range))
         };
         if let Some(granted) = granted {
-            let _waiting = Stage::Queue.begin();
+            let (_waiting, began) = (Stage::Queue.begin(), Instant::now());
             // Boxed, so that the future of a write that does not wait stays small.
             Box::pin(self.wait_for_credit(draft.range, granted, deadline)).await;
+            self.inner.metrics.observe_delay(Delay::Folds, began.elapsed());
         } else if let Some(pause) = pause {
             let _waiting = Stage::Queue.begin();
             tokio::time::sleep(pause).await;
+            self.inner.metrics.observe_delay(Delay::Quota, pause);
         }
         loop {
             match self.attempt(&draft)? {

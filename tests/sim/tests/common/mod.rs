@@ -3,10 +3,20 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use latitude_client::NodeId;
 use latitude_sim::{ClientHost, Cluster};
 
 /// How long a client's program may take, in simulated time.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
+
+/// The value of a series in the metrics of a node.
+pub(crate) fn metric(cluster: &mut Cluster, node: u32, series: &str) -> f64 {
+    let text = run_near(cluster, 1, |host| async move {
+        Ok(host.client.admin().diagnose(NodeId(node)).await?.metrics)
+    });
+    let value = text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
+    value.unwrap_or_else(|| panic!("{series} is not in {text}"))
+}
 
 /// Runs a program in the region of a node.
 pub(crate) fn run_near<T: 'static, F: Future<Output = Result<T>> + 'static>(

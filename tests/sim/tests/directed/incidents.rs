@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use latitude_client::Level;
 use latitude_client::wire::{
     self, ClusterEvent, ListEventsReply, ListEventsRequest, RuntimeSettings,
 };
-use latitude_client::{Level, NodeId};
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
 
 use super::repair::{eventually, started};
-use crate::common::run_near;
+use crate::common::{metric, run_near};
 
 const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 const SLOW_SYNC: Duration = Duration::from_millis(600);
@@ -26,14 +26,6 @@ fn events(cluster: &mut Cluster, kind: &'static str) -> ListEventsReply {
 /// The nodes of the events that contain `text`.
 fn nodes_with(events: &[ClusterEvent], text: &str) -> Vec<u32> {
     events.iter().filter(|event| event.message.contains(text)).map(|event| event.node).collect()
-}
-
-fn metric(cluster: &mut Cluster, node: u32, series: &str) -> f64 {
-    let text = run_near(cluster, 1, |host| async move {
-        Ok(host.client.admin().diagnose(NodeId(node)).await?.metrics)
-    });
-    let value = text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
-    value.unwrap_or_else(|| panic!("{series} is not in {text}"))
 }
 
 fn put(cluster: &mut Cluster, node: u32, level: Level) {

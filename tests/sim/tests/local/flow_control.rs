@@ -8,7 +8,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 
-use crate::common::run_near;
+use crate::common::{metric, run_near};
 use crate::local::helpers::{
     KEYS, cluster_of, command, leader_of, others, put, turn_off_compression,
 };
@@ -57,6 +57,9 @@ fn local_writes_slow_down_to_their_folds_and_never_reach_the_quota() {
     }
     let longest = write(&mut cluster, leader, 28);
     assert!(longest > 2 * PAUSE, "no write waited for a fold: {longest:?}");
+    let waited =
+        metric(&mut cluster, leader, "latitude_local_write_delay_seconds_total{cause=\"folds\"}");
+    assert!(waited > longest.as_secs_f64(), "{waited} s");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use latitude_client::{Level, NodeId, Reason, ReceiptDetail, Scan, wire};
 use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 
-use crate::common::run_near;
+use crate::common::{metric, run_near};
 use crate::local::helpers::{
     KEYS, ONE_WAY, cluster_of, command, get_at, new_id, others, put, reconnect,
 };
@@ -98,6 +98,15 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
     cluster.run_for(Duration::from_secs(5)).unwrap();
     cluster.heal();
     cluster.run_for(Duration::from_secs(5)).unwrap();
+    let [folds, quota] = ["folds", "quota"].map(|cause| {
+        let series = format!("latitude_local_write_delay_seconds_total{{cause=\"{cause}\"}}");
+        Duration::from_secs_f64(metric(&mut cluster, 3, &series))
+    });
+    let total: Duration = took.iter().sum();
+    assert!(
+        folds.is_zero() && (total / 2..total).contains(&quota),
+        "{folds:?} and {quota:?} of {total:?}"
+    );
     let count = took.len();
     run_near(&mut cluster, 3, move |host| async move {
         let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
