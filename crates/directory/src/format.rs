@@ -38,6 +38,9 @@ pub const REGIONS_LEVEL: u32 = 6;
 /// The first feature level at which an `Idempotency-Key` is bound to all writes of its request.
 pub const RETRIES_LEVEL: u32 = 7;
 
+/// The first feature level with snapshots of spans, scans in transactions, and transactions of 1,024 items.
+pub const SCANS_LEVEL: u32 = 7;
+
 /// The highest feature level that this version knows.
 pub const LEVEL: u32 = RETRIES_LEVEL;
 

@@ -10,6 +10,7 @@ use latitude_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
+use crate::span_set::{SpanSet, first_key};
 
 /// Makes every replica compute the checksum of its base at this log position. The base does not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -85,10 +86,10 @@ pub struct Transaction {
     pub writes: Vec<TransactionWrite>,
 }
 
-/// A condition on one key.
+/// A condition on one key, or on a span.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Condition {
-    /// The key.
+    /// The key, or the first key of the span.
     pub key: Key,
     /// Its expected state.
     pub expected: Precondition,
@@ -108,6 +109,13 @@ pub enum Precondition {
     /// The key exists, and its last change has this commit timestamp. Unlike a version, that also detects a late
     /// write to a counter or a set.
     Changed(Timestamp),
+    /// No key of a span has changed, appeared or gone since a scan. Only in a step, from feature level 7 on.
+    Unchanged {
+        /// The keys, present or not.
+        span: KeySpan,
+        /// The time of the last entry that the scan saw.
+        mark: Timestamp,
+    },
 }
 
 /// One write of a transaction.
@@ -134,7 +142,30 @@ impl TransactionWrite {
     }
 }
 
+impl Condition {
+    /// The condition of a scan over a [span of keys](crate::span_of_keys).
+    pub fn unchanged(span: KeySpan, mark: Timestamp) -> Self {
+        Self { key: first_key(&span), expected: Precondition::Unchanged { span, mark } }
+    }
+
+    /// Its span, unless it is on one key.
+    pub fn span(&self) -> Option<&KeySpan> {
+        if let Precondition::Unchanged { span, .. } = &self.expected { Some(span) } else { None }
+    }
+}
+
 impl Transaction {
+    /// The spans of its conditions.
+    pub fn spans(&self) -> SpanSet {
+        self.conditions.iter().filter_map(Condition::span).cloned().collect()
+    }
+
+    /// The keys of its other conditions.
+    pub(crate) fn checked_keys(&self) -> impl Iterator<Item = &Key> {
+        let on_keys = self.conditions.iter().filter(|condition| condition.span().is_none());
+        on_keys.map(|condition| &condition.key)
+    }
+
     /// The keys of the conditions, then those of the writes.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         let conditions = self.conditions.iter().map(|condition| &condition.key);

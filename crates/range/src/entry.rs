@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, DecodeError};
 use crate::command::{Audit, Expire, Split, Sweep, Transaction};
 use crate::extension::{self, Extension};
+use crate::span_set::SpanSet;
 use crate::step::Step;
 
 const VERSION: u8 = 1;
@@ -160,6 +161,15 @@ pub struct Operation {
     pub extensions: Vec<Extension>,
 }
 
+/// The keys at whose locks an operation must wait.
+#[derive(Clone, Debug, Default)]
+pub struct Accesses {
+    /// Single keys, and whether it needs each of them exclusively.
+    pub keys: Vec<(Key, bool)>,
+    /// The spans whose keys it shares with other conditions.
+    pub spans: SpanSet,
+}
+
 impl Segment {
     /// Its approximate size in bytes.
     pub fn size(&self) -> usize {
@@ -204,16 +214,18 @@ impl Operation {
         extension::step(&self.extensions)
     }
 
-    /// The keys at whose locks it must wait, and whether it needs each of them exclusively.
-    pub fn accesses(&self) -> Result<Vec<(Key, bool)>, DecodeError> {
+    /// The keys at whose locks it must wait.
+    pub fn accesses(&self) -> Result<Accesses, DecodeError> {
         if !matches!(self.op, Op::Transact) {
             // Transactions with a condition on a lock's fence must not starve its renewal.
             let is_shared = matches!(self.op, Op::Lock(LockOp::Renew { .. }));
-            return Ok(vec![(self.key.clone(), !is_shared)]);
+            let keys = vec![(self.key.clone(), !is_shared)];
+            return Ok(Accesses { keys, spans: SpanSet::default() });
         }
-        let Transaction { conditions, writes } = self.checked_part()?.unwrap_or_default();
-        let written = writes.into_iter().map(|write| (write.key, true));
-        Ok(written.chain(conditions.into_iter().map(|condition| (condition.key, false))).collect())
+        let part = self.checked_part()?.unwrap_or_default();
+        let written = part.writes.iter().map(|write| (write.key.clone(), true));
+        let keys = written.chain(part.checked_keys().map(|key| (key.clone(), false))).collect();
+        Ok(Accesses { keys, spans: part.spans() })
     }
 
     /// The conditions and writes of its transaction, its Commit or its Prepare.

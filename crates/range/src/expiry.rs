@@ -70,7 +70,7 @@ impl Expire {
             let origins = origins.filter(|origin| !self.replaced.contains(&origin.node));
             due = origins.map(|origin| origin.folded).fold(due, Timestamp::min);
         }
-        let is_free = |key: &[u8]| meta.span.contains(key) && locks.on(key).is_empty();
+        let is_free = |key: &[u8]| meta.span.contains(key) && !locks.is_locked(key);
         for key in self.keys.iter().filter(|key| is_free(key.as_bytes())) {
             if let Some(row) = context.stored(key, staged)?.filter(|row| row.is_due(due)) {
                 context.expire(key, row, staged);

@@ -55,7 +55,7 @@ impl Extension {
 
     /// The step of an [`Op::Transact`](crate::Op::Transact) that belongs to a transaction on any keys.
     pub fn step(step: &Step) -> Self {
-        Self { kind: STEP, body: codec::encode_between(&[], step, 0).into() }
+        Self { kind: STEP, body: step.encode().into() }
     }
 
     /// The fingerprint of a log write, which distinguishes a retry from another write with the same id.
@@ -125,7 +125,7 @@ pub(crate) fn transaction(extensions: &[Extension]) -> Result<Option<Transaction
 /// The step among the extensions.
 pub(crate) fn step(extensions: &[Extension]) -> Result<Option<Step>, DecodeError> {
     let found = extensions.iter().find(|extension| extension.kind == STEP);
-    found.map(|extension| codec::decode_to_end("transaction step", &extension.body)).transpose()
+    found.map(|extension| Step::decode(&extension.body)).transpose()
 }
 
 /// The approximate size of extensions, in bytes.

@@ -18,8 +18,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::codec;
 use crate::{
     Admission, Attempt, Audit, Body, Condition, Delta, Entry, Expire, Extension, IdTable,
-    Operation, Outcome, Position, Precondition, Prepare, Range, RangeMeta, Reader, Segment,
-    SegmentDelta, Since, Staged, Step, Sweep, Transaction, TransactionWrite, ValueRow, Write,
+    Operation, Outcome, Position, Precondition, Prepare, Range, RangeMeta, Reader, Reads, Segment,
+    SegmentDelta, Since, SpanSet, Staged, Step, Sweep, Transaction, TransactionWrite, ValueRow,
+    Write,
 };
 
 const RANGE: RangeId = RangeId(4);
@@ -225,23 +226,27 @@ fn entries_of_a_log() {
 fn steps_of_a_transaction() {
     let keys = || vec![Key::new(b"k").unwrap()];
     let all = keys().into_iter().map(|key| (KEYSPACE, key)).collect();
+    let (mut part, span) = (transaction(), KeySpan::prefix(b"k"));
+    part.conditions.push(Condition::unchanged(span.clone(), commit_ts(10).time));
+    let (spans, reads) =
+        (part.spans(), Reads { spans: vec![(KEYSPACE, span)], is_read_only: false });
     let prepare = Step::Prepare(Box::new(Prepare {
-        part: transaction(),
+        part,
         condition_indexes: vec![1, 2, 3, 4],
         write_indexes: vec![0],
-        attempt: Attempt { coordinator: ORIGIN, incarnation: 1, keys: all },
+        attempt: Attempt { coordinator: ORIGIN, incarnation: 1, keys: all, reads },
         dropped: 1,
     }));
     let outcome = Outcome::Committed(WriteTime::of_log_write(commit_ts(21), 0));
     let steps = [
         prepare.clone(),
         Step::Commit(transaction()),
-        Step::Ask { keys: keys(), dropped: 2 },
-        Step::Finish { keys: keys(), dropped: 1, outcome },
-        Step::Forget { keys: keys() },
+        Step::Ask { keys: keys(), spans: SpanSet::default(), dropped: 2 },
+        Step::Finish { keys: keys(), spans: spans.clone(), dropped: 1, outcome },
+        Step::Forget { keys: keys(), spans },
     ];
     fuzz(steps.iter().map(|step| Extension::step(step).body), |bytes| {
-        let Ok(step) = codec::decode_to_end::<Step>("step", bytes) else { return false };
+        let Ok(step) = Step::decode(bytes) else { return false };
         for order in [[&prepare, &step], [&step, &steps[3]]] {
             let (engine, mut range) = written(ValueType::Register);
             for (ms, step) in [20, 30].into_iter().zip(order) {

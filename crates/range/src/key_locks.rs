@@ -1,4 +1,4 @@
-//! The transaction records of a range in memory, and the locks that they hold on keys.
+//! The transaction records of a range in memory, and the locks that they hold on keys and spans.
 //!
 //! A plain put reads no row, so it finds a lock only here.
 
@@ -35,6 +35,8 @@ pub struct Locks {
     records: BTreeMap<OperationId, Arc<Record>>,
     /// One exclusive lock, or shared ones in the order of their ids. No list is empty.
     by_key: BTreeMap<Key, Vec<KeyLock>>,
+    /// The records that lock spans.
+    with_spans: BTreeMap<OperationId, Arc<Record>>,
     bytes: usize,
 }
 
@@ -50,7 +52,7 @@ impl Locks {
 
     /// Whether no key is locked. There may still be committed records.
     pub fn is_empty(&self) -> bool {
-        self.by_key.is_empty()
+        self.by_key.is_empty() && self.with_spans.is_empty()
     }
 
     /// All records, in the order of their ids.
@@ -63,12 +65,28 @@ impl Locks {
         self.records.get(id)
     }
 
-    /// The locks on a key.
-    pub fn on(&self, key: &[u8]) -> &[KeyLock] {
-        self.by_key.get(key).map_or(&[], Vec::as_slice)
+    /// The locks on a key, and then those on the spans that have it. So an exclusive lock is the first.
+    pub fn on<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = KeyLock> {
+        let around = self.with_spans.values().filter(move |record| record.spans.contains(key));
+        let shared = around.map(|record| KeyLock {
+            id: record.id,
+            voted: record.voted.time,
+            is_exclusive: false,
+        });
+        self.by_key.get(key).into_iter().flatten().copied().chain(shared)
     }
 
-    /// The locked keys, in order.
+    /// Whether there is any lock [on](Self::on) a key.
+    pub fn is_locked(&self, key: &[u8]) -> bool {
+        self.on(key).next().is_some()
+    }
+
+    /// The locked spans, each with its transaction.
+    pub fn spans(&self) -> impl Iterator<Item = (&KeySpan, OperationId)> {
+        self.with_spans.iter().flat_map(|(id, record)| record.spans.iter().map(|span| (span, *id)))
+    }
+
+    /// The keys with locks of their own, in order.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.by_key.keys()
     }
@@ -91,11 +109,10 @@ impl Locks {
     /// The locks that conflict with an exclusive or a shared access to a key.
     pub fn blocking<'a>(
         &'a self,
-        key: &Key,
+        key: &'a Key,
         is_exclusive: bool,
     ) -> impl Iterator<Item = KeyLock> + use<'a> {
-        let locks = self.on(key.as_bytes()).iter().copied();
-        locks.filter(move |lock| is_exclusive || lock.is_exclusive)
+        self.on(key.as_bytes()).filter(move |lock| is_exclusive || lock.is_exclusive)
     }
 
     pub(crate) fn has_room_for(&self, record: &Record) -> bool {
@@ -111,24 +128,42 @@ impl Locks {
 
     /// Adds a record, or replaces the one with its id.
     pub(crate) fn insert(&mut self, record: Record) {
+        let record = Arc::new(record);
+        self.remove(&record.id);
+        self.lock_spans(&record);
+        self.lock_keys(&record);
+        self.bytes += record.size();
+        self.records.insert(record.id, record);
+    }
+
+    /// Keeps the checked spans unchanged until the Finish. Call it first, because a record may write into its own spans.
+    fn lock_spans(&mut self, record: &Arc<Record>) {
+        // Not `assert!`: a panic in apply would stop every replica.
+        debug_assert!(
+            record.spans.iter().all(|span| self.exclusive(span).next().is_none()),
+            "a locked span has no prepared write of another transaction"
+        );
+        if !record.spans.is_empty() {
+            self.with_spans.insert(record.id, Arc::clone(record));
+        }
+    }
+
+    fn lock_keys(&mut self, record: &Record) {
         let (id, voted) = (record.id, record.voted.time);
-        self.remove(&id);
         for (key, is_exclusive) in record.locked_keys() {
-            let locks = self.by_key.entry(key.clone()).or_default();
-            // Not `assert!`: a panic in apply would stop every replica.
             debug_assert!(
-                locks.iter().all(|held| held.id == id || !(held.is_exclusive || is_exclusive)),
+                self.blocking(key, is_exclusive).all(|held| held.id == id),
                 "an exclusive lock must be alone on its key"
             );
+            let locks = self.by_key.entry(key.clone()).or_default();
             let index = locks.partition_point(|lock| lock.id < id);
             locks.insert(index, KeyLock { id, voted, is_exclusive });
         }
-        self.bytes += record.size();
-        self.records.insert(id, Arc::new(record));
     }
 
     pub(crate) fn remove(&mut self, id: &OperationId) {
         let Some(record) = self.records.remove(id) else { return };
+        self.with_spans.remove(id);
         self.bytes -= record.size();
         for (key, _) in record.locked_keys() {
             if let Some(locks) = self.by_key.get_mut(key) {

@@ -21,7 +21,7 @@
 //! | applying an entry (start here) | `range`, `staged`, `read_set`, `merge`, `split`, `result` |
 //! | retried writes | `ids`, `id_rows` |
 //! | local writes | `overlay`, `fold`, `fold_cache` |
-//! | transactions | `transaction`, `step`, `record`, `key_locks`, `salvage` |
+//! | transactions | `transaction`, `step`, `record`, `key_locks`, `span_set`, `span_check`, `salvage` |
 //! | TTLs and the locks of clients | `expiry`, `touch`, `lock` |
 //! | reads and watches | `reader`, `query`, `changes`, `feed`, `position` |
 //! | garbage collection | `garbage`, `sweep`, `sweep_cursor` |
@@ -61,6 +61,8 @@ mod record;
 mod result;
 mod row;
 mod salvage;
+mod span_check;
+mod span_set;
 mod split;
 mod staged;
 mod step;
@@ -77,7 +79,9 @@ pub use command::{
     Audit, Condition, Expire, Precondition, Split, Sweep, Transaction, TransactionWrite,
 };
 pub use delta::Delta;
-pub use entry::{Admission, Body, Entry, EntryKind, Operation, Segment, SegmentDelta, Write};
+pub use entry::{
+    Accesses, Admission, Body, Entry, EntryKind, Operation, Segment, SegmentDelta, Write,
+};
 pub use expiry::EXPIRE_KEYS_MAX;
 pub use extension::Extension;
 pub use feed::ChangePage;
@@ -102,8 +106,10 @@ pub use record::Record;
 pub use result::{ApplyError, Refusal, WriteResult};
 pub use row::{FINISHED, FOLDED, ValueRow};
 pub use salvage::settle_outside_log;
+pub use span_check::{SPAN_BYTES_MAX, SPAN_ROWS_MAX};
+pub use span_set::{SpanSet, first_key, pieces, span_of_keys};
 pub use staged::{Prefetched, Staged};
-pub use step::{Abort, Attempt, Outcome, Prepare, Step, Vote};
+pub use step::{Abort, Attempt, Outcome, Prepare, Reads, Step, Vote};
 pub use sweep::{Remaining, SweepPlan};
 pub use sweep_cursor::{SweepCursor, SweepStep};
 pub use thin::ThinEntry;

@@ -244,6 +244,17 @@ impl Overlay {
         firsts.map(|(_, delta)| delta.origin_ts).min()
     }
 
+    /// The origin timestamp of an origin's first delta in a span.
+    pub fn first_in_span(&mut self, origin: NodeId, span: &KeySpan) -> Option<Timestamp> {
+        self.first_of(origin)?;
+        self.index();
+        let end = span.end().map_or(Bound::Unbounded, Bound::Excluded);
+        self.by_key.0.range::<[u8], _>((Bound::Included(span.start()), end)).next()?;
+        // Behind a lock, the span may have many keys with deltas. The wanted delta is then at the front.
+        let mut deltas = self.by_origin.get(&origin)?.deltas.iter();
+        Some(deltas.find(|delta| span.contains(delta.key.as_bytes()))?.origin_ts)
+    }
+
     /// The visible deltas of these keys: those of each origin up to the origin timestamp that `limit`
     /// returns.
     pub fn visible(&self, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> VisibleDeltas {

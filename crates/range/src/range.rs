@@ -347,7 +347,7 @@ impl Range {
             if is_folded || delta.origin_ts > to {
                 continue;
             }
-            if !self.locks.on(delta.key.as_bytes()).is_empty() {
+            if self.locks.is_locked(delta.key.as_bytes()) {
                 to = folded.max(Timestamp(delta.origin_ts.0.saturating_sub(1)));
                 break;
             }

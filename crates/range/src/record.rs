@@ -1,7 +1,7 @@
 //! The record of a transaction for which a range has voted yes. It is a row of the base.
 
 use latitude_crdt::WritePosition;
-use latitude_types::{CommitTimestamp, Dependencies, Key, OperationId, WriteTime, Writer};
+use latitude_types::{CommitTimestamp, Dependencies, Key, KeySpan, OperationId, WriteTime, Writer};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
@@ -10,10 +10,13 @@ use crate::merge::MergeContext;
 use crate::meta::RangeMeta;
 use crate::result::ApplyError;
 use crate::row::FINISHED;
+use crate::span_set::SpanSet;
 use crate::staged::Staged;
-use crate::step::{Attempt, Outcome, Vote};
+use crate::step::{Attempt, Outcome, Reads, Vote};
 
 const VERSION: u8 = 1;
+/// The fields of version 1, and then the [`Reads`] and the locked spans.
+const VERSION_WITH_READS: u8 = 2;
 /// The size of a key or an id in addition to its bytes. Votes depend on it, so it is part of the format.
 const ITEM_LEN: usize = 64;
 
@@ -37,6 +40,9 @@ pub struct Record {
     pub writes: Vec<TransactionWrite>,
     /// The keys in this range that have only conditions. They have shared locks.
     pub shared: Vec<Key>,
+    /// The pieces of its spans in this range. Each of their keys, present or not, has a shared lock.
+    #[serde(skip)]
+    pub spans: SpanSet,
     /// The dependencies of the session and of the rows that were read; after a commit, in all ranges. Not compared
     /// between replicas.
     pub deps: Dependencies,
@@ -45,12 +51,20 @@ pub struct Record {
 impl Record {
     /// Encodes a row of the base.
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode(VERSION, self)
+        match self.attempt.reads == Reads::default() {
+            true => codec::encode(VERSION, self),
+            false => codec::encode(VERSION_WITH_READS, &(self, &self.attempt.reads, &self.spans)),
+        }
     }
 
     /// Decodes a row of the base.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        codec::decode("transaction record", VERSION, bytes)
+        let what = "transaction record";
+        if bytes.starts_with(&[VERSION]) {
+            return codec::decode(what, VERSION, bytes);
+        }
+        let (record, reads, spans): (Self, _, _) = codec::decode(what, VERSION_WITH_READS, bytes)?;
+        Ok(Self { attempt: Attempt { reads, ..record.attempt }, spans, ..record })
     }
 
     /// The range's vote.
@@ -61,10 +75,11 @@ impl Record {
         }
     }
 
-    /// The part of the record that belongs to a range. `None` if the range has no key of the transaction.
+    /// The part of the record that belongs to a range. `None` if the range has no key or span of the transaction.
     pub fn within(&self, meta: &RangeMeta) -> Option<Self> {
-        self.attempt.keys.iter().any(|(keyspace, key)| meta.holds(*keyspace, key)).then(|| {
-            let mut part = self.clone();
+        let has_key = self.attempt.keys_in(meta).next().is_some();
+        (has_key || !self.attempt.spans_in(meta).is_empty()).then(|| {
+            let mut part = Self { spans: self.spans.within(&meta.span), ..self.clone() };
             part.writes.retain(|write| meta.span.contains(write.key.as_bytes()));
             part.shared.retain(|key| meta.span.contains(key.as_bytes()));
             part
@@ -104,6 +119,9 @@ impl Record {
         let data = |write: &TransactionWrite| {
             write.op.traits().data_len + write.removed_ids.len() * ITEM_LEN
         };
-        keys.map(|key| ITEM_LEN + key.as_bytes().len()).chain(self.writes.iter().map(data)).sum()
+        let spans = self.attempt.reads.spans.iter().map(|(_, span)| span).chain(self.spans.iter());
+        let bounds = |span: &KeySpan| span.start().len() + span.end().map_or(0, <[u8]>::len);
+        let items = keys.map(|key| key.as_bytes().len()).chain(spans.map(bounds));
+        items.map(|length| ITEM_LEN + length).chain(self.writes.iter().map(data)).sum()
     }
 }

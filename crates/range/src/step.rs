@@ -12,12 +12,19 @@
 //!
 //! Source: Aguilera, Merchant, Shah, Veitch, Karamanolis: *Sinfonia* (SOSP 2007).
 
-use latitude_types::{CommitTimestamp, Key, KeyspaceId, NodeId, WriteTime};
+use latitude_types::{CommitTimestamp, Key, KeySpan, KeyspaceId, NodeId, WriteTime};
 use serde::{Deserialize, Serialize};
 
+use crate::codec::{self, DecodeError};
 use crate::command::Transaction;
+use crate::meta::RangeMeta;
+use crate::span_set::{SpanSet, first_key};
 
-/// One step in one range. The range must have all of its [keys](Self::keys).
+const WHAT: &str = "transaction step";
+
+/// One step in one range. The range must have all of its keys and spans.
+///
+/// Serde has the layout of feature level 6. The skipped fields are in the [suffix](Self::suffix).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Step {
     /// Checks and applies a whole transaction, without locks.
@@ -26,15 +33,21 @@ pub enum Step {
     Prepare(Box<Prepare>),
     /// Returns the vote. If there is none, it stores a no.
     Ask {
-        /// The transaction's keys in the range.
+        /// The transaction's keys in the range, and the first key of each span.
         keys: Vec<Key>,
+        /// Its spans in the range.
+        #[serde(skip)]
+        spans: SpanSet,
         /// See [`Prepare::dropped`].
         dropped: u64,
     },
     /// Applies or discards the prepared writes, and unlocks the keys. Its operation has the dependencies of all votes.
     Finish {
-        /// The transaction's keys in the range.
+        /// The transaction's keys in the range, and the first key of each span.
         keys: Vec<Key>,
+        /// Its spans in the range.
+        #[serde(skip)]
+        spans: SpanSet,
         /// See [`Prepare::dropped`].
         dropped: u64,
         /// The outcome that follows from the votes.
@@ -42,8 +55,11 @@ pub enum Step {
     },
     /// Deletes a committed record. All ranges must have finished.
     Forget {
-        /// The transaction's keys in the range.
+        /// The transaction's keys in the range, and the first key of each span.
         keys: Vec<Key>,
+        /// Its spans in the range.
+        #[serde(skip)]
+        spans: SpanSet,
     },
 }
 
@@ -72,6 +88,18 @@ pub struct Attempt {
     pub incarnation: u32,
     /// The keys in all ranges.
     pub keys: Vec<(KeyspaceId, Key)>,
+    /// Unless it is the default, it follows the step or the record, which needs feature level 7.
+    #[serde(skip)]
+    pub reads: Reads,
+}
+
+/// The reads of a transaction, apart from its keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Reads {
+    /// The spans of its conditions in all ranges. Each of their keys needs a vote.
+    pub spans: Vec<(KeyspaceId, KeySpan)>,
+    /// It has no writes, so any node may abort it in any range. It succeeds only if it commits in all.
+    pub is_read_only: bool,
 }
 
 /// The state of a transaction in one range.
@@ -117,6 +145,10 @@ pub enum Abort {
     IdRetired,
     /// It has committed in another range, but a recovery has lost this range's vote.
     Lost,
+    /// Its spans have more than [`SPAN_ROWS_MAX`](crate::SPAN_ROWS_MAX) rows in the range.
+    TooManyRows,
+    /// They have at least this many bytes, which is above [`SPAN_BYTES_MAX`](crate::SPAN_BYTES_MAX).
+    TooManyBytes(u64),
 }
 
 impl Step {
@@ -125,10 +157,65 @@ impl Step {
         match self {
             Self::Commit(transaction) => transaction.keys().collect(),
             Self::Prepare(prepare) => prepare.part.keys().collect(),
-            Self::Ask { keys, .. } | Self::Finish { keys, .. } | Self::Forget { keys } => {
+            Self::Ask { keys, .. } | Self::Finish { keys, .. } | Self::Forget { keys, .. } => {
                 keys.iter().collect()
             }
         }
+    }
+
+    /// Whether all its keys and spans are in `bounds`.
+    pub fn is_within(&self, bounds: &KeySpan) -> bool {
+        let spans = match self {
+            Self::Commit(transaction) => &transaction.spans(),
+            Self::Prepare(prepare) => &prepare.part.spans(),
+            Self::Ask { spans, .. } | Self::Finish { spans, .. } | Self::Forget { spans, .. } => {
+                spans
+            }
+        };
+        spans.within(bounds) == *spans
+            && self.keys().iter().all(|key| bounds.contains(key.as_bytes()))
+    }
+
+    /// Encodes the fields that serde skips. Empty if they have their defaults.
+    pub fn suffix(&self) -> Vec<u8> {
+        match self {
+            Self::Prepare(prepare) if prepare.attempt.reads != Reads::default() => {
+                codec::encode_between(&[], &prepare.attempt.reads, 0)
+            }
+            Self::Ask { spans, .. } | Self::Finish { spans, .. } | Self::Forget { spans, .. }
+                if !spans.is_empty() =>
+            {
+                codec::encode_between(&[], spans, 0)
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Restores the fields of a [suffix](Self::suffix).
+    pub fn read_suffix(&mut self, suffix: &[u8]) -> Result<(), DecodeError> {
+        match self {
+            _ if suffix.is_empty() => {}
+            Self::Commit(_) => return codec::decode_to_end(WHAT, suffix),
+            Self::Prepare(prepare) => prepare.attempt.reads = codec::decode_to_end(WHAT, suffix)?,
+            Self::Ask { spans, .. } | Self::Finish { spans, .. } | Self::Forget { spans, .. } => {
+                *spans = codec::decode_to_end(WHAT, suffix)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let suffix = self.suffix();
+        let mut bytes = codec::encode_between(&[], self, suffix.len());
+        bytes.extend(suffix);
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (mut step, suffix) = postcard::take_from_bytes::<Self>(bytes)
+            .map_err(|error| DecodeError::Damaged { what: WHAT, message: error.to_string() })?;
+        step.read_suffix(suffix)?;
+        Ok(step)
     }
 
     /// The conditions and writes that it checks.
@@ -146,6 +233,25 @@ impl Step {
             Self::Ask { dropped, .. } | Self::Finish { dropped, .. } => Some(*dropped),
             Self::Commit(_) | Self::Forget { .. } => None,
         }
+    }
+}
+
+impl Attempt {
+    /// Its keys, and then the first key of each span.
+    pub fn first_keys(&self) -> impl Iterator<Item = (KeyspaceId, Key)> {
+        let starts = self.reads.spans.iter().map(|(keyspace, span)| (*keyspace, first_key(span)));
+        self.keys.iter().cloned().chain(starts)
+    }
+
+    /// Its keys in a range.
+    pub(crate) fn keys_in<'a>(&'a self, meta: &'a RangeMeta) -> impl Iterator<Item = &'a Key> {
+        self.keys.iter().filter(|(keyspace, key)| meta.holds(*keyspace, key)).map(|(_, key)| key)
+    }
+
+    /// The pieces of its spans in a range.
+    pub(crate) fn spans_in(&self, meta: &RangeMeta) -> SpanSet {
+        let spans = self.reads.spans.iter().filter(|(keyspace, _)| *keyspace == meta.keyspace);
+        spans.filter_map(|(_, span)| span.intersection(&meta.span)).collect()
     }
 }
 

@@ -8,6 +8,7 @@ use crate::entry::Operation;
 use crate::merge::{Logged, MergeContext};
 use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::ValueRow;
+use crate::span_check::SpanCheck;
 use crate::staged::Staged;
 use crate::step::Abort;
 
@@ -51,6 +52,8 @@ impl Precondition {
             Self::Value(value) => row.value() == Some(value),
             Self::Version(version) => row.version == *version,
             Self::Changed(time) => row.changed() == *time,
+            // One row cannot prove it.
+            Self::Unchanged { .. } => false,
         }
     }
 }
@@ -67,7 +70,9 @@ impl Transaction {
         if !self.keys().all(|key| span.contains(key.as_bytes())) {
             return Ok(Err(Refusal::Moved));
         }
-        if !self.writes.iter().all(|write| TransactionWrite::allows(&write.op)) {
+        if !self.writes.iter().all(|write| TransactionWrite::allows(&write.op))
+            || !self.spans().is_empty()
+        {
             return Ok(Err(Refusal::InvalidOp));
         }
         let Checked { abort, mut deps, .. } = self.check(context, staged)?;
@@ -126,7 +131,17 @@ impl Transaction {
         if !self.writes.iter().all(is_valid) {
             return Ok(checked.aborted(Abort::InvalidOp));
         }
+        let mut spans = SpanCheck::new(context);
         for (index, Condition { key, expected }) in (0..).zip(&self.conditions) {
+            if let Precondition::Unchanged { span, mark } = expected {
+                // The scan has also read the absent keys.
+                checked.depend_on(None, value_type);
+                let on_row = |row: &ValueRow| checked.depend_on(Some(row), value_type);
+                match spans.run(index, span, *mark, staged, on_row)? {
+                    Some(abort) => return Ok(checked.aborted(abort)),
+                    None => continue,
+                }
+            }
             let row = context.current(key, staged)?;
             checked.depend_on(row.as_ref(), value_type);
             if !expected.holds(row.as_ref()) {

@@ -7,10 +7,13 @@ use prost::bytes::Bytes;
 
 use crate::bounded::bounded_message;
 use crate::names::{Edit, NAMES_MAX};
+use crate::operation::written_key;
 use crate::pb::v1::{Condition, Reduction, Scan, TransactWrite, transact_write};
 
-/// The maximum number of keys in a [`GetMany`], and of conditions and writes together in a [`Transact`].
+/// The maximum number of keys in a [`GetMany`].
 pub const KEYS_MAX: usize = 128;
+/// The maximum number of conditions and writes together in a transaction.
+pub const ITEMS_MAX: usize = 1024;
 
 /// Defines a message whose only field, number 1, is a list of bytes.
 macro_rules! list_of_bytes {
@@ -48,7 +51,7 @@ bounded_message!(Query as query {
     3: optional message reduce,
 });
 
-/// The message `Transact`. Decoding stops after [`KEYS_MAX`] + 1 conditions and writes, and the receiver then
+/// The message `Transact`. Decoding stops after at most [`ITEMS_MAX`] + 1 conditions and writes, and the receiver then
 /// rejects the command.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Transact {
@@ -73,13 +76,34 @@ impl Transact {
     }
 
     fn has_room(&self) -> bool {
-        self.conditions.len() + self.writes.len() <= KEYS_MAX
+        let count = self.conditions.len() + self.writes.len();
+        let ends_well = self.conditions.last().is_none_or(|condition| condition.expected.is_some())
+            && self.writes.last().is_none_or(has_key);
+        has_room_for_item(count, ends_well)
     }
+
+    fn has_room_for_changes(&self) -> bool {
+        !self.writes.last().is_some_and(is_edit) || self.edit_changes() <= NAMES_MAX
+    }
+}
+
+/// Whether to decode another item of a transaction. Empty items take the most memory for their bytes, and the receiver
+/// rejects a transaction with one. So a long list ends after such an item.
+pub(crate) fn has_room_for_item(count: usize, ends_well: bool) -> bool {
+    count <= if ends_well { ITEMS_MAX } else { KEYS_MAX }
+}
+
+pub(crate) fn has_key(write: &TransactWrite) -> bool {
+    write.operation.as_ref().is_some_and(|operation| !written_key(operation).is_empty())
+}
+
+pub(crate) fn is_edit(write: &TransactWrite) -> bool {
+    matches!(write.operation, Some(transact_write::Operation::Edit(_)))
 }
 
 bounded_message!(Transact as transact {
     1: repeated message conditions if transact.has_room(),
-    2: repeated message writes if transact.has_room() && transact.edit_changes() <= NAMES_MAX,
+    2: repeated message writes if transact.has_room() && transact.has_room_for_changes(),
 });
 
 #[cfg(test)]

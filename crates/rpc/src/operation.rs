@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::KEYS_MAX;
+use crate::ITEMS_MAX;
 use crate::pb::v1::command::Operation;
 use crate::pb::v1::compare_and_set::Expected;
 use crate::pb::v1::transact_write;
@@ -123,7 +123,7 @@ impl Operation {
         })
     }
 
-    /// The number of keys that the operation names, from 1 to [`KEYS_MAX`]. A scan counts as one.
+    /// The number of keys that the operation names, from 1 to [`ITEMS_MAX`]. A scan or a span counts as one.
     pub fn key_count(&self) -> usize {
         let count = match self {
             Self::GetMany(op) => op.keys.len(),
@@ -135,7 +135,7 @@ impl Operation {
             Self::Commit(op) => op.keys().collect::<BTreeSet<_>>().len(),
             _ => 1,
         };
-        count.clamp(1, KEYS_MAX)
+        count.clamp(1, ITEMS_MAX)
     }
 }
 

@@ -12,13 +12,14 @@ use latitude_types::{CommitTimestamp, Dependencies, Key, OperationId, OperationK
 
 use super::{Range, Reply};
 use crate::command::Transaction;
-use crate::entry::Operation;
+use crate::entry::{Accesses, Operation};
 use crate::fold::has_folded;
 use crate::key_locks::Locks;
 use crate::merge::MergeContext;
 use crate::meta::LOCKS_LEVEL;
 use crate::record::Record;
 use crate::result::{ApplyError, Refusal, WriteResult};
+use crate::span_set::SpanSet;
 use crate::staged::Staged;
 use crate::step::{Abort, Outcome, Prepare, Step, Vote};
 use crate::transaction::Checked;
@@ -87,8 +88,13 @@ impl Range {
         if self.locks.is_empty() {
             return Ok(None);
         }
-        for (key, is_exclusive) in operation.accesses()? {
-            let Some(lock) = self.locks.on(key.as_bytes()).first() else { continue };
+        let Accesses { keys, spans } = operation.accesses()?;
+        // A prepared write in a span has no row that the check could find.
+        if let Some((_, lock)) = spans.iter().find_map(|span| self.locks.exclusive(span).next()) {
+            return Ok(Some(lock.id));
+        }
+        for (key, is_exclusive) in keys {
+            let Some(lock) = self.locks.on(key.as_bytes()).next() else { continue };
             if is_exclusive || lock.is_exclusive {
                 return Ok(Some(lock.id));
             }
@@ -112,15 +118,15 @@ impl Range {
         }
     }
 
-    /// A range votes once, so a Prepare must also have all keys of the transaction that are in the range.
+    /// A range votes once, so a Prepare must also have all keys and spans of the transaction that are in the range.
     fn has_keys_of(&self, step: &Step) -> bool {
-        let named: BTreeSet<&Key> = step.keys().into_iter().collect();
-        let Step::Prepare(prepare) = step else {
-            return named.iter().all(|key| self.meta.span.contains(key.as_bytes()));
-        };
-        let here =
-            prepare.attempt.keys.iter().filter(|(keyspace, key)| self.meta.holds(*keyspace, key));
-        !named.is_empty() && named == here.map(|(_, key)| key).collect::<BTreeSet<_>>()
+        let Step::Prepare(prepare) = step else { return step.is_within(&self.meta.span) };
+        let Prepare { part, attempt, .. } = &**prepare;
+        let written = part.writes.iter().map(|write| &write.key);
+        let named: BTreeSet<&Key> = part.checked_keys().chain(written).collect();
+        part.keys().next().is_some()
+            && named == attempt.keys_in(&self.meta).collect()
+            && part.spans() == attempt.spans_in(&self.meta)
     }
 
     /// Checks the conditions and writes of a Commit or a Prepare, unless it must be proposed again.
@@ -189,10 +195,9 @@ impl Range {
             // Readers of the writes in other ranges need this entry too.
             deps.add_log(self.meta.id, self.meta.epoch, last_change);
         }
-        let Prepare { part: Transaction { conditions, writes }, attempt, dropped, .. } = prepare;
-        let mut shared: BTreeSet<Key> =
-            conditions.into_iter().map(|condition| condition.key).collect();
-        for write in &writes {
+        let Prepare { part, attempt, dropped, .. } = prepare;
+        let mut shared: BTreeSet<Key> = part.checked_keys().cloned().collect();
+        for write in &part.writes {
             shared.remove(&write.key);
         }
         let record = Record {
@@ -202,7 +207,8 @@ impl Range {
             voted: context.at.commit_ts,
             committed: None,
             dropped,
-            writes,
+            spans: part.spans(),
+            writes: part.writes,
             shared: shared.into_iter().collect(),
             deps: deps.clone(),
         };
@@ -257,10 +263,8 @@ impl Range {
                 let (committed, deps) = (Some(version), operation.deps.clone());
                 let record = Record { committed, deps: deps.clone(), ..record.clone() };
                 record.write(&self.meta, self.meta.last_commit_ts, version, staged)?;
-                self.put_record(
-                    Record { writes: Vec::new(), shared: Vec::new(), ..record },
-                    staged,
-                );
+                let (writes, shared, spans) = (Vec::new(), Vec::new(), SpanSet::default());
+                self.put_record(Record { writes, shared, spans, ..record }, staged);
                 return Ok(self.decide(operation, outcome, deps));
             }
         };

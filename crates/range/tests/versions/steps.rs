@@ -2,6 +2,7 @@
 
 mod layout;
 mod locks;
+mod spans;
 mod store;
 
 use latitude_range::{

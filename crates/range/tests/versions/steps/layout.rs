@@ -62,8 +62,13 @@ fn the_layouts_of_outcomes_never_change() {
         IdExpired,
         IdRetired,
         Lost,
+        TooManyRows,
+        TooManyBytes(7),
     ];
-    assert_layout(&postcard::to_stdvec(&others).unwrap(), "0107 0207 03 04 05 06 07 08 09 0a");
+    assert_layout(
+        &postcard::to_stdvec(&others).unwrap(),
+        "0107 0207 03 04 05 06 07 08 09 0a 0b 0c07",
+    );
 }
 
 #[test]
@@ -91,6 +96,30 @@ fn the_layouts_of_a_record_and_of_a_finished_row_never_change() {
         "01 8080801401 feffffff0f 80808012010100 00 00 0000000000",
     );
     assert_eq!(store.range("a").meta().feature_level, 3);
+}
+
+#[test]
+fn the_layouts_with_spans_never_change() {
+    let txn = Txn { fingerprint: 6, ..Txn::new(5) }.scanned("ac", 3);
+    let (span, attempt) = ("0161 010163", "03 01 00");
+    let (part, reads) = (format!("01 0161 04 {span} 80808006 00"), format!("01 10 {span} 00"));
+    for (step, layout) in [
+        (txn.commit(), format!("00 {part}")),
+        (txn.prepare("a"), format!("01 {part} 0100 00 {attempt} 00 {reads}")),
+        (txn.ask("a"), format!("02 010161 00 01{span}")),
+        (txn.finish("a", committed()), format!("03 010161 00 00 80808012010100 01{span}")),
+        (txn.forget("a"), format!("04 010161 01{span}")),
+    ] {
+        assert_layout(&step.extensions[0].body, &layout);
+    }
+    let mut store = Store { now: 6, ..Store::new(ValueType::Register) };
+    store.send(txn.prepare("a")).unwrap();
+    assert_layout(
+        &store.range("a").locks().records().next().unwrap().encode(),
+        &format!(
+            "02 8080800a{CLIENT}0500 0106 {attempt} 8080800e01 00 00 00 00 0000000000 {reads} 01{span}"
+        ),
+    );
 }
 
 #[test]

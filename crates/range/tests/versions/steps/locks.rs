@@ -10,11 +10,11 @@ use super::store::{Store, Txn};
 use super::{PARTS, add, bank, no, sum};
 use crate::versions::{ORIGIN, RANGE, delta, key, operation, put, time};
 
-fn is_locked<T>(result: Result<T, Refusal>) -> bool {
+pub(super) fn is_locked<T>(result: Result<T, Refusal>) -> bool {
     matches!(result, Err(Refusal::Locked(_)))
 }
 
-fn expire(store: &mut Store, name: &str) {
+pub(super) fn expire(store: &mut Store, name: &str) {
     store.apply(&key(name), Body::Expire(Expire { keys: vec![key(name)], replaced: Vec::new() }));
 }
 

@@ -2,14 +2,14 @@
 
 use latitude_range::{
     Attempt, Auditor, Body, Condition, Entry, Extension, Op, Operation, Outcome, Precondition,
-    Prepare, Range, RangeMeta, Reader, Refusal, Reply, Split, Staged, Step, Transaction,
-    TransactionWrite, ValueRow, ValueType, Vote, Write, WriteResult, image_spans,
+    Prepare, Range, RangeMeta, Reader, Reads, Refusal, Reply, SpanSet, Split, Staged, Step,
+    Transaction, TransactionWrite, ValueRow, ValueType, Vote, Write, WriteResult, image_spans,
 };
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, View};
 use latitude_types::{Key, KeySpan, NodeId, RangeId};
 
-use crate::versions::{KEYSPACE, ORIGIN, RANGE, entry, key, operation};
+use crate::versions::{KEYSPACE, ORIGIN, RANGE, entry, key, operation, time};
 
 /// The ranges of a keyspace.
 pub(super) struct Store {
@@ -141,6 +141,19 @@ impl Txn {
         self
     }
 
+    /// Adds the condition of a scan from the first letter of `bounds` to before the second. The first names it in a step.
+    pub(super) fn scanned(mut self, bounds: &str, mark_ms: u64) -> Self {
+        let (start, end) = bounds.as_bytes().split_at(1);
+        let span = KeySpan::new(start, Some(end)).unwrap();
+        self.whole.conditions.push(Condition::unchanged(span, time(mark_ms)));
+        self
+    }
+
+    fn spans(&self, names: &str) -> SpanSet {
+        let spans = self.whole.conditions.iter().filter_map(Condition::span);
+        spans.filter(|span| names.as_bytes().contains(&span.start()[0])).cloned().collect()
+    }
+
     pub(super) fn write(mut self, name: &str, op: Op) -> Self {
         self.whole.writes.push(TransactionWrite {
             key: key(name),
@@ -172,8 +185,12 @@ impl Txn {
             .unzip();
         let (write_indexes, writes) =
             (0u32..).zip(writes).filter(|(_, write)| named.contains(&write.key)).unzip();
-        let keys = self.whole.keys().map(|key| (KEYSPACE, key.clone())).collect();
-        let attempt = Attempt { coordinator: NodeId(3), incarnation: 1, keys };
+        let mut single = self.whole.clone();
+        single.conditions.retain(|condition| condition.span().is_none());
+        let keys = single.keys().map(|key| (KEYSPACE, key.clone())).collect();
+        let spans = self.whole.spans().iter().map(|span| (KEYSPACE, span.clone())).collect();
+        let reads = Reads { spans, is_read_only: false };
+        let attempt = Attempt { coordinator: NodeId(3), incarnation: 1, keys, reads };
         let (part, dropped) = (Transaction { conditions, writes }, self.dropped);
         self.step(&Step::Prepare(Box::new(Prepare {
             part,
@@ -185,14 +202,19 @@ impl Txn {
     }
 
     pub(super) fn ask(&self, names: &str) -> Operation {
-        self.step(&Step::Ask { keys: keys(names), dropped: self.dropped })
+        self.step(&Step::Ask { keys: keys(names), spans: self.spans(names), dropped: self.dropped })
     }
 
     pub(super) fn finish(&self, names: &str, outcome: Outcome) -> Operation {
-        self.step(&Step::Finish { keys: keys(names), dropped: self.dropped, outcome })
+        self.step(&Step::Finish {
+            keys: keys(names),
+            spans: self.spans(names),
+            dropped: self.dropped,
+            outcome,
+        })
     }
 
     pub(super) fn forget(&self, names: &str) -> Operation {
-        self.step(&Step::Forget { keys: keys(names) })
+        self.step(&Step::Forget { keys: keys(names), spans: self.spans(names) })
     }
 }
