@@ -8,14 +8,14 @@ use bytes::Bytes;
 use latitude_directory::Directory;
 use latitude_range::{Locks, Record};
 use latitude_rpc::pb::v1::{self, OpenTransaction};
-use latitude_types::Timestamp;
+use latitude_types::{KeySpan, Timestamp};
 
 use crate::admin::forward::{broadcast, forwarded};
 use crate::auth::access::{Principal, may_see};
 use crate::kv::Kv;
 use crate::replica::handle::Replica;
 
-/// With 64 KiB of keys in each, this many transactions fit into a reply.
+/// With 256 KiB of keys in each, this many transactions fit into a reply.
 const LISTED_MAX: usize = 50;
 
 /// The oldest transactions on this node and, unless another node has sent the call, on all reachable ones.
@@ -64,11 +64,18 @@ fn describe(
     record: &Record,
 ) -> OpenTransaction {
     let (mut keys, mut stopped_folds) = (Vec::new(), Vec::new());
-    for (keyspace, key) in &record.attempt.keys {
+    let attempt = &record.attempt;
+    let singles =
+        attempt.keys.iter().map(|(keyspace, key)| (keyspace, KeySpan::of_key(key), false));
+    let scanned = attempt.reads.spans.iter().map(|(keyspace, span)| (keyspace, span.clone(), true));
+    for (keyspace, span, starts_span) in singles.chain(scanned) {
         let locked = *keyspace == handle.record.keyspace
-            && locks.on(key.as_bytes()).iter().any(|lock| lock.id == record.id);
+            && match starts_span {
+                true => !record.spans.within(&span).is_empty(),
+                false => locks.on(span.start()).any(|lock| lock.id == record.id),
+            };
         if locked {
-            let origins = kv.streams.last_unfolded(handle, key, |_| Timestamp::MAX);
+            let origins = kv.streams.last_unfolded(handle, &span, |_| Timestamp::MAX);
             let range_id = handle.id().0;
             stopped_folds.extend(
                 origins.keys().map(|origin| v1::StoppedFold { range_id, origin: origin.0 }),
@@ -77,9 +84,10 @@ fn describe(
         let named = directory.keyspaces().find(|named| named.id == *keyspace);
         keys.push(v1::TransactionKey {
             keyspace: named.map(|named| named.name.clone()).unwrap_or_default(),
-            key: Some(Bytes::copy_from_slice(key.as_bytes())),
-            range_id: directory.range_of(*keyspace, key).map_or(0, |range| range.id.0),
+            key: Some(Bytes::copy_from_slice(span.start())),
+            range_id: directory.range_at(*keyspace, span.start()).map_or(0, |range| range.id.0),
             locked,
+            starts_span,
         });
     }
     let awaited = kv.transactions.awaited_ranges(&record.id).into_iter();

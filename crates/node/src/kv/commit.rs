@@ -15,6 +15,7 @@ mod decision;
 mod delivery;
 pub(crate) mod message;
 pub(super) mod monitor;
+mod part;
 mod participant;
 mod relay;
 pub(crate) mod request;

@@ -2,7 +2,7 @@
 //!
 //! This concerns only a cluster whose upgrade is not finished: `init` and `admin upgrade finish` enable them all.
 
-use latitude_directory::{EXPIRY_LEVEL, REGIONS_LEVEL, key};
+use latitude_directory::{EXPIRY_LEVEL, REGIONS_LEVEL, SCANS_LEVEL, key};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Outcome, Reason};
 use tokio::time::{Instant, timeout_at};
@@ -59,15 +59,49 @@ pub(crate) async fn enable(kv: &Kv, deadline: Instant) -> Result<(), Error> {
     })
 }
 
-/// Rejects an operation of [`REGIONS_LEVEL`] until that is enabled. An older node could neither apply it nor serve it.
+/// Rejects an operation until its feature level is enabled. An older node could neither apply it nor serve it.
 pub(crate) fn check_operation(cluster: &Cluster, command: &v1::Command) -> Result<(), Error> {
-    match command.operation.as_ref().and_then(v1::command::Operation::feature_of_level_6) {
-        Some(feature) if cluster.catalog.current().enabled_level() < REGIONS_LEVEL => {
+    match command.operation.as_ref().and_then(needed_level) {
+        Some((feature, level)) if cluster.catalog.current().enabled_level() < level => {
             let message = format!(
-                "{feature} need feature level {REGIONS_LEVEL}: upgrade all nodes, and run `latitude admin upgrade finish`"
+                "{feature} need feature level {level}: upgrade all nodes, and run `latitude admin upgrade finish`"
             );
             Err(Error::new(Reason::NotEnabled, message))
         }
         _ => Ok(()),
+    }
+}
+
+/// The newest feature that an operation uses, with its level.
+fn needed_level(operation: &v1::command::Operation) -> Option<(&'static str, u32)> {
+    let scan = match operation {
+        v1::command::Operation::Scan(scan) => Some(scan),
+        v1::command::Operation::Query(query) => query.scan.as_ref(),
+        _ => None,
+    };
+    match scan {
+        Some(scan) if scan.snapshot => Some(("snapshots of spans", SCANS_LEVEL)),
+        Some(scan) if scan.report_marks => Some(("scans in transactions", SCANS_LEVEL)),
+        _ => operation.feature_of_level_6().map(|feature| (feature, REGIONS_LEVEL)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use v1::command::Operation;
+
+    use super::*;
+
+    #[test]
+    fn snapshots_and_marks_need_their_level_but_full_pages_do_not() {
+        let snapshot = v1::Scan { snapshot: true, ..Default::default() };
+        let operations = [
+            Operation::Query(v1::Query { scan: Some(snapshot.clone()), ..Default::default() }),
+            Operation::Scan(snapshot),
+            Operation::Scan(v1::Scan { report_marks: true, ..Default::default() }),
+            Operation::Scan(v1::Scan { full_page: true, ..Default::default() }),
+        ];
+        let levels = operations.map(|operation| needed_level(&operation).map(|(_, level)| level));
+        assert_eq!(levels, [Some(SCANS_LEVEL), Some(SCANS_LEVEL), Some(SCANS_LEVEL), None]);
     }
 }

@@ -44,7 +44,10 @@ pub(crate) fn session_of_own_writes(
 
     let last_at =
         |at: RoutingKey<'_>| kv.streams.last_own_unfolded(keyspace.id, at, || request.span());
-    let following = following_ranges(kv, keyspace.id, request);
+    let following = match request.scan().filter(|_| kv.streams.may_have_own_unfolded()) {
+        Some(scan) => following_ranges(kv, keyspace.id, scan, scan.ranges_max()),
+        None => Vec::new(),
+    };
     let in_following =
         following.iter().filter_map(|range| last_at(RoutingKey::At(range.span.start())));
     let last = last_at(request.routing_key()).max(in_following.max())?;

@@ -89,21 +89,12 @@ impl Serving<'_> {
         })
     }
 
-    /// Reads a page, and replaces its rows with the result of the request's query.
-    pub(super) async fn run_query(&self) -> Result<Answer, Error> {
-        let mut answer = match self.request.plan.level {
-            Level::Strict => self.strict_read().await,
-            Level::Sequential => self.sequential_read().await,
-            Level::Causal => self.causal_read().await,
-            Level::Eventual => self.eventual_read().await,
-        }?;
-        if self.may_read_ahead(&answer) {
-            Box::pin(self.read_ahead(&mut answer)).await;
-        }
+    /// Replaces the rows of a page with the result of the request's query, if it has one.
+    pub(super) async fn apply_query(&self, answer: &mut Answer) -> Result<(), Error> {
         let (Some((scan, query)), v1::reply::Result::Scan(page)) =
             (self.query(), &mut answer.result)
         else {
-            return Ok(answer);
+            return Ok(());
         };
         let (read, query, limit, reverse) =
             (std::mem::take(page), Arc::clone(query), scan.limit, scan.reverse);
@@ -114,7 +105,7 @@ impl Serving<'_> {
         }
         answer.receipt.not_closed |=
             self.request.plan.level == Level::Causal && page.resume.is_some();
-        Ok(answer)
+        Ok(())
     }
 }
 

@@ -3,22 +3,31 @@
 pub(super) mod ahead;
 mod causal;
 mod follower;
+pub(crate) mod full;
 pub(super) mod locks;
+mod page;
 mod sequential;
 mod staleness;
 mod strict;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use latitude_consistency::Token;
-use latitude_range::{ApplyError, Origin, Reader, ScanRequest, Unfolded, ValueRow, capped};
+use latitude_directory::{Directory, RangeRecord};
+use latitude_range::{
+    ApplyError, Change, Origin, RangeMeta, Reader, ScanRequest, Unfolded, ValueRow, ValueType,
+    capped,
+};
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, Error, OriginTimestamps, RangeId, Reason, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, Error, KeySpan, KeyspaceId, NodeId, OriginTimestamps,
+    RangeId, Reason, Timestamp,
 };
 
 use self::locks::SnapshotLocks;
 use crate::host::clock::Clock;
-use crate::kv::request::{Operation, Scan};
+use crate::kv::request::{Operation, Paging, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::{query, values};
 
@@ -32,7 +41,8 @@ pub(crate) struct ReadEvidence {
     pub(crate) session_effect: SessionEffect,
     /// Whether all dependencies of the session were here before the read.
     pub(crate) covers_session: bool,
-    /// For a causal scan: the visible watermarks of the range's origins before the read.
+    /// For a causal scan, or a causal get of a type that merges its writes: the visible watermarks of the range's origins
+    /// before the read.
     pub(crate) visible_to: OriginTimestamps,
     /// For a causal scan with `report_folded`: the closed timestamp that the replica had reached before the read.
     pub(crate) reached: Option<Timestamp>,
@@ -52,6 +62,22 @@ impl ReadEvidence {
             reached: None,
         }
     }
+
+    /// The local writes among some dependencies that a causal read of this snapshot may not have merged.
+    fn gaps(&self, meta: &RangeMeta, deps: &Dependencies) -> impl Iterator<Item = Gap> {
+        meta.origins.iter().filter_map(move |origin| {
+            let shown = self.visible_to.of(origin.node).max(origin.folded);
+            let needed = origin.capped(deps.seen.of(origin.node));
+            (shown < needed).then_some(Gap { origin: origin.node, shown, needed })
+        })
+    }
+}
+
+/// The writes of an origin after `shown` and up to `needed`.
+struct Gap {
+    origin: NodeId,
+    shown: Timestamp,
+    needed: Timestamp,
 }
 
 /// The effect of a read on its session.
@@ -75,20 +101,13 @@ impl Serving<'_> {
         let is_in_log = evidence.session_effect == SessionEffect::InLog;
         let locks = is_in_log.then(|| SnapshotLocks::of(self.handle, reader.meta()));
         let mut receipt = self.receipt();
-        let (range, meta) = (self.handle.id(), reader.meta());
+        let meta = reader.meta();
         // Check the span in this snapshot, after the read index: the child of a split may have accepted
         // writes since.
         if !self.request.routing_key().is_in(&meta.span) {
             return Err(latitude_range::Refusal::Moved.into_error());
         }
-        let mut observed = Observed {
-            range,
-            epoch: meta.epoch,
-            // An absent key depends on the deletions whose tombstones were dropped (pitfalls 16a, B14).
-            stamps: meta.gc_commit_ts,
-            deps: Dependencies::default(),
-            hidden: Timestamp::ZERO,
-        };
+        let mut observed = Observed::new(meta);
         let (result, unfolded) = self.read_rows(reader, &evidence, &mut observed, &mut receipt)?;
         let extent =
             locks.and_then(|locks| self.extent(&result, observed.stamps.time, meta, &locks));
@@ -116,6 +135,9 @@ impl Serving<'_> {
             Operation::Get { key } => {
                 let row = reader.get(key).map_err(internal)?;
                 row.iter().for_each(|row| observed.row(row));
+                receipt.not_closed = evidence.session_effect == SessionEffect::Causal
+                    && meta.value_type != ValueType::Register
+                    && evidence.gaps(meta, &observed.deps).next().is_some();
                 if reader.may_show_swept(row.as_ref()) {
                     observed.deps.join(&meta.gc_deps);
                 }
@@ -145,17 +167,22 @@ impl Serving<'_> {
                 Ok((result, reader.unfolded()))
             }
             Operation::Scan(scan) => {
-                observed.deps.join(&meta.gc_deps);
                 let (mut page, unfolded) =
                     read_scan(reader, scan, &self.kv.host.clock, observed).map_err(internal)?;
                 // These rows may depend on writes in other ranges, which this replica cannot check. For this
                 // range, use the watermarks from the time of the read, not the current ones.
-                let was_visible = |origin: &Origin| {
-                    let shown = evidence.visible_to.of(origin.node).max(origin.folded);
-                    origin.capped(observed.deps.seen.of(origin.node)) <= shown
-                };
                 receipt.not_closed = evidence.session_effect == SessionEffect::Causal
-                    && (page.resume.is_some() || !meta.origins.iter().all(was_visible));
+                    && (page.resume.is_some()
+                        || evidence.gaps(meta, &observed.deps).next().is_some());
+                if scan.paging == Paging::Marked {
+                    page.marks =
+                        Vec::from_iter(span_of_page(scan, &page).map(|span| v1::SpanMark {
+                            start: Bytes::copy_from_slice(span.start()),
+                            end: span.end().map(Bytes::copy_from_slice),
+                            mark: meta.last_commit_ts.time.0,
+                            keyspace_id: meta.keyspace.0,
+                        }));
+                }
                 if let Some(closed) = evidence.reached
                     && scan.span.without(&meta.span).next().is_none()
                 {
@@ -239,6 +266,17 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
+    fn new(meta: &RangeMeta) -> Self {
+        Self {
+            range: meta.id,
+            epoch: meta.epoch,
+            // An absent key depends on the deletions whose tombstones were dropped (pitfalls 16a, B14).
+            stamps: meta.gc_commit_ts,
+            deps: Dependencies::default(),
+            hidden: Timestamp::ZERO,
+        }
+    }
+
     fn row(&mut self, row: &ValueRow) {
         self.stamps = self.stamps.max(row.commit_ts);
         self.deps.join(&row.deps);
@@ -250,9 +288,13 @@ impl Observed {
         self.stamps.time.max(self.deps.seen.highest()).max(self.deps.log_highest().time)
     }
 
-    fn add_to(mut self, session: &mut Token) {
+    fn into_deps(mut self) -> Dependencies {
         self.deps.add_log(self.range, self.epoch, self.stamps);
-        session.observe_deps(&self.deps);
+        self.deps
+    }
+
+    fn add_to(self, session: &mut Token) {
+        session.observe_deps(&self.into_deps());
     }
 }
 
@@ -283,6 +325,68 @@ fn resume_after(key: &[u8], scan: &Scan) -> Bytes {
     if scan.reverse { Bytes::copy_from_slice(key) } else { [key, &[0]].concat().into() }
 }
 
+/// The keys from the start of a scan to the key at which it resumes.
+fn span_of_page(scan: &Scan, page: &v1::ScanResult) -> Option<KeySpan> {
+    match page.resume.as_deref() {
+        None => Some(scan.span.clone()),
+        Some(resume) if scan.reverse => KeySpan::new(resume, scan.span.end()),
+        Some(resume) => KeySpan::new(scan.span.start(), Some(resume)),
+    }
+}
+
+/// The keys of a span from the key at which its scan resumes.
+fn rest_of_span(span: &KeySpan, resume: &[u8], reverse: bool) -> Option<KeySpan> {
+    match reverse {
+        true => KeySpan::new(span.start(), Some(resume)),
+        false => KeySpan::new(resume, span.end()),
+    }
+}
+
+/// The ranges of a span in the order of its scan.
+fn in_scan_order<'a>(
+    directory: &'a Directory,
+    keyspace: KeyspaceId,
+    span: &'a KeySpan,
+    reverse: bool,
+) -> impl Iterator<Item = &'a Arc<RangeRecord>> {
+    let mut ranges = directory.ranges_in(keyspace, span);
+    std::iter::from_fn(move || if reverse { ranges.next_back() } else { ranges.next() })
+}
+
+/// Inserts, replaces or removes the row of a changed key.
+fn apply_change(
+    rows: &mut Vec<v1::Row>,
+    change: &Change,
+    scan: &Scan,
+    value_type: ValueType,
+    now: Timestamp,
+) {
+    let key = Bytes::copy_from_slice(change.key.as_bytes());
+    let at = rows.partition_point(|row| if scan.reverse { row.key > key } else { row.key < key });
+    let replaced = usize::from(rows.get(at).is_some_and(|row| row.key == key));
+    let row = change.exists().then(|| {
+        let has_value = !scan.keys_only || scan.query.is_some();
+        let value = has_value.then(|| change.content.value(value_type));
+        let expiry = change.expires.map(|expires| values::expiry(expires, now));
+        v1::Row { expiry, ..values::row(key, value, change.version) }
+    });
+    rows.splice(at..at + replaced, row);
+}
+
+/// Ends a page after this many rows. It has at most one mark.
+fn truncate_page(page: &mut v1::ScanResult, rows_max: usize, scan: &Scan) {
+    if page.rows.len() <= rows_max {
+        return;
+    }
+    page.rows.truncate(rows_max);
+    page.resume = page.rows.last().map(|last| resume_after(&last.key, scan));
+    match page.marks.first_mut().zip(page.resume.clone()) {
+        Some((mark, resume)) if scan.reverse => mark.start = resume,
+        Some((mark, resume)) => mark.end = Some(resume),
+        None => {}
+    }
+}
+
 /// Reads the part of a scan that lies in one range, and computes the key at which it resumes.
 fn read_scan(
     reader: &Reader<'_>,
@@ -298,6 +402,7 @@ fn read_scan(
         Some(_) => reader.scan_with(&request, query::yielding())?,
         None => reader.scan(&request)?,
     };
+    observed.deps.join(&reader.meta().gc_deps);
     observed.deps.join(&page.deps);
     observed.stamps = observed.stamps.max(page.commit_ts);
     observed.hidden = page.hidden;

@@ -76,6 +76,38 @@ pub(crate) struct Scan {
     pub(crate) report_folded: bool,
     /// With a query, `limit` and `keys_only` apply to its result, and not to the rows that are read.
     pub(crate) query: Option<Arc<Query>>,
+    pub(crate) paging: Paging,
+}
+
+/// The kind of page that a scan requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Paging {
+    /// It may end at the bound of any range.
+    Ordinary,
+    /// An ordinary page with the marks of its ranges.
+    Marked,
+    /// At strict, it continues over the bounds of ranges if it can.
+    Full,
+    /// This many rows, or the whole span, at one moment.
+    Snapshot { rows: Option<usize> },
+}
+
+impl Scan {
+    pub(crate) fn is_snapshot(&self) -> bool {
+        matches!(self.paging, Paging::Snapshot { .. })
+    }
+
+    /// Rejects a level that cannot serve the kind of page.
+    fn check_level(&self, level: Level) -> Result<(), Error> {
+        let needs = match self.paging {
+            Paging::Marked if level != Level::Strict => "a scan with marks needs the level strict",
+            Paging::Snapshot { .. } if !level.writes_through_log() => {
+                "a snapshot needs the level strict or sequential"
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::new(Reason::ArgumentInvalid, format!("{needs}, but the request is {level}")))
+    }
 }
 
 /// A write's id, and the sequence number below which the client has received all replies.
@@ -236,6 +268,10 @@ impl Request {
                 accept.pop_front().ok_or(error)?
             }
         };
+        if let Operation::Scan(scan) = &operation {
+            scan.check_level(plan.level)?;
+            accept.retain(|weaker| scan.check_level(weaker.level).is_ok());
+        }
         let session = match &command.token[..] {
             [] => None,
             token => Some(Token::decode_for(token, cluster)?),
@@ -279,6 +315,10 @@ impl Request {
             accept,
             fallback,
         })
+    }
+
+    pub(crate) fn scan(&self) -> Option<&Scan> {
+        if let Operation::Scan(scan) = &self.operation { Some(scan) } else { None }
     }
 
     /// The kind of the write's id.
@@ -404,13 +444,30 @@ pub(crate) fn timeout_of(command: &v1::Command, default: Duration) -> Duration {
     }
 }
 
+fn parse_paging(scan: &v1::Scan, is_query: bool) -> Result<Paging, Error> {
+    if scan.report_marks && (scan.full_page || scan.snapshot || is_query) {
+        let message = "a scan with marks cannot be a full page, a snapshot or a query: remove one of the options";
+        return Err(Error::new(Reason::ArgumentInvalid, message));
+    }
+    Ok(match *scan {
+        v1::Scan { snapshot: true, limit, .. } => {
+            Paging::Snapshot { rows: (limit > 0).then_some(limit as usize) }
+        }
+        v1::Scan { full_page: true, .. } => Paging::Full,
+        v1::Scan { report_marks: true, .. } => Paging::Marked,
+        _ => Paging::Ordinary,
+    })
+}
+
 fn parse_scan(scan: &v1::Scan, query: Option<Arc<Query>>) -> Result<Operation, Error> {
     let limited = |asked: u32, (most, default): (usize, usize)| match asked as usize {
+        0 if scan.snapshot => most,
         0 => default,
         asked => asked.min(most),
     };
     let (limit, bytes_max) = (limited(scan.limit, SCAN_ROWS), limited(scan.max_bytes, SCAN_BYTES));
     let (rows_max, bytes_max) = match query {
+        Some(_) if scan.snapshot => (SCAN_ROWS.0, bytes_max),
         Some(_) => (PAGE_ROWS, bytes_max.min(PAGE_BYTES)),
         None => (limit, bytes_max),
     };
@@ -422,6 +479,7 @@ fn parse_scan(scan: &v1::Scan, query: Option<Arc<Query>>) -> Result<Operation, E
         reverse: scan.reverse,
         keys_only: scan.keys_only,
         report_folded: scan.report_folded,
+        paging: parse_paging(scan, query.is_some())?,
         query,
     }))
 }

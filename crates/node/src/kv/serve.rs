@@ -65,7 +65,7 @@ pub(crate) async fn serve(
         Route::LocalWrite if serving.reads_first() => serving.read_then_write().await,
         Route::LocalWrite => serving.local_write(&[]).await,
         // Boxed, so that the futures of other requests stay small.
-        _ if serving.query().is_some() => Box::pin(serving.run_query()).await,
+        _ if request.scan().is_some() => Box::pin(serving.serve_scan()).await,
         Route::ReadIndex => serving.strict_read().await,
         Route::ClosedTime => serving.sequential_read().await,
         Route::CausalRead => serving.causal_read().await,
@@ -86,11 +86,8 @@ pub(crate) async fn serve(
 }
 
 impl Serving<'_> {
-    /// Fills the page of a scan, counts the request, and prepares the session for the reply.
+    /// Counts the request, and prepares the session for the reply.
     async fn finish_answer(&self, answer: &mut Answer) -> Result<(), Error> {
-        if self.query().is_none() && self.may_read_ahead(answer) {
-            Box::pin(self.read_ahead(answer)).await;
-        }
         meters::count(self.kv, self.handle, self.request);
         if let Some(session) = &mut answer.session {
             self.kv.forget_stable(session);

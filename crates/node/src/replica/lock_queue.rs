@@ -1,7 +1,8 @@
 //! The order in which a leader proposes the writes that meet locks of transactions.
 //!
 //! A write waits for the locks on its keys, and for the Prepares in flight that will take such locks. A Prepare also
-//! waits for older writes, so that none starves. A lock whose Finish is queued blocks nothing.
+//! waits for older writes, so that none starves. A lock whose Finish is queued blocks nothing. A span counts as a
+//! shared access to each of its keys.
 //!
 //! *Older* means an earlier arrival at a node. A Prepare has its arrival at the coordinator, so all ranges agree on the
 //! order. The expiry of a key goes before all Prepares, with a [`Reservation`].
@@ -9,8 +10,9 @@
 //! No safety rule depends on the queue. Apply checks the locks again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
-use latitude_range::Locks;
+use latitude_range::{Accesses, Locks, SpanSet};
 use latitude_types::{Key, OperationId, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -47,6 +49,8 @@ struct State {
     stages: BTreeMap<Attempt, watch::Sender<Stage>>,
     /// For each key its writes, and whether they need it exclusively.
     by_key: BTreeMap<Key, BTreeMap<Ticket, bool>>,
+    /// The writes with conditions on spans.
+    spans: BTreeMap<Ticket, SpanSet>,
     /// The latest [`Rank::as_holder`] among the attempts of each transaction.
     holders: BTreeMap<OperationId, Timestamp>,
     /// The number of reservations of each key.
@@ -75,6 +79,7 @@ pub(crate) struct Place<'a> {
     queue: &'a LockQueue,
     ticket: Ticket,
     accesses: BTreeMap<Key, bool>,
+    spans: SpanSet,
     takes_locks: bool,
     pub(crate) stage: watch::Receiver<Stage>,
 }
@@ -88,11 +93,32 @@ pub(crate) struct Reservation<'a> {
 /// Marks a Finish as in flight until it is dropped.
 pub(crate) struct Finishing<'a>(&'a LockQueue, OperationId);
 
+impl State {
+    /// The writes with a span that has this key, oldest first.
+    fn around<'a>(&'a self, key: &'a Key) -> impl DoubleEndedIterator<Item = &'a Ticket> {
+        self.spans
+            .iter()
+            .filter(|(_, spans)| spans.contains(key.as_bytes()))
+            .map(|(ticket, _)| ticket)
+    }
+}
+
+/// The entries whose keys are in the spans.
+fn in_spans<'a, T>(
+    by_key: &'a BTreeMap<Key, T>,
+    spans: &'a SpanSet,
+) -> impl Iterator<Item = (&'a Key, &'a T)> {
+    spans.iter().flat_map(|span| {
+        let end = span.end().map_or(Bound::Unbounded, Bound::Excluded);
+        by_key.range::<[u8], _>((Bound::Included(span.start()), end))
+    })
+}
+
 impl LockQueue {
-    /// Adds a write. Each access is a key, and whether the write needs it exclusively.
-    pub(crate) fn enter(&self, id: OperationId, accesses: &[(Key, bool)], rank: Rank) -> Place<'_> {
+    /// Adds a write.
+    pub(crate) fn enter(&self, id: OperationId, accesses: &Accesses, rank: Rank) -> Place<'_> {
         let mut merged: BTreeMap<Key, bool> = BTreeMap::new();
-        for (key, is_exclusive) in accesses {
+        for (key, is_exclusive) in &accesses.keys {
             *merged.entry(key.clone()).or_default() |= *is_exclusive;
         }
         let (sender, stage) = watch::channel(Stage::Waiting);
@@ -107,10 +133,14 @@ impl LockQueue {
         for (key, is_exclusive) in &merged {
             state.by_key.entry(key.clone()).or_default().insert(ticket, *is_exclusive);
         }
+        if !accesses.spans.is_empty() {
+            state.spans.insert(ticket, accesses.spans.clone());
+        }
         Place {
             queue: self,
             ticket,
             accesses: merged,
+            spans: accesses.spans.clone(),
             takes_locks: rank.as_holder.is_some(),
             stage,
         }
@@ -140,11 +170,12 @@ impl LockQueue {
     /// Whether an entry that is proposed now will find the key unlocked.
     pub(crate) fn is_free(&self, key: &Key, locks: &Locks) -> bool {
         let is_finishing = |id| self.finishing.borrow().contains(&id);
-        if !locks.on(key.as_bytes()).iter().all(|lock| is_finishing(lock.id)) {
+        if !locks.on(key.as_bytes()).all(|lock| is_finishing(lock.id)) {
             return false;
         }
         let state = self.state.lock();
-        let mut writes = state.by_key.get(key).into_iter().flat_map(BTreeMap::keys);
+        let on_key = state.by_key.get(key).into_iter().flat_map(BTreeMap::keys);
+        let mut writes = on_key.chain(state.around(key));
         writes.all(|write| *state.stages[&write.attempt].borrow() != Stage::Proposed)
     }
 
@@ -184,6 +215,15 @@ impl Place<'_> {
             meets_reservation |= is_reserved;
             holders.extend(locks.blocking(key, *is_exclusive || is_reserved).map(|lock| lock.id));
         }
+        holders.extend(
+            self.spans.iter().flat_map(|span| locks.exclusive(span)).map(|(_, lock)| lock.id),
+        );
+        if self.takes_locks && !self.spans.is_empty() {
+            for (key, _) in in_spans(&self.queue.state.lock().reserved, &self.spans) {
+                meets_reservation = true;
+                holders.extend(locks.on(key.as_bytes()).map(|lock| lock.id));
+            }
+        }
         let finishing = self.queue.finishing.borrow();
         holders.retain(|id| !finishing.contains(id));
         (meets_reservation || !holders.is_empty()).then_some(Blocker::Holders(holders))
@@ -200,24 +240,27 @@ impl Place<'_> {
     /// Finds the nearest conflicting write ahead. So a released lock wakes one Prepare, and not all.
     fn write_ahead(&self) -> Option<watch::Receiver<Stage>> {
         let state = self.queue.state.lock();
-        for (key, is_exclusive) in &self.accesses {
-            let writes = &state.by_key[key];
-            let nearest_first =
-                writes.range(..self.ticket).rev().chain(writes.range(self.ticket..));
-            for (other, is_other_exclusive) in nearest_first {
-                let conflicts = other.attempt.0 != self.ticket.attempt.0
-                    && (*is_exclusive || *is_other_exclusive);
-                let is_ahead = || match *state.stages[&other.attempt].borrow() {
-                    Stage::Waiting => self.takes_locks && *other < self.ticket,
+        let is_ahead = |other: &&Ticket| {
+            other.attempt.0 != self.ticket.attempt.0
+                && match *state.stages[&other.attempt].borrow() {
+                    Stage::Waiting => self.takes_locks && **other < self.ticket,
                     Stage::Proposed => true,
                     Stage::Voted => false,
-                };
-                if conflicts && is_ahead() {
-                    return Some(state.stages[&other.attempt].subscribe());
                 }
-            }
-        }
-        None
+        };
+        let named =
+            self.accesses.iter().map(|(key, is_exclusive)| (&state.by_key[key], *is_exclusive));
+        let scanned = in_spans(&state.by_key, &self.spans).map(|(_, writes)| (writes, false));
+        let on_keys = named.chain(scanned).flat_map(|(writes, is_exclusive)| {
+            let nearest_first =
+                writes.range(..self.ticket).rev().chain(writes.range(self.ticket..));
+            nearest_first
+                .filter(move |(_, is_other_exclusive)| is_exclusive || **is_other_exclusive)
+        });
+        let written = self.accesses.iter().filter(|(_, is_exclusive)| **is_exclusive);
+        let on_spans = written.flat_map(|(key, _)| state.around(key).rev());
+        let ahead = on_spans.chain(on_keys.map(|(other, _)| other)).find(is_ahead)?;
+        Some(state.stages[&ahead.attempt].subscribe())
     }
 
     pub(crate) fn set_stage(&self, stage: Stage) {
@@ -229,6 +272,7 @@ impl Drop for Place<'_> {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
         state.stages.remove(&self.ticket.attempt);
+        state.spans.remove(&self.ticket);
         for key in self.accesses.keys() {
             let writes = state.by_key.get_mut(key).expect("a place is listed under its keys");
             writes.remove(&self.ticket);
@@ -237,7 +281,8 @@ impl Drop for Place<'_> {
             }
         }
         // After a no vote, no change of the locks wakes a reservation.
-        let has_reserved_key = self.accesses.keys().any(|key| state.reserved.contains_key(key));
+        let has_reserved_key = self.accesses.keys().any(|key| state.reserved.contains_key(key))
+            || in_spans(&state.reserved, &self.spans).next().is_some();
         drop(state);
         if has_reserved_key {
             self.queue.wake();
@@ -285,7 +330,7 @@ impl Drop for Finishing<'_> {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{ClientId, OperationKind};
+    use latitude_types::{ClientId, KeySpan, OperationKind};
 
     use super::*;
 
@@ -298,8 +343,13 @@ mod tests {
         Key::new(b"k").unwrap()
     }
 
-    fn access(is_exclusive: bool) -> [(Key, bool); 1] {
-        [(key(), is_exclusive)]
+    fn access(is_exclusive: bool) -> Accesses {
+        Accesses { keys: vec![(key(), is_exclusive)], ..Accesses::default() }
+    }
+
+    /// The two ways to share the key.
+    fn conditions() -> [Accesses; 2] {
+        [access(false), Accesses { keys: Vec::new(), spans: vec![KeySpan::all()].into() }]
     }
 
     fn prepare(arrival: u64) -> Rank {
@@ -330,13 +380,15 @@ mod tests {
 
     #[test]
     fn conditions_share_a_key_until_a_write_waits_for_it() {
-        let queue = LockQueue::default();
-        let [first, last] =
-            [1, 3].map(|time| queue.enter(id(time), &access(false), prepare(time.into())));
-        first.set_stage(Stage::Proposed);
-        assert!(!waits(&last));
-        let put = queue.enter(id(2), &access(true), plain(2));
-        assert_eq!([&put, &last].map(waits), [true, true]);
+        for shared in conditions() {
+            let queue = LockQueue::default();
+            let [first, last] =
+                [1, 3].map(|time| queue.enter(id(time), &shared, prepare(time.into())));
+            first.set_stage(Stage::Proposed);
+            assert!(!waits(&last));
+            let put = queue.enter(id(2), &access(true), plain(2));
+            assert_eq!([&put, &last].map(waits), [true, true]);
+        }
     }
 
     #[test]
@@ -353,18 +405,20 @@ mod tests {
 
     #[test]
     fn a_reservation_waits_for_a_prepare_in_flight_and_holds_back_only_prepares() {
-        let (queue, locks) = (LockQueue::default(), Locks::default());
-        let in_flight = queue.enter(id(1), &access(false), prepare(1));
-        in_flight.set_stage(Stage::Proposed);
-        let condition = queue.enter(id(2), &access(false), prepare(2));
-        let renewal = queue.enter(id(3), &access(false), plain(3));
-        let mut reservation = queue.reserve([key()].into());
-        drop(queue.reserve([key()].into()));
-        assert_eq!([&condition, &renewal].map(waits), [true, false]);
-        let releases = queue.releases();
-        assert!(reservation.take_free(&locks).is_none() && !releases.has_changed().unwrap());
-        drop(in_flight);
-        assert!(releases.has_changed().unwrap() && reservation.take_free(&locks).is_some());
-        assert!(!waits(&condition));
+        for shared in conditions() {
+            let (queue, locks) = (LockQueue::default(), Locks::default());
+            let in_flight = queue.enter(id(1), &shared, prepare(1));
+            in_flight.set_stage(Stage::Proposed);
+            let condition = queue.enter(id(2), &shared, prepare(2));
+            let renewal = queue.enter(id(3), &access(false), plain(3));
+            let mut reservation = queue.reserve([key()].into());
+            drop(queue.reserve([key()].into()));
+            assert_eq!([&condition, &renewal].map(waits), [true, false]);
+            let releases = queue.releases();
+            assert!(reservation.take_free(&locks).is_none() && !releases.has_changed().unwrap());
+            drop(in_flight);
+            assert!(releases.has_changed().unwrap() && reservation.take_free(&locks).is_some());
+            assert!(!waits(&condition));
+        }
     }
 }

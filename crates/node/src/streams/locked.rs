@@ -14,7 +14,10 @@ impl State {
     /// The highest origin timestamp that a range can fold of an origin. `None` if no lock limits it.
     pub(super) fn foldable_to(&mut self, range: RangeId, origin: NodeId) -> Option<Timestamp> {
         let locks = self.locks.get(&range)?;
-        let first = self.overlays.get_mut(&range)?.first_with_key(origin, locks.keys())?;
+        let overlay = self.overlays.get_mut(&range)?;
+        let at_key = overlay.first_with_key(origin, locks.keys());
+        let in_spans = locks.spans().filter_map(|(span, _)| overlay.first_in_span(origin, span));
+        let first = in_spans.chain(at_key).min()?;
         Some(Timestamp(first.0.saturating_sub(1)))
     }
 }
@@ -48,9 +51,12 @@ impl Streams {
         let (locks, overlay) = (locks.get(&range)?, overlays.get_mut(&range)?);
         let stops = locks.keys().filter_map(|key| {
             let first = overlay.first_with_key(origin, std::iter::once(key))?;
-            Some((first, locks.on(key.as_bytes()).first()?.id))
+            Some((first, locks.on(key.as_bytes()).next()?.id))
         });
-        stops.min().filter(|(first, _)| *first <= needed).map(|(_, id)| id)
+        let at_key = stops.min();
+        let in_spans =
+            locks.spans().filter_map(|(span, id)| Some((overlay.first_in_span(origin, span)?, id)));
+        in_spans.chain(at_key).min().filter(|(first, _)| *first <= needed).map(|(_, id)| id)
     }
 
     /// The origins whose folds in a range wait at a lock.

@@ -64,6 +64,10 @@ impl Unclaimed {
         self.0.get(&keyspace).map(|keys| keys.range::<[u8], _>(bounds)).into_iter().flatten()
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.values().all(|keys| keys.is_empty())
+    }
+
     pub(super) fn take(&mut self, keyspace: KeyspaceId, span: &KeySpan) -> Vec<Arc<Delta>> {
         let taken: Vec<_> = self.in_span(keyspace, span).map(|(key, _)| key.clone()).collect();
         let Some(keys) = self.0.get_mut(&keyspace) else { return Vec::new() };

@@ -223,12 +223,12 @@ impl Streams {
 
     /// Records the fold latency of this node's own deltas that `origins` has folded.
     fn observe_folded(&self, overlay: &Overlay, origins: &[Origin]) {
-        let Inner { node, clock, folded_after, .. } = &*self.inner;
+        let Inner { node, clock, metrics, .. } = &*self.inner;
         let Some(own) = origins.iter().find(|origin| origin.node == *node) else { return };
         let now_ms = clock.hybrid().physical_us() / 1_000;
         for delta in overlay.of_origin(*node, Timestamp::ZERO, own.folded) {
             let took_ms = now_ms.saturating_sub(delta.origin_ts.unix_ms());
-            folded_after.observe(took_ms as f64 / 1_000.0);
+            metrics.folded_after.observe(took_ms as f64 / 1_000.0);
         }
     }
 }

@@ -12,7 +12,6 @@ use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
     OperationId, OperationKind, RangeId, Timestamp,
 };
-use prometheus_client::metrics::histogram::Histogram;
 
 use super::Streams;
 use crate::host::clock::Clock;
@@ -34,9 +33,9 @@ pub(super) fn streams_with(engine: &Arc<dyn Engine>, committer: Committer) -> St
     let physical = Arc::new(ManualClock::new(NOW.unix_ms() * 1_000));
     let hybrid = HybridClock::start(physical, NOW, MAX_CLOCK_OFFSET_DEFAULT);
     let clock = Clock::new(hybrid, Arc::clone(engine), committer.clone());
-    let folded_after = Histogram::new([]);
     let limits = Limits { unfolded_bytes_max: 1 << 20, ..Limits::default() };
-    let opened = Streams::open(HERE, clock, Arc::clone(engine), committer, &limits, folded_after);
+    let opened =
+        Streams::open(HERE, clock, Arc::clone(engine), committer, &limits, Default::default());
     opened.expect("the store is readable").0
 }
 
@@ -94,11 +93,17 @@ pub(super) fn lock_on(name: &str) -> Arc<Locks> {
     let record = Record {
         id: delta(HERE, range, 1).id,
         fingerprint: None,
-        attempt: Attempt { coordinator: HERE, incarnation: 1, keys: Vec::new() },
+        attempt: Attempt {
+            coordinator: HERE,
+            incarnation: 1,
+            keys: Vec::new(),
+            reads: Default::default(),
+        },
         voted: CommitTimestamp::ZERO,
         committed: None,
         dropped: 0,
         writes: Vec::new(),
+        spans: Default::default(),
         shared: vec![Key::new(name.as_bytes()).expect("the key is short")],
         deps: Dependencies::default(),
     };

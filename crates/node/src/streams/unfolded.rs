@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use latitude_directory::RangeRecord;
 use latitude_range::Overlay;
-use latitude_types::{Key, KeySpan, NodeId, RangeId, Timestamp};
+use latitude_types::{KeySpan, NodeId, RangeId, Timestamp};
 
 use super::Streams;
 use crate::replica::handle::Replica;
@@ -41,6 +41,13 @@ impl Streams {
         }
     }
 
+    /// A cheap check that rules out unfolded local writes of this node in all ranges.
+    pub(crate) fn may_have_own_unfolded(&self) -> bool {
+        let state = self.state();
+        state.frontier_of_writes() > Timestamp::ZERO
+            && (state.overlays.bytes() > 0 || !state.unclaimed.is_empty())
+    }
+
     /// Whether the unfolded deltas of the range, or of the node, have reached their quota.
     pub(crate) fn is_at_quota(&self, range: RangeId) -> bool {
         let overlays = &self.state().overlays;
@@ -71,16 +78,15 @@ impl Streams {
         totals.into_values().collect()
     }
 
-    /// For each origin with unfolded deltas of a key up to its limit, the origin timestamp of the last one.
+    /// For each origin with unfolded deltas in a span up to its limit, the origin timestamp of the last one.
     pub(crate) fn last_unfolded(
         &self,
         handle: &Replica,
-        key: &Key,
+        span: &KeySpan,
         limit: impl Fn(NodeId) -> Timestamp,
     ) -> BTreeMap<NodeId, Timestamp> {
         let origins = Arc::clone(&handle.group.origins().borrow());
-        let deltas =
-            self.state().shown(handle.id(), &KeySpan::of_key(key), |_, origin| limit(origin));
+        let deltas = self.state().shown(handle.id(), span, |_, origin| limit(origin));
         deltas.unfolded(&origins).into_iter().map(|(origin, (_, last))| (origin, last)).collect()
     }
 

@@ -46,12 +46,13 @@ fn text(transaction: &OpenTransaction) -> String {
             RangeId(*range_id)
         ));
     }
-    for TransactionKey { keyspace, key, range_id, locked } in &transaction.keys {
+    for TransactionKey { keyspace, key, range_id, locked, starts_span } in &transaction.keys {
+        let kind = if *starts_span { "span from" } else { "key" };
         let key = key.as_deref().map_or("(hidden)".into(), one_line);
         let lock = if *locked { ", locked" } else { "" };
         lines.push(match keyspace.is_empty() {
-            true => format!("key {key} in a dropped keyspace"),
-            false => format!("key {key} in {keyspace}, {}{lock}", RangeId(*range_id)),
+            true => format!("{kind} {key} in a dropped keyspace"),
+            false => format!("{kind} {key} in {keyspace}, {}{lock}", RangeId(*range_id)),
         });
     }
     lines.join("\n  ")
@@ -65,6 +66,7 @@ pub(super) fn to_json(transaction: &OpenTransaction) -> Json {
             "key_base64": listed.key.as_deref().map(to_base64),
             "range": listed.range_id,
             "locked": listed.locked,
+            "starts_span": listed.starts_span,
         })
     };
     let awaited =
@@ -92,6 +94,7 @@ mod tests {
             key,
             range_id,
             locked: range_id == 7,
+            starts_span: range_id == 8,
         };
         let stuck = OpenTransaction {
             id: "t".into(),
@@ -107,7 +110,7 @@ t: prepared, open for 30 s, coordinator n2
   waits for r8: NO_QUORUM
   keeps the local writes of n1 out of the log of r7
   key bike in shop, r7, locked
-  key (hidden) in shop, r8";
+  span from (hidden) in shop, r8";
         assert_eq!(text(&stuck), expected);
         assert_eq!(to_json(&stuck)["waits_for"][0]["range"], 8);
     }

@@ -19,15 +19,20 @@ pub(super) fn authorize_commit(
     commit: &Commit,
 ) -> Result<(), Error> {
     let (directory, level) = (auth.cluster.catalog.current(), commit.request.plan.level);
-    let check = |keyspace: &str, key: &Key, rights: &'static [Right]| {
-        let span = &|| KeySpan::of_key(key);
+    let check_span = |keyspace: &str, span: &dyn Fn() -> KeySpan, rights: &'static [Right]| {
         let command = DataAccess { operation: "commit", keyspace, span, level, rights };
         let allowed = access::check_command(principal, &command, &directory);
         access_log::command(principal, &command, &allowed);
         allowed
     };
+    let check = |keyspace: &str, key: &Key, rights: &'static [Right]| {
+        check_span(keyspace, &|| KeySpan::of_key(key), rights)
+    };
     for (keyspace, condition) in &commit.conditions {
-        check(&keyspace.name, &condition.key, &[Read])?;
+        match condition.span() {
+            Some(span) => check_span(&keyspace.name, &|| span.clone(), &[Read])?,
+            None => check(&keyspace.name, &condition.key, &[Read])?,
+        }
     }
     commit.writes.iter().try_for_each(|(keyspace, write)| match write.op {
         // Bounds reveal the counter's value.

@@ -36,6 +36,7 @@ use crate::host::frames::gather::{Sharing, expects_more_replies};
 use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
 use crate::kv::commit;
+use crate::kv::read::full;
 use crate::kv::watch::poll;
 use crate::replica::distant;
 use crate::streams;
@@ -199,7 +200,10 @@ impl Peer {
                     Poll::Pending => in_flight.push(work),
                 },
                 Reply::Later(work)
-                    if matches!(call.kind, MessageKind::Forward | MessageKind::Transaction) =>
+                    if matches!(
+                        call.kind,
+                        MessageKind::Forward | MessageKind::Transaction | MessageKind::Page
+                    ) =>
                 {
                     commands.push(work)
                 }
@@ -239,6 +243,7 @@ impl Peer {
             MessageKind::Forward => self.forward(call, body),
             MessageKind::Fetch => self.fetch(call, &body),
             MessageKind::Transaction => self.transaction(call, body),
+            MessageKind::Page => self.page(call, body),
         }
     }
 
@@ -340,6 +345,13 @@ impl Peer {
                 Err(error) => call.failure(error),
             }
         }))
+    }
+
+    fn page(&self, call: Call, body: Bytes) -> Reply {
+        let kv = Arc::clone(&self.control.kv);
+        Reply::Later(Box::pin(
+            async move { call.success(full::source::on_message(&kv, body).await) },
+        ))
     }
 
     fn member(&self, call: Call) -> Reply {

@@ -104,6 +104,12 @@ impl Peers {
         self.queue(pb::MessageKind::Changes, to, RangeId(0), Class::Stream, body)
     }
 
+    /// Sends a call for a part of a full page.
+    pub(crate) async fn page(&self, node: NodeId, body: Bytes) -> Result<Bytes, TransportError> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        self.queue(pb::MessageKind::Page, to, RangeId(0), Class::Stream, body).await
+    }
+
     /// Makes an origin reply to this node's pulls immediately.
     pub(crate) async fn nudge(&self, origin: NodeId, number: u64) -> Result<(), TransportError> {
         let to = ReplicaId { node: origin, ..ReplicaId::default() };

@@ -157,12 +157,18 @@ mod tests {
         let record = Record {
             id: OperationId { birth, client, sequence: 1, kind: OperationKind::Log },
             fingerprint: None,
-            attempt: Attempt { coordinator: NodeId(1), incarnation: 1, keys },
+            attempt: Attempt {
+                coordinator: NodeId(1),
+                incarnation: 1,
+                keys,
+                reads: Default::default(),
+            },
             voted: Default::default(),
             committed: None,
             dropped: 0,
             writes: Vec::new(),
             shared,
+            spans: Default::default(),
             deps: Default::default(),
         };
         let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();

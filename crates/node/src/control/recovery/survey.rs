@@ -92,7 +92,7 @@ fn read_replica(view: &dyn View, range: RangeId, id: ReplicaId) -> io::Result<(R
     let records = replayed.ranges.iter().flat_map(|range| range.locks().records());
     let replica = Replica {
         id,
-        transactions: records.map(|record| record.attempt.keys.clone()).collect(),
+        transactions: records.map(|record| record.attempt.first_keys().collect()).collect(),
         base: replayed.base,
         applied: replayed.applied.map(entry).unwrap_or_default(),
         tail: replayed.tail.into_iter().map(entry).collect(),

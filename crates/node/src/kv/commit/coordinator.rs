@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use latitude_consistency::Token;
-use latitude_directory::RETRIES_LEVEL;
-use latitude_range::{Abort, Attempt, Outcome, Refusal, Vote};
+use latitude_directory::{RETRIES_LEVEL, SCANS_LEVEL};
+use latitude_range::{
+    Abort, Attempt, Outcome, Reads, Refusal, SPAN_BYTES_MAX, SPAN_ROWS_MAX, Vote,
+};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::commit_result::Failed;
@@ -95,13 +97,16 @@ impl Coordinator<'_> {
         };
         let header = self.header(id);
         with_deadline(give_up, kv.host.clock.admit(header.clock)).await?;
+        let is_read_only =
+            commit.writes.is_empty() && kv.cluster.catalog.current().enabled_level() >= SCANS_LEVEL;
         let attempt = Attempt {
             coordinator: kv.cluster.node()?,
             incarnation: kv.cluster.incarnation(),
             keys: commit.keys(),
+            reads: Reads { spans: commit.spans(), is_read_only },
         };
         let mut round =
-            Round::new(kv, header, &attempt.keys, &kv.cluster.catalog.current(), &BTreeSet::new());
+            Round::new(kv, header, &attempt, &kv.cluster.catalog.current(), &BTreeSet::new());
         round.check_quorums(Reach::Direct)?;
         round.run(Phase::Commit(commit), give_up, |round| !round.has_one_part()).await;
         if !round.has_one_part() {
@@ -120,7 +125,7 @@ impl Coordinator<'_> {
         attempt: &Attempt,
     ) -> Result<(), Error> {
         let cause = self.collect_votes(round, attempt).await;
-        match round.outcome() {
+        match round.final_outcome() {
             Some(Outcome::Aborted(abort)) => self.abort(round, abort, cause).await,
             Some(outcome @ Outcome::Committed(_)) => self.commit(round, outcome).await,
             None => return Err(Error { outcome: Unknown, ..failure(round) }),
@@ -141,8 +146,10 @@ impl Coordinator<'_> {
             .error()
             .filter(|error| error.reason != Reason::DeadlineExceeded || until == latest);
 
-        // A failure is no vote: another node may find a yes there, and commit.
-        round.run(Phase::Ask, self.give_up.max(round.deadline()), is_decided).await;
+        if !attempt.reads.is_read_only {
+            // A failure is no vote: another node may find a yes there, and commit.
+            round.run(Phase::Ask, self.give_up.max(round.deadline()), is_decided).await;
+        }
         cause
     }
 
@@ -162,6 +169,7 @@ impl Coordinator<'_> {
         round.finish(outcome, self.give_up.max(round.deadline())).await;
         self.reply(match is_committed_everywhere(&round.votes()) {
             true => self.answer(round, outcome),
+            false if round.was_released() => self.answer(round, Outcome::Aborted(Abort::Asked)),
             false => Err(Error { outcome: Unknown, ..failure(round) }),
         });
         round.forget().await;
@@ -329,6 +337,12 @@ fn result_of(outcome: Outcome) -> Result<v1::CommitResult, Error> {
             format!("the transaction was aborted, because {cause}: send it with a new id"),
         )
     };
+    let too_large = |excess: String| {
+        let message = format!(
+            "in one range, the scans of the transaction cover at least {excess}: scan fewer keys"
+        );
+        Err(Error::new(Reason::BatchTooLarge, message))
+    };
     match abort {
         Abort::Condition(index) => failed(Failed::FailedCondition(index)),
         Abort::Bound(index) => failed(Failed::FailedBound(index)),
@@ -350,6 +364,13 @@ fn result_of(outcome: Outcome) -> Result<v1::CommitResult, Error> {
         Abort::IdExpired => Err(Refusal::IdExpired.into_error()),
         Abort::IdRetired => Err(Refusal::IdRetired.into_error()),
         Abort::Lost => Err(lost()),
+        Abort::TooManyRows => too_large(format!(
+            "{} rows and recently deleted keys, but the limit is {SPAN_ROWS_MAX}",
+            SPAN_ROWS_MAX + 1
+        )),
+        Abort::TooManyBytes(bytes) => {
+            too_large(format!("{bytes} bytes, but the limit is {SPAN_BYTES_MAX}"))
+        }
     }
 }
 

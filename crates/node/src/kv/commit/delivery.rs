@@ -138,7 +138,7 @@ async fn attempt(
     if kv.cluster.node()? == node {
         return message::serve(kv, call).await;
     }
-    let step = Message::Step(Box::new(call.clone()));
+    let step = Message::step(call);
     let (first_hop, message) = match relay {
         Some(relay) => (relay, step.relayed_to(node)),
         None => (node, step),

@@ -33,9 +33,16 @@ pub(super) enum Message {
     /// To any node, which forwards the encoded message and returns its response. A node below feature level 7 fails
     /// the call, and the sender tries the next relay.
     Relay { target: NodeId, message: Vec<u8> },
+    /// A step and its [suffix](Step::suffix), from feature level 7 on.
+    StepWithSuffix(Box<Call>, Vec<u8>),
 }
 
 impl Message {
+    pub(super) fn step(call: &Call) -> Self {
+        let (suffix, call) = (call.step.suffix(), Box::new(call.clone()));
+        if suffix.is_empty() { Self::Step(call) } else { Self::StepWithSuffix(call, suffix) }
+    }
+
     /// Wraps this message for a relay.
     pub(super) fn relayed_to(&self, target: NodeId) -> Self {
         Self::Relay { target, message: encode(self).into() }
@@ -140,6 +147,10 @@ pub(super) async fn send<T: DeserializeOwned>(
 pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::Error> {
     Ok(match postcard::from_bytes(body)? {
         Message::Step(call) => encode(&serve(kv, &call).await),
+        Message::StepWithSuffix(mut call, suffix) => {
+            call.step.read_suffix(&suffix).map_err(|_| postcard::Error::DeserializeBadEncoding)?;
+            encode(&serve(kv, &call).await)
+        }
         Message::IsRunning(id) => encode(&Ok::<_, Error>(kv.transactions.is_running(&id))),
         Message::Relay { target, message } => {
             let response = relay::forward(kv, target, message.into()).await;
@@ -158,10 +169,11 @@ pub(super) fn serve<'a>(kv: &'a Kv, call: &'a Call) -> BoxFuture<'a, Result<Serv
             Error::new(Reason::RangeNotHere, "the node has no replica of the key")
         })?;
         let span = handle.group.span();
-        if let Some(outside) =
-            keys[1..].iter().find(|key| **key != keys[0] && !span.contains(key.as_bytes()))
+        // If the lowest key has just left the range too, apply refuses the step.
+        if let Some(end) = span.end().filter(|end| keys[0].as_bytes() < *end)
+            && !call.step.is_within(&span)
         {
-            return Ok(Served::SplitAt(Key::clone(outside)));
+            return Ok(Served::SplitAt(Key::new(end)?));
         }
         let encoded = Extension::step(&call.step);
         let request = Request::of_step(call, keys[0], &encoded, started)?;

@@ -4,7 +4,9 @@ use std::pin::pin;
 use std::task::Poll;
 
 use latitude_range::{Extension, Op, Operation, Step, Vote, WriteResult};
-use latitude_types::{EXACT_RANGES_MAX, Error, OperationKind, OriginTimestamps, Timestamp};
+use latitude_types::{
+    EXACT_RANGES_MAX, Error, KeySpan, OperationKind, OriginTimestamps, Timestamp,
+};
 
 use super::message::{Call, Voted};
 use crate::kv::meters;
@@ -72,12 +74,12 @@ impl Serving<'_> {
         Ok(written)
     }
 
-    /// Without this, transactions could pass a key to each other forever, and its deltas would never be folded.
+    /// Without this, transactions could pass a key or a span to each other forever, and its deltas would never be folded.
     fn add_deltas_of_keys(&self, must_fold: &mut OriginTimestamps) {
         let Some(part) = self.request.operation.transaction() else { return };
-        for key in part.keys() {
+        for span in part.keys().map(KeySpan::of_key).chain(part.spans().iter().cloned()) {
             for (origin, last) in
-                self.kv.streams.last_unfolded(self.handle, key, |_| Timestamp::MAX)
+                self.kv.streams.last_unfolded(self.handle, &span, |_| Timestamp::MAX)
             {
                 must_fold.advance(origin, last);
             }

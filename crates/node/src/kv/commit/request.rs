@@ -1,28 +1,31 @@
 //! Parses a transaction on any keys, and divides it among ranges.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use latitude_consistency::{Plan, Route, Token};
-use latitude_directory::KeyspaceRecord;
+use latitude_directory::{Directory, KeyspaceRecord, SCANS_LEVEL};
 use latitude_range::{
-    Attempt, Condition, Extension, Op, Prepare, Step, Transaction, TransactionWrite,
+    Attempt, Condition, Extension, Op, Precondition, Prepare, Step, Transaction, TransactionWrite,
+    span_of_keys,
 };
+use latitude_rpc::ITEMS_MAX;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Key, KeyspaceId, Reason};
+use latitude_types::{Error, Key, KeySpan, KeyspaceId, Reason, Timestamp};
 use prost::Message;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::message::Call;
+use super::part::Part;
 use crate::kv::deadlines::give_up_at;
 use crate::kv::request::{
     Operation, Request, TIMEOUT_MAX, WriteId, keyspace_of, timeout_of, transaction, ttl_of,
 };
 use crate::kv::{Kv, features, lookup};
 
-/// The most bytes in the keys of a transaction. The record in each of its ranges has them all.
-const KEY_BYTES_MAX: usize = 64 << 10;
+/// The most bytes in the keys and span bounds of a transaction. The record in each of its ranges has them all.
+const KEY_BYTES_MAX: usize = 256 << 10;
 
 /// A valid transaction.
 pub(crate) struct Commit {
@@ -40,15 +43,25 @@ impl Kv {
         wire: &v1::Commit,
         started: Instant,
     ) -> Result<Commit, Error> {
-        check_size(wire)?;
+        let (count, bytes) = (wire.conditions.len() + wire.writes.len(), wire.encoded_len());
+        transaction::check_size(count, bytes, wire.edit_changes())?;
         let missing = |part| {
             Error::new(Reason::Malformed, format!("an item of the transaction has no {part}"))
         };
         let (mut conditions, mut writes) = (Vec::new(), Vec::new());
         for item in &wire.conditions {
+            let condition = item.condition.as_ref().ok_or_else(|| missing("condition"))?;
+            if let Some(v1::condition::Expected::Span(mark)) = &condition.expected {
+                let condition = span_condition(&condition.key, mark)?;
+                // A recreated keyspace is empty, so it would pass the check.
+                let keyspace = self
+                    .keyspace_of_item(command, &item.keyspace, mark.keyspace_id, started)
+                    .await?;
+                conditions.push((keyspace, condition));
+                continue;
+            }
             let keyspace =
                 self.keyspace_of_item(command, &item.keyspace, item.keyspace_id, started).await?;
-            let condition = item.condition.as_ref().ok_or_else(|| missing("condition"))?;
             let condition = transaction::condition(condition, keyspace.value_type)
                 .map_err(|error| with_key(error, wire, conditions.len(), &keyspace))?;
             conditions.push((keyspace, condition));
@@ -88,7 +101,12 @@ impl Kv {
             .flat_map(|(keyspace, _)| keyspace.id.0.to_be_bytes())
             .collect();
         request.fingerprint = Some(xxh3_64_with_seed(&ids, request.fingerprint.unwrap_or(0)));
-        Ok(Commit { request, conditions, writes })
+        let commit = Commit { request, conditions, writes };
+        commit.check_spans(&self.cluster.catalog.current())?;
+        if bytes > KEY_BYTES_MAX {
+            transaction::check_limit(commit.key_bytes(), KEY_BYTES_MAX, "bytes of keys")?;
+        }
+        Ok(commit)
     }
 
     async fn keyspace_of_item(
@@ -112,11 +130,44 @@ impl Commit {
         items(&self.conditions, &self.writes).next().expect("a transaction has a key").0
     }
 
-    /// All keys, sorted and distinct.
+    /// All single keys, sorted and distinct.
     pub(crate) fn keys(&self) -> Vec<(KeyspaceId, Key)> {
-        let keys =
-            items(&self.conditions, &self.writes).map(|(keyspace, key)| (keyspace.id, key.clone()));
-        keys.collect::<BTreeSet<_>>().into_iter().collect()
+        let checked = self.conditions.iter().filter(|(_, condition)| condition.span().is_none());
+        let checked = checked.map(|(keyspace, condition)| (keyspace.id, condition.key.clone()));
+        let written = self.writes.iter().map(|(keyspace, write)| (keyspace.id, write.key.clone()));
+        checked.chain(written).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// The spans of the conditions.
+    pub(super) fn spans(&self) -> Vec<(KeyspaceId, KeySpan)> {
+        let conditions = self.conditions.iter();
+        conditions
+            .filter_map(|(keyspace, condition)| Some((keyspace.id, condition.span()?.clone())))
+            .collect()
+    }
+
+    fn key_bytes(&self) -> usize {
+        let keys = self.keys().into_iter().map(|(_, key)| key.as_bytes().len());
+        let bounds = |span: KeySpan| span.start().len() + span.end().map_or(0, <[u8]>::len);
+        keys.chain(self.spans().into_iter().map(|(_, span)| bounds(span))).sum()
+    }
+
+    /// Checks that all nodes can lock spans, and limits the number of their pieces. A scan returns a span for each
+    /// range, but a client can send wider ones.
+    fn check_spans(&self, directory: &Directory) -> Result<(), Error> {
+        let mut pieces = 0;
+        for (keyspace, span) in self.spans() {
+            if directory.enabled_level() < SCANS_LEVEL {
+                let message = format!(
+                    "scans in transactions need feature level {SCANS_LEVEL}: upgrade all nodes, and run `latitude \
+                     admin upgrade finish`"
+                );
+                return Err(Error::new(Reason::NotEnabled, message));
+            }
+            pieces += directory.ranges_in(keyspace, &span).count();
+            transaction::check_limit(pieces, ITEMS_MAX, "or more ranges in its scans")?;
+        }
+        Ok(())
     }
 
     /// The transaction for a range that has all keys.
@@ -127,12 +178,23 @@ impl Commit {
         }
     }
 
-    /// The Prepare for a range with these sorted keys.
-    pub(crate) fn prepare(&self, keyspace: KeyspaceId, keys: &[Key], attempt: &Attempt) -> Prepare {
+    /// The Prepare for one range.
+    pub(super) fn prepare(
+        &self,
+        Part { keyspace, keys, spans }: &Part,
+        attempt: &Attempt,
+    ) -> Prepare {
         let has = |key: &Key| keys.binary_search(key).is_ok();
-        let (condition_indexes, conditions) =
-            select(&self.conditions, keyspace, |condition| has(&condition.key));
-        let (write_indexes, writes) = select(&self.writes, keyspace, |write| has(&write.key));
+        let (condition_indexes, conditions) = select(&self.conditions, *keyspace, |condition| {
+            let Precondition::Unchanged { span, mark } = &condition.expected else {
+                return has(&condition.key).then(|| condition.clone());
+            };
+            // The spans of a part are merged, so one of them has the whole piece.
+            let piece = spans.iter().find_map(|merged| merged.intersection(span))?;
+            Some(Condition::unchanged(piece, *mark))
+        });
+        let (write_indexes, writes) =
+            select(&self.writes, *keyspace, |write| has(&write.key).then(|| write.clone()));
         let part = Transaction { conditions, writes };
         Prepare { part, condition_indexes, write_indexes, attempt: attempt.clone(), dropped: 0 }
     }
@@ -176,20 +238,21 @@ impl Request {
     }
 }
 
-fn check_size(wire: &v1::Commit) -> Result<(), Error> {
-    transaction::check_size(
-        wire.conditions.len() + wire.writes.len(),
-        wire.encoded_len(),
-        wire.edit_changes(),
-    )?;
-    let lengths: BTreeMap<_, _> =
-        wire.keys().map(|(keyspace, key)| ((keyspace, &key[..]), key.len())).collect();
-    if lengths.values().sum::<usize>() > KEY_BYTES_MAX {
+fn span_condition(key: &[u8], mark: &v1::SpanMark) -> Result<Condition, Error> {
+    let invalid = |fault: &str| {
         let message =
-            format!("the keys of the transaction have more than {KEY_BYTES_MAX} bytes: split it");
-        return Err(Error::new(Reason::BatchTooLarge, message));
+            format!("a condition on a span {fault}: send only a mark that a scan has returned");
+        Error::new(Reason::ArgumentInvalid, message)
+    };
+    if !key.is_empty() {
+        return Err(invalid("also has a key"));
     }
-    Ok(())
+    if mark.keyspace_id == 0 {
+        return Err(invalid("has no keyspace id"));
+    }
+    let span =
+        span_of_keys(&mark.start, mark.end.as_deref()).ok_or_else(|| invalid("covers no key"))?;
+    Ok(Condition::unchanged(span, Timestamp(mark.mark)))
 }
 
 /// Names the key and the keyspace in the error of an item. `index` counts the conditions, then the writes.
@@ -211,15 +274,14 @@ fn items<'a>(
     checked.chain(writes.iter().map(|(keyspace, write)| (&**keyspace, &write.key)))
 }
 
-/// The wanted items of a keyspace, and their indexes.
-fn select<T: Clone>(
+/// A range's parts of the items of a keyspace, and their indexes.
+fn select<T>(
     items: &[(Arc<KeyspaceRecord>, T)],
     keyspace: KeyspaceId,
-    is_wanted: impl Fn(&T) -> bool,
+    part_of: impl Fn(&T) -> Option<T>,
 ) -> (Vec<u32>, Vec<T>) {
-    let wanted =
-        (0u32..).zip(items).filter(|(_, (record, item))| record.id == keyspace && is_wanted(item));
-    wanted.map(|(index, (_, item))| (index, item.clone())).unzip()
+    let in_keyspace = (0u32..).zip(items).filter(|(_, (record, _))| record.id == keyspace);
+    in_keyspace.filter_map(|(index, (_, item))| Some((index, part_of(item)?))).unzip()
 }
 
 fn write_at(key: &Key, part: Option<&Transaction>) -> Operation {

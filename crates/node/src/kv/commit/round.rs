@@ -8,13 +8,14 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use latitude_consistency::Token;
 use latitude_directory::Directory;
-use latitude_range::{Attempt, Outcome, Record, Step, Vote};
+use latitude_range::{Abort, Attempt, Outcome, Record, Step, Vote};
 use latitude_types::{Dependencies, Error, Key, KeySpan, KeyspaceId, RangeId, RoutingKey};
 use tokio::time::Instant;
 
 use super::decision::{Losses, decide};
 use super::delivery::deliver;
 use super::message::{Call, Header, Served, Voted, replica_of};
+use super::part::Part;
 use super::relay;
 use super::request::Commit;
 use crate::kv::deadlines::Wait;
@@ -22,13 +23,6 @@ use crate::kv::{Kv, quorum};
 
 /// The timeout of a round without a client.
 const ROUND: Wait = Wait { fixed: Duration::from_secs(2), round_trips: 8 };
-
-/// The keys of a transaction in one range: sorted, distinct, and at least one.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Part {
-    pub(super) keyspace: KeyspaceId,
-    pub(super) keys: Vec<Key>,
-}
 
 /// The step of a round.
 #[derive(Clone, Copy)]
@@ -54,31 +48,27 @@ pub(super) struct Round<'a> {
     /// How many keyspaces of the transaction are dropped. They have no part.
     dropped: u64,
     was_recovered: bool,
+    is_read_only: bool,
     replies: BTreeMap<Part, Option<Result<Box<Voted>, Error>>>,
 }
 
 impl<'a> Round<'a> {
-    /// Divides keys among the ranges of a directory.
+    /// Divides a transaction among the ranges of a directory.
     pub(super) fn new(
         kv: &'a Kv,
         header: Header,
-        keys: &[(KeyspaceId, Key)],
+        attempt: &Attempt,
         directory: &Directory,
         dropped: &BTreeSet<KeyspaceId>,
     ) -> Self {
-        let mut by_range: BTreeMap<_, BTreeSet<Key>> = BTreeMap::new();
-        for (keyspace, key) in keys.iter().filter(|(keyspace, _)| !dropped.contains(keyspace)) {
-            let range = directory.range_of(*keyspace, key).map(|range| range.id);
-            by_range.entry((*keyspace, range)).or_default().insert(key.clone());
-        }
-        let parts = by_range
-            .into_iter()
-            .map(|((keyspace, _), keys)| Part { keyspace, keys: Vec::from_iter(keys) });
+        let parts = Part::all(attempt, directory).into_iter();
+        let parts = parts.filter(|part| !dropped.contains(&part.keyspace));
         // A recovery takes its Unix time as the cluster's incarnation.
         let was_recovered = header.id.birth.unix_ms() / 1000 <= u64::from(kv.cluster.incarnation());
         Self {
             kv,
             was_recovered,
+            is_read_only: attempt.reads.is_read_only,
             header,
             dropped: dropped.len() as u64,
             replies: parts.map(|part| (part, None)).collect(),
@@ -113,18 +103,13 @@ impl<'a> Round<'a> {
         let mut running = FuturesUnordered::new();
         while !is_enough(self) {
             running.extend(unsent.drain(..).map(|part| self.send(phase, part, until)));
-            let Some((mut part, result)) = running.next().await else { return };
+            let Some((part, result)) = running.next().await else { return };
             match result {
                 Ok(Served::Voted(voted)) => _ = self.replies.insert(part, Some(Ok(voted))),
                 Err(error) => _ = self.replies.insert(part, Some(Err(error))),
                 Ok(Served::SplitAt(key)) => {
                     self.replies.remove(&part);
-                    let keys = part.keys.split_off(part.keys.partition_point(|lower| *lower < key));
-                    unsent = vec![Part { keyspace: part.keyspace, keys }, part];
-                    assert!(
-                        unsent.iter().all(|half| !half.keys.is_empty()),
-                        "a split divides a part"
-                    );
+                    unsent = part.split_at(&key).into();
                     self.replies.extend(unsent.iter().map(|half| (half.clone(), None)));
                 }
             }
@@ -162,6 +147,20 @@ impl<'a> Round<'a> {
             &self.votes(),
             Losses { has_dropped_keyspace: self.dropped > 0, was_recovered: self.was_recovered },
         )
+    }
+
+    /// The outcome to send once the wait for votes has ended.
+    ///
+    /// Without writes, an abort needs no stored no. Its ranges may then end differently, but no row shows that, and the
+    /// client has a success only if none has aborted.
+    pub(super) fn final_outcome(&self) -> Option<Outcome> {
+        self.outcome().or(self.is_read_only.then_some(Outcome::Aborted(Abort::Asked)))
+    }
+
+    /// Whether a range has unlocked the keys of a read-only transaction without its commit.
+    pub(super) fn was_released(&self) -> bool {
+        let released = Some(Vote::Decided(Outcome::Aborted(Abort::Asked)));
+        self.is_read_only && self.votes().contains(&released)
     }
 
     /// The vote of each part. `None`: it has not replied.
@@ -214,7 +213,7 @@ impl<'a> Round<'a> {
     /// Fails the parts whose ranges are known to have no quorum. Returns the error of one.
     pub(super) fn check_quorums(&mut self, reach: Reach) -> Result<(), Error> {
         let (cluster, directory) = (&self.kv.cluster, self.kv.cluster.catalog.current());
-        for (Part { keyspace, keys }, reply) in &mut self.replies {
+        for (Part { keyspace, keys, .. }, reply) in &mut self.replies {
             let range = directory.range_of(*keyspace, &keys[0]);
             let missing = match replica_of(self.kv, *keyspace, &keys[0]) {
                 Some(handle) => quorum::missing(cluster, &handle),
@@ -233,19 +232,19 @@ impl<'a> Round<'a> {
         part: Part,
         until: Instant,
     ) -> BoxFuture<'a, (Part, Result<Served, Error>)> {
-        let (keyspace, keys, dropped) = (part.keyspace, part.keys.clone(), self.dropped);
+        let (Part { keyspace, keys, spans }, dropped) = (part.clone(), self.dropped);
         let (step, session) = match phase {
             Phase::Commit(commit) => {
                 assert!(self.has_one_part(), "only one range can commit without locks");
                 (Step::Commit(commit.whole()), self.session(commit, &part))
             }
             Phase::Prepare(commit, attempt) => (
-                Step::Prepare(Box::new(commit.prepare(keyspace, &keys, attempt))),
+                Step::Prepare(Box::new(commit.prepare(&part, attempt))),
                 self.session(commit, &part),
             ),
-            Phase::Ask => (Step::Ask { keys, dropped }, None),
-            Phase::Finish(outcome) => (Step::Finish { keys, dropped, outcome }, None),
-            Phase::Forget => (Step::Forget { keys }, None),
+            Phase::Ask => (Step::Ask { keys, spans, dropped }, None),
+            Phase::Finish(outcome) => (Step::Finish { keys, spans, dropped, outcome }, None),
+            Phase::Forget => (Step::Forget { keys, spans }, None),
         };
         let call = Call {
             header: self.header.clone(),
@@ -269,7 +268,10 @@ impl<'a> Round<'a> {
                 KeySpan::of_key(key)
             })
         };
-        let last = part.keys.iter().filter_map(last_own).max()?;
+        let in_spans = part.spans.iter().filter_map(|span| {
+            streams.last_own_unfolded(part.keyspace, RoutingKey::At(span.start()), || span.clone())
+        });
+        let last = part.keys.iter().filter_map(last_own).chain(in_spans).max()?;
         let mut session = Token::new(cluster.id()?);
         session.require_folded(cluster.node().ok()?, last);
         Some(session.encode())

@@ -1,6 +1,7 @@
 //! Ends a transaction without its coordinator: sends Ask to all its ranges, then Finish and Forget.
 //!
-//! That is safe at any time, and on several nodes at once. It aborts only a transaction that lacks a vote or a keyspace.
+//! That is safe at any time, and on several nodes at once. It aborts only a transaction that lacks a vote or a keyspace,
+//! or a read-only one with a range that does not reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +48,7 @@ async fn settle(kv: &Kv, record: &Record) -> BTreeMap<RangeId, String> {
         region: String::new(),
         ack_replicas: 0,
     };
-    let mut round = Round::new(kv, header, &record.attempt.keys, &directory, &dropped);
+    let mut round = Round::new(kv, header, &record.attempt, &directory, &dropped);
     round.resume(record);
     // A long outage of one range must not fill the logs of the others.
     let awaited = kv.transactions.awaited_ranges(&record.id);
@@ -59,7 +60,7 @@ async fn settle(kv: &Kv, record: &Record) -> BTreeMap<RangeId, String> {
         }
     }
     round.run(Phase::Ask, round.deadline(), |_| false).await;
-    if let Some(outcome) = round.outcome() {
+    if let Some(outcome) = round.final_outcome() {
         round.finish(outcome, round.deadline()).await;
         if matches!(outcome, Outcome::Committed(_)) {
             round.forget().await;
@@ -81,7 +82,7 @@ async fn directory_for(kv: &Kv, record: &Record) -> Option<Arc<Directory>> {
 
 fn missing_keyspaces(directory: &Directory, record: &Record) -> BTreeSet<KeyspaceId> {
     let mut missing: BTreeSet<_> =
-        record.attempt.keys.iter().map(|(keyspace, _)| *keyspace).collect();
+        record.attempt.first_keys().map(|(keyspace, _)| keyspace).collect();
     for keyspace in directory.keyspaces() {
         missing.remove(&keyspace.id);
     }

@@ -1,5 +1,5 @@
-//! Fills the page of a strict or sequential scan from the following ranges on this node. They share one round trip
-//! between regions.
+//! Extends an ordinary page of a strict or sequential scan with the following ranges on this node. Between regions
+//! they share one round trip. Within a region they close in groups of doubling size, so that short scans wake few.
 //!
 //! ```text
 //!   note each range's last entry ─▶ T: close a timestamp in all at once ─▶ read them in order
@@ -22,17 +22,17 @@ use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use latitude_consensus::Transport;
 use latitude_consistency::{Closed, ReplicaState, SequentialRead, Token};
-use latitude_directory::RangeRecord;
+use latitude_directory::{RangeRecord, SCANS_LEVEL};
 use latitude_range::Reader;
 use latitude_rpc::pb::v1;
-use latitude_types::{CommitTimestamp, Error, KeySpan, KeyspaceId, Level};
+use latitude_types::{CommitTimestamp, Error, KeyspaceId, Level};
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::ReadEvidence;
 use super::locks::Extent;
+use super::{ReadEvidence, in_scan_order, rest_of_span};
 use crate::kv::deadlines::Wait;
-use crate::kv::request::{Operation, Request, Scan};
+use crate::kv::request::{Operation, Paging, Request, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::{Kv, meters};
 use crate::replica::handle::Replica;
@@ -50,42 +50,47 @@ enum Part {
     NeedsOwnRequest,
 }
 
-/// The ranges after the first that a page of this request may read, in order. Within one region there are none.
+impl Scan {
+    /// The most ranges that its page reads after the first.
+    pub(crate) fn ranges_max(&self) -> usize {
+        match self.paging {
+            Paging::Ordinary | Paging::Marked => RANGES_MAX,
+            Paging::Full | Paging::Snapshot { .. } => usize::MAX,
+        }
+    }
+}
+
+/// The ranges of a scan after the first, in order.
 pub(crate) fn following_ranges(
     kv: &Kv,
     keyspace: KeyspaceId,
-    request: &Request,
+    scan: &Scan,
+    count_max: usize,
 ) -> Vec<Arc<RangeRecord>> {
-    let Operation::Scan(scan) = &request.operation else { return Vec::new() };
-    let is_client_remote = !request.region.is_empty() && request.region != kv.host.config.region;
-    let crosses_regions = |range: &&Arc<RangeRecord>| {
-        is_client_remote
-            || range.voters.iter().any(|voter| kv.cluster.peers.is_in_other_region(voter.node))
-    };
     let directory = kv.cluster.catalog.current();
-    let mut ranges = directory.ranges_in(keyspace, &scan.span);
-    let in_order =
-        std::iter::from_fn(|| if scan.reverse { ranges.next_back() } else { ranges.next() });
-    in_order.skip(1).take(RANGES_MAX).take_while(crosses_regions).cloned().collect()
+    let ranges = in_scan_order(&directory, keyspace, &scan.span, scan.reverse);
+    ranges.skip(1).take(count_max).cloned().collect()
 }
 
 impl Serving<'_> {
-    /// Whether the answer is a page of a strict or sequential scan that has room for more rows.
-    pub(crate) fn may_read_ahead(&self, answer: &Answer) -> bool {
-        let (Operation::Scan(scan), v1::reply::Result::Scan(page)) =
-            (&self.request.operation, &answer.result)
-        else {
-            return false;
-        };
-        self.request.plan.level.writes_through_log()
-            && page.resume.is_some()
-            && page.rows.len() < scan.rows_max
+    /// Whether a sequential read must wait for a closed timestamp at a replica.
+    pub(super) fn is_behind_session(&self, replica: &Replica) -> bool {
+        let session = self.request.session.as_ref();
+        session.is_some_and(|session| !replica.has_entries_up_to(session.session_ts()))
+    }
+
+    /// Brings the following ranges of a sequential scan up to its session.
+    pub(super) async fn close_ahead(&self) {
+        let (mut replicas, _) = self.following_replicas();
+        replicas.retain(|replica| self.is_behind_session(replica));
+        let closes: Vec<_> = replicas.iter().map(|replica| close(self.kv, replica)).collect();
+        drop(timeout_at(self.close_by(), futures::future::join_all(closes)).await);
     }
 
     /// Adds the rows of the following ranges to a page. A failure only ends the page.
     pub(crate) async fn read_ahead(&self, answer: &mut Answer) {
         let is_strict = self.request.plan.level == Level::Strict;
-        let replicas = self.following_replicas();
+        let (replicas, distant) = self.following_replicas();
         // With a wrong clock, this node cannot tell whether a key is due.
         if replicas.is_empty() || (is_strict && self.kv.cluster.peers.is_unsynced()) {
             return;
@@ -94,7 +99,7 @@ impl Serving<'_> {
         let mut extents = vec![(*first, self.handle)];
         let noted: Vec<_> =
             replicas.iter().map(|replica| replica.group.applied_position().1).collect();
-        let until = self.close_by();
+        let mut until = self.close_by();
         let mut closes = FuturesOrdered::new();
         let mut rest = rest_of(self.request, answer);
         for (index, handle) in replicas.iter().enumerate() {
@@ -109,7 +114,9 @@ impl Serving<'_> {
             };
             if matches!(part, Part::NeedsClosedTimestamp) {
                 if closes.is_empty() {
-                    for replica in &replicas[index..] {
+                    until = self.close_by();
+                    let group_end = distant.max(2 * index + 1).min(replicas.len());
+                    for replica in &replicas[index..group_end] {
                         closes.push_back(close(self.kv, replica));
                     }
                 }
@@ -132,12 +139,25 @@ impl Serving<'_> {
     }
 
     /// The replicas of the following ranges, up to the first that this node lacks or serves faster under a lease.
-    fn following_replicas(&self) -> Vec<Replica> {
-        let uses_leases =
-            self.request.plan.level == Level::Strict && self.handle.leases.are_in_use();
-        let ranges = following_ranges(self.kv, self.handle.record.keyspace, self.request);
-        let replicas = ranges.iter().map_while(|range| self.kv.replicas.get(range.id));
-        replicas.take_while(|replica| !(uses_leases && replica.leads())).collect()
+    /// Also returns the number of leading ranges for which a separate request would cross regions.
+    fn following_replicas(&self) -> (Vec<Replica>, usize) {
+        let Self { kv, handle, request, .. } = *self;
+        let Some(scan) = request.scan() else { return (Vec::new(), 0) };
+        let mut ranges = following_ranges(kv, handle.record.keyspace, scan, RANGES_MAX);
+        let is_client_remote =
+            !request.region.is_empty() && request.region != kv.host.config.region;
+        let crosses_regions = |range: &&Arc<RangeRecord>| {
+            is_client_remote
+                || range.voters.iter().any(|voter| kv.cluster.peers.is_in_other_region(voter.node))
+        };
+        let distant = ranges.iter().take_while(crosses_regions).count();
+        // An older node that forwards a scan without a session requires its own writes only in those ranges.
+        if kv.cluster.catalog.current().enabled_level() < SCANS_LEVEL {
+            ranges.truncate(distant);
+        }
+        let uses_leases = request.plan.level == Level::Strict && handle.leases.are_in_use();
+        let replicas = ranges.iter().map_while(|range| kv.replicas.get(range.id));
+        (replicas.take_while(|replica| !(uses_leases && replica.leads())).collect(), distant)
     }
 
     /// The time at which to reply with the rows so far.
@@ -212,11 +232,7 @@ fn rest_of(request: &Request, answer: &Answer) -> Option<Request> {
     else {
         return None;
     };
-    let resume = page.resume.as_deref()?;
-    let span = match scan.reverse {
-        true => KeySpan::new(scan.span.start(), Some(resume)),
-        false => KeySpan::new(resume, scan.span.end()),
-    }?;
+    let span = rest_of_span(&scan.span, page.resume.as_deref()?, scan.reverse)?;
     let left = |budget: usize, used: usize| budget.checked_sub(used).filter(|left| *left > 0);
     let rows_max = left(scan.rows_max, page.rows.len())?;
     let bytes_max = left(scan.bytes_max, page.rows.iter().map(v1::Row::encoded_len).sum())?;
@@ -237,6 +253,7 @@ fn append(answer: &mut Answer, part: Answer) {
     };
     page.rows.extend(more.rows);
     page.resume = more.resume;
+    page.marks.extend(more.marks);
     answer.session = part.session;
     let receipt = &mut answer.receipt;
     receipt.staleness_ms =

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use latitude_consistency::Token;
 use latitude_probe::{InjectedBug, Mark};
-use latitude_range::Reader;
+use latitude_range::{Reader, ValueType};
 use latitude_rpc::pb::v1;
-use latitude_types::{Dependencies, Error, NodeId, OriginTimestamps, Reason, Timestamp};
+use latitude_types::{Dependencies, Error, Key, NodeId, OriginTimestamps, Reason, Timestamp};
 use tokio::time::{Instant, timeout_at};
 
 use crate::host::stages::Stage;
 use crate::kv::quorum;
-use crate::kv::read::{ReadEvidence, SessionEffect};
+use crate::kv::read::{Gap, ReadEvidence, SessionEffect};
 use crate::kv::request::Operation;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::handle::Replica;
@@ -110,9 +110,60 @@ impl Serving<'_> {
             ReadEvidence { session_effect, covers_session, ..by_watermarks() },
         )
         .await
+        .map(|(answer, _)| answer)
     }
 
+    /// The base may have an element of a set before its cause is visible here. A get then waits, and reads again.
     pub(crate) async fn causal_read(&self) -> Result<Answer, Error> {
+        loop {
+            let checked = match (self.read_visible().await?, &self.request.operation) {
+                ((answer, gaps), Operation::Get { key }) if !gaps.is_empty() => {
+                    Box::pin(self.unless_cause_missed(answer, key, gaps))
+                }
+                ((answer, _), _) => return Ok(answer),
+            };
+            if let Some(answer) = checked.await? {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// Waits for the gaps of a get. Returns its answer if they have no write to its key.
+    async fn unless_cause_missed(
+        &self,
+        answer: Answer,
+        key: &Key,
+        gaps: Vec<Gap>,
+    ) -> Result<Option<Answer>, Error> {
+        let (streams, range) = (&self.kv.streams, self.handle.id());
+        let mut needed = OriginTimestamps::default();
+        for gap in &gaps {
+            needed.advance(gap.origin, gap.needed);
+        }
+        self.sync_origins(self.handle);
+        let unmet = || Some(Unmet::Stream(streams.unreadable(Some(range), &needed)?.origin));
+        self.wait_for_result(unmet).await?;
+        // The overlay comes first: a delta that has left it is in the base by then.
+        let readable = streams.readable(range);
+        let limit = |origin| needed.of(origin).min(readable.of(origin));
+        let unfolded = streams.last_unfolded(self.handle, &self.request.span(), limit);
+        let origins = Arc::clone(&self.handle.group.origins().borrow());
+        let may_have_write = |gap: &&Gap| {
+            unfolded.get(&gap.origin).is_some_and(|last| *last > gap.shown)
+                || origins
+                    .iter()
+                    .any(|origin| origin.node == gap.origin && origin.folded > gap.shown)
+                || !origins.span.contains(key.as_bytes())
+        };
+        match gaps.iter().find(may_have_write) {
+            None => Ok(Some(answer)),
+            Some(_) if Instant::now() < self.give_up_at() => Ok(None),
+            Some(gap) => Err(Unmet::Stream(gap.origin).error(RESULT)),
+        }
+    }
+
+    /// Reads the base with the visible deltas. For a get, also returns the causes that its value may lack.
+    async fn read_visible(&self) -> Result<(Answer, Vec<Gap>), Error> {
         self.handle.closed_timestamps.record_read();
         if self.handle.has_streams() {
             // Tokens omit the writes that all origins have. A replica that is not an origin may lack them
@@ -131,11 +182,11 @@ impl Serving<'_> {
         let reports_folded =
             matches!(&self.request.operation, Operation::Scan(scan) if scan.report_folded);
         let reached = reports_folded.then(|| self.reached_and_refresh());
-        let visible_to = match self.request.operation {
-            Operation::Scan(_) => here.readable(self.handle.id()),
-            Operation::Get { .. } | Operation::GetMany { .. } | Operation::Write { .. } => {
-                OriginTimestamps::default()
-            }
+        let shows_one_write =
+            self.request.scan().is_none() && self.handle.record.value_type == ValueType::Register;
+        let visible_to = match shows_one_write {
+            true => OriginTimestamps::default(),
+            false => here.readable(self.handle.id()),
         };
         let shown = here.causal_deltas(self.handle.id(), &span);
         let session_effect = SessionEffect::Causal;
@@ -188,7 +239,12 @@ impl Serving<'_> {
         if unmet().is_none() {
             return Ok(());
         }
-        Box::pin(self.wait_until_met(RESULT, unmet)).await.inspect_err(|error| {
+        Box::pin(self.wait_for_result(unmet)).await
+    }
+
+    /// Waits for the causes of a result, and records a failure for the node's status.
+    async fn wait_for_result(&self, unmet: impl Fn() -> Option<Unmet>) -> Result<(), Error> {
+        self.wait_until_met(RESULT, unmet).await.inspect_err(|error| {
             *self.kv.missing_cause.lock() = Some((Instant::now(), error.clone()));
         })
     }
@@ -315,7 +371,7 @@ impl Serving<'_> {
         shown: latitude_range::VisibleDeltas,
         age: Option<Duration>,
         evidence: ReadEvidence,
-    ) -> Result<Answer, Error> {
+    ) -> Result<(Answer, Vec<Gap>), Error> {
         let staleness_ms = age.map(|age| age.as_micros().div_ceil(1000) as u64);
         let now = self
             .kv
@@ -324,7 +380,17 @@ impl Serving<'_> {
             let base = serving.base(tier);
             let reader = base.reader().map_err(internal)?.with_deltas(shown.clone());
             let reader = reader.hiding_expired(now);
-            serving.read_from(&reader, ReadEvidence { staleness_ms, ..evidence.clone() })
+            let mut answer =
+                serving.read_from(&reader, ReadEvidence { staleness_ms, ..evidence.clone() })?;
+            let mut gaps = Vec::new();
+            // Only a scan may report `not_closed` to its client.
+            if let Operation::Get { key } = &serving.request.operation
+                && std::mem::take(&mut answer.receipt.not_closed)
+                && let Some(row) = reader.get(key).map_err(internal)?
+            {
+                gaps.extend(evidence.gaps(reader.meta(), &row.deps));
+            }
+            Ok((answer, gaps))
         })
         .await
     }

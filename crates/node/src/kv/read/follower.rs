@@ -63,7 +63,7 @@ impl Serving<'_> {
     }
 
     /// Whether the base lacks local writes of the session. The leader folds them at once.
-    fn needs_fold(&self) -> bool {
+    pub(super) fn needs_fold(&self) -> bool {
         let Some(session) = &self.request.session else { return false };
         let origins = self.handle.group.origins();
         let origins = origins.borrow();

@@ -14,23 +14,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use latitude_range::{Budget, Change, Locks, RangeMeta};
 use latitude_rpc::pb::v1;
 use latitude_types::{CommitTimestamp, Epoch, Error, KeySpan, Level, Reason, Timestamp};
 use tokio::time::{Instant, sleep};
 
+use super::{apply_change, span_of_page, truncate_page};
 use crate::host::stages::Stage;
+use crate::kv::quorum;
 use crate::kv::request::{Operation, Scan};
 use crate::kv::serve::{Answer, Serving};
-use crate::kv::{quorum, values};
 use crate::replica::closed_timestamps::gone;
 use crate::replica::handle::Replica;
 
 /// A page is read again if its keys have changed by more than this during its wait. It must still fit in a message.
-const CHANGED_BYTES_MAX: usize = 2 << 20;
+pub(super) const CHANGED_BYTES_MAX: usize = 2 << 20;
 /// The pause between reads while the locks stay unknown, as during the installation of a snapshot.
-const UNKNOWN_PAUSE: Duration = Duration::from_millis(1);
+pub(super) const UNKNOWN_PAUSE: Duration = Duration::from_millis(1);
 
 /// The keys that a read of one snapshot covers, and the times at which its result holds.
 pub(crate) struct Extent {
@@ -227,41 +227,14 @@ impl Serving<'_> {
 
     /// Applies changes to the rows of a page, and makes its session depend on them.
     fn add_to_page(&self, answer: &mut Answer, scan: &Scan, epoch: Epoch, changes: &[Arc<Change>]) {
-        let v1::reply::Result::Scan(page) = &mut answer.result else {
-            unreachable!("the result of a scan is a page");
-        };
         let (value_type, now) = (self.handle.record.value_type, self.kv.host.clock.estimate());
-        let has_values = !scan.keys_only || scan.query.is_some();
         for change in changes {
             if let Some(session) = &mut answer.session {
                 session.observe_deps(&change.deps);
                 session.observe_entry(self.handle.id(), epoch, change.commit_ts);
             }
-            let key = Bytes::copy_from_slice(change.key.as_bytes());
-            let is_before =
-                |row: &v1::Row| if scan.reverse { row.key > key } else { row.key < key };
-            let at = page.rows.partition_point(is_before);
-            if page.rows.get(at).is_some_and(|row| row.key == key) {
-                page.rows.remove(at);
-            }
-            if change.exists() {
-                let value = has_values.then(|| change.content.value(value_type));
-                let expiry = change.expires.map(|expires| values::expiry(expires, now));
-                page.rows.insert(at, v1::Row { expiry, ..values::row(key, value, change.version) });
-            }
+            apply_change(&mut answer.page().rows, change, scan, value_type, now);
         }
-        if page.rows.len() > scan.rows_max {
-            page.rows.truncate(scan.rows_max);
-            page.resume = page.rows.last().map(|last| super::resume_after(&last.key, scan));
-        }
-    }
-}
-
-/// The keys from the start of a scan to the key at which it resumes.
-fn span_of_page(scan: &Scan, page: &v1::ScanResult) -> Option<KeySpan> {
-    match page.resume.as_deref() {
-        None => Some(scan.span.clone()),
-        Some(resume) if scan.reverse => KeySpan::new(resume, scan.span.end()),
-        Some(resume) => KeySpan::new(scan.span.start(), Some(resume)),
+        truncate_page(answer.page(), scan.rows_max, scan);
     }
 }

@@ -2,7 +2,7 @@
 
 use latitude_consistency::Token;
 use latitude_kit::fuzz::fuzz;
-use latitude_rpc::ToWire;
+use latitude_rpc::{ITEMS_MAX, ToWire};
 use latitude_types::{ClusterId, CommitTimestamp, KEY_LEN_MAX, NodeId, Timestamp};
 use prost::Message;
 use v1::command::Operation as Wire;
@@ -85,7 +85,9 @@ fn commands_of_clients() {
                 let groups =
                     transaction.keys().map(|key| keyspace.options.group_of(key.as_bytes()));
                 let groups: Vec<_> = groups.collect();
-                assert!(groups.len() <= KEYS_MAX && groups.iter().all(|group| *group == groups[0]));
+                assert!(
+                    groups.len() <= ITEMS_MAX && groups.iter().all(|group| *group == groups[0])
+                );
             }
             let _ = (request.span(), request.routing_key());
             let mut next = Some(request);

@@ -50,6 +50,31 @@ fn parse(value_type: ValueType, level: Option<Level>, operation: Wire) -> Result
         .map_err(|error| error.reason)
 }
 
+#[test]
+fn snapshots_and_marks_need_their_levels_also_in_a_fallback() {
+    let scan = |full_page, snapshot, report_marks| {
+        Wire::Scan(v1::Scan { full_page, snapshot, report_marks, ..Default::default() })
+    };
+    let [full, snapshot, marked] =
+        [scan(true, false, false), scan(false, true, false), scan(false, false, true)];
+    for (operation, levels) in [(full, 4), (snapshot, 2), (marked, 1), (scan(true, false, true), 0)]
+    {
+        let is_served =
+            |level: &Level| parse(ValueType::Register, Some(*level), operation.clone()).is_ok();
+        assert_eq!(Vec::from_iter(Level::ALL.into_iter().filter(is_served)), Level::ALL[..levels]);
+        let command = v1::Command {
+            level: Level::Strict.to_wire(),
+            accept: Level::ALL[1..].iter().map(ToWire::to_wire).collect(),
+            operation: Some(operation),
+            ..v1::Command::default()
+        };
+        let cluster = ClusterIdentity { id: ClusterId([1; 16]), incarnation: 1 };
+        let registers = keyspace(ValueType::Register);
+        let request = Request::parse(command, &registers, cluster, Instant::now(), TIMEOUT_MAX);
+        assert_eq!(request.map_or(0, |request| 1 + request.accepted_levels().count()), levels);
+    }
+}
+
 fn op_of(request: Request) -> Op {
     match request.operation {
         Operation::Write { op, .. } => op,
@@ -335,7 +360,7 @@ fn each_write_of_a_transaction_has_its_own_ttl_or_that_of_the_command() {
 fn a_transaction_is_checked_for_its_size_its_group_and_its_parts() {
     use Reason::{ArgumentInvalid, BatchTooLarge, Malformed, NotOneGroup, TypeMismatch};
     use ValueType::{Counter, Register};
-    use v1::condition::Expected::{Exists, Value};
+    use v1::condition::Expected::{Exists, Span, Value};
     let exists = |key| vec![condition(key, Exists(true))];
     let puts = |count| (0..count).map(|key| transact_put(&format!("7/{key}"), None)).collect();
     let equals = |len| vec![condition("7/a", Value(vec![0; len].into()))];
@@ -343,8 +368,9 @@ fn a_transaction_is_checked_for_its_size_its_group_and_its_parts() {
     let operation = Some(v1::transact_write::Operation::CounterAdd(bounded));
     let bounded = v1::TransactWrite { ttl_ms: None, operation };
     for (value_type, conditions, writes, reason) in [
-        (Register, exists("7/a"), puts(127), None),
-        (Register, exists("7/a"), puts(128), Some(BatchTooLarge)),
+        (Register, exists("7/a"), puts(1023), None),
+        (Register, exists("7/a"), puts(1024), Some(BatchTooLarge)),
+        (Register, vec![condition("k", Span(Default::default()))], vec![], Some(ArgumentInvalid)),
         (Register, equals(1 << 20), vec![], Some(BatchTooLarge)),
         (Register, equals(1), vec![], None),
         (Counter, equals(1), vec![], Some(TypeMismatch)),

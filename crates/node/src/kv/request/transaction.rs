@@ -7,14 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_directory::KeyspaceRecord;
 use latitude_range::{Condition, Op, Precondition, Transaction, TransactionWrite, ValueType};
-use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
+use latitude_rpc::{FromWire, ITEMS_MAX};
 use latitude_types::{Error, Key, Reason, Timestamp, WriteTime};
 use prost::Message;
 
 use super::collections::check_count;
 use super::write::{parse_op, ttl_of_write};
-use super::{KEYS_MAX, Operation, ttl_of};
+use super::{Operation, ttl_of};
 
 /// The largest encoded transaction.
 const BYTES_MAX: usize = 1 << 20;
@@ -48,14 +48,19 @@ pub(super) fn parse(
 
 /// Checks the numbers of conditions and writes, of bytes, and of changes in edits.
 pub(crate) fn check_size(count: usize, bytes: usize, edit_changes: usize) -> Result<(), Error> {
-    if count > KEYS_MAX || bytes > BYTES_MAX {
-        let message = format!(
-            "the transaction has more than {KEYS_MAX} conditions and writes, or more than {BYTES_MAX} \
-             bytes: split it"
-        );
+    // Decoding may have stopped before the last item.
+    check_limit(count, ITEMS_MAX, "or more conditions and writes")?;
+    check_limit(bytes, BYTES_MAX, "bytes")?;
+    check_count("transaction", edit_changes)
+}
+
+pub(crate) fn check_limit(count: usize, limit: usize, unit: &str) -> Result<(), Error> {
+    if count > limit {
+        let message =
+            format!("the transaction has {count} {unit}, but the limit is {limit}: split it");
         return Err(Error::new(Reason::BatchTooLarge, message));
     }
-    check_count("transaction", edit_changes)
+    Ok(())
 }
 
 pub(crate) fn empty() -> Error {
@@ -99,6 +104,10 @@ pub(crate) fn condition(wire: &v1::Condition, value_type: ValueType) -> Result<C
         Some(Expected::Exists(exists)) => Precondition::Exists(*exists),
         Some(Expected::Changed(0)) => Precondition::Exists(false),
         Some(Expected::Changed(time)) => Precondition::Changed(Timestamp(*time)),
+        Some(Expected::Span(_)) => {
+            let message = "`transact` cannot have a condition on a span: use `commit`";
+            return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
         // A late write can change such a value and leave its version.
         Some(_) if value_type != ValueType::Register => {
             let message = format!(

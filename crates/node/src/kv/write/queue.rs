@@ -12,7 +12,7 @@ use latitude_directory::RETRIES_LEVEL;
 use latitude_range::{Locks, Operation, Precondition, Refusal, ValueRow, has_folded};
 use latitude_storage::Column;
 use latitude_storage::key::base::value_key;
-use latitude_types::{Error, Key, OperationId, OriginTimestamps, Reason, Timestamp};
+use latitude_types::{Error, Key, KeySpan, OperationId, OriginTimestamps, Reason, Timestamp};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -61,7 +61,7 @@ impl Serving<'_> {
             self.request.operation.transaction().is_some()
                 || *must_fold != OriginTimestamps::default()
         };
-        !locks.is_empty() && (!locks.on(key.as_bytes()).is_empty() || may_need_others())
+        !locks.is_empty() && (locks.is_locked(key.as_bytes()) || may_need_others())
     }
 
     /// Proposes a write that takes no lock. After a timeout, its retry keeps its place.
@@ -118,7 +118,7 @@ impl Serving<'_> {
                 _ if Instant::now() >= until => return Ok(written),
                 // A condition on a due key must remove it, which a shared lock does not allow.
                 Err(Refusal::Locked(_)) => {
-                    accesses.iter_mut().for_each(|(_, is_exclusive)| *is_exclusive = true)
+                    accesses.keys.iter_mut().for_each(|(_, is_exclusive)| *is_exclusive = true)
                 }
                 Err(Refusal::NotFolded | Refusal::FenceInUse) => {}
                 _ => return Ok(written),
@@ -231,13 +231,13 @@ impl Serving<'_> {
 
     /// The transactions whose locks stop a fold up to `needed`. They may be on any key of the range.
     fn blocker_of_fold(&self, locks: &Locks, needed: &OriginTimestamps) -> Option<Blocker> {
-        let deltas =
-            |key: &Key| self.kv.streams.last_unfolded(self.handle, key, |origin| needed.of(origin));
-        let held = locks
-            .keys()
-            .filter(|key| !deltas(key).is_empty())
-            .flat_map(|key| locks.on(key.as_bytes()));
-        let holders: BTreeSet<_> = held.map(|lock| lock.id).collect();
+        let has_deltas = |span: &KeySpan| {
+            !self.kv.streams.last_unfolded(self.handle, span, |origin| needed.of(origin)).is_empty()
+        };
+        let keys = locks.keys().filter(|key| has_deltas(&KeySpan::of_key(key)));
+        let on_keys = keys.flat_map(|key| locks.on(key.as_bytes())).map(|lock| lock.id);
+        let on_spans = locks.spans().filter(|(span, _)| has_deltas(span)).map(|(_, id)| id);
+        let holders: BTreeSet<_> = on_keys.chain(on_spans).collect();
         (!holders.is_empty()).then_some(Blocker::Holders(holders))
     }
 
