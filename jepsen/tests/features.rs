@@ -38,4 +38,8 @@ fn expiry_locks_watches_and_transfers_hold_and_their_stored_histories_do_too() {
         let judged = harness(&["--workload", workload, "--judge", &history]);
         assert!(judged.contains(&format!("{check:<14}holds")), "{judged}");
     }
+    let appends = std::fs::read_to_string(path("run-txn-append.jsonl")).unwrap();
+    let is_insert =
+        |line: &str| ["Committed", "Scan", "Append"].iter().all(|word| line.contains(word));
+    assert!(appends.lines().any(is_insert), "no transaction has scanned and inserted");
 }

@@ -41,6 +41,16 @@ pub(crate) fn transact(absent: &[&str], written: &[&str]) -> Operation {
     })
 }
 
+/// A transaction on the condition that a span of the keyspace `default` was never written.
+pub(crate) fn check_span(start: &str, end: &str) -> Operation {
+    let keyspace_id = latitude_types::KeyspaceId::DEFAULT.0;
+    let mark = v1::SpanMark { start: bytes(start), end: Some(bytes(end)), mark: 0, keyspace_id };
+    let expected = Some(v1::condition::Expected::Span(mark));
+    let condition = Some(v1::Condition { key: Bytes::new(), expected });
+    let conditions = vec![v1::CommitCondition { condition, ..Default::default() }];
+    Operation::Commit(v1::Commit { conditions, writes: Vec::new() })
+}
+
 pub(crate) fn lock(key: &str, ttl_ms: u64) -> Operation {
     Operation::Lock(v1::Lock { key: bytes(key), value: Bytes::new(), ttl_ms })
 }

@@ -4,6 +4,8 @@
 //! appends. That order, the reads and real time each require some transactions to precede others. The history is valid
 //! if these requirements have no cycle.
 //!
+//! A scan reads every key of its span. It reads an absent key as an empty list, so it precedes that key's first append.
+//!
 //! Source: Kingsbury, Alvaro: *Elle: Inferring Isolation Anomalies from Experimental Observations* (VLDB 2020).
 
 mod graph;
@@ -11,6 +13,7 @@ mod graph;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +47,7 @@ pub enum End {
     Unknown,
 }
 
-/// A read or a write of a list.
+/// A read or a write of lists.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Access {
     /// A read.
@@ -61,6 +64,19 @@ pub enum Access {
         /// No other append to the key has it.
         element: u64,
     },
+    /// A scan in a transaction.
+    Scan(Scanned),
+    /// A strict scan at one moment, outside a transaction. It is the only step of its [`Txn`].
+    Snapshot(Scanned),
+}
+
+/// The result of a scan.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Scanned {
+    /// The keys that it covers. If it has reached its limit, they end with the last returned key.
+    pub span: Range<String>,
+    /// The lists that exist, with the transaction's own earlier appends.
+    pub lists: BTreeMap<String, Vec<u64>>,
 }
 
 /// A transfer between two accounts of a bank.
@@ -91,11 +107,38 @@ struct Order<'a> {
 }
 
 /// Checks a history of list appends. It should end with a read of all keys, or a lost append may pass.
+///
+/// Of two unrelated writes during a snapshot, it may have only the later one (contract 1.8). So real time binds each of
+/// its keys alone. As a whole, it must fit one serial order with the writers and the other snapshots.
 pub fn check_appends(history: &[Txn]) -> Result<(), Problem> {
+    if let Some(txn) = history.iter().find(|txn| txn.steps.iter().any(Access::leaves_span)) {
+        return violation("a scan has a key outside its span", &[txn]);
+    }
+    let key_by_key = with_divided_snapshots(history);
+    check_order(&key_by_key, Graph::of_real_time(&key_by_key))?;
+    let mut whole = history.to_vec();
+    whole.retain(|txn| txn.is_snapshot() || txn.appends().next().is_some());
+    check_order(&whole, Graph::without_edges(whole.len()))
+}
+
+/// Replaces each snapshot by a separate read of each key in its span.
+fn with_divided_snapshots(history: &[Txn]) -> Vec<Txn> {
+    let keys: BTreeMap<_, _> = history.iter().flat_map(Txn::appends).collect();
+    let mut divided: Vec<_> = history.iter().filter(|txn| !txn.is_snapshot()).cloned().collect();
+    for snapshot in history.iter().filter(|txn| txn.is_snapshot()) {
+        for (key, list) in snapshot.steps[0].reads(&keys) {
+            let steps = vec![Access::Read { key: key.to_owned(), list: list.to_vec() }];
+            divided.push(Txn { steps, ..*snapshot });
+        }
+    }
+    divided
+}
+
+/// Adds the requirements of all appends and reads to a graph, and searches for a cycle.
+fn check_order(history: &[Txn], mut graph: Graph) -> Result<(), Problem> {
     let writers = writers(history)?;
     let committed = committed(history, &writers)?;
     let orders = orders(history, &committed, &writers)?;
-    let mut graph = Graph::of_real_time(history);
     for order in orders.values() {
         for (position, &writer) in order.writers.iter().enumerate() {
             for &next in order.appenders_after(position + 1) {
@@ -147,19 +190,51 @@ pub fn check_bank(
     Ok(())
 }
 
+impl Access {
+    fn scanned(&self) -> Option<&Scanned> {
+        match self {
+            Self::Scan(scanned) | Self::Snapshot(scanned) => Some(scanned),
+            Self::Read { .. } | Self::Append { .. } => None,
+        }
+    }
+
+    fn leaves_span(&self) -> bool {
+        self.scanned().is_some_and(|scan| scan.lists.keys().any(|key| !scan.span.contains(key)))
+    }
+
+    /// The lists that the client has received.
+    fn results(&self) -> impl Iterator<Item = (&str, &[u64])> {
+        let single = if let Self::Read { key, list } = self { Some((key, list)) } else { None };
+        let scanned = self.scanned().into_iter().flat_map(|scan| &scan.lists);
+        single.into_iter().chain(scanned).map(|(key, list)| (key.as_str(), list.as_slice()))
+    }
+
+    /// The results, and an empty list for each of `keys` that a scan has covered but not returned.
+    fn reads<'a, T>(&'a self, keys: &BTreeMap<&'a str, T>) -> BTreeMap<&'a str, &'a [u64]> {
+        let mut reads: BTreeMap<_, _> = self.results().collect();
+        if let Some(Scanned { span, .. }) = self.scanned().filter(|scan| !scan.span.is_empty()) {
+            for (&key, _) in keys.range(span.start.as_str()..span.end.as_str()) {
+                reads.entry(key).or_default();
+            }
+        }
+        reads
+    }
+}
+
 impl Txn {
+    fn is_snapshot(&self) -> bool {
+        matches!(self.steps[..], [Access::Snapshot(_)])
+    }
+
     fn reads(&self) -> impl Iterator<Item = (&str, &[u64])> {
-        self.steps.iter().filter_map(|access| match access {
-            Access::Read { key, list } => Some((key.as_str(), list.as_slice())),
-            Access::Append { .. } => None,
-        })
+        self.steps.iter().flat_map(Access::results)
     }
 
     /// Its appends, as key and element.
     pub fn appends(&self) -> impl Iterator<Item = (&str, u64)> {
         self.steps.iter().filter_map(|access| match access {
             Access::Append { key, element } => Some((key.as_str(), *element)),
-            Access::Read { .. } => None,
+            Access::Read { .. } | Access::Scan(_) | Access::Snapshot(_) => None,
         })
     }
 }
@@ -260,21 +335,21 @@ fn add_reads(
 ) -> Result<(), Problem> {
     let mut own: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for access in &txn.steps {
-        match access {
-            Access::Append { key, element } => own.entry(key).or_default().push(*element),
-            Access::Read { key, list } => {
-                let order = &orders[key.as_str()];
-                let before = list.strip_suffix(own.entry(key).or_default().as_slice());
-                let seen = before.map(|before| &order.writers[..before.len()]);
-                let Some(seen) = seen.filter(|seen| !seen.contains(&index)) else {
-                    return violation("a read disagrees with its transaction's appends", &[txn]);
-                };
-                if let Some(&writer) = seen.last() {
-                    graph.add(writer, index, "is read by");
-                }
-                for &next in order.appenders_after(seen.len()) {
-                    graph.add(index, next, "misses an append of");
-                }
+        if let Access::Append { key, element } = access {
+            own.entry(key).or_default().push(*element);
+        }
+        for (key, list) in access.reads(orders) {
+            let order = &orders[key];
+            let before = list.strip_suffix(own.entry(key).or_default().as_slice());
+            let seen = before.map(|before| &order.writers[..before.len()]);
+            let Some(seen) = seen.filter(|seen| !seen.contains(&index)) else {
+                return violation("a read disagrees with its transaction's appends", &[txn]);
+            };
+            if let Some(&writer) = seen.last() {
+                graph.add(writer, index, "is read by");
+            }
+            for &next in order.appenders_after(seen.len()) {
+                graph.add(index, next, "misses an append of");
             }
         }
     }

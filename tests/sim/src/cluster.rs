@@ -283,6 +283,14 @@ impl ClientHost {
         Ok(AdminClient::new(channel).audit(request).await?.into_inner())
     }
 
+    /// Requests a transfer of leadership from one node, without retries.
+    pub async fn transfer_leader(&self, node: u32, range_id: u64, to_node: u32) -> Result<()> {
+        let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)?;
+        let request = wire::TransferLeaderRequest { range_id, to_node };
+        AdminClient::new(channel).transfer_leader(request).await?;
+        Ok(())
+    }
+
     /// Opens a stream of commands to one node, on a new connection.
     pub async fn stream(
         &self,

@@ -61,17 +61,17 @@ fn bad_commands() -> Vec<(&'static str, v1::Command, Reason)> {
     let unnamed = |operation| raw::command("", operation);
     let with_ttl = |ms, operation| v1::Command { ttl_ms: Some(ms), ..grouped(operation) };
     let causal = |command| v1::Command { level: v1::Level::Causal as i32, ..command };
-    let keys: Vec<_> = (0..129).map(|key| format!("7/{key}")).collect();
+    let keys: Vec<_> = (0..1025).map(|key| format!("7/{key}")).collect();
     let keys: Vec<_> = keys.iter().map(String::as_str).collect();
     vec![
         ("a TTL of zero", with_ttl(0, raw::put("k", "v")), ArgumentInvalid),
         ("a TTL of a century", with_ttl(CENTURY_MS, raw::put("k", "v")), ArgumentInvalid),
         ("the largest TTL", causal(with_ttl(u64::MAX, raw::put("k", "v"))), ArgumentInvalid),
         ("a transaction with a TTL of zero", with_ttl(0, transact(&[], &["k"])), ArgumentInvalid),
-        ("a read of 129 keys", grouped(get_many(&keys)), BatchTooLarge),
+        ("a read of 129 keys", grouped(get_many(&keys[..129])), BatchTooLarge),
         ("a read of many empty keys", grouped(get_many(&vec![""; 100_000])), BatchTooLarge),
         ("a read of an empty key", grouped(get_many(&["k", ""])), KeyEmpty),
-        ("129 conditions and writes", grouped(transact(&keys[..64], &keys[64..])), BatchTooLarge),
+        ("1025 conditions and writes", grouped(transact(&keys[..64], &keys[64..])), BatchTooLarge),
         ("writes to two groups", grouped(transact(&[], &["7/a", "8/a"])), NotOneGroup),
         ("a condition in another group", grouped(transact(&["8/a"], &["7/a"])), NotOneGroup),
         ("two keys without groups", unnamed(transact(&[], &["7/a", "7/b"])), NotOneGroup),

@@ -6,10 +6,16 @@ use crate::problem::rule_of;
 const CYCLE: &str = "the transactions have no serial order";
 
 /// A transaction that lasts from `invoked` to one tick later. `x=12` reads the list [1, 2], and `x+3` appends 3.
+/// `scan:az:x=1:y=2` scans from a to z and finds two lists. `snapshot:az` finds none.
 fn txn(invoked: u64, end: End, steps: &str) -> Txn {
     let access = |step: &str| {
-        let key = step[..1].to_owned();
-        let list: Vec<_> = step.bytes().skip(2).map(|digit| u64::from(digit - b'0')).collect();
+        if let [kind, bounds, lists @ ..] = &step.split(':').collect::<Vec<_>>()[..] {
+            let span = bounds[..1].to_owned()..bounds[1..].to_owned();
+            let scanned =
+                Scanned { span, lists: lists.iter().copied().map(key_and_list).collect() };
+            return if *kind == "scan" { Access::Scan(scanned) } else { Access::Snapshot(scanned) };
+        }
+        let (key, list) = key_and_list(step);
         match step.contains('+') {
             true => Access::Append { key, element: list[0] },
             false => Access::Read { key, list },
@@ -22,6 +28,10 @@ fn txn(invoked: u64, end: End, steps: &str) -> Txn {
         end,
         steps: steps.split(' ').map(access).collect(),
     }
+}
+
+fn key_and_list(step: &str) -> (String, Vec<u64>) {
+    (step[..1].to_owned(), step.bytes().skip(2).map(|digit| u64::from(digit - b'0')).collect())
 }
 
 fn verdict(history: &[Txn]) -> &'static str {
@@ -44,6 +54,53 @@ fn a_lost_update_is_rejected() {
 fn a_write_skew_is_rejected() {
     assert_eq!(concurrent(&["x= y+1", "y=1 x+2", "x=2 y=1"]), "valid");
     assert_eq!(concurrent(&["x= y+1", "y= x+2", "x=2 y=1"]), CYCLE);
+}
+
+#[test]
+fn a_phantom_is_rejected_from_the_start_of_a_span_until_before_its_end() {
+    assert_eq!(concurrent(&["scan:bd c+1", "scan:bd:c=1 b+2"]), "valid");
+    for (key, rule) in [("a", "valid"), ("b", CYCLE), ("d", "valid")] {
+        assert_eq!(concurrent(&["scan:bd c+1", &format!("scan:bd {key}+2")]), rule, "{key}");
+    }
+    assert_eq!(concurrent(&["c+1", "scan:bd scan:bd:c=1"]), CYCLE);
+}
+
+#[test]
+fn a_torn_snapshot_is_rejected() {
+    for (history, rule) in [
+        (&["x+1 y+1", "snapshot:az", "snapshot:az:x=1:y=1", "snapshot:ay:x=1"][..], "valid"),
+        (&["x+1 y+1", "snapshot:az:x=1"], CYCLE),
+        (&["x+1 y+1", "x+2 y+2", "snapshot:az:x=1:y=12"], CYCLE),
+        (&["x+1", "x=1 y+1", "snapshot:az:y=1"], CYCLE),
+        (&["x+1", "y+1", "snapshot:az:x=1", "snapshot:az:y=1"], CYCLE),
+    ] {
+        assert_eq!(concurrent(history), rule, "{history:?}");
+    }
+}
+
+#[test]
+fn only_a_snapshot_may_skip_the_first_of_two_writes_and_only_if_it_began_earlier() {
+    let with_read = |invoked, steps| {
+        let read = Txn { completed: 9, ..txn(invoked, End::Committed, steps) };
+        verdict(&[txn(1, End::Committed, "x+1"), txn(5, End::Committed, "y+1"), read])
+    };
+    assert_eq!(with_read(0, "snapshot:az:y=1"), "valid");
+    assert_eq!(with_read(3, "snapshot:az:y=1"), CYCLE);
+    assert_eq!(with_read(0, "scan:az:y=1"), CYCLE);
+}
+
+#[test]
+fn stored_transactions_load_with_and_without_scans() {
+    for (json, steps) in [
+        (r#"{"Read":{"key":"x","list":[1]}},{"Append":{"key":"x","element":2}}"#, "x=1 x+2"),
+        (r#"{"Scan":{"span":{"start":"a","end":"z"},"lists":{"x":[1]}}}"#, "scan:az:x=1"),
+        (r#"{"Snapshot":{"span":{"start":"a","end":"z"},"lists":{}}}"#, "snapshot:az"),
+    ] {
+        let json = format!(
+            r#"{{"process":0,"invoked":0,"completed":1,"end":"Unknown","steps":[{json}]}}"#
+        );
+        assert_eq!(serde_json::from_str::<Txn>(&json).unwrap(), txn(0, End::Unknown, steps));
+    }
 }
 
 #[test]
@@ -74,6 +131,8 @@ fn impossible_lists_are_rejected() {
         (&["x+1 x+2", "x=21"], "a transaction's appends are out of order"),
         (&["x+1 x="], "a read disagrees with its transaction's appends"),
         (&["x=1 x+1"], "a read disagrees with its transaction's appends"),
+        (&["x+1 scan:az"], "a read disagrees with its transaction's appends"),
+        (&["x+1", "scan:ax:x=1"], "a scan has a key outside its span"),
         (&["x+1 x+2", "x=1"], CYCLE),
     ] {
         assert_eq!(concurrent(history), rule, "{history:?}");
@@ -98,6 +157,12 @@ fn a_bank_has_each_acknowledged_transfer_once_and_in_full() {
 
 type Lists = BTreeMap<String, Vec<u64>>;
 
+fn scan_of(lists: &Lists, span: &Range<String>) -> Scanned {
+    let mut lists = lists.clone();
+    lists.retain(|key, list| span.contains(key) && !list.is_empty());
+    Scanned { span: span.clone(), lists }
+}
+
 /// The definition: some order of the transactions respects real time, and explains all reads.
 fn has_serial_order(left: &[Txn], lists: &Lists) -> bool {
     let can_be_first = |index| {
@@ -105,6 +170,7 @@ fn has_serial_order(left: &[Txn], lists: &Lists) -> bool {
         let first = rest.remove(index);
         let is_explained = first.steps.iter().all(|access| match access {
             Access::Read { key, list } => lists.entry(key.clone()).or_default() == list,
+            Access::Scan(scan) | Access::Snapshot(scan) => *scan == scan_of(&lists, &scan.span),
             Access::Append { key, element } => {
                 lists.entry(key.clone()).or_default().push(*element);
                 true
@@ -118,15 +184,22 @@ fn has_serial_order(left: &[Txn], lists: &Lists) -> bool {
 }
 
 proptest! {
-    /// The histories are serial, except for their times and for reads that miss the last element.
+    /// The histories are serial, except for their times and for reads that miss the last element or a key.
     #[test]
     fn the_verdict_agrees_with_a_search_over_all_orders(
-        drawn in prop::collection::vec((0..3u64, 0..4u8, prop::collection::vec((0..2u8, 0..6u8), 1..4)), 1..6),
+        drawn in prop::collection::vec((0..3u64, 0..4u8, prop::collection::vec((0..2u8, 0..9u8), 1..4)), 1..6),
     ) {
         let (mut history, mut lists) = (Vec::new(), Lists::new());
         for (invoked, end, steps) in drawn {
             let access = |(key, kind): (u8, u8)| {
                 let key = key.to_string();
+                if kind >= 6 {
+                    let mut scan = scan_of(&lists, &(key.."2".to_owned()));
+                    if kind == 6 {
+                        scan.lists.pop_first();
+                    }
+                    return Access::Scan(scan);
+                }
                 let list = lists.entry(key.clone()).or_default();
                 if kind < 3 {
                     let len = list.len().saturating_sub(usize::from(kind == 0));

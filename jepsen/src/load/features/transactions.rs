@@ -1,12 +1,16 @@
 //! Runs transactions over several ranges: appends to lists, and transfers between counters. Causal writers use the same
 //! ranges.
 
+mod scans;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use latitude_checker::history::{MicroOp, Value};
 use latitude_checker::serializable::{Access, End, Transfer, Txn};
-use latitude_client::{Commit, Entry, EntryValue, Level, Operation, Transaction, TypedValue};
+use latitude_client::{
+    Commit, Entry, EntryValue, Keyspace, Level, Operation, Scan, Transaction, TypedValue,
+};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
@@ -24,18 +28,24 @@ pub(crate) const OPENING_BALANCES: [i64; KEYS] = [20; KEYS];
 const KEYS: usize = LETTERS.len();
 /// A new generation of lists begins after this many unique values, so that lists stay short.
 const GENERATION_VALUES: i64 = 1000;
+/// Ends the key beside a list that causal writers use.
+const CAUSAL_SUFFIX: &str = "-causal";
 
 /// The keys of a generation, spread over the ranges. The accounts are generation 0.
 fn keys(generation: i64) -> Vec<String> {
     LETTERS.iter().map(|first| format!("{}-txn-{generation}", char::from(*first))).collect()
 }
 
-/// Reads two to four lists, and appends to some of them if none has changed.
+/// Reads two to four lists, and appends to some of them if none has changed. Every third transaction scans instead.
 pub(super) async fn append(mut actor: Actor) -> Result<()> {
     while actor.turn().await {
         let mut keys = keys(actor.unique_value() / GENERATION_VALUES);
         keys.shuffle(&mut actor.random);
         keys.truncate(actor.random.random_range(2..=4));
+        if actor.random.random_ratio(1, 3) {
+            Box::pin(scans::scan_and_insert(&mut actor, &keys)).await?;
+            continue;
+        }
         let Some(entries) = snapshot(&mut actor, Level::Strict, &keys).await? else { continue };
         let (mut transaction, mut steps) = (Transaction::new(), reads(&keys, &entries)?);
         for (key, entry) in keys.into_iter().zip(&entries) {
@@ -94,7 +104,7 @@ pub(super) async fn write_causally(mut actor: Actor) -> Result<()> {
         let keyspace = actor.at(Level::Causal);
         let error = match actor.shared.workload {
             Workload::TxnBank => keyspace.add(key, 0).await.err(),
-            _ => keyspace.put(format!("{key}-causal"), bytes_of(value)).await.err(),
+            _ => keyspace.put(format!("{key}{CAUSAL_SUFFIX}"), bytes_of(value)).await.err(),
         };
         actor.end(error.as_ref(), &[])?;
     }
@@ -103,17 +113,18 @@ pub(super) async fn write_causally(mut actor: Actor) -> Result<()> {
 
 /// Records the final state. That fails if a written key stays locked.
 pub(super) async fn read_back(mut actor: Actor, time_limit: Duration) -> Result<()> {
-    let is_bank = actor.shared.workload == Workload::TxnBank;
-    let last = if is_bank { 0 } else { actor.unique_value() / GENERATION_VALUES };
-    let keyspace = actor.at(Level::Strict);
-    for keys in (0..=last).map(keys) {
-        let invoked = actor.begin(Level::Strict, read(&keys[0], Value::Absent))?;
-        let get = async || anyhow::Ok(keyspace.get_many(&keys).await?.value);
-        let entries = eventually("every key can be read", time_limit, get).await?;
-        let record = observed(&actor, invoked, &keys, &entries)?;
-        actor.end(None, &[record])?;
+    if actor.shared.workload == Workload::TxnAppend {
+        for key in (0..=actor.unique_value() / GENERATION_VALUES).flat_map(keys) {
+            Box::pin(scans::read_back(&mut actor, &key, time_limit)).await?;
+        }
+        return Ok(());
     }
-    Ok(())
+    let (keyspace, keys) = (actor.at(Level::Strict), keys(0));
+    let invoked = actor.begin(Level::Strict, read(&keys[0], Value::Absent))?;
+    let get = async || anyhow::Ok(keyspace.get_many(&keys).await?.value);
+    let entries = eventually("every key can be read", time_limit, get).await?;
+    let record = observed(&actor, invoked, &keys, &entries)?;
+    actor.end(None, &[record])
 }
 
 async fn commit(
@@ -143,8 +154,13 @@ async fn snapshot(
     keys: &[String],
 ) -> Result<Option<Vec<Option<Entry>>>> {
     let invoked = actor.begin(level, read(&keys[0], Value::Absent))?;
-    let entries = match actor.at(level).get_many(keys).await {
-        Ok(answer) => answer.value,
+    let keyspace = actor.at(level);
+    let result = match actor.shared.workload == Workload::TxnBank && actor.random.random() {
+        true => Box::pin(find_in_snapshot(&keyspace, keys)).await,
+        false => keyspace.get_many(keys).await.map(|answer| answer.value),
+    };
+    let entries = match result {
+        Ok(entries) => entries,
         Err(error) => return actor.end(Some(&error), &[]).map(|()| None),
     };
     // The moment of a read need not follow real time (spec 1.8), so lists count one by one until a commit confirms them.
@@ -154,6 +170,14 @@ async fn snapshot(
     let records = records.collect::<Result<Vec<_>>>()?;
     actor.end(None, &records)?;
     Ok(Some(entries))
+}
+
+async fn find_in_snapshot(
+    keyspace: &Keyspace,
+    keys: &[String],
+) -> latitude_client::Result<Vec<Option<Entry>>> {
+    let entries = keyspace.scan_entries(Scan::all().snapshot()).await?.value.entries;
+    Ok(keys.iter().map(|key| entries.iter().find(|entry| entry.key == *key).cloned()).collect())
 }
 
 fn observed(

@@ -9,9 +9,9 @@ use latitude_client::wire::command::Operation;
 use latitude_client::{Level, Scan, Session, wire};
 use tokio::time::sleep;
 
-use super::script::{SECOND, Script, command, layout, play, put, regions, split_at};
+use super::script::{SECOND, Script, command, layout, play, put, quiet, regions, split_at};
 
-const ROUND_TRIP: Duration = Duration::from_millis(80);
+pub(super) const ROUND_TRIP: Duration = Duration::from_millis(80);
 /// Each is in a range of its own.
 const KEYS: [&str; 3] = ["a", "m", "z"];
 
@@ -40,15 +40,22 @@ fn scan_all(level: Level) -> wire::Command {
     command(level, Operation::Scan(wire::Scan::default()))
 }
 
-/// One page as text: its rows or their count, and the key at which it resumes.
-async fn page(script: &Script, node: u32, scan: wire::Command) -> Result<String> {
-    let reply = script.host.send(node, scan).await?;
-    let Some(wire::reply::Result::Scan(page)) = reply.result else { bail!("{reply:?}") };
+pub(super) async fn page(script: &Script, node: u32, scan: wire::Command) -> Result<String> {
+    page_text(&Box::pin(script.host.send(node, scan)).await?)
+}
+
+/// A page's rows or their count, the key at which it resumes, the spans of its marks, and whether it is a snapshot.
+pub(super) fn page_text(reply: &wire::Reply) -> Result<String> {
+    let Some(wire::reply::Result::Scan(page)) = reply.result.clone() else { bail!("{reply:?}") };
     let rows = page.rows.iter();
     let rows = rows.map(|row| format!("{}={}", row.key.escape_ascii(), row.value.escape_ascii()));
     let count = page.aggregate.map(|aggregate| aggregate.count.to_string());
     let resume = page.resume.map(|key| format!("..{}", key.escape_ascii()));
-    Ok(rows.chain(count).chain(resume).collect::<Vec<_>>().join(" "))
+    let marks = page.marks.into_iter().map(|mark| {
+        format!("[{},{})", mark.start.escape_ascii(), mark.end.unwrap_or_default().escape_ascii())
+    });
+    let snapshot = page.snapshot.then(|| "snapshot".to_string());
+    Ok(rows.chain(count).chain(resume).chain(marks).chain(snapshot).collect::<Vec<_>>().join(" "))
 }
 
 /// A strict page whose second round finds a write that was not applied when that round began.
@@ -64,14 +71,16 @@ async fn page_beside(script: &Script, leader: u32, write: wire::Command) -> Resu
 }
 
 #[test]
-fn twelve_idle_ranges_take_two_rounds_and_sixty_six_take_three() {
+fn idle_ranges_share_one_round_trip_up_to_the_limit_of_a_page() {
     let key = |range: usize| format!("{range:02}");
     let split_at = (1..66).map(|range| key(range).into()).collect();
     let keyspace = wire::CreateKeyspaceRequest { split_at, ..Default::default() };
     play(regions(1), keyspace, async move |script| {
         let strict = &script.strict();
         try_join_all((0..66).map(|range| async move { strict.put(key(range), "v").await })).await?;
-        for (level, ranges, rounds) in [(Level::Strict, 12, 2_u32), (Level::Sequential, 66, 3)] {
+        for (level, ranges, rounds) in
+            [(Level::Strict, 12, 1_u32), (Level::Sequential, 64, 1), (Level::Sequential, 66, 2)]
+        {
             for counts in [false, true] {
                 script.until_quiet().await?;
                 // The session is ahead of every closed timestamp.
@@ -115,14 +124,38 @@ fn a_page_keeps_its_span_its_order_and_its_limits() {
             let count = Operation::Query(wire::Query { reduce, ..Default::default() });
             assert_eq!(page(script, 1, command(level, count)).await?, "3");
         }
+        let marked = || wire::Scan { report_marks: true, keys_only: true, ..all() };
+        let full = || wire::Scan { full_page: true, ..all() };
+        for (scan, expected) in [
+            (marked(), "a= m= z= [,m) [m,z) [z,)"),
+            (wire::Scan { start: "b".into(), end: Some("c".into()), ..marked() }, "[b,c)"),
+            (wire::Scan { limit: 2, reverse: true, ..marked() }, "z= m= ..m [z,) [m,z)"),
+            (wire::Scan { end: Some("z".into()), keys_only: true, ..full() }, "a= m= snapshot"),
+            (wire::Scan { limit: 2, reverse: true, ..full() }, "z=old m=old ..m snapshot"),
+            (wire::Scan { max_bytes: 5, ..full() }, "a=old m=old ..z snapshot"),
+        ] {
+            let scan = command(Level::Strict, Operation::Scan(scan));
+            assert_eq!(page(script, 1, scan).await?, expected);
+        }
         Ok(())
     });
 }
 
 #[test]
-fn within_one_region_a_page_has_one_range() {
-    play(layout(3, 3), split_at(&KEYS[1..]), async |script| {
-        assert_eq!(page(script, 1, scan_all(Level::Strict)).await?, "..m");
+fn within_one_region_a_short_scan_wakes_few_ranges() {
+    play(layout(3, 3), split_at(&["m", "n", "o", "p", "q", "z"]), async |script| {
+        fill(script).await?;
+        script.strict().put("m2", "old").await?;
+        for (limit, full_page) in [(1, true), (2, true), (2, false)] {
+            let replicas = script.until_quiet().await?;
+            let scan = Operation::Scan(wire::Scan { limit, full_page, ..Default::default() });
+            let rows = page(script, 1, command(Level::Strict, scan)).await?.matches('=').count();
+            let awake = replicas - script.on(quiet).await;
+            ensure!(
+                rows == limit as usize && awake <= 3 * rows,
+                "{rows} rows wake {awake} replicas"
+            );
+        }
         Ok(())
     });
 }

@@ -1,5 +1,5 @@
-//! Transactions, TTLs, touches, causal writes, watches and backups on the same few keys. The [`judge`] checks progress
-//! as well as safety, and reports all violated properties together.
+//! Transactions, scans, TTLs, touches, causal writes, watches and backups on the same few keys. The [`judge`] checks
+//! progress as well as safety, and reports all violated properties together.
 
 mod clients;
 mod judge;
@@ -108,6 +108,10 @@ impl Run<'_> {
         (0..count).map(|client| self.order_with_slow_clock(client).boxed_local())
     }
 
+    fn scanners(&self, count: u32) -> impl Iterator<Item = Client<'_>> {
+        (0..count).map(|client| self.scan_permits(client).boxed_local())
+    }
+
     fn checkers(&self, count: u32) -> impl Iterator<Item = Client<'_>> {
         (0..count).map(|client| self.check_permit(client).boxed_local())
     }
@@ -127,12 +131,13 @@ fn all_features_on_the_same_keys_are_safe_and_make_progress() {
                 run.touch().boxed_local(),
                 run.write_causally().boxed_local(),
                 run.read_totals().boxed_local(),
+                run.scan_totals().boxed_local(),
                 run.back_up().boxed_local(),
                 run.expire(SALE).boxed_local(),
                 run.expire(PERMIT).boxed_local(),
                 run.race_with_expiry().boxed_local(),
             ];
-            clients.extend(run.slow_clocks(4).chain(run.checkers(2)));
+            clients.extend(run.slow_clocks(4).chain(run.checkers(2)).chain(run.scanners(2)));
             run.during(clients, run.faults()).await
         });
     }
@@ -150,6 +155,14 @@ fn a_key_expires_although_transactions_always_write_it() {
 fn a_key_expires_although_transactions_always_check_it() {
     simulate(2, async |run| {
         let clients = run.checkers(8).chain([run.expire(PERMIT).boxed_local()]);
+        run.during(clients.collect(), calm()).await
+    });
+}
+
+#[test]
+fn a_key_expires_although_transactions_always_scan_it() {
+    simulate(5, async |run| {
+        let clients = run.scanners(8).chain([run.expire(PERMIT).boxed_local()]);
         run.during(clients.collect(), calm()).await
     });
 }

@@ -106,6 +106,10 @@ fn scan_from(start: &'static str) -> wire::Scan {
     wire::Scan { start: start.into(), ..Default::default() }
 }
 
+fn scan_first_range() -> Operation {
+    Operation::Scan(wire::Scan { end: Some("m".into()), ..Default::default() })
+}
+
 /// The values of a reply. A page also has its keys, and the key at which it resumes.
 fn text(reply: &wire::Reply) -> String {
     let value = |got: &wire::GetResult| {
@@ -234,7 +238,7 @@ fn a_read_that_waits_omits_a_transaction_from_after_its_moment() {
                 script,
                 [
                     (nodes.a, sequential(get_many(&["a", "b"])), "old new"),
-                    (nodes.a, sequential(Operation::Scan(scan_from(""))), "a=old b=new ..m"),
+                    (nodes.a, sequential(scan_first_range()), "a=old b=new"),
                 ],
             )
             .await
@@ -320,8 +324,7 @@ fn a_scan_ends_although_its_span_always_has_a_lock() {
         };
         let scan = async {
             sleep(SECOND).await;
-            expect(script, nodes.a, strict(Operation::Scan(scan_from(""))), "a=new b=new c=new ..m")
-                .await
+            expect(script, nodes.a, strict(scan_first_range()), "a=new b=new c=new").await
         };
         try_join!(
             writer(TRANSFER, Duration::ZERO),
@@ -351,6 +354,19 @@ fn a_page_does_not_read_ahead_into_the_other_half_of_a_transaction() {
     });
 }
 
+#[test]
+fn a_full_page_waits_for_the_other_half_of_a_transaction() {
+    with_slow_link(layout(21, 3), async |script, nodes| {
+        half_finished(script, nodes, TRANSFER, async || {
+            let snapshot = Operation::Scan(wire::Scan { snapshot: true, ..Default::default() });
+            let full = Operation::Scan(wire::Scan { full_page: true, ..Default::default() });
+            let scans = [sequential(snapshot), strict(full)];
+            expect_all(script, scans.map(|scan| (nodes.a, scan, "a=new x=new"))).await
+        })
+        .await
+    });
+}
+
 /// The page begins in an idle range, so its moment is older than the lock.
 #[test]
 fn a_strict_page_does_not_read_ahead_into_a_lock() {
@@ -362,7 +378,8 @@ fn a_strict_page_does_not_read_ahead_into_a_lock() {
         expect(script, nodes.a, scan(), "x=old").await?;
         script.on(move |cluster| cluster.delay(nodes.coordinator, nodes.x, 2 * DELAY)).await;
         half_finished(script, nodes, TRANSFER, async || {
-            expect(script, nodes.a, scan(), "..m").await.map(drop)
+            let snapshot = strict(Operation::Scan(wire::Scan { snapshot: true, ..scan_from("b") }));
+            expect_all(script, [(nodes.a, scan(), "..m"), (nodes.a, snapshot, "x=new")]).await
         })
         .await
     });
@@ -634,7 +651,7 @@ async fn ensure_local_levels_pass(script: &Script, node: u32, key: &'static str)
 }
 
 /// The last entry of the range of `a`.
-async fn log_index(script: &Script, leader: u32) -> Result<u64> {
+pub(super) async fn log_index(script: &Script, leader: u32) -> Result<u64> {
     let read = wire::Command { receipt: wire::ReceiptDetail::Full as i32, ..strict(get("b")) };
     let receipt = script.host.send(leader, read).await?.receipt;
     Ok(receipt.and_then(|receipt| receipt.log).context("no log position")?.index)

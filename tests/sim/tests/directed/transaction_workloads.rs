@@ -1,6 +1,8 @@
 //! A bank and appends to lists over many ranges, beside causal writers. Coordinators and leaders die after each step
 //! of a transaction. One range loses its quorum. Ranges split and move while their keys are locked.
 
+mod scans;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,8 +13,8 @@ use futures::FutureExt;
 use futures::future::{LocalBoxFuture, try_join_all};
 use latitude_checker::serializable::{Access, End, Transfer, Txn, check_appends, check_bank};
 use latitude_client::{
-    Commit, Entry, EntryValue, Event, Keyspace, Level, Operation, RangeId, Timestamp, Transaction,
-    TypedValue, wire,
+    Commit, Entry, EntryValue, Event, Keyspace, Level, Operation, RangeId, Scan, Timestamp,
+    Transaction, TypedValue, wire,
 };
 use latitude_range::Record;
 use latitude_sim::Cluster;
@@ -26,6 +28,8 @@ use crate::common::WITHIN;
 
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 const SPLITS: [&str; 3] = ["c", "e", "g"];
+/// Ends the key beside a list that causal writers use.
+const LOCAL_SUFFIX: &str = "/local";
 const NODES: u32 = 4;
 const CLIENTS: u64 = 3;
 const BALANCE: i64 = 20;
@@ -38,6 +42,7 @@ struct Run<'a> {
     script: &'a Script,
     random: RefCell<SmallRng>,
     seed: u64,
+    next_element: Cell<u64>,
     is_over: Cell<bool>,
 }
 
@@ -58,11 +63,21 @@ pub(super) fn seeds() -> std::ops::Range<u64> {
 impl<'a> Run<'a> {
     fn new(script: &'a Script, seed: u64) -> Self {
         eprintln!("seed {seed}");
-        Self { script, seed, random: SmallRng::seed_from_u64(seed).into(), is_over: false.into() }
+        Self {
+            script,
+            seed,
+            random: SmallRng::seed_from_u64(seed).into(),
+            next_element: 0.into(),
+            is_over: false.into(),
+        }
     }
 
     fn below(&self, end: usize) -> usize {
         self.random.borrow_mut().random_range(0..end)
+    }
+
+    fn unique_element(&self) -> u64 {
+        self.next_element.replace(self.next_element.get() + 1)
     }
 
     fn two_keys(&self) -> [usize; 2] {
@@ -161,7 +176,8 @@ impl<'a> Run<'a> {
         let crash = move |cluster: &mut Cluster| {
             let victim = with_progress(cluster, progress).into_iter().find_map(|record| {
                 let coordinator = record.attempt.coordinator.0;
-                let mut others = record.attempt.keys.iter().map(|(_, key)| leaders[key.as_bytes()]);
+                let mut others =
+                    record.attempt.keys.iter().map(|(_, key)| leaders[&key.as_bytes()[..1]]);
                 if kills_coordinator {
                     Some(coordinator)
                 } else {
@@ -244,6 +260,23 @@ async fn balances(accounts: Keyspace) -> Result<Vec<i64>> {
     Ok(accounts.get_many(KEYS).await?.value.iter().flatten().map(balance).collect())
 }
 
+/// Scans all accounts in one of the ways that give one moment. `None`: the page is not marked as a snapshot.
+async fn scan_accounts(run: &Run<'_>) -> Result<Option<Vec<Entry>>> {
+    let (level, scan) = match run.below(7) {
+        0 | 1 => (Level::Strict, Scan::all()),
+        2 | 3 => (Level::Strict, Scan::all().snapshot()),
+        4 | 5 => (Level::Sequential, Scan::all().snapshot()),
+        _ => {
+            let accounts = &run.at(Level::Strict);
+            let read =
+                accounts.transaction(|tx| async move { tx.scan(accounts, Scan::all()).await });
+            return Ok(Some(Box::pin(read).await?));
+        }
+    };
+    let page = run.at(level).scan_entries(scan).await?.value;
+    Ok(page.snapshot.then_some(page.entries))
+}
+
 /// Follows the accounts as a backup does. After each barrier, it checks the total at every new moment that a restore
 /// could choose.
 async fn check_restores(run: &Run<'_>) -> Result<()> {
@@ -300,6 +333,16 @@ async fn bank(run: &Run<'_>) -> Result<()> {
         }
         anyhow::Ok(())
     };
+    let scans = Cell::new(0);
+    let scan = async {
+        while run.goes_on().await {
+            if let Ok(Some(entries)) = Box::pin(scan_accounts(run)).await {
+                snapshots.borrow_mut().push(entries.iter().map(balance).collect());
+                scans.update(|count| count + 1);
+            }
+        }
+        anyhow::Ok(())
+    };
     // These keep the total, but their folds meet the locks.
     let add_nothing = async {
         while run.goes_on().await {
@@ -307,8 +350,12 @@ async fn bank(run: &Run<'_>) -> Result<()> {
         }
         anyhow::Ok(())
     };
-    let mut clients =
-        vec![read.boxed_local(), add_nothing.boxed_local(), check_restores(run).boxed_local()];
+    let mut clients = vec![
+        read.boxed_local(),
+        scan.boxed_local(),
+        add_nothing.boxed_local(),
+        check_restores(run).boxed_local(),
+    ];
     clients.extend((0..CLIENTS).map(transfer).map(FutureExt::boxed_local));
     run.under_faults(clients).await?;
 
@@ -316,10 +363,10 @@ async fn bank(run: &Run<'_>) -> Result<()> {
     let (transfers, snapshots) = (transfers.take(), snapshots.take());
     let committed =
         transfers.iter().filter(|transfer| matches!(transfer.end, End::Committed)).count();
+    let (scans, reads) = (scans.get(), snapshots.len() - scans.get());
     ensure!(
-        committed > 40 && snapshots.len() > 20,
-        "{committed} transfers, {} reads",
-        snapshots.len()
+        committed > 40 && reads > 20 && scans > 10,
+        "{committed} transfers, {reads} reads, {scans} scans"
     );
     Ok(check_bank(&[BALANCE; KEYS.len()], &transfers, &snapshots, &last)?)
 }
@@ -329,18 +376,20 @@ fn list(entry: Option<&Entry>) -> &[u8] {
     entry.and_then(Entry::bytes).map_or(&[][..], |bytes| &bytes[..])
 }
 
+fn elements(entry: Option<&Entry>) -> Vec<u64> {
+    list(entry).as_chunks::<8>().0.iter().copied().map(u64::from_be_bytes).collect()
+}
+
 /// Reads keys at strict, and appends an element to the first `appends` of them if none has changed.
 async fn append(run: &Run<'_>, process: u64, keys: &[&str], appends: usize) -> Option<Txn> {
     let invoked = run.now();
     let entries = run.at(Level::Strict).get_many(keys).await.ok()?.value;
     let (mut part, mut steps) = (Transaction::new(), Vec::new());
     for (key, entry) in keys.iter().zip(&entries) {
-        let elements =
-            list(entry.as_ref()).as_chunks::<8>().0.iter().copied().map(u64::from_be_bytes);
-        steps.push(Access::Read { key: key.to_string(), list: elements.collect() });
+        steps.push(Access::Read { key: key.to_string(), list: elements(entry.as_ref()) });
         part = part.if_unchanged(key, entry.as_ref());
     }
-    let element = invoked * CLIENTS + process;
+    let element = run.unique_element();
     for (key, entry) in keys.iter().zip(&entries).take(appends) {
         steps.push(Access::Append { key: key.to_string(), element });
         part = part.put(key, [list(entry.as_ref()), &element.to_be_bytes()].concat());
@@ -360,22 +409,37 @@ async fn lists(run: &Run<'_>) -> Result<()> {
         }
         anyhow::Ok(())
     };
+    let scanner = |process| async move {
+        while run.goes_on().await {
+            let limit = (run.below(2) == 0).then(|| 1 + run.below(30));
+            let done = match run.below(3) {
+                0 => Box::pin(scans::snapshot(run, process, limit)).await.ok(),
+                _ => Some(scans::scan_and_insert(run, process).await),
+            };
+            history.borrow_mut().extend(done);
+        }
+        anyhow::Ok(())
+    };
     let write_beside = async {
         while run.goes_on().await {
-            let key = format!("{}/local", KEYS[run.below(KEYS.len())]);
+            let key = format!("{}{LOCAL_SUFFIX}", KEYS[run.below(KEYS.len())]);
             drop(run.at(Level::Causal).put(key, "value").await);
         }
         anyhow::Ok(())
     };
     let mut clients = vec![write_beside.boxed_local()];
+    clients.extend([CLIENTS, CLIENTS + 1].map(scanner).map(FutureExt::boxed_local));
     clients.extend((0..CLIENTS).map(client).map(FutureExt::boxed_local));
     run.under_faults(clients).await?;
 
     let mut history = history.take();
-    history.push(append(run, 0, &KEYS, 0).await.context("the last read has failed")?);
-    let committed = history.iter().filter(|done| matches!(done.end, End::Committed)).count();
+    history
+        .push(Box::pin(scans::snapshot(run, 0, None)).await.context("the last read has failed")?);
+    let committed =
+        history.iter().filter(|done| done.process < CLIENTS && done.end == End::Committed).count();
     ensure!(committed > 40, "only {committed} of {} have committed", history.len());
-    Ok(check_appends(&history)?)
+    check_appends(&history)?;
+    scans::check_progress(&history)
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod cuts;
 mod folds;
 mod retries;
+mod spans;
 
 use std::time::Duration;
 
@@ -457,8 +458,8 @@ fn an_invalid_transaction_gets_a_typed_error_and_changes_nothing() {
         let large = |key| in_keyspace("default", put(key, 512 << 10));
         for (command, reason) in [
             (commit(Vec::new()), Reason::ArgumentInvalid),
-            (adds(128, 3), Reason::BatchTooLarge),
-            (adds(16, 4095), Reason::BatchTooLarge),
+            (adds(1024, 4), Reason::BatchTooLarge),
+            (adds(64, 4095), Reason::BatchTooLarge),
             (with(vec![large("k"), large("l")]), Reason::BatchTooLarge),
             (with(vec![put("x", 1)]), Reason::TypeMismatch),
             (with(vec![in_keyspace("default", add("x", 1))]), Reason::TypeMismatch),
@@ -478,7 +479,7 @@ fn an_invalid_transaction_gets_a_typed_error_and_changes_nothing() {
         ] {
             ensure_refused(&script.host.send(1, command).await, reason)?;
         }
-        let largest = with_id(script, 1, wire::Command { ack_replicas: 3, ..adds(127, 3) });
+        let largest = with_id(script, 1, wire::Command { ack_replicas: 3, ..adds(1023, 250) });
         let forked = wire::Command { id: largest.id.clone(), ..adds(1, 1) };
         ensure!(result(script.host.send(1, largest).await)?.applied);
         ensure_refused(&script.host.send(1, forked).await, Reason::IdReused)?;

@@ -118,7 +118,14 @@ impl Expiring {
             }
             Precondition::Version(version) => self.exists() && self.latest == Some(*version),
             Precondition::Changed(time) => self.exists() && self.changed == *time,
+            Precondition::Unchanged { .. } => unreachable!("a span is checked key by key"),
         }
+    }
+
+    /// Whether a scan with this mark has missed a change, or a write that another transaction has prepared.
+    pub(super) fn is_phantom(&self, id: &OperationId, mark: Timestamp) -> bool {
+        self.exists() && self.changed > mark
+            || self.locks.iter().any(|(holder, write)| holder != id && write.is_some())
     }
 
     /// Removes the value in an entry with the time `now`, if its expiry is at or before `due`.

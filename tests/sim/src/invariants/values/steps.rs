@@ -1,6 +1,9 @@
 //! Adds the steps of transactions to the model: a yes vote needs true conditions, and only a commit changes keys.
 
-use latitude_range::{Abort, Outcome, RangeMeta, Step, TransactionWrite, Vote, WriteResult};
+use latitude_range::{
+    Abort, Outcome, Precondition, RangeMeta, Step, TransactionWrite, Vote, WriteResult,
+};
+use latitude_storage::key::base::value_span;
 use latitude_types::{OperationId, Timestamp, WriteTime};
 
 use super::Values;
@@ -17,23 +20,42 @@ impl Values {
         meta: &RangeMeta,
     ) -> bool {
         let WriteResult::Vote(vote) = *done else { return false };
-        let part = match (step, vote) {
+        let (mut part, indexes) = match (step, vote) {
             (Step::Finish { .. }, Vote::Decided(outcome)) => {
                 self.finish(id, outcome);
                 return true;
             }
             (_, Vote::Decided(Outcome::Aborted(Abort::InvalidOp))) => return true,
-            (Step::Commit(transaction), _) => transaction,
-            (Step::Prepare(prepare), _) => prepare.part,
+            (Step::Commit(transaction), _) => (transaction, Vec::new()),
+            (Step::Prepare(prepare), _) => (prepare.part, prepare.condition_indexes),
             _ => return true,
         };
         // A repeated Prepare may update its record, but checks nothing.
         if part.keys().any(|key| self.key(key, meta).locks.contains_key(id)) {
             return true;
         }
-        let mut conditions = part.conditions.iter();
-        let holds = conditions
-            .all(|condition| self.key(&condition.key, meta).holds(&condition.expected, now));
+        let mut holds = true;
+        for (index, condition) in part.conditions.iter().enumerate() {
+            holds = match &condition.expected {
+                // The model has no sweeps and no sizes, so it allows a span to fail at any time.
+                Precondition::Unchanged { span, mark } => {
+                    let own = Abort::Condition(indexes.get(index).copied().unwrap_or(index as u32));
+                    if let Vote::Decided(Outcome::Aborted(abort)) = vote
+                        && (abort == own
+                            || matches!(abort, Abort::TooManyRows | Abort::TooManyBytes(_)))
+                    {
+                        return true;
+                    }
+                    let rows = value_span(meta.keyspace, span);
+                    !self.keys.range(rows.start..rows.end).any(|(_, key)| key.is_phantom(id, *mark))
+                }
+                expected => self.key(&condition.key, meta).holds(expected, now),
+            };
+            if !holds {
+                break;
+            }
+        }
+        part.conditions.retain(|condition| condition.span().is_none());
         if let Vote::Decided(Outcome::Aborted(abort)) = vote {
             return holds != matches!(abort, Abort::Condition(_));
         }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use latitude_client::wire::command::Operation as Wire;
 use latitude_client::{
-    Commit, Event, Keyspace, Level, Operation, Session, Timestamp, Transaction, wire,
+    Commit, Event, Keyspace, Level, Operation, Scan, Session, Timestamp, Transaction, wire,
 };
 use tokio::time::sleep;
 
@@ -22,7 +22,7 @@ pub(super) const SOLD: &str = "a";
 pub(super) const PAID: &str = "x";
 /// A counter with a TTL that transactions write.
 pub(super) const SALE: &str = "b";
-/// A counter with a TTL that transactions only check.
+/// A counter with a TTL that transactions only check or scan.
 pub(super) const PERMIT: &str = "c";
 /// A register with a TTL, and its keyspace.
 const TOKEN: &str = "token";
@@ -123,6 +123,24 @@ impl Run<'_> {
         }
     }
 
+    /// The span locks of several such clients overlap. The split at [`PERMIT`] divides them.
+    pub(super) async fn scan_permits(&self, client: u32) -> Result<()> {
+        let (counters, name) = (&self.counters(Level::Strict), &format!("scanner {client}"));
+        let visit = async || {
+            let transaction = counters.transaction(|tx| async move {
+                let permits = tx.scan(counters, Scan::span(SALE, "d").after(SALE)).await?;
+                tx.add(counters, name, permits.len() as i64);
+                Ok(())
+            });
+            Box::pin(transaction).await
+        };
+        self.pause(300).await;
+        loop {
+            self.succeed(name, &visit).await;
+            self.pause(30).await;
+        }
+    }
+
     /// Sends log writes that take no lock.
     pub(super) async fn touch(&self) -> Result<()> {
         let counters = self.counters(Level::Strict);
@@ -149,6 +167,18 @@ impl Run<'_> {
             let level = [Level::Strict, Level::Sequential][self.below(2) as usize];
             let sums = self.succeed("reads", async || totals(self.counters(level)).await).await;
             self.check_equal(sums, &format!("a {level:?} read"));
+            self.pause(1_000).await;
+        }
+    }
+
+    /// The span has locked, due and unfolded keys.
+    pub(super) async fn scan_totals(&self) -> Result<()> {
+        loop {
+            let level = [Level::Strict, Level::Sequential][self.below(2) as usize];
+            let scan = async || self.counters(level).scan_entries(Scan::all().snapshot()).await;
+            let entries = self.succeed("snapshots", scan).await.value.entries;
+            let sum = |key: &str| entries.iter().find(|entry| entry.key == key).map(balance);
+            self.check_equal([SOLD, PAID].map(sum), &format!("a {level:?} snapshot"));
             self.pause(1_000).await;
         }
     }
@@ -244,12 +274,15 @@ impl Run<'_> {
     }
 
     fn read_of_token(&self) -> Wire {
-        match self.below(6) {
+        match self.below(9) {
             0 => get(TOKEN),
             1 => Wire::Scan(wire::Scan { keys_only: self.below(2) == 0, ..Default::default() }),
             2 => {
                 Wire::Query(wire::Query { scan: Some(wire::Scan::default()), ..Default::default() })
             }
+            3 => Wire::Scan(wire::Scan { full_page: true, ..Default::default() }),
+            4 => Wire::Scan(wire::Scan { snapshot: true, ..Default::default() }),
+            5 => Wire::Scan(wire::Scan { report_marks: true, ..Default::default() }),
             _ => Wire::GetMany(wire::GetMany { keys: vec![TOKEN.into(), "other".into()] }),
         }
     }
