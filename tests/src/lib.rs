@@ -11,6 +11,7 @@
 //! These tests cover only behaviour that needs real processes, disks or sockets. Waits have long time limits,
 //! and fail with an error that names the condition. No test checks a latency.
 
+pub mod cli;
 pub mod fixture;
 pub mod litmus;
 pub mod load;

@@ -18,6 +18,7 @@ const ALONE: &[&str] = &[
     "load::",
     "memory::",
     "rolling::",
+    "scans_under_faults::",
     "snapshots::",
     "watchers::",
 ];

@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use latitude_client::{Client, Tls};
+use latitude_tests::cli::Cli;
 use latitude_tests::eventually;
-use latitude_tests::fixture::{TIMEOUT, binary};
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::single::Single;
 use tempfile::TempDir;
 
@@ -29,7 +29,7 @@ impl WorkDir {
 
     /// Runs a command line. Returns its stdout, or fails with its stderr.
     fn run(&self, line: &str) -> Result<String> {
-        let ran = Command::new(binary()?).args(line.split(' ')).current_dir(&self.0).output()?;
+        let ran = Cli::new(&[], self.0.path()).run_blocking(line, b"")?;
         ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
         Ok(String::from_utf8(ran.stdout)?)
     }

@@ -8,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 use latitude_client::wire::{CreateKeyspaceRequest, NodeState, NodeStatus};
 use latitude_client::{Admin, Client, Level, NodeId, RangeId};
 use latitude_testbed::ClusterBuilder;
-use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
+use latitude_tests::cli::Cli;
+use latitude_tests::fixture::{RunDir, TIMEOUT};
 use latitude_tests::single::Single;
 use latitude_tests::{Fixture, eventually};
 use tokio::time::timeout;
@@ -170,14 +171,10 @@ async fn logs(node: &Single, line: &str) -> Result<()> {
 async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()> {
     let mut absent = Absent::new("returns").await?;
     // No node can take its replicas, so it stays in this state.
-    let (node, to) = (absent.node.to_string(), absent.at[0].to_string());
-    let mut command = std::process::Command::new(binary()?);
-    command.args(["admin", "node", "decommission", &node, "--to", &to]);
-    let ended = tokio::task::block_in_place(|| command.output())?;
+    let (node, cli) = (absent.node, Cli::new(&absent.at[..1], absent.dir.path()));
     // The command does not wait for a node that is down, and names the remedy.
-    let advice = String::from_utf8_lossy(&ended.stderr);
-    let remedy = format!("`latitude admin node forget {node}`");
-    ensure!(ended.status.code() == Some(3) && advice.contains(&remedy), "{ended:?}");
+    let (_, advice) = cli.exits(3, &format!("admin node decommission {node}")).await?;
+    ensure!(advice.contains(&format!("`latitude admin node forget {node}`")), "{advice}");
     let third = absent.returns_at(Single::free_address()?).await?;
     let status = absent.announced(&third).await?;
     ensure!(status.state() == NodeState::Leaving, "{status:?}");

@@ -12,6 +12,7 @@ use latitude_rpc::net::{self, Net, Tcp};
 use latitude_rpc::pb::peer::IdentifyRequest;
 use latitude_rpc::pb::peer::peer_client::PeerClient;
 use latitude_testbed::Certs;
+use latitude_tests::cli::Cli;
 use latitude_tests::fixture::{TIMEOUT, binary};
 use latitude_tests::steady::Steady;
 use latitude_tests::{Fixture, eventually};
@@ -210,10 +211,10 @@ async fn a_cluster_changes_its_authority_without_a_restart_and_no_caller_sees_an
 
     trust(&both)?;
     every_node(&new_root, true).await?;
-    for words in [&["node"][..], &["client", "root"]] {
-        let mut issue = std::process::Command::new(binary()?);
-        issue.arg("certs").args(words).arg("--overwrite");
-        let issued = issue.arg("--certs").arg(new.dir()).arg("--out").arg(live.dir()).output()?;
+    for line in ["certs node --overwrite", "certs client root --overwrite"] {
+        let mut issue = Cli::standalone().command(line)?;
+        let issued =
+            issue.arg("--certs").arg(new.dir()).arg("--out").arg(live.dir()).output().await?;
         ensure!(issued.status.success(), "{issued:?}");
     }
     every_node(&tls_of(&new, Some("root"))?, true).await?;
@@ -231,7 +232,7 @@ async fn a_cluster_changes_its_authority_without_a_restart_and_no_caller_sees_an
 #[test]
 fn the_benchmark_measures_a_cluster_with_tls_beside_one_without() -> Result<()> {
     let line = "bench --with-tls --nodes 1 --workload get --clients 1 --keys 10 --rounds 1 --seconds 1 --warm-up 10ms";
-    let ran = std::process::Command::new(binary()?).args(line.split(' ')).output()?;
+    let ran = Cli::standalone().run_blocking(line, b"")?;
     let table = String::from_utf8_lossy(&ran.stdout);
     ensure!(ran.status.success() && table.contains("plain") && table.contains("TLS"), "{ran:?}");
     Ok(())

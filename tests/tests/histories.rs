@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result, ensure};
-use futures::future::try_join_all;
 use latitude_client::{Reason, Timestamp, wire as v1};
 use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::load::{Phase, RANGES};
@@ -55,19 +54,6 @@ async fn levels_hold_when_a_follower_is_killed() -> Result<()> {
     let (fixture, load) = loaded("follower-killed").await?;
     fixture.hand_over(KEYSPACE, fixture.number(2).await?, fixture.number(1).await?).await?;
     a_node_dies_and_comes_back(fixture, load, 2).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn levels_hold_when_all_nodes_are_killed_at_once() -> Result<()> {
-    let (fixture, load) = loaded("all-killed").await?;
-    load.enter(Phase::During, "kill all")?;
-    try_join_all(fixture.cluster().nodes().iter().map(|node| node.kill9())).await?;
-    try_join_all(fixture.cluster().nodes().iter().map(|node| node.restart(TIMEOUT))).await?;
-    fixture.live().await?;
-    load.enter(Phase::After, "restarted")?;
-    load.judge(&fixture).await?;
-    fixture.passed();
-    Ok(())
 }
 
 /// A leader that was paused while another one was elected must not serve the queued reads from its stale

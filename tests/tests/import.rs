@@ -2,19 +2,18 @@
 //! type and of other programs, and a shell script.
 
 use std::collections::BTreeMap;
-use std::io::Write;
-use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::{Level, Scan};
-use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
+use latitude_tests::cli::Cli;
+use latitude_tests::fixture::{RunDir, TIMEOUT};
 use latitude_tests::single::Single;
 use latitude_tests::{Fixture, eventually};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use serde_json::Value;
+use tokio::process::Child;
 
 const KEYSPACE: &str = "carried";
 const ROWS: usize = 3000;
@@ -22,64 +21,9 @@ const ROWS: usize = 3000;
 /// Values as written in a file: plain, empty, and with every kind of escape.
 const VALUES: [&str; 4] = ["plain", "", "größe \\\\ \\t \\n \\r", "\\x00\\x1b\\xff\\xfe"];
 
-/// The program, in a region. Its calls block, so the cluster's links run on other threads.
-struct Cli {
-    to: String,
-    region: &'static str,
-}
-
-impl Cli {
-    fn of(fixture: &Fixture, region: &'static str) -> Self {
-        let addresses = fixture.cluster().client_addresses(region);
-        let to = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        Self { to, region }
-    }
-
-    fn command(&self, arguments: &[&str]) -> Result<Command> {
-        let mut command = Command::new(binary()?);
-        command.args(arguments).env("LATITUDE_TO", &self.to).env("LATITUDE_REGION", self.region);
-        command.env_remove("LATITUDE_KEYSPACE").env_remove("LATITUDE_LOG");
-        Ok(command)
-    }
-
-    fn run(&self, arguments: &[&str]) -> Result<Output> {
-        Ok(self.command(arguments)?.stdin(Stdio::null()).output()?)
-    }
-
-    /// Runs a command that must succeed. Returns its output as one JSON object.
-    fn json(&self, arguments: &[&str]) -> Result<Value> {
-        let output = self.run(&[arguments, &["--output", "json"]].concat())?;
-        ensure!(output.status.success(), "{arguments:?}: {output:?}");
-        Ok(serde_json::from_slice(&output.stdout)?)
-    }
-
-    /// Runs a command line that must succeed. Returns its output.
-    fn ok(&self, line: &str) -> Result<String> {
-        let output = self.run(&line.split(' ').collect::<Vec<_>>())?;
-        ensure!(output.status.success(), "{line}: {output:?}");
-        Ok(String::from_utf8(output.stdout)?)
-    }
-
-    fn spawn(&self, arguments: &[&str]) -> Result<Child> {
-        let mut command = self.command(arguments)?;
-        Ok(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?)
-    }
-
-    /// Runs a script in a shell.
-    fn shell(&self, flags: &[&str], script: &str) -> Result<(i32, String, String)> {
-        let mut command = self.command(&[&["shell"], flags].concat())?;
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut shell = command.spawn()?;
-        shell.stdin.take().context("the child has no stdin")?.write_all(script.as_bytes())?;
-        let Output { status, stdout, stderr } = shell.wait_with_output()?;
-        let code = status.code().context("the shell was killed")?;
-        Ok((code, String::from_utf8(stdout)?, String::from_utf8(stderr)?))
-    }
-}
-
-fn path<'a>(dir: &Path, name: &str, buffer: &'a mut String) -> &'a str {
-    *buffer = dir.join(name).to_string_lossy().into_owned();
-    buffer
+fn in_region(fixture: &Fixture, region: &str) -> Cli {
+    let cli = Cli::new(&fixture.cluster().client_addresses(region), fixture.dir());
+    cli.with_env([("LATITUDE_REGION", region)])
 }
 
 /// Returns a file to import and its expected export: the lines sorted by key, with only the last line of each key.
@@ -104,35 +48,31 @@ async fn an_import_survives_a_kill_and_exports_unchanged() -> Result<()> {
     let fixture = Fixture::three("import", std::time::Duration::from_millis(2)).await?;
     fixture.keyspace(KEYSPACE, 4).await?;
     fixture.keyspace("copied", 1).await?;
-    let cli = Cli::of(&fixture, "eu");
+    let cli = in_region(&fixture, "eu");
     let (file, expected) = files();
-    let (mut buffer, mut second, mut third) = (String::new(), String::new(), String::new());
-    let rows = path(fixture.dir(), "rows.tsv", &mut buffer);
-    std::fs::write(rows, &file)?;
-    let import = ["import", rows, "--keyspace", KEYSPACE];
+    std::fs::write(cli.dir.join("rows.tsv"), &file)?;
+    let import = format!("import rows.tsv --keyspace {KEYSPACE}");
 
-    let mut killed = cli.spawn(&[&import[..], &["--concurrency", "2"]].concat())?;
-    let present = present_at_kill(&fixture, &mut killed).await?;
+    let mut killed = cli.spawn(&format!("{import} --concurrency 2"))?;
+    let present = present_at_kill(&fixture, &mut killed.child).await?;
     ensure!(present < ROWS, "all {present} rows were there before the kill");
-    let report = cli.json(&import)?;
+    let report = cli.json(&import).await?;
     let lines = file.lines().count();
     ensure!(report["written"] == lines && report["lines"] == lines, "{report}");
 
-    let out = path(fixture.dir(), "out.tsv", &mut second);
-    let report = cli.json(&["export", "--keyspace", KEYSPACE, "--out", out])?;
+    let report = cli.json(&format!("export --keyspace {KEYSPACE} --out out.tsv")).await?;
+    let out = cli.dir.join("out.tsv");
     ensure!(report["rows"] == ROWS && report["bytes"] == expected.len(), "{report}");
     ensure!(std::fs::read_to_string(out)? == expected, "the export differs from the import");
 
     // Use the other format, another keyspace, and stdout.
-    let json = path(fixture.dir(), "out.jsonl", &mut third);
-    cli.json(&["export", "--keyspace", KEYSPACE, "--out", json])?;
-    cli.json(&["import", json, "--keyspace", "copied"])?;
-    let copied = cli.run(&["export", "--keyspace", "copied"])?;
-    ensure!(copied.stdout == expected.as_bytes(), "the copy differs: {:?}", copied.status);
+    cli.json(&format!("export --keyspace {KEYSPACE} --out out.jsonl")).await?;
+    cli.json("import out.jsonl --keyspace copied").await?;
+    ensure!(cli.ok("export --keyspace copied").await? == expected, "the copy differs");
 
-    lines_that_cannot_be_written_are_counted_and_kept(&cli, fixture.dir())?;
-    a_script_runs_in_a_shell(&cli)?;
-    a_session_goes_on_in_another_shell_elsewhere(&fixture)?;
+    lines_that_cannot_be_written_are_counted_and_kept(&cli).await?;
+    a_script_runs_in_a_shell(&cli).await?;
+    a_session_goes_on_in_another_shell_elsewhere(&fixture).await?;
     fixture.passed();
     Ok(())
 }
@@ -149,26 +89,22 @@ async fn present_at_kill(fixture: &Fixture, import: &mut Child) -> Result<usize>
     })
     .await?;
     // This sends SIGKILL.
-    import.kill()?;
-    let status = import.wait()?;
+    import.start_kill()?;
+    let status = import.wait().await?;
     ensure!(status.code().is_none(), "the import finished before the kill: {status}");
     Ok(keyspace.scan(scan).await?.value.rows.len())
 }
 
-fn lines_that_cannot_be_written_are_counted_and_kept(cli: &Cli, dir: &Path) -> Result<()> {
+async fn lines_that_cannot_be_written_are_counted_and_kept(cli: &Cli) -> Result<()> {
     let large = format!("large\t{}\n", "x".repeat((1 << 20) + 1));
     let long = format!("{}\tv\n", "k".repeat(4097));
     let bad = ["no tab\n", "\tempty\n", &long, &large, "escape\t\\q\n"];
     let text = format!("good/1\t1\n{}good/2\t2\n", bad.concat());
-    let (mut buffer, mut second) = (String::new(), String::new());
-    let (file, rejects) =
-        (path(dir, "bad.tsv", &mut buffer), path(dir, "rejects.tsv", &mut second));
-    std::fs::write(file, text)?;
-    let arguments = ["import", file, "--keyspace", KEYSPACE, "--output", "json"];
-    let output =
-        cli.run(&[&arguments[..], &["--on-error", "continue", "--rejects", rejects]].concat())?;
-    ensure!(output.status.code() == Some(2), "{output:?}");
-    let report: Value = serde_json::from_slice(&output.stdout)?;
+    std::fs::write(cli.dir.join("bad.tsv"), text)?;
+    let import = format!("import bad.tsv --keyspace {KEYSPACE} --output json");
+    let (out, _) =
+        cli.exits(2, &format!("{import} --on-error continue --rejects rejects.tsv")).await?;
+    let report: Value = serde_json::from_str(&out)?;
     ensure!(report["written"] == 2 && report["malformed"] == 2, "{report}");
     let reasons = report["reasons"].as_array().context("the report has no reasons")?;
     let mut found: Vec<String> = reasons
@@ -187,7 +123,7 @@ fn lines_that_cannot_be_written_are_counted_and_kept(cli: &Cli, dir: &Path) -> R
             ],
         "{found:?}"
     );
-    let kept = std::fs::read_to_string(rejects)?;
+    let kept = std::fs::read_to_string(cli.dir.join("rejects.tsv"))?;
     let mut kept: Vec<&str> = kept.split_inclusive('\n').collect();
     let mut bad = bad.to_vec();
     kept.sort_unstable();
@@ -195,13 +131,12 @@ fn lines_that_cannot_be_written_are_counted_and_kept(cli: &Cli, dir: &Path) -> R
     ensure!(kept == bad, "the rejected lines are not kept as they were");
 
     // By default it stops at the first error.
-    let stopped = cli.run(&arguments)?;
-    let report: Value = serde_json::from_slice(&stopped.stdout)?;
-    ensure!(stopped.status.code() == Some(2) && report["stopped_after_line"] == 2, "{report}");
+    let report: Value = serde_json::from_str(&cli.exits(2, &import).await?.0)?;
+    ensure!(report["stopped_after_line"] == 2, "{report}");
     Ok(())
 }
 
-fn a_script_runs_in_a_shell(cli: &Cli) -> Result<()> {
+async fn a_script_runs_in_a_shell(cli: &Cli) -> Result<()> {
     let script = "\
 use carried
 level strict
@@ -214,8 +149,7 @@ get good/1 -k default --output json
 delete 'shell/a b'
 scan --prefix shell/
 ";
-    let (code, out, err) = cli.shell(&[], script)?;
-    ensure!(code == 0, "{code}: {err}");
+    let (out, err) = cli.feed(0, "shell", script.as_bytes()).await?;
     let lines: Vec<&str> = out.lines().collect();
     let [_, got, _, row, elsewhere, _] = lines[..] else { anyhow::bail!("{out}") };
     ensure!((got, row) == ("a value", "shell/a b\tanother"), "{out}");
@@ -223,25 +157,22 @@ scan --prefix shell/
     ensure!(err == "not found: nothing\n", "{err}");
 
     let script = "get k --keyspace nowhere\nput after x\n";
-    let (code, out, err) = cli.shell(&[], script)?;
-    ensure!(code == 2 && out.lines().count() == 1, "{code}: {out}");
+    let (out, err) = cli.feed(2, "shell", script.as_bytes()).await?;
+    ensure!(out.lines().count() == 1, "{out}");
     ensure!(err.contains("KEYSPACE_UNKNOWN") && err.contains("failed at line 1"), "{err}");
-    let (code, out, _) = cli.shell(&["--stop-on-error"], script)?;
-    ensure!((code, out.as_str()) == (2, ""), "{code}: {out}");
+    let (out, _) = cli.feed(2, "shell --stop-on-error", script.as_bytes()).await?;
+    ensure!(out.is_empty(), "{out}");
     Ok(())
 }
 
-fn a_session_goes_on_in_another_shell_elsewhere(fixture: &Fixture) -> Result<()> {
-    let (here, there) = (Cli::of(fixture, "eu"), Cli::of(fixture, "ap"));
-    let mut buffer = String::new();
-    let token = path(fixture.dir(), "session", &mut buffer);
-    let at = ["--keyspace", KEYSPACE, "--level", "sequential"];
+async fn a_session_goes_on_in_another_shell_elsewhere(fixture: &Fixture) -> Result<()> {
+    let (here, there) = (in_region(fixture, "eu"), in_region(fixture, "ap"));
+    let shell = format!("shell --keyspace {KEYSPACE} --level sequential");
     for round in 0..5 {
-        let script = format!("put carried {round}\nsession save {token}\n");
-        let (code, _, err) = here.shell(&at, &script)?;
-        ensure!(code == 0, "{code}: {err}");
-        let (code, out, err) = there.shell(&at, &format!("session load {token}\nget carried\n"))?;
-        ensure!((code, out) == (0, format!("{round}\n")), "{code}: {err}");
+        here.feed(0, &shell, format!("put carried {round}\nsession save token\n").as_bytes())
+            .await?;
+        let (out, err) = there.feed(0, &shell, b"session load token\nget carried\n").await?;
+        ensure!(out == format!("{round}\n"), "{out}, {err}");
     }
     Ok(())
 }
@@ -290,98 +221,82 @@ async fn every_type_goes_to_a_file_and_back_however_often_it_is_imported() -> Re
     let dir = RunDir::new("files")?;
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
     node.serves().await?;
-    let cli = Cli { to: node.address().to_string(), region: "local" };
-    let mut buffer = String::new();
+    let cli = Cli::new(&[node.address()], dir.path());
     for (name, rows, changes) in TYPED {
-        cli.ok(&format!("admin keyspace create {name} --type {name} --default-level strict"))?;
-        let at = ["--keyspace", name];
+        cli.ok(&format!("admin keyspace create {name} --type {name} --default-level strict"))
+            .await?;
+        let ok = async |line: &str| cli.ok(&format!("{line} --keyspace {name}")).await;
         let rows = format!("{}\n", rows.join("\n"));
-        let file = path(dir.path(), &format!("{name}.jsonl"), &mut buffer);
-        std::fs::write(file, &rows)?;
+        std::fs::write(cli.dir.join("rows.jsonl"), &rows)?;
         for format in ["jsonl", "tsv", "csv"] {
             // The first import finds no rows, the second its own rows, and the third changed rows.
             for change in [&[][..], &[], changes] {
                 for line in change {
-                    cli.ok(&format!("{line} --keyspace {name}"))?;
+                    ok(line).await?;
                 }
-                let report = cli.json(&[&["import", file], &at[..]].concat())?;
+                let report = cli.json(&format!("import rows.jsonl --keyspace {name}")).await?;
                 ensure!(report["written"] == rows.lines().count(), "{name}, {format}: {report}");
-                let exported = cli.run(&[&["export", "--format", "jsonl"], &at[..]].concat())?;
-                let exported = String::from_utf8(exported.stdout)?;
+                let exported = ok("export --format jsonl").await?;
                 ensure!(exported == rows, "{name}, {format}: {exported}");
             }
             // Use a file of each format. CSV cannot hold bytes that are not text.
-            let exported = cli.run(&[&["export", "--format", format], &at[..]].concat())?;
             if name == "register" && format == "csv" {
-                ensure!(exported.status.code() == Some(2), "{exported:?}");
+                cli.exits(2, "export --format csv --keyspace register").await?;
                 continue;
             }
-            ensure!(exported.status.success(), "{exported:?}");
-            let other = dir.path().join(format!("{name}.{format}"));
-            std::fs::write(&other, exported.stdout)?;
-            let mut changed = cli.command(&["import"])?;
-            changed.arg(other).args(at);
+            let exported = ok(&format!("export --format {format}")).await?;
+            std::fs::write(cli.dir.join(format!("copy.{format}")), exported)?;
             for line in changes {
-                cli.ok(&format!("{line} --keyspace {name}"))?;
+                ok(line).await?;
             }
-            let imported = changed.output()?;
-            ensure!(imported.status.success(), "{name}, {format}: {imported:?}");
-            let exported = cli.run(&[&["export", "--format", "jsonl"], &at[..]].concat())?;
-            ensure!(exported.stdout == rows.as_bytes(), "{name}, {format}: {exported:?}");
-            std::fs::write(file, &rows)?;
+            ok(&format!("import copy.{format}")).await?;
+            let exported = ok("export --format jsonl").await?;
+            ensure!(exported == rows, "{name}, {format}: {exported}");
         }
     }
-    files_of_other_programs(&cli, dir.path())?;
-    values_byte_for_byte(&cli, dir.path())?;
+    files_of_other_programs(&cli).await?;
+    values_byte_for_byte(&cli).await?;
     node.stop().await?;
     dir.discard();
     Ok(())
 }
 
-fn files_of_other_programs(cli: &Cli, dir: &Path) -> Result<()> {
-    let mut buffer = String::new();
-    let people = path(dir, "People.CSV", &mut buffer);
+async fn files_of_other_programs(cli: &Cli) -> Result<()> {
+    let people = cli.dir.join("People.CSV");
     std::fs::write(people, b"id;name;city\r\n1;\"Zo\xeb; \"\"1st\"\"\";Rome\r\n2;Li;Lima")?;
 
-    let refused = cli.run(&["import", people, "--key", "id"])?;
-    let printed = String::from_utf8(refused.stdout)?;
-    ensure!(refused.status.code() == Some(2) && printed.contains("first at line 2: "), "{printed}");
+    let (printed, _) = cli.exits(2, "import People.CSV --key id").await?;
+    ensure!(printed.contains("first at line 2: "), "{printed}");
     ensure!(printed.contains("People.CSV:2") && printed.contains("--encoding"), "{printed}");
 
-    let read = ["import", people, "--encoding", "windows-1252"];
-    let refused = cli.run(&read)?;
-    let printed = String::from_utf8(refused.stderr)?;
-    ensure!(refused.status.code() == Some(2), "{printed}");
+    let read = "import People.CSV --encoding windows-1252";
+    let (_, printed) = cli.exits(2, read).await?;
     ensure!(printed.contains("People.CSV: line 1: no column is named \"key\""), "{printed}");
     ensure!(printed.contains(r#""id", "name", "city""#), "{printed}");
 
-    cli.json(&[&read[..], &["--key", "id"]].concat())?;
-    let row = cli.ok("get 1")?;
+    cli.json(&format!("{read} --key id")).await?;
+    let row = cli.ok("get 1").await?;
     ensure!(row == "{\"id\":\"1\",\"name\":\"Zoë; \\\"1st\\\"\",\"city\":\"Rome\"}\n", "{row}");
-    cli.json(&[&read[..], &["--key", "id", "--value", "city"]].concat())?;
-    ensure!(cli.ok("scan --prefix 2")? == "2\tLima\n");
-    cli.json(&[&read[..], &["--key", "id", "--keyspace", "map"]].concat())?;
-    ensure!(cli.ok("get 2 --keyspace map")? == "city\tLima\nid\t2\nname\tLi\n");
-    let refused = cli.run(&[&read[..], &["--key", "id", "--keyspace", "counter"]].concat())?;
-    ensure!(String::from_utf8(refused.stderr)?.contains("--value"), "a row is no number");
+    cli.json(&format!("{read} --key id --value city")).await?;
+    ensure!(cli.ok("scan --prefix 2").await? == "2\tLima\n");
+    cli.json(&format!("{read} --key id --keyspace map")).await?;
+    ensure!(cli.ok("get 2 --keyspace map").await? == "city\tLima\nid\t2\nname\tLi\n");
+    let (_, printed) = cli.exits(2, &format!("{read} --key id --keyspace counter")).await?;
+    ensure!(printed.contains("--value"), "a row is no number");
     Ok(())
 }
 
-fn values_byte_for_byte(cli: &Cli, dir: &Path) -> Result<()> {
-    let (mut buffer, mut second) = (String::new(), String::new());
-    let (file, copy) = (path(dir, "photo", &mut buffer), path(dir, "copy", &mut second));
+async fn values_byte_for_byte(cli: &Cli) -> Result<()> {
     let bytes: Vec<u8> = (0..=255).rev().collect();
-    std::fs::write(file, &bytes)?;
-    cli.run(&["put", "photo", "--file", file])?;
-    ensure!(cli.run(&["get", "photo", "--raw"])?.stdout == bytes);
-    let got = cli.run(&["get", "photo", "--out", copy])?;
-    ensure!(got.status.success() && got.stdout.is_empty(), "{got:?}");
-    ensure!(std::fs::read(copy)? == bytes, "the copy is another one");
+    std::fs::write(cli.dir.join("photo"), &bytes)?;
+    cli.ok("put photo --file photo").await?;
+    ensure!(cli.run("get photo --raw", b"").await?.stdout == bytes);
+    ensure!(cli.ok("get photo --out copy").await?.is_empty());
+    ensure!(std::fs::read(cli.dir.join("copy"))? == bytes, "the copy is another one");
     // An absent key replaces no file.
-    let got = cli.run(&["get", "nothing", "--out", copy])?;
-    ensure!(got.status.code() == Some(1) && std::fs::read(copy)? == bytes, "{got:?}");
-    ensure!(cli.run(&["get", "likes", "--raw", "--keyspace", "counter"])?.stdout == b"-42");
-    let refused = cli.run(&["get", "cart", "--raw", "--keyspace", "set"])?;
-    ensure!(refused.status.code() == Some(2) && refused.stdout.is_empty(), "{refused:?}");
+    cli.exits(1, "get nothing --out copy").await?;
+    ensure!(std::fs::read(cli.dir.join("copy"))? == bytes, "the copy was replaced");
+    ensure!(cli.ok("get likes --raw --keyspace counter").await? == "-42");
+    ensure!(cli.exits(2, "get cart --raw --keyspace set").await?.0.is_empty());
     Ok(())
 }

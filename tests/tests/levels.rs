@@ -74,16 +74,24 @@ async fn loaded(name: &str) -> Result<(Fixture, Loads)> {
     Ok((fixture, loads))
 }
 
-/// Writes that were acknowledged by a single disk are on that disk.
+/// Writes that were acknowledged by a single disk are on that disk. A fourth load is only strict and sequential.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_levels_hold_when_all_nodes_are_killed_at_once() -> Result<()> {
-    let (fixture, loads) = loaded("levels-all-killed").await?;
+    let fixture = Fixture::three("all-killed", Duration::from_millis(2)).await?;
+    fixture.keyspace(Workload::Register.name(), RANGES).await?;
+    fixture.leaders_spread(Workload::Register.name()).await?;
+    let loads = Loads::start(&fixture).await?;
+    let mut strict = Load::start(&fixture, Workload::Register)?;
+    strict.until_ok(Phase::Before, 1_500).await?;
+    strict.enter(Phase::During, "kill all")?;
     loads.enter(Phase::During, "kill all")?;
     try_join_all(fixture.cluster().nodes().iter().map(|node| node.kill9())).await?;
     try_join_all(fixture.cluster().nodes().iter().map(|node| node.restart(TIMEOUT))).await?;
     fixture.live().await?;
+    strict.enter(Phase::After, "restarted")?;
     loads.enter(Phase::After, "restarted")?;
     loads.judge(&fixture).await?;
+    strict.judge(&fixture).await?;
     fixture.passed();
     Ok(())
 }

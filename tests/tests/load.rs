@@ -1,7 +1,6 @@
 //! Size and load decide where ranges split and where their replicas are placed, on real processes.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -9,7 +8,7 @@ use futures::future::try_join_all;
 use latitude_client::Level;
 use latitude_client::wire::{Heat, RangeStatus};
 use latitude_testbed::{AP, EU, RoundTrips, US};
-use latitude_tests::fixture::binary;
+use latitude_tests::cli::Cli;
 use latitude_tests::raw::http;
 use latitude_tests::{Fixture, eventually};
 use rand::rngs::SmallRng;
@@ -178,11 +177,8 @@ async fn prints(fixture: &Fixture, line: &str, words: &str) -> Result<()> {
 
 /// Runs a command line that must succeed. Returns its stdout.
 fn run(fixture: &Fixture, line: &str) -> Result<String> {
-    let mut command = Command::new(binary()?);
-    command
-        .args(line.split(' '))
-        .env("LATITUDE_TO", fixture.cluster().node(0).address().to_string());
-    let ended = tokio::task::block_in_place(|| command.output())?;
+    let cli = Cli::new(&[fixture.cluster().node(0).address()], fixture.dir());
+    let ended = tokio::task::block_in_place(|| cli.run_blocking(line, b""))?;
     ensure!(ended.status.success(), "{line}: {}", String::from_utf8_lossy(&ended.stderr));
     Ok(String::from_utf8(ended.stdout)?)
 }

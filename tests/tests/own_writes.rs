@@ -4,12 +4,12 @@
 //! One keyspace has the default level strict. The other has causal, as keyspaces of earlier versions do. Each
 //! write is followed at once by a strict read of the same key.
 
-use std::process::{Command, Output};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use latitude_client::{Client, Level, Session, wire};
-use latitude_tests::fixture::binary;
+use latitude_tests::cli::Cli;
 use latitude_tests::raw::{Raw, command, get, put};
 use latitude_tests::single::Single;
 use wire::reply::Result as Reply;
@@ -88,22 +88,12 @@ async fn tasks_that_share_a_client_mix_levels_and_miss_nothing() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_strict_get_sees_the_previous_commands_write_at_the_default_level() -> Result<()> {
     let (node, _store) = node().await?;
-    let run = |arguments: &[&str]| -> Result<Output> {
-        let mut command = Command::new(binary()?);
-        command.args(arguments).env("LATITUDE_TO", node.address().to_string());
-        command.env_remove("LATITUDE_KEYSPACE").env_remove("LATITUDE_LOG");
-        Ok(command.output()?)
-    };
+    let cli = Cli::new(&[node.address()], Path::new("."));
     for (name, _) in KEYSPACES {
         for turn in 0..TIMES {
-            let value = turn.to_string();
-            let put = run(&["put", "k", &value, "--keyspace", name])?;
-            ensure!(put.status.success(), "{put:?}");
-            let got = run(&["get", "k", "--keyspace", name, "--level", "strict"])?;
-            ensure!(
-                got.stdout == format!("{value}\n").as_bytes(),
-                "in {name}, turn {turn}: {got:?}"
-            );
+            cli.ok(&format!("put k {turn} --keyspace {name}")).await?;
+            let got = cli.ok(&format!("get k --keyspace {name} --level strict")).await?;
+            ensure!(got == format!("{turn}\n"), "in {name}, turn {turn}: {got}");
         }
     }
     node.stop().await

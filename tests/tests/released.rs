@@ -7,10 +7,11 @@ mod expiry;
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 
 use anyhow::{Context, Result, ensure};
-use latitude_tests::fixture::{RunDir, binary};
+use latitude_tests::cli::Cli;
+use latitude_tests::fixture::RunDir;
 use latitude_tests::single::Single;
 
 /// Rows of the keyspace `logonly` in `store-1`.
@@ -18,10 +19,10 @@ const LOG_ONLY_ROWS: usize = 2_000;
 
 /// Runs the program in `dir` with a command line for a node.
 fn latitude(dir: &Path, node: &Single, line: &str) -> Result<Output> {
-    let words = line.split(' ').map(|word| word.replace('_', " "));
-    let mut command = Command::new(binary()?);
-    command.args(words).current_dir(dir).env("LATITUDE_TO", node.address().to_string());
-    command.stdin(Stdio::null()).output().context("the program cannot be started")
+    let (name, rest) = line.split_once(' ').unwrap_or((line, ""));
+    let mut command = Cli::new(&[node.address()], dir).command(name)?.into_std();
+    command.args(rest.split_terminator(' ').map(|word| word.replace('_', " ")));
+    command.output().context("the program cannot be started")
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {

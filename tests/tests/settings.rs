@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use latitude_client::{Client, Level};
 use latitude_testbed::{Binary, Certs, Process};
+use latitude_tests::cli::Cli;
 use latitude_tests::eventually;
 use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::single::Single;
@@ -69,9 +70,7 @@ fn hang_up(node: &Process) -> Result<()> {
 
 /// Runs a command that must succeed, and returns its standard output.
 fn run(line: &str, dir: &Path, variables: &[(&str, &str)]) -> Result<String> {
-    let mut command = Command::new(binary()?);
-    command.args(line.split(' ')).current_dir(dir).envs(variables.iter().copied());
-    let output = command.output()?;
+    let output = Cli::new(&[], dir).with_env(variables.iter().copied()).run_blocking(line, b"")?;
     ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }

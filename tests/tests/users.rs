@@ -9,14 +9,13 @@ mod logins;
 mod restored;
 mod sdks;
 
-use std::io::{Seek, Write};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::{Builder, Client, Credentials, Error, Keyspace, Level, Reason, Tls};
 use latitude_testbed::{Certs, RoundTrips};
 use latitude_tests::Fixture;
+use latitude_tests::cli::Cli;
 use latitude_tests::fixture::{TIMEOUT, binary};
 use tempfile::TempDir;
 
@@ -51,13 +50,10 @@ impl Secured {
 
     /// Runs a command line; returns its exit code, stdout and stderr.
     fn run(&self, line: &str, env: &[(&str, &str)], stdin: &str) -> Result<(i32, String, String)> {
-        let mut input = tempfile::tempfile()?;
-        input.write_all(stdin.as_bytes())?;
-        input.rewind()?;
-        let mut command = Command::new(binary()?);
-        command.args(line.split(' ')).env("LATITUDE_TO", self.address(0));
-        command.env("LATITUDE_CA", self.certs.authority()).envs(env.iter().copied()).stdin(input);
-        let ended = tokio::task::block_in_place(|| command.output())?;
+        let authority = self.certs.authority().display().to_string();
+        let cli = Cli::new(&[self.fixture.cluster().node(0).address()], self.fixture.dir());
+        let cli = cli.with_env([&[("LATITUDE_CA", authority.as_str())], env].concat());
+        let ended = tokio::task::block_in_place(|| cli.run_blocking(line, stdin.as_bytes()))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         Ok((ended.status.code().context("killed")?, text(&ended.stdout), text(&ended.stderr)))
     }

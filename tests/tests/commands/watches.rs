@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use latitude_tests::Fixture;
+use latitude_tests::fixture::TIMEOUT;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -53,7 +54,7 @@ async fn a_closed_pipe_ends_a_watch_quietly_and_its_event_comes_again() -> Resul
         let Running { mut child, out, mut err } = watch;
         drop(out);
         cli.ok("put k two").await?;
-        ensure!(tokio::time::timeout(super::TIMEOUT, child.wait()).await??.success());
+        ensure!(tokio::time::timeout(TIMEOUT, child.wait()).await??.success());
         while let Some(line) = err.next_line().await? {
             ensure!(line.starts_with("waiting:"), "{line}");
         }

@@ -9,6 +9,7 @@ use latitude_client::testing::Node;
 use latitude_client::{
     Commit, Error, Keyspace, Level, Reason, Session, Transaction, Tx, WriteTime,
 };
+use latitude_tests::cli::Cli;
 use latitude_tests::fixture::{RunDir, TIMEOUT, binary, turn};
 use tokio::process::Command;
 
@@ -46,9 +47,8 @@ async fn the_command_line_warns_that_it_ignores_aws_timeout() -> Result<()> {
     let dir = RunDir::new("aws-timeout")?;
     // A bucket without a name is refused before any request.
     for (place, value, warns) in [("s3://", "1s", true), ("s3://", "", false), (".", "1s", false)] {
-        let mut list = Command::new(binary()?);
-        list.args(["backup", "list", place]).current_dir(dir.path()).env("AWS_TIMEOUT", value);
-        let notes = String::from_utf8(list.output().await?.stderr)?;
+        let cli = Cli::new(&[], dir.path()).with_env([("AWS_TIMEOUT", value)]);
+        let notes = String::from_utf8(cli.run(&format!("backup list {place}"), b"").await?.stderr)?;
         ensure!(notes.contains("warning: AWS_TIMEOUT is ignored") == warns, "{notes}");
     }
     dir.discard();

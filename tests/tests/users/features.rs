@@ -10,8 +10,8 @@ use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::{eventually, raw};
 
 use crate::calls::{
-    LOCK_TTL_MS, Node, Watch, ensure_refused, execute, get_many, lock, on_lock, renew, span,
-    transact, unlock,
+    LOCK_TTL_MS, Node, Watch, check_span, ensure_refused, execute, get_many, lock, on_lock, renew,
+    span, transact, unlock,
 };
 use crate::users::Secured;
 
@@ -64,6 +64,9 @@ async fn each_key_needs_its_right(it: &Secured, ada: &Node) -> Result<()> {
         ensure_refused(what, execute(ada, "grouped", operation).await, PermissionDenied)?;
     }
     execute(ada, "grouped", transact(&["g/r"], &["g/w"])).await?;
+    let wide = execute(ada, "", check_span("g/r", "g/t")).await;
+    ensure_refused("a span that leaves its prefix", wide, PermissionDenied)?;
+    execute(ada, "", check_span("g/r", "g/s")).await?;
     Ok(())
 }
 
