@@ -87,7 +87,7 @@ pub(super) async fn run(
     let page_rows = if args.snapshot { u32::MAX.into() } else { PAGE_ROWS };
     let mut is_first = true;
     let mut report = Aggregate::default();
-    while let Some(scan) = next.take().filter(|_| left > 0) {
+    while let Some(scan) = next.take_if(|_| left > 0) {
         let answer = keyspace
             .scan_entries(scan.limit(left.min(page_rows) as usize).page_bytes(PAGE_BYTES))
             .await?;
