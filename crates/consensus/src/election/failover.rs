@@ -38,8 +38,8 @@ impl Group {
             return Ok(());
         }
         let state =
-            self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned()));
-        let (vote, last) = state.await.map_err(io::Error::other)?;
+            self.read_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned()));
+        let (vote, last) = state.await?;
         if vote.leader_id.node_id != lost || !vote.committed {
             return Ok(());
         }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use futures::FutureExt;
 use latitude_probe::Mark;
 use latitude_types::{NodeId, ReplicaId};
-use openraft::Raft;
+use openraft::RaftState;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use tokio::sync::oneshot;
 
 use super::Group;
-use crate::apply::state_machine::StateMachine;
 use crate::replication::offers::Offer;
 use crate::replication::thin;
 use crate::types::TypeConfig;
@@ -59,9 +59,9 @@ impl Group {
                 // leader, and an earlier incarnation of that leader may have started it (pitfall 9).
                 Request::Vote(_) | Request::PreVote(_) if silent => {
                     Mark::SilentVoteRefused.hit();
-                    refuse_vote(raft).await?
+                    group.refuse_vote().await?
                 }
-                Request::PreVote(_) if group.trusts_leader() => refuse_vote(raft).await?,
+                Request::PreVote(_) if group.trusts_leader() => group.refuse_vote().await?,
                 Request::TransferLeader { .. } if silent => {
                     return Err(io::Error::other(
                         "the node has just restarted, and accepts no leader transfer until its previous lease has expired",
@@ -121,15 +121,26 @@ impl Group {
         }
         Ok(result.into())
     }
-}
 
-/// Rejects a vote request. The reply carries this replica's vote and last log id, so that the candidate
-/// learns of a higher term or a longer log.
-async fn refuse_vote(raft: &Raft<TypeConfig, StateMachine>) -> io::Result<Response> {
-    let refused = raft.with_raft_state(|state| {
-        VoteResponse::new(state.vote_ref(), state.log_ids.last().cloned(), false)
-    });
-    Ok(Response::from(&refused.await.map_err(io::Error::other)?))
+    /// Rejects a vote request. The reply carries this replica's vote and last log id, so that the candidate
+    /// learns of a higher term or a longer log.
+    async fn refuse_vote(&self) -> io::Result<Response> {
+        let refused = self.read_raft_state(|state| {
+            VoteResponse::new(state.vote_ref(), state.log_ids.last().cloned(), false)
+        });
+        Ok(Response::from(&refused.await?))
+    }
+
+    /// Reads in the Raft task. openraft's `with_raft_state` would log an error whenever the caller is cancelled.
+    pub(crate) async fn read_raft_state<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let (sender, result) = oneshot::channel();
+        let queued = self.raft.external_request(move |state| drop(sender.send(read(state))));
+        queued.await.map_err(io::Error::other)?;
+        result.await.map_err(|_| io::Error::other("the replica has stopped"))
+    }
 }
 
 fn stopped(error: RaftError<TypeConfig>) -> io::Error {

@@ -33,7 +33,6 @@ use futures::{FutureExt, StreamExt};
 use latitude_probe::Mark;
 use latitude_types::ReplicaId;
 use openraft::{RPCTypes, RaftState, ServerState};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::group::{Group, Leadership, ReadError};
@@ -215,11 +214,7 @@ impl Group {
                 are_members_committed: members.effective().log_id() == members.committed().log_id(),
             })
         };
-        // `with_raft_state` would log an error whenever the caller is cancelled.
-        let (sender, leader_state) = oneshot::channel();
-        let queued = self.raft.external_request(move |state| drop(sender.send(read(state))));
-        queued.await.map_err(|_| ReadError::Stopped)?;
-        let leader_state = leader_state.await.map_err(|_| ReadError::Stopped)?;
+        let leader_state = self.read_raft_state(read).await.map_err(|_| ReadError::Stopped)?;
         Ok(leader_state.map(|state| {
             let offered = self.offers.offered_index(state.leadership);
             LeaderState { index: state.index.max(offered), ..state }
