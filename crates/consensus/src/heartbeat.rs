@@ -3,7 +3,7 @@
 //! ```text
 //!   driver, each interval ─┐                                  ┌─ the replica's vote in memory ─▶ one bool each
 //!   reads, at once ────────┼─▶ Outbox ─ (range, vote, commit)* ┤
-//!   commits, each 30 ms ───┘                                  └─ a new commit index ─▶ Raft
+//!   commits, in batches ───┘                                  └─ a new commit index ─▶ Raft
 //! ```
 //!
 //! No task of a range runs for such a heartbeat, unless it brings a new commit index. An accepted heartbeat proves that

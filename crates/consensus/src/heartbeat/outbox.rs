@@ -22,6 +22,10 @@ use crate::wire;
 /// The time between two messages to a node that carry only commit indexes, under load. Followers apply the entries of
 /// that time as one batch.
 const COMMITS_EVERY: Duration = Duration::from_millis(30);
+/// That time if more than [`FEW_RANGES`] have a commit. Each then has fewer entries, and an apply costs about as much for
+/// one entry as for several.
+const MANY_COMMITS_EVERY: Duration = Duration::from_millis(100);
+const FEW_RANGES: usize = 8;
 /// Commit indexes leave earlier once no new one has been added for this long, because the batch is then complete.
 const COMMITS_PAUSE: Duration = Duration::from_millis(10);
 /// While a message is in flight, reads wait for its reply, but at most for this fraction of a round trip ...
@@ -84,7 +88,12 @@ impl Peer {
             }
             Purpose::Commits if !self.commits.is_empty() => {
                 let complete = after(self.last_added, COMMITS_PAUSE);
-                Some(after(self.last_commits, COMMITS_EVERY).min(complete))
+                let every = if self.commits.len() > FEW_RANGES {
+                    MANY_COMMITS_EVERY
+                } else {
+                    COMMITS_EVERY
+                };
+                Some(after(self.last_commits, every).min(complete))
             }
             _ => None,
         }
@@ -100,7 +109,7 @@ impl Outbox {
         self.add(&mut peer.reads, due);
     }
 
-    /// Sends a commit index within [`COMMITS_EVERY`].
+    /// Sends a commit index within [`MANY_COMMITS_EVERY`].
     pub(crate) fn send_commit(&self, due: Due) {
         let mut peers = self.peers.lock();
         let peer = peers.entry(due.follower.node).or_default();
@@ -249,5 +258,29 @@ impl Registry {
             }
         }
         .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The milliseconds between messages, while each range commits an entry in every millisecond.
+    async fn commit_interval(ranges: u64) -> u128 {
+        let (outbox, replica, mut sent) = (Outbox::default(), ReplicaId::default(), Vec::new());
+        while sent.len() < 2 {
+            for range in (0..ranges).map(RangeId) {
+                let leadership = LeaderToken { term: 1, replica };
+                outbox.send_commit(Due { range, follower: replica, leadership, commit: None });
+            }
+            sent.extend(outbox.take_due().0.iter().map(|_| Instant::now()));
+            tokio::time::advance(Duration::from_millis(1)).await;
+        }
+        (sent[1] - sent[0]).as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_busy_ranges_batch_their_commits_for_longer() {
+        assert_eq!([commit_interval(8).await, commit_interval(9).await], [30, 100]);
     }
 }
