@@ -41,6 +41,9 @@ pub const RETRIES_LEVEL: u32 = 7;
 /// The first feature level with snapshots of spans, scans in transactions, and transactions of 1,024 items.
 pub const SCANS_LEVEL: u32 = 7;
 
+/// The first feature level with compact watch positions, shared health surveys, and folds that a follower requests.
+pub const GROWTH_LEVEL: u32 = 7;
+
 /// The highest feature level that this version knows.
 pub const LEVEL: u32 = RETRIES_LEVEL;
 

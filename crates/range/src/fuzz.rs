@@ -338,6 +338,25 @@ fn positions_with_unfolded_deltas() {
     positions(true);
 }
 
+/// The input is a compact position without its version and its checksum.
+#[test]
+fn compact_positions() {
+    let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
+    let mut position = Position::new(cluster, KEYSPACE, KeySpan::prefix(b"k"), Since::Start);
+    let mut seen = OriginTimestamps::default();
+    seen.advance(NodeId(2), commit_ts(8).time);
+    let since = Since::After(commit_ts(9).time);
+    position.set_with_unfolded(&KeySpan::prefix(b"ka"), since, seen.clone(), seen);
+    let bytes = position.encode_compact();
+    fuzz([bytes[1..bytes.len() - 4].to_vec()], |body| {
+        let sealed = [&bytes[..1], body, &(xxh3_64(body) as u32).to_le_bytes()].concat();
+        let Ok(position) = Position::decode(&sealed) else { return false };
+        assert_eq!(position.within(&KeySpan::all()).len(), position.mark_count());
+        assert_eq!(Position::decode(&position.encode_compact()), Ok(position));
+        true
+    });
+}
+
 /// The input is the head of a position, or a continuation, without its checksum.
 fn positions(encodes_unfolded: bool) {
     let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };

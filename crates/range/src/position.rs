@@ -9,7 +9,10 @@
 //! A position names no range, so it stays valid through splits and moves. Later marks replace earlier ones. So a
 //! watch of many ranges sends only the marks that have changed, and the client appends them.
 //!
-//! In version 2, each mark also lists the local writes that were reported before their fold.
+//! In version 2, each mark also lists the local writes that were reported before their fold. Version 3 is
+//! [compact], for positions that must fit in a header.
+
+mod compact;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -25,6 +28,7 @@ use crate::codec;
 
 const VERSION: u8 = 1;
 const VERSION_WITH_UNFOLDED: u8 = 2;
+const VERSION_COMPACT: u8 = 3;
 const CHECKSUM_LEN: usize = 4;
 /// The limits of a position that a client sends.
 const LEN_MAX: usize = 4 << 20;
@@ -96,6 +100,8 @@ pub struct Position {
 }
 
 type Head<M> = (ClusterIdentity, KeyspaceId, KeySpan, Vec<(Vec<u8>, M)>);
+
+type CompactHead<M> = (ClusterIdentity, KeyspaceId, KeySpan, bool, M);
 
 impl Position {
     /// The position of a watch that has sent nothing.
@@ -201,6 +207,16 @@ impl Position {
         seal(&[version], &(self.cluster, self.keyspace, &self.span, marks))
     }
 
+    /// Encodes the whole position in fewer bytes if it has many marks. Nodes below feature level 7 cannot decode that,
+    /// and it takes no continuation.
+    pub fn encode_compact(&self) -> Vec<u8> {
+        let marks = compact::encode(&self.marks);
+        seal(
+            &[VERSION_COMPACT],
+            &(self.cluster, self.keyspace, &self.span, self.encodes_unfolded, marks),
+        )
+    }
+
     /// Encodes the marks of some spans, as bytes that a client appends to an earlier position.
     pub fn encode_continuation<'a>(&self, spans: impl IntoIterator<Item = &'a KeySpan>) -> Vec<u8> {
         let marks = spans.into_iter().flat_map(|span| self.marks_within(span));
@@ -224,6 +240,7 @@ impl Position {
             _ if bytes.len() > LEN_MAX => None,
             [VERSION, rest @ ..] => Self::parse::<ShortMark>(rest, false),
             [VERSION_WITH_UNFOLDED, rest @ ..] => Self::parse::<Mark>(rest, true),
+            [VERSION_COMPACT, rest @ ..] => Self::parse_compact(rest),
             _ => None,
         };
         position.ok_or_else(|| {
@@ -240,13 +257,7 @@ impl Position {
         let (cluster, keyspace, span, marks): Head<M> = unseal(&mut rest)?;
         let marks: BTreeMap<_, Mark> =
             marks.into_iter().map(|(start, mark)| (start, mark.into())).collect();
-        if !marks.contains_key(span.start())
-            || !marks.keys().all(|at| span.contains(at))
-            || marks.values().any(has_too_many)
-        {
-            return None;
-        }
-        let mut position = Self { cluster, keyspace, encodes_unfolded, span, marks };
+        let mut position = Self { cluster, keyspace, encodes_unfolded, span, marks }.checked()?;
         while !rest.is_empty() {
             for (span, mark) in unseal::<Vec<(KeySpan, M)>>(&mut rest)? {
                 let mark: Mark = mark.into();
@@ -257,6 +268,24 @@ impl Position {
             }
         }
         (position.marks.len() <= MARKS_MAX).then_some(position)
+    }
+
+    fn parse_compact(mut rest: &[u8]) -> Option<Self> {
+        // A mark takes far more memory than bytes, so check their number first.
+        let ((.., count), _) = postcard::take_from_bytes::<CompactHead<usize>>(rest).ok()?;
+        if count > MARKS_MAX {
+            return None;
+        }
+        let (cluster, keyspace, span, encodes_unfolded, marks): CompactHead<_> = unseal(&mut rest)?;
+        let marks = compact::decode(marks).filter(|_| rest.is_empty())?;
+        Self { cluster, keyspace, encodes_unfolded, span, marks }.checked()
+    }
+
+    fn checked(self) -> Option<Self> {
+        let is_valid = self.marks.contains_key(self.span.start())
+            && self.marks.keys().all(|at| self.span.contains(at))
+            && !self.marks.values().any(has_too_many);
+        is_valid.then_some(self)
     }
 }
 
@@ -332,6 +361,7 @@ mod tests {
                 prop_assert_eq!(of_key[0].1, model[usize::from(key)]);
             }
             prop_assert_eq!(Position::decode(&appended), Ok(position.clone()));
+            prop_assert_eq!(Position::decode(&position.encode_compact()), Ok(position.clone()));
             prop_assert_eq!(Position::decode(&position.encode()), Ok(position));
         }
     }
@@ -354,12 +384,16 @@ mod tests {
 
     #[test]
     fn a_changed_or_truncated_position_is_invalid() {
-        let bytes = position().encode();
-        for at in 0..bytes.len() {
-            let mut changed = bytes.clone();
-            changed[at] ^= 4;
-            for damaged in [&changed[..], &bytes[..at]] {
-                assert_eq!(Position::decode(damaged).unwrap_err().reason, Reason::PositionInvalid);
+        for bytes in [position().encode(), position().encode_compact()] {
+            for at in 0..bytes.len() {
+                let mut changed = bytes.clone();
+                changed[at] ^= 4;
+                for damaged in [&changed[..], &bytes[..at]] {
+                    assert_eq!(
+                        Position::decode(damaged).unwrap_err().reason,
+                        Reason::PositionInvalid
+                    );
+                }
             }
         }
     }

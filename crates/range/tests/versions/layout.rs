@@ -112,6 +112,25 @@ fn the_layout_of_a_position_with_unfolded_deltas_never_changes() {
 }
 
 #[test]
+fn the_layout_of_a_compact_position_never_changes() {
+    let cluster = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
+    let mut position = Position::new(cluster, KEYSPACE, KeySpan::all(), Since::Now);
+    position.encodes_unfolded = true;
+    let mut seen = latitude_types::OriginTimestamps::default();
+    seen.advance(latitude_types::NodeId(2), time(8));
+    let span = |start: &str| KeySpan::new(start.as_bytes(), None).unwrap();
+    position.set_with_unfolded(&span("job/1"), Since::After(time(9)), seen.clone(), seen.clone());
+    position.set(&span("job/2"), Since::After(time(7).next()), seen);
+    position.set(&span("k"), Since::Start, Default::default());
+    let layout = format!(
+        "03{}011000000104000000000000056a6f622f310212000101021000000101021000000401320203010001000000016b01010000009bac82d1",
+        "07".repeat(16)
+    );
+    assert_eq!(hex::encode(position.encode_compact()), layout);
+    assert_eq!(Position::decode(&hex::decode(layout).unwrap()), Ok(position));
+}
+
+#[test]
 fn the_layout_of_a_raised_level_never_changes() {
     let raise = entry(9, Body::RaiseLevel(2));
     assert_eq!(hex::encode(raise.encode()), "0111808080120104011002");
