@@ -376,6 +376,41 @@ fn with_leases_twelve_idle_ranges_take_one_round_trip() {
     });
 }
 
+/// Six regions, so that each range is on other nodes than its neighbours.
+#[test]
+fn ranges_on_many_nodes_are_drafted_together_within_the_limits_of_the_page() {
+    let regions = ["a", "b", "c", "d", "e", "f"].map(String::from).to_vec();
+    play(Layout { regions, ..layout(12, 6) }, numbered(40, 4), async |script| {
+        let (keys, value) = (script.strict(), vec![0; 100]);
+        try_join_all((0..160).map(|number| keys.put(key(number), value.clone()))).await?;
+        let node = script.range_of("0").await?.leader;
+        let scan = wire::Command {
+            receipt: wire::ReceiptDetail::Full.into(),
+            ..patient(strict(snapshot()))
+        };
+        // The first scan opens the links.
+        ensure!(result(script, node, scan.clone()).await?.rows.len() == 160);
+        let took = Duration::from_micros(
+            script.host.send(node, scan).await?.receipt.context("no receipt")?.server_us,
+        );
+        ensure!(took < 10 * ROUND_TRIP, "{took:?}");
+
+        // With 7,000 bytes, a later run's share ends inside a range.
+        for (reverse, limit, max_bytes, count) in
+            [(false, 0, 7_000, 67), (true, 0, 7_000, 67), (false, 50, 0, 50)]
+        {
+            let scan = wire::Scan { reverse, limit, max_bytes, ..full() };
+            let page = result(script, node, patient(strict(scan))).await?;
+            let numbers = (0..count).map(|number| key(if reverse { 159 - number } else { number }));
+            ensure!(
+                page.snapshot && page.rows.iter().map(|row| row.key.clone()).eq(numbers),
+                "{page:?}"
+            );
+        }
+        Ok(())
+    });
+}
+
 #[test]
 fn at_most_five_requests_pass_299_empty_ranges() {
     play(layout(11, 3), numbered(300, 1), async |script| {

@@ -7,6 +7,7 @@
 //!     └──────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 
+mod drafts;
 mod messages;
 mod parts;
 pub(crate) mod source;
@@ -18,20 +19,18 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use latitude_directory::RangeRecord;
 use latitude_range::{EXPIRE_KEYS_MAX, ValueType};
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    CommitTimestamp, Error, Key, KeySpan, Kind, Level, NodeId, RangeId, Reason, Timestamp,
+    CommitTimestamp, Error, Key, Kind, Level, NodeId, RangeId, Reason, Timestamp,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::messages::{Barrier, Confirm, Wanted};
+use self::messages::{Barrier, Confirm};
 use self::parts::{Parts, Verdict};
 use self::source::{Source, outdated};
-use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
+use crate::cluster::replica_choice::ReplicaChoice;
 use crate::kv::deadlines::Wait;
-use crate::kv::quorum;
 use crate::kv::request::Scan;
 use crate::kv::serve::{Answer, Serving};
 
@@ -39,21 +38,13 @@ use crate::kv::serve::{Answer, Serving};
 const FULL_PAGE_TIMEOUT: Wait = Wait { fixed: Duration::from_secs(2), round_trips: 8 };
 /// With less time than this, a full page is not attempted.
 const FULL_PAGE_TIME_MIN: Wait = Wait { fixed: Duration::ZERO, round_trips: 2 };
-/// The most ranges that one call drafts, or that are confirmed at once.
+/// The most ranges that one call drafts, and the most calls at once.
 const RANGES_MAX: usize = 128;
 /// A page starts again if its keys change by more than this while it is assembled.
 const CHANGED_BYTES_MAX: usize = 16 << 20;
 /// The most rows that a draft has beyond the limit of its page.
 const SPARE_ROWS_MAX: usize = 4096;
-/// Nodes that are about equally near are tried in the order of their ids, so that one call drafts many ranges.
-const DISTANCE_PRECISION: Duration = Duration::from_millis(10);
 const RESTART_PAUSE: Duration = Duration::from_millis(1);
-/// The pause after all replicas of a range have failed.
-const BACKOFF: Backoff = Backoff {
-    first: Duration::from_millis(25),
-    longest: Duration::from_millis(200),
-    growth_percent: 100,
-};
 
 /// The state that outlasts the attempts at one page.
 struct Assembly<'a> {
@@ -132,31 +123,6 @@ impl<'a> Assembly<'a> {
         self.remove_due_registers(&mut parts, &page).await?;
         self.check_filled(drafted_rows, &page)?;
         Ok(self.answer(&parts, page))
-    }
-
-    /// Reads the ranges in order until the page is full. The rows may be stale, so this wakes no range and waits for
-    /// no quorum. Each replica records its changes from here on.
-    async fn draft(&mut self) -> Result<Parts, Error> {
-        let Self { scan, serving, .. } = *self;
-        let session = serving.request.session.as_ref();
-        let mut parts = Parts::new(session.map_or(Timestamp::ZERO, |own| own.session_ts().time));
-        let rows_max = scan.rows_max + self.spare_rows;
-        let mut rest =
-            Some(Wanted { span: scan.span.clone(), rows_max, bytes_max: scan.bytes_max });
-        let half_time = self.until - self.until.saturating_duration_since(Instant::now()) / 2;
-        while let Some(mut wanted) = rest.take() {
-            let (range, node, ranges_max) = self.choose_node(&wanted.span).await?;
-            let drafts = self.source().draft_at(node, wanted.clone(), ranges_max).await;
-            for draft in drafts.inspect_err(|_| self.avoid(range, node))? {
-                rest = wanted.after(&draft, scan.reverse);
-                wanted = rest.clone().unwrap_or(wanted);
-                parts.push(node, draft, scan.reverse);
-            }
-            if !scan.is_snapshot() && Instant::now() >= half_time {
-                break;
-            }
-        }
-        Ok(parts)
     }
 
     /// Confirms the parts until their rows can be returned. Returns whether they are a snapshot.
@@ -313,37 +279,6 @@ impl<'a> Assembly<'a> {
             receipt.server_us = serving.started.elapsed().as_micros() as u64;
         }
         Answer { result: v1::reply::Result::Scan(page), receipt, session, extent: None }
-    }
-
-    /// Returns the first range of a span, its nearest node, and the number of consecutive ranges to draft there.
-    async fn choose_node(&mut self, span: &KeySpan) -> Result<(RangeId, NodeId, usize), Error> {
-        let (cluster, reverse) = (&*self.serving.kv.cluster, self.scan.reverse);
-        let (own, keyspace) = (cluster.node()?, self.serving.handle.record.keyspace);
-        let untried = ReplicaChoice::new();
-        loop {
-            let directory = cluster.catalog.current();
-            let ranges: Vec<_> = super::in_scan_order(&directory, keyspace, span, reverse)
-                .take(RANGES_MAX)
-                .collect();
-            let first = ranges.first().ok_or_else(|| {
-                Error::new(Reason::KeyspaceChanged, "the keyspace was dropped during the scan")
-            })?;
-            let choice = |range: &RangeRecord| self.choices.get(&range.id).unwrap_or(&untried);
-            let mut nodes: Vec<_> = first.replicas().map(|replica| replica.node).collect();
-            nodes.sort_by_key(|node| (*node != own, *node));
-            if let Some(node) = choice(first).nearest(cluster, nodes, DISTANCE_PRECISION) {
-                let following = ranges[1..].iter().take_while(|range| {
-                    range.replica_on(node).is_some() && choice(range).is_candidate(cluster, node)
-                });
-                return Ok((first.id, node, 1 + following.count()));
-            }
-            if let Some(no_quorum) = quorum::missing_by_record(cluster, first) {
-                return Err(no_quorum);
-            }
-            cluster.catalog.request_refresh();
-            let choice = self.choices.entry(first.id).or_insert_with(ReplicaChoice::new);
-            sleep(choice.end_round(BACKOFF)).await;
-        }
     }
 
     fn avoid(&mut self, range: RangeId, node: NodeId) {
