@@ -24,7 +24,7 @@ use latitude_types::{
 };
 use tokio::time::Instant;
 
-use self::placement::{nodes_with_load, place_on_live};
+use self::placement::{lead_from_best_region, nodes_with_load, place_on_live};
 use crate::cluster::Cluster;
 use crate::control::records::first_generation;
 use crate::kv::meta::{self, Record, allocate};
@@ -71,6 +71,9 @@ pub(crate) async fn plan_keyspace(
     let learners = per_region_of_wire(&request.learners)?;
     prefer::check(&request.prefer, &policy, &cluster.catalog.current())?;
     let mut placed = place_on_live(cluster, &policy, &learners, points.len() + 1).await?;
+    if policy.leader_region().is_none() {
+        lead_from_best_region(kv, &request.prefer, &mut placed).await;
+    }
     homes::place(kv, &homes, &points, &mut placed).await?;
     Ok(Planned { value_type, default_level, value_len_max, options, homes, points, placed })
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use latitude_client::wire;
 use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 use tokio::time::sleep;
@@ -42,6 +43,32 @@ fn leaders_move_to_the_central_region_and_stay_there() {
         ensure!(central.iter().all(|(leader, _)| *leader == 3), "{central:?}");
         sleep(10 * SECOND).await;
         ensure!(leaders(script).await? == central);
+        Ok(())
+    });
+}
+
+#[test]
+fn new_keyspaces_start_in_the_central_or_the_preferred_region() {
+    with_round_trips([220, 160, 80], async |script| {
+        let client = &script.host.client;
+        client
+            .admin()
+            .create_keyspace(wire::CreateKeyspaceRequest {
+                name: "preferred".into(),
+                ranges: 3,
+                prefer: "eu".into(),
+                ..Default::default()
+            })
+            .await?;
+        let _lock = client.locks().try_lock("job", 10 * SECOND).await?;
+        for (keyspace, leader) in [("preferred", 2), ("locks", 3)] {
+            let ranges = client.admin().ranges(keyspace).await?;
+            // A transfer would have begun a second term.
+            ensure!(
+                ranges.iter().all(|range| (range.leader, range.term) == (leader, 1)),
+                "{ranges:?}"
+            );
+        }
         Ok(())
     });
 }

@@ -1,18 +1,25 @@
 //! Chooses the nodes for the first replicas of a new keyspace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use latitude_directory::NodeState;
+use latitude_placement::geography::RoundTrips;
+use latitude_placement::plan::central_region;
 use latitude_placement::{NodeInfo, PerRegion, Policy, ReplicaSet, place};
 use latitude_types::{Error, NodeId};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::Cluster;
+use crate::control::loads::Loads;
+use crate::control::planner::view::FOLLOW_LOAD;
 use crate::control::records::node_info;
+use crate::kv::Kv;
 
 /// The pause between two checks of node liveness.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// If all nodes are nearer than this, no region is central, so their round trips are not collected.
+const DISTANCE_MIN: Duration = Duration::from_millis(5);
 
 /// Places replicas on live nodes. If the policy needs other nodes too, they get a minority of each range's voters.
 pub(super) async fn place_on_live(
@@ -43,6 +50,38 @@ pub(super) async fn place_on_live(
             return if placed.iter().all(has_quorum) { Ok(placed) } else { Err(refusal.into()) };
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Gives new ranges their first leaders in the region to which the rebalancer would move them. A keyspace such as
+/// `locks` is used as soon as it exists.
+pub(super) async fn lead_from_best_region(kv: &Kv, prefer: &str, placed: &mut [ReplicaSet]) {
+    let (cluster, directory) = (&kv.cluster, kv.cluster.catalog.current());
+    let clients: BTreeSet<&str> = directory.nodes().map(|node| node.region.as_str()).collect();
+    let clients = Vec::from_iter(clients);
+    if !kv.host.config.rebalance
+        || directory.is_paused()
+        || clients.len() == 1
+        || prefer == FOLLOW_LOAD
+    {
+        return;
+    }
+    let mut round_trips = RoundTrips::default();
+    if !clients.contains(&prefer) && cluster.peers.distance_max() >= DISTANCE_MIN {
+        // A silent node must not delay the keyspace. The rebalancer then moves its leaders later.
+        let loads = timeout(POLL_INTERVAL + 2 * cluster.peers.round_trip_max(), Loads::collect(kv));
+        round_trips = loads.await.unwrap_or_default().round_trips(&directory);
+    }
+    let region = |node: &NodeId| directory.node(*node).map_or("", |record| record.region.as_str());
+    for ReplicaSet { voters, .. } in placed {
+        let regions: Vec<&str> = voters.iter().map(region).collect();
+        let best = central_region(&round_trips, &clients, &regions, regions[0]).unwrap_or(prefer);
+        if let Some(index) =
+            voters.iter().position(|node| region(node) == best && cluster.is_live(*node))
+        {
+            voters[..=index].rotate_right(1);
+            voters[1..].sort_unstable();
+        }
     }
 }
 
