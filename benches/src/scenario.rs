@@ -1,7 +1,7 @@
-//! Scenarios that measure expiry, watches, locks, backups, overload and large data, each on three temporary nodes.
+//! Scenarios that measure expiry, watches, locks, backups, overload, large data and growth, on temporary nodes.
 //!
 //! ```text
-//!   backup, expiry, idle_watch, large, latency, overload ──▶ Latitude
+//!   backup, expiry, idle_watch, large, latency, overload, scaling ──▶ Latitude
 //!   http, watch, locks, transactions ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
 //! ```
 //!
@@ -16,6 +16,7 @@ mod large;
 mod latency;
 mod locks;
 mod overload;
+mod scaling;
 mod steady;
 mod transactions;
 mod turns;
@@ -29,7 +30,7 @@ use futures::future::LocalBoxFuture;
 
 use crate::report::Figures;
 
-/// The number of nodes in each cluster.
+/// The number of nodes in each cluster, except in [`scaling`].
 const NODES: usize = 3;
 
 /// A scenario and its options.
@@ -65,6 +66,9 @@ pub enum Scenario {
     /// Measure latency beside splits, joining nodes, a paused replica or a count
     #[command(after_help = latency::HELP)]
     Latency(latency::LatencyArgs),
+    /// Measure how the CPU time of the busiest node falls as nodes are added
+    #[command(after_help = scaling::HELP)]
+    Scaling(scaling::ScalingArgs),
 }
 
 impl Scenario {
@@ -89,6 +93,7 @@ impl Scenario {
             Self::Overload(args) => Box::pin(overload::measure(args, &this, progress)).await,
             Self::Large(args) => Box::pin(large::measure(args, &this, progress)).await,
             Self::Latency(args) => Box::pin(latency::measure(args, &this, progress)).await,
+            Self::Scaling(args) => Box::pin(scaling::measure(args, &this, progress)).await,
             Self::Transactions(args) => Box::pin(transactions::measure(args, this, progress)).await,
             Self::Http(args) => Box::pin(http::measure(args, this, progress)).await,
             Self::Locks(args) => Box::pin(locks::measure(args, this, progress)).await,

@@ -160,20 +160,22 @@ fn large_data_that_exceeds_the_disk_is_refused() -> Result<()> {
 /// One test runs all scenarios at once, because they spend most of their time waiting for stable leaders.
 #[test]
 fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()> {
-    let [backup, expiry, watch, idle, locks, transactions, http, split] = thread::scope(|scope| {
-        let running = [
-            "backup --megabytes 1 --seconds 1",
-            "expiry --keys 50 --seconds 2 --rate 10",
-            "watch --watchers 6 --rate 10 --seconds 1 --rounds 1",
-            "idle-watch --ranges 3 --seconds 1",
-            "locks --clients 2 --seconds 1 --rounds 1",
-            "transactions --clients 2 --seconds 1 --rounds 1",
-            "http --clients 2 --seconds 1 --rounds 1",
-            "latency split --splits 2",
-        ]
-        .map(|line| scope.spawn(move || json_lines(&format!("bench {line} --output json"))));
-        running.map(|thread| thread.join().unwrap())
-    });
+    let [backup, expiry, watch, idle, locks, transactions, http, split, scaling] =
+        thread::scope(|scope| {
+            let running = [
+                "backup --megabytes 1 --seconds 1",
+                "expiry --keys 50 --seconds 2 --rate 10",
+                "watch --watchers 6 --rate 10 --seconds 1 --rounds 1",
+                "idle-watch --ranges 3 --seconds 1",
+                "locks --clients 2 --seconds 1 --rounds 1",
+                "transactions --clients 2 --seconds 1 --rounds 1",
+                "http --clients 2 --seconds 1 --rounds 1",
+                "latency split --splits 2",
+                "scaling --nodes 4 --clients 2 --rate 20 --seconds 1",
+            ]
+            .map(|line| scope.spawn(move || json_lines(&format!("bench {line} --output json"))));
+            running.map(|thread| thread.join().unwrap())
+        });
     let counts = |rows: &[Value], name: &str| -> Vec<u64> {
         rows.iter().filter_map(|row| row.pointer(name)?.as_u64()).collect()
     };
@@ -198,6 +200,12 @@ fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()>
     let split = split?;
     let has_writes = |row: &Value| row["longest_write_ms"]["p50"].as_f64() > Some(0.0);
     ensure!(split.len() == 4 && split.iter().all(has_writes), "{split:?}");
+    let scaling = scaling?;
+    ensure!(counts(&scaling, "/nodes") == [4; 6], "{scaling:?}");
+    ensure!(
+        matches!(counts(&scaling, "/operations")[..], [(1..), 20, (1..), 20, (1..), 20]),
+        "{scaling:?}"
+    );
     // Two clients take turns.
     let [all, least, most] =
         ["/operations", "/by_client/min", "/by_client/max"].map(|name| counts(&locks, name)[0]);

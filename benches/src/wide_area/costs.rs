@@ -87,10 +87,7 @@ pub(super) fn compare(latitude: &Costs, etcd: &Costs) -> Figures {
             Cost::StrictBytes | Cost::CausalBytes => {
                 ("bytes", None, 2.0 * DOCUMENT_LEN as f64, 0.0)
             }
-            Cost::IdleScan => ("ms", Some(nearest), 4.0 * nearest, TOLERANCE_MS),
-            Cost::StrictScan | Cost::CommitAcross => {
-                ("ms", Some(nearest), 2.0 * nearest, TOLERANCE_MS)
-            }
+            Cost::CommitAcross => ("ms", Some(nearest), 2.0 * nearest, TOLERANCE_MS),
             _ => ("ms", Some(nearest), nearest, TOLERANCE_MS),
         };
         json!({
@@ -178,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_figure_is_judged_by_the_target_of_its_region() {
-        let latitude = Costs::from([((Cost::Put, 0), 116.0), ((Cost::StrictScan, 2), 335.0)]);
+        let latitude = Costs::from([((Cost::Put, 0), 116.0), ((Cost::CommitAcross, 2), 335.0)]);
         let rows = compare(&latitude, &Costs::from([((Cost::Put, 0), 160.0)])).rows;
         let judged = |row: &Json| json!([row["etcd"], row["limit"], row["target"], row["result"]]);
         assert_eq!(judged(&rows[0]), json!([160.0, 80.0, 80.0, "missed"]));
