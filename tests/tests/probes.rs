@@ -1,14 +1,18 @@
 //! The endpoints for probes and dashboards: liveness, readiness, and metrics.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use latitude_client::{Level, NodeId, RangeId, wire as v1};
-use latitude_tests::eventually;
+use latitude_testbed::{EU, Node};
 use latitude_tests::fixture::{RunDir, TIMEOUT};
 use latitude_tests::raw::{self, Raw, http};
 use latitude_tests::single::Single;
+use latitude_tests::{Fixture, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::sleep;
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -60,6 +64,48 @@ async fn a_node_reports_liveness_readiness_and_documented_metrics() -> Result<()
     it_is_ready_in_a_cluster_that_is_not_healthy(&node).await?;
     it_stops_serving_at_sigterm(&mut node).await?;
     dir.discard();
+    Ok(())
+}
+
+/// The value of a series without labels on each of these nodes.
+async fn scrape(nodes: &[Node], series: &str) -> Result<Vec<u64>> {
+    let value = async |node: &Node| {
+        let (_, text) = http(node.address(), "/metrics").await?;
+        let value = text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
+        value.with_context(|| format!("{} lacks {series}", node.name()))
+    };
+    try_join_all(nodes.iter().map(value)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_scrapes_of_17_nodes_share_one_survey_and_outlast_its_node() -> Result<()> {
+    let fixture =
+        Fixture::start("surveys", |builder| builder.nodes_in(&[EU; 17]).without_wan()).await?;
+    let mut nodes = Vec::new();
+    for (index, node) in fixture.cluster().nodes().iter().enumerate() {
+        nodes.push((fixture.number(index).await?, node));
+    }
+    let all = fixture.cluster().nodes();
+    let surveys = async || scrape(all, "latitude_health_surveys_total").await;
+    eventually("only one node surveys", async || {
+        let before = surveys().await?;
+        // Longer than a node keeps a result for itself.
+        sleep(Duration::from_millis(1_100)).await;
+        ensure!(scrape(all, "latitude_healthy").await? == [1; 17]);
+        let added = surveys().await?.iter().sum::<u64>() - before.iter().sum::<u64>();
+        ensure!(added <= 1, "{added} surveys");
+        Ok(())
+    })
+    .await?;
+
+    nodes.sort_by_key(|(number, _)| *number);
+    nodes[0].1.kill9().await?;
+    eventually("the last node reports the failure", async || {
+        ensure!(scrape(std::slice::from_ref(nodes[16].1), "latitude_healthy").await? == [0]);
+        Ok(())
+    })
+    .await?;
+    fixture.passed();
     Ok(())
 }
 

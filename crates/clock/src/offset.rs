@@ -1,6 +1,6 @@
 //! Tracks the clock offsets of peers, and decides whether this node's clock is the wrong one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use latitude_types::NodeId;
 
@@ -30,6 +30,8 @@ pub struct Offset {
 #[derive(Clone, Debug, Default)]
 pub struct OffsetQuorum {
     peers: BTreeMap<NodeId, Peer>,
+    /// The peers with a refusal on either side. Each write checks their number.
+    refused: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -46,13 +48,18 @@ impl OffsetQuorum {
 
     /// Records the result of a check, replacing the previous result for this peer and side. Returns whether
     /// it changed.
-    pub fn observe(&mut self, peer: NodeId, judge: CheckedBy, refused: bool) -> bool {
-        let peer = self.peers.entry(peer).or_default();
+    pub fn observe(&mut self, node: NodeId, judge: CheckedBy, refused: bool) -> bool {
+        let peer = self.peers.entry(node).or_default();
         let before = match judge {
             CheckedBy::Us => &mut peer.refused_by_us,
             CheckedBy::Peer => &mut peer.refuses_us,
         };
-        std::mem::replace(before, refused) != refused
+        let has_changed = std::mem::replace(before, refused) != refused;
+        match peer.refused_by_us || peer.refuses_us {
+            true => self.refused.insert(node),
+            false => self.refused.remove(&node),
+        };
+        has_changed
     }
 
     /// Records one exchange: our physical clock when the request was sent and when the reply arrived, and the
@@ -78,20 +85,18 @@ impl OffsetQuorum {
     /// Forgets a peer that left the cluster.
     pub fn forget(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
+        self.refused.remove(&peer);
     }
 
     /// Whether more than half of a cluster of `cluster_size` nodes, this one included, refuse us or are
     /// refused by us. This node and unknown peers count as healthy.
     pub fn is_unsynced(&self, cluster_size: usize) -> bool {
-        self.refused().count() * 2 > cluster_size
+        self.refused.len() * 2 > cluster_size
     }
 
     /// The peers that refuse us or are refused by us, by id.
     pub fn refused(&self) -> impl Iterator<Item = NodeId> {
-        self.peers
-            .iter()
-            .filter(|(_, peer)| peer.refused_by_us || peer.refuses_us)
-            .map(|(id, _)| *id)
+        self.refused.iter().copied()
     }
 
     /// The best recent estimate of a peer's offset.

@@ -42,5 +42,18 @@ fn invalid(message: String) -> Error {
 pub(crate) fn name_of_keyspace(directory: &Directory, range: RangeId) -> String {
     let keyspace = directory.range(range).map(|record| record.keyspace);
     let found = directory.keyspaces().find(|of| Some(of.id) == keyspace);
-    found.map_or_else(|| "(meta)".into(), |of| of.name.clone())
+    let unnamed = if range == RangeId::META { "(meta)" } else { "(dropped)" };
+    found.map_or_else(|| unnamed.into(), |of| of.name.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_meta_range_is_called_meta() {
+        let names =
+            [RangeId::META, RangeId(7)].map(|range| name_of_keyspace(&Directory::default(), range));
+        assert_eq!(names, ["(meta)", "(dropped)"]);
+    }
 }

@@ -123,7 +123,7 @@ impl Kv {
     fn forget_stable(&self, session: &mut Token) {
         let replicas = self.streams.applied_by_all();
         let is_applied = |range, _, commit_ts| replicas.have(range, commit_ts);
-        session.forget_stable(&self.streams.all_stable(), is_applied);
+        session.forget_stable(&self.streams.stable_among(&session.deps().seen), is_applied);
         let directory = LazyCell::new(|| self.cluster.catalog.current());
         session.shorten(|range| {
             directory.floor_id(range).filter(|_| directory.enabled_level() >= REGIONS_LEVEL)

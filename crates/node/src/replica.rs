@@ -17,6 +17,7 @@ pub(crate) mod holds;
 pub(crate) mod lock_queue;
 pub(crate) mod log_room;
 pub(crate) mod lost_rows;
+mod prompt_commits;
 pub(crate) mod proposer;
 pub(crate) mod quarantine;
 pub(crate) mod quiescence;
@@ -37,6 +38,7 @@ use tokio::sync::Notify;
 use self::changes::Changes;
 use self::floors::MetFloors;
 use self::handle::Replica;
+use self::prompt_commits::PromptCommits;
 use crate::cluster::Cluster;
 use crate::host::Host;
 
@@ -63,6 +65,9 @@ pub(crate) struct Replicas {
     met_floors: MetFloors,
     /// The positions for which sweeps keep tombstones.
     pub(crate) holds: Mutex<holds::Holds>,
+    pub(crate) prompt_commits: Arc<PromptCommits>,
+    /// The last reply with rows of the directory.
+    served_directory: catalog_sync::LastReply,
     open: RwLock<BTreeMap<RangeId, Replica>>,
 }
 
@@ -81,6 +86,8 @@ impl Replicas {
             newly_closed: Mutex::default(),
             met_floors: MetFloors::default(),
             holds: Mutex::default(),
+            prompt_commits: Arc::default(),
+            served_directory: Default::default(),
             open: RwLock::default(),
         }
     }

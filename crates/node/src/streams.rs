@@ -111,6 +111,8 @@ struct Inner {
     nudged: Mutex<BTreeMap<NodeId, sending::Nudges>>,
     /// Signals that a subscriber has reported its progress on this node's stream.
     reports: watch::Sender<()>,
+    /// Signals that a range on this node has a new origin.
+    origin_added: Notify,
     /// Wakes the seal task when this node must stop accepting local writes in a range.
     sealing: Notify,
     /// Requests to the folder.
@@ -270,6 +272,7 @@ impl Streams {
             nudges: watch::Sender::new(()),
             nudged: Mutex::default(),
             reports: watch::Sender::new(()),
+            origin_added: Notify::new(),
             sealing: Notify::new(),
             fold_requests,
             subscribers: Mutex::default(),

@@ -89,6 +89,12 @@ pub(super) async fn a_span_fits_or_fails(fixture: &Fixture, rows: &Keyspace) -> 
     let line = "scan --prefix bank/ --after bank/z --reverse --snapshot --receipt -k rows";
     let (out, err) = cli.exits(0, line).await?;
     ensure!(out == "bank/a\t70\n" && err.contains("snapshot        yes"), "{out}{err}");
+    for (flags, stops_early) in
+        [("large/ --snapshot", true), ("large/ -n 2", true), ("bank/", false)]
+    {
+        let (_, err) = cli.exits(0, &format!("scan --prefix {flags} -k rows")).await?;
+        ensure!(err.contains("more keys may follow") == stops_early, "{flags}: {err}");
+    }
     for command in ["scan --all", "export"] {
         let (out, err) =
             cli.exits(2, &format!("{command} --prefix large/ --snapshot -k rows")).await?;

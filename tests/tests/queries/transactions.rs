@@ -145,5 +145,8 @@ pub(super) async fn http_passes_marks_to_a_commit(fixture: &Fixture) -> Result<(
         let body = json!({ "keyspace": "rows", "conditions": conditions, "writes": writes });
         api.expect(status, &format!("POST /commit {body}"), &[]).await?;
     }
+    let body = json!({ "conditions": conditions });
+    let refusal = api.expect(400, &format!("POST /commit {body}"), &[]).await?.json();
+    ensure!(refusal.to_string().contains("mark of another keyspace"), "{refusal}");
     api.expect(400, "GET /kv/rows?marks=true&level=causal", &[]).await.map(drop)
 }

@@ -65,7 +65,10 @@ pub(crate) async fn readyz(services: Arc<Services>, uri: Uri) -> Response {
 pub(crate) async fn metrics(services: Arc<Services>, request: Parts) -> Response {
     let accept = request.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let format = Format::for_accept(accept.unwrap_or_default());
-    let health = services.cluster_health(health::PROBE_AGE_MAX).await;
+    let health = match services.control.get() {
+        Ok(control) => health::shared::for_scrape(control).await,
+        Err(_) => None,
+    };
     // A scrape may use any name for the node. Without a principal, it gets everything except the hot keys.
     let may_see_keys = HostNames::new(&services.host).allow(&request);
     let principal = request.extensions.get::<Principal>().filter(|_| may_see_keys);

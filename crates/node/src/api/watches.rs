@@ -9,6 +9,8 @@
 //!                                   with an unread frame are closed       ends its watch
 //! ```
 
+mod pace;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +18,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_types::{Error, Reason};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::pace::Pace;
 use crate::api::backpressure::{Held, ReplyBudget, Unsent};
 use crate::api::connections::{Connection, STUCK_INTERVAL};
 
@@ -38,6 +42,7 @@ pub(crate) struct Watches {
     /// The soft limit for unsent frames, in bytes. The hard limit is twice as high.
     bytes_max: usize,
     open: Mutex<Open>,
+    pace: Pace,
 }
 
 #[derive(Default)]
@@ -82,7 +87,7 @@ struct Outbox {
 impl Watches {
     pub(crate) fn new(budget: &Arc<ReplyBudget>) -> Self {
         let frames = Arc::new(Unsent::new(Arc::clone(budget)));
-        Self { frames, bytes_max: budget.max() / 4, open: Mutex::default() }
+        Self { frames, bytes_max: budget.max() / 4, open: Mutex::default(), pace: Pace::default() }
     }
 
     /// The number of open watches.
@@ -185,6 +190,13 @@ impl Slot {
     /// Whether there is memory for another large frame.
     pub(crate) fn has_room(&self) -> bool {
         !self.watches.is_exceeded()
+    }
+
+    /// Counts a frame with events. Returns the earliest time for the next frame, if that must wait.
+    pub(crate) fn next_turn(&self) -> Option<Instant> {
+        let (cores, now) = (Handle::current().metrics().num_workers(), Instant::now());
+        let wait = self.watches.pace.count(cores, now);
+        (!wait.is_zero()).then(|| now + wait)
     }
 
     /// Waits until the connection has sent the last frame.

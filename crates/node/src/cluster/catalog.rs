@@ -206,19 +206,27 @@ pub(crate) fn assemble(
         .map_err(|error| Error::new(Reason::Internal, error.to_string()))
 }
 
-/// Decodes a directory received from a peer.
+impl WireRows {
+    /// Decodes the record of the meta range and the rows that a peer has sent.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<(RangeRecord, MetaRows), Error> {
+        let malformed = |error: String| Error::new(Reason::Malformed, error);
+        let Self { meta, rows } =
+            postcard::from_bytes(bytes).map_err(|error| malformed(error.to_string()))?;
+        let meta = RangeRecord::decode(&meta).map_err(|error| malformed(error.to_string()))?;
+        if meta.id != RangeId::META {
+            return Err(malformed(format!("{} is not the meta range", meta.id)));
+        }
+        Ok((meta, rows))
+    }
+}
+
+/// Decodes a whole directory.
 pub(crate) fn from_wire(
     version: u64,
     directory: &[u8],
     founders: &[NodeRecord],
 ) -> Result<Directory, Error> {
-    let malformed = |error: String| Error::new(Reason::Malformed, error);
-    let WireRows { meta, rows } =
-        postcard::from_bytes(directory).map_err(|error| malformed(error.to_string()))?;
-    let meta = RangeRecord::decode(&meta).map_err(|error| malformed(error.to_string()))?;
-    if meta.id != RangeId::META {
-        return Err(malformed(format!("{} is not the meta range", meta.id)));
-    }
+    let (meta, rows) = WireRows::decode(directory)?;
     assemble(version, meta, founders, rows)
 }
 

@@ -110,6 +110,9 @@ struct Inner {
     parked: Mutex<Parked>,
     channels: Mutex<BTreeMap<String, Channel>>,
     states: Mutex<BTreeMap<NodeId, PeerState>>,
+    /// Over all `states`. They change under its lock.
+    round_trip_max: distance::Largest,
+    distance_max: distance::Largest,
     addresses: Mutex<BTreeMap<NodeId, ReportedAddress>>,
     versions: Mutex<BTreeMap<NodeId, String>>,
     /// Throttles the logging of refusals by peers.
@@ -143,6 +146,8 @@ impl Peers {
             parked: Mutex::default(),
             channels: Mutex::default(),
             states: Mutex::default(),
+            round_trip_max: Default::default(),
+            distance_max: Default::default(),
             addresses: Mutex::default(),
             versions: Mutex::default(),
             refusals: LogThrottle::default(),
@@ -169,14 +174,31 @@ impl Peers {
 
     /// The largest round trip to any peer.
     pub(crate) fn round_trip_max(&self) -> Duration {
-        let states = self.inner.states.lock();
-        states.values().filter_map(|state| state.round_trip).max().unwrap_or_default()
+        self.inner.round_trip_max.get()
     }
 
     /// The largest round trip to any peer, without the delay that load adds.
     pub(crate) fn distance_max(&self) -> Duration {
-        let states = self.inner.states.lock();
-        states.values().filter_map(|state| state.distance.so_far()).max().unwrap_or_default()
+        self.inner.distance_max.get()
+    }
+
+    fn observe_round_trip(&self, node: NodeId, round_trip: Duration) {
+        let mut states = self.inner.states.lock();
+        let state = states.entry(node).or_default();
+        let before = *state;
+        // Track a recent minimum: a slow reply indicates a busy machine, not a long distance.
+        let eased = state.round_trip.map(|old| old + old / 16 + Duration::from_micros(50));
+        state.round_trip = Some(eased.map_or(round_trip, |old| old.min(round_trip)));
+        state.distance.observe(round_trip);
+        let after = *state;
+        let round_trips = states.values().filter_map(|state| state.round_trip);
+        self.inner.round_trip_max.update(before.round_trip, after.round_trip, round_trips);
+        let distances = states.values().filter_map(|state| state.distance.so_far());
+        self.inner.distance_max.update(
+            before.distance.so_far(),
+            after.distance.so_far(),
+            distances,
+        );
     }
 
     /// Reads this node's clocks for an outgoing message.

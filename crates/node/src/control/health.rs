@@ -4,11 +4,13 @@
 //!   every live node ── report ──▶ survey ──▶ rule ──▶ findings ──▶ problems and advice
 //! ```
 //!
-//! The node that receives a request collects reports for it, so the result never relies on old observations.
+//! The node that receives a request collects reports for it, so the result never relies on old observations. Only the
+//! scrapes of a large cluster use the result of another node ([`shared`]).
 
 mod advice;
 mod report;
 mod rule;
+pub(crate) mod shared;
 mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +34,8 @@ use crate::replica::Replicas;
 
 /// Probes and scrapes share a result of this age, so that many of them cost the cluster no more than one.
 pub(crate) const PROBE_AGE_MAX: Duration = Duration::from_secs(1);
-/// The pauses before nodes with lagging replicas are polled again. Followers of a busy range apply every 30
-/// ms.
+/// The pauses before nodes with lagging replicas are polled again. Followers of a busy range apply every 30 to
+/// 100 ms.
 const CATCH_UP_PAUSES_MS: [u64; 3] = [50, 150, 400];
 /// How long a node may take to report, beyond two round trips.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,6 +78,7 @@ pub(crate) async fn of_cluster(control: &Control, age_max: Duration) -> Option<v
 
 /// Collects reports. A replica that lags gets a moment to reach the index that its range had at the start.
 async fn survey(replicas: &Replicas) -> rule::Findings {
+    replicas.host.metrics.health_surveys.inc();
     let request = HealthRequest { replicas: true };
     let mut survey = Survey::new(
         collect(replicas, &replicas.cluster.catalog.current(), request, |_| true).await,

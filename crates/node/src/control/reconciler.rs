@@ -181,8 +181,10 @@ fn is_new(record: &RangeRecord) -> bool {
 async fn cancel_expected(replicas: &Replicas, node: NodeId, directory: &Directory) {
     for expected in replicas.registry.expected() {
         let (range, replica) = (expected.range(), expected.replica());
-        let is_wanted =
-            directory.replicas_on(node).any(|(held, of)| (held, of.id) == (replica, range));
+        let is_wanted = replica.node == node
+            && directory
+                .range(range)
+                .is_some_and(|record| record.held().any(|held| held == replica));
         // Only a leaving replica may be rebuilt under its old id, and a reverted repair ends that.
         let stays = expected.replaces() == Some(replica.generation)
             && directory.range(range).is_some_and(|record| !record.leaving().contains(&replica));

@@ -114,6 +114,8 @@ pub(crate) struct Metrics {
     pub(crate) load_splits: Counter,
     pub(crate) lock_waits: Counter,
     pub(crate) settled_transactions: Counter,
+    pub(crate) directory_sent_bytes: Counter,
+    pub(crate) health_surveys: Counter,
     pub(crate) shedding: Shedding,
     pub(crate) traffic: Traffic,
     pub(crate) latencies: Latencies,
@@ -149,6 +151,8 @@ impl Metrics {
             load_splits: Counter::default(),
             lock_waits: Counter::default(),
             settled_transactions: Counter::default(),
+            directory_sent_bytes: Counter::default(),
+            health_surveys: Counter::default(),
             shedding: Shedding::default(),
             traffic: Traffic::new(),
             latencies: Latencies::new(),
@@ -194,6 +198,16 @@ impl Metrics {
             "settled_transactions",
             "Transactions that this node has ended in place of their coordinator",
             self.settled_transactions.clone(),
+        );
+        registry.register(
+            "directory_sent_bytes",
+            "Bytes of the directory that this node has sent to other nodes",
+            self.directory_sent_bytes.clone(),
+        );
+        registry.register(
+            "health_surveys",
+            "Times that this node has collected the health reports of all replicas",
+            self.health_surveys.clone(),
         );
         self.shedding.register(registry);
         self.traffic.register(registry);

@@ -17,13 +17,16 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
+use latitude_consensus::Transport;
 use latitude_consistency::Token;
 use latitude_directory::KeyspaceRecord;
 use latitude_probe::InjectedBug;
 use latitude_range::{Budget, Cause, Change, Since, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Key, KeySpan, Kind, Level, Reason, RoutingKey, Timestamp};
+use latitude_types::{
+    Error, Key, KeySpan, Kind, Level, NodeId, RangeId, Reason, RoutingKey, Timestamp,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::deadlines::give_up_at;
@@ -32,6 +35,7 @@ use super::serve::Answer;
 use super::watch::poll::{self, Close, Poll, Polled, Purpose};
 use super::{Kv, features, quorum, router, values};
 use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
+use crate::host::frames::gather::NEAR;
 
 /// The size limit of the values of one read.
 const BYTES_MAX: usize = 12 << 20;
@@ -308,7 +312,8 @@ impl Read<'_> {
             loop {
                 let at = RoutingKey::At(poll.pieces.first().map_or(&[], |(span, _)| span.start()));
                 let range = router::find_range(&cluster.catalog.current(), self.keyspace, at)?;
-                let Some(node) = poll::nearest(cluster, &range, &choice) else {
+                let leader = choice.first(&**cluster, self.nearby_leader(range.id));
+                let Some(node) = leader.or_else(|| poll::nearest(cluster, &range, &choice)) else {
                     let missing = quorum::missing_by_record(cluster, &range);
                     if let Some(error) = missing.filter(|_| self.request.may_fall_back()) {
                         return Err(error);
@@ -336,6 +341,16 @@ impl Read<'_> {
                 Err(Error::new(Reason::DeadlineExceeded, format!("the deadline passed: {why}")))
             }
         }
+    }
+
+    /// The leader of a range, if it is the best replica for a strict read. A follower would have to ask it for a closed
+    /// timestamp, which pauses its batching.
+    fn nearby_leader(&self, range: RangeId) -> Option<NodeId> {
+        let handle =
+            self.kv.replicas.get(range).filter(|_| self.request.plan.level == Level::Strict)?;
+        let (leader, peers) = (handle.group.leadership().leader?.node, &self.kv.cluster.peers);
+        let is_near = peers.state(leader).distance.get().is_some_and(|distance| distance <= NEAR);
+        (is_near || !peers.is_in_other_region(leader)).then_some(leader)
     }
 
     /// Reads keys with single gets, and at causal repeats them until no key changes.

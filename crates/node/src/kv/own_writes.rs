@@ -10,7 +10,7 @@ use latitude_directory::KeyspaceRecord;
 use latitude_probe::Mark;
 use latitude_range::has_folded;
 use latitude_rpc::ATTEMPT_TIMEOUT_MIN;
-use latitude_types::{Error, NodeId, OriginTimestamps, Reason, RoutingKey};
+use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason, RoutingKey};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Kv;
@@ -54,6 +54,15 @@ pub(crate) fn session_of_own_writes(
     let mut session = Token::new(kv.cluster.id()?);
     session.require_folded(kv.cluster.node().ok()?, last);
     Some(session)
+}
+
+/// On the leader: serves a distant follower whose read waits for a fold.
+pub(crate) async fn on_fold_request(kv: &Kv, range: RangeId, body: &[u8]) -> Result<(), Error> {
+    let needed = postcard::from_bytes(body).map_err(|_| {
+        Error::new(Reason::Malformed, "a node has sent an invalid request for a fold")
+    })?;
+    let late = |_| Error::new(Reason::NotFolded, "the local writes have not reached the leader");
+    timeout(WAIT_MAX, kv.streams.propose_fold(range, needed)).await.map_err(late)?
 }
 
 impl Serving<'_> {

@@ -112,7 +112,7 @@ impl Serving<'_> {
         let mut deps = session.deps().clone();
         let here = &self.kv.streams;
         let replicas = here.applied_by_all();
-        deps.forget_stable(&here.all_stable(), |range, _, commit_ts| {
+        deps.forget_stable(&here.stable_among(&deps.seen), |range, _, commit_ts| {
             replicas.have(range, commit_ts)
         });
         if deps.log.is_empty() && deps.floors.is_empty() {

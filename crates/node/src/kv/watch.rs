@@ -27,7 +27,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consistency::Token;
-use latitude_directory::{KeyspaceRecord, REGIONS_LEVEL};
+use latitude_directory::{GROWTH_LEVEL, KeyspaceRecord, REGIONS_LEVEL};
 use latitude_range::{Position, Since};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
@@ -59,6 +59,8 @@ pub(crate) struct Watch {
     passes_stuck: bool,
     passed: Vec<v1::PassedTransaction>,
     position: Position,
+    /// Whether the client needs the whole position with each frame.
+    repeats_position: bool,
     session: Token,
     /// The cursors whose next poll has not started.
     idle: Vec<Cursor>,
@@ -151,6 +153,7 @@ impl Watch {
                 && level.writes_through_log(),
             passed: Vec::new(),
             position,
+            repeats_position: false,
             session,
             idle: vec![Cursor::new(span)],
             polls: FuturesUnordered::new(),
@@ -161,6 +164,11 @@ impl Watch {
             next,
             sent: Sent { at: Instant::now(), is_caught_up: false, whole_len: 0, appended_len: 0 },
         })
+    }
+
+    /// Makes a position with many marks as short as possible, for a client that cannot append continuations.
+    pub(crate) fn use_compact_positions(&mut self) {
+        self.repeats_position = true;
     }
 
     pub(crate) fn keyspace(&self) -> &KeyspaceRecord {
@@ -346,6 +354,13 @@ impl Watch {
             return (Vec::new(), true);
         }
         if self.position.mark_count() > WHOLE_MARKS_MAX {
+            if self.repeats_position
+                && self.kv.cluster.catalog.current().enabled_level() >= GROWTH_LEVEL
+            {
+                let whole = self.position.encode_compact();
+                sent.whole_len = whole.len();
+                return (whole, false);
+            }
             let continuation = self.position.encode_continuation(marked);
             sent.appended_len += continuation.len();
             if sent.appended_len <= sent.whole_len {

@@ -4,6 +4,10 @@
 //! Any other node polls all nodes that have one, because none of them knows whether it has the latest
 //! version. [`Replicas::refresh_catalog`] is a linearizable read, for requests that name a record which the
 //! catalog lacks.
+//!
+//! A poll returns the rows that have changed ([`transfer`]) only if they are few. More come from one node at a time.
+
+mod transfer;
 
 use std::future::{pending, ready};
 use std::pin::pin;
@@ -14,22 +18,27 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::Group;
-use latitude_directory::{Directory, RangeRecord};
+use latitude_directory::RangeRecord;
 use latitude_rpc::error_from_status;
 use latitude_rpc::pb::peer as pb;
-use latitude_types::{CommitTimestamp, Error, NodeId, RangeId, Reason};
+use latitude_types::{Error, NodeId, RangeId, Reason};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::transfer::Fetched;
+pub(crate) use self::transfer::{LastReply, serve_directory};
 use super::Replicas;
 use crate::cluster::Cluster;
-use crate::cluster::catalog::{MetaRows, WireRows, assemble, from_wire, read_rows, to_wire};
+use crate::cluster::catalog::{MetaRows, assemble, read_rows};
 use crate::host::Host;
 
 /// How often a node without the meta range polls. It polls at once when a request finds the catalog stale.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most bytes of rows in the reply to a poll. Up to five nodes send the same ones.
+const POLLED_LEN_MAX: u32 = 1 << 10;
 
 /// If no replica of the meta range has replied for this long, all other nodes are polled too.
 const POLL_ALL_AFTER: Duration = Duration::from_secs(3);
@@ -86,10 +95,15 @@ impl Replicas {
     }
 }
 
+/// A request that no directory is newer than, so that the reply has only a version.
+fn version_request(cluster: &Cluster) -> pb::DirectoryRequest {
+    let cluster_incarnation = cluster.incarnation();
+    pb::DirectoryRequest { version: u64::MAX, cluster_incarnation, ..Default::default() }
+}
+
 /// The version of the directory after a strict read at a node.
 async fn proved_version(replicas: &Replicas, node: NodeId) -> Result<u64, Reason> {
-    let cluster_incarnation = replicas.cluster.incarnation();
-    let request = pb::DirectoryRequest { version: u64::MAX, strict: true, cluster_incarnation };
+    let request = pb::DirectoryRequest { strict: true, ..version_request(&replicas.cluster) };
     let reply = if replicas.cluster.node().is_ok_and(|own| own == node) {
         serve_directory(replicas, &request).await
     } else {
@@ -98,48 +112,6 @@ async fn proved_version(replicas: &Replicas, node: NodeId) -> Result<u64, Reason
         reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
     };
     reply.map(|reply| reply.version).map_err(|error| error.reason)
-}
-
-/// Serves another node's request for the directory.
-pub(crate) async fn serve_directory(
-    replicas: &Replicas,
-    request: &pb::DirectoryRequest,
-) -> Result<pb::DirectoryReply, Error> {
-    let no_replica =
-        || Error::new(Reason::RangeNotHere, "this node has no replica of the meta range");
-    if request.strict {
-        let meta = replicas.get(RangeId::META).ok_or_else(no_replica)?;
-        meta.strict_read_barrier(CommitTimestamp::ZERO).await?;
-    }
-    let Some(group) = replicas.registry.get(RangeId::META) else {
-        return serve_from_catalog(&replicas.cluster, request).ok_or_else(no_replica);
-    };
-    let applied = group.applied_position().0.index;
-    if applied <= request.version {
-        return Ok(pb::DirectoryReply { version: applied, directory: None });
-    }
-    let membership = replicas.cluster.membership().ok_or_else(|| {
-        Error::new(Reason::NotInitialized, "this node has not joined a cluster yet")
-    })?;
-    let (version, rows) = read(&replicas.host, &group)?;
-    let rows = WireRows { meta: membership.meta.encode(), rows };
-    let bytes = postcard::to_stdvec(&rows).expect("directory rows always serialize");
-    Ok(pb::DirectoryReply { version, directory: Some(bytes.into()) })
-}
-
-/// Serves the request from this node's cached copy, for a node that has found no replica of the meta range.
-fn serve_from_catalog(
-    cluster: &Cluster,
-    request: &pb::DirectoryRequest,
-) -> Option<pb::DirectoryReply> {
-    let directory = cluster.catalog.current();
-    let version = directory.version();
-    if request.strict || version == 0 {
-        return None;
-    }
-    let is_newer = version > request.version;
-    let encoded = is_newer.then(|| to_wire(&directory).into());
-    Some(pb::DirectoryReply { version, directory: encoded })
 }
 
 /// Reads the applied index and the rows of the meta range from one snapshot of this node's replica.
@@ -160,16 +132,17 @@ fn others_with_meta(cluster: &Cluster) -> Vec<NodeId> {
 /// Keeps the catalog current until the node stops.
 pub(super) async fn run(replicas: Arc<Replicas>) {
     loop {
+        let poller = Poller { cluster: &replicas.cluster, fetched: Default::default() };
         match replicas.registry.get(RangeId::META) {
             Some(group) => tokio::select! {
                 biased;
                 () = follow(&replicas.cluster, &group) => {}
-                () = poll_if_left_out(&replicas.cluster, &group) => {}
+                () = poller.poll_if_left_out(&group) => {}
             },
             None => tokio::select! {
                 biased;
                 () = own_replica(&replicas) => {}
-                () = poll_meta_replicas(&replicas.cluster) => {}
+                () = poller.poll_meta_replicas() => {}
             },
         }
     }
@@ -205,97 +178,129 @@ async fn follow(cluster: &Cluster, group: &Group) {
     }
 }
 
-/// Polls the other nodes while this node's replica of the meta range may be stale: it has no leader, or was
-/// removed from the range. A removed member does not learn of its removal from its log.
-async fn poll_if_left_out(cluster: &Cluster, group: &Group) {
-    loop {
-        sleep(POLL_EVERY).await;
-        let (own, directory) = (group.replica(), cluster.catalog.current());
-        let is_member = |meta: &Arc<RangeRecord>| {
-            meta.voters.iter().chain(&meta.learners).any(|replica| *replica == own)
-        };
-        if group.leadership().leader.is_none()
-            || !directory.range(RangeId::META).is_some_and(is_member)
-        {
-            poll_all_nodes(cluster).await;
-        }
-    }
+/// Updates the catalog from other nodes.
+struct Poller<'a> {
+    cluster: &'a Cluster,
+    /// Locked during a fetch, so that a large change is sent once.
+    fetched: tokio::sync::Mutex<Fetched>,
 }
 
-/// Polls every other node once.
-async fn poll_all_nodes(cluster: &Cluster) {
-    let (own, directory) = (cluster.node().ok(), cluster.catalog.current());
-    let others = directory.nodes().map(|node| node.id).filter(|node| Some(*node) != own);
-    let requests = others.map(|node| async move {
-        if let Some(Some(directory)) = fetch(cluster, node).await {
-            cluster.catalog.offer(directory);
-        }
-    });
-    join_all(requests.collect::<Vec<_>>()).await;
-}
-
-/// Polls each replica of the meta range independently, so that a partitioned or lagging one delays no other.
-/// While none replies, polls all nodes, because the meta range may have moved. Returns when the set of
-/// replicas changes.
-async fn poll_meta_replicas(cluster: &Cluster) {
-    loop {
-        let holders = others_with_meta(cluster);
-        let answered = Mutex::new(Instant::now());
-        let requests = holders.iter().map(|node| poll_node(cluster, *node, &answered));
-        let requests = async {
-            join_all(requests).await;
-            // There is no replica to poll.
-            pending::<()>().await;
-        };
-        let moved = async {
-            loop {
-                sleep(POLL_EVERY).await;
-                if others_with_meta(cluster) != holders {
-                    return;
-                }
-                let silent = answered.lock().elapsed();
-                if silent > POLL_ALL_AFTER {
-                    poll_all_nodes(cluster).await;
-                }
-            }
-        };
-        tokio::select! {
-            biased;
-            () = requests => {}
-            () = moved => {}
-        }
-    }
-}
-
-async fn poll_node(cluster: &Cluster, node: NodeId, answered: &Mutex<Instant>) {
-    let mut behind = cluster.catalog.watch_refresh_requests();
-    loop {
-        if let Some(newer) = fetch(cluster, node).await {
-            *answered.lock() = Instant::now();
-            if let Some(directory) = newer {
-                cluster.catalog.offer(directory);
+impl Poller<'_> {
+    /// Polls the other nodes while this node's replica of the meta range may be stale: it has no leader, or was
+    /// removed from the range. A removed member does not learn of its removal from its log.
+    async fn poll_if_left_out(&self, group: &Group) {
+        loop {
+            sleep(POLL_EVERY).await;
+            let (own, directory) = (group.replica(), self.cluster.catalog.current());
+            let is_member = |meta: &Arc<RangeRecord>| {
+                meta.voters.iter().chain(&meta.learners).any(|replica| *replica == own)
+            };
+            if group.leadership().leader.is_none()
+                || !directory.range(RangeId::META).is_some_and(is_member)
+            {
+                self.poll_all_nodes().await;
             }
         }
-        // Wake early if a request finds the catalog stale, even if it did so during the last poll.
-        let _ = timeout(POLL_EVERY, behind.changed()).await;
     }
-}
 
-/// Fetches a node's directory. Returns `Some(None)` if it is not newer than the catalog, and `None` without a
-/// valid reply.
-async fn fetch(cluster: &Cluster, node: NodeId) -> Option<Option<Directory>> {
-    let membership = cluster.membership()?;
-    let mut client = cluster.peers.client(node).ok()?;
-    let version = cluster.catalog.current().version();
-    let request =
-        pb::DirectoryRequest { version, strict: false, cluster_incarnation: cluster.incarnation() };
-    let reply = timeout(POLL_TIMEOUT, client.directory(request)).await.ok()?.ok()?;
-    let pb::DirectoryReply { version, directory } = reply.into_inner();
-    let Some(directory) = directory else { return Some(None) };
-    let read = from_wire(version, &directory, &membership.founders);
-    read.inspect_err(
-        |error| tracing::warn!(peer = %node, %error, "cannot decode the directory from a peer"),
-    )
-    .ok()
-    .map(Some)
+    /// Polls every other node once.
+    async fn poll_all_nodes(&self) {
+        join_all(self.cluster.other_nodes().into_iter().map(|node| self.poll(node))).await;
+    }
+
+    /// Polls each replica of the meta range independently, so that a partitioned or lagging one delays no other.
+    /// While none replies, polls all nodes, because the meta range may have moved.
+    async fn poll_meta_replicas(&self) {
+        loop {
+            let holders = others_with_meta(self.cluster);
+            let answered = Mutex::new(Instant::now());
+            let requests = holders.iter().map(|node| self.poll_node(*node, &answered));
+            let requests = async {
+                join_all(requests).await;
+                // There is no replica to poll.
+                pending::<()>().await;
+            };
+            let moved = async {
+                loop {
+                    sleep(POLL_EVERY).await;
+                    if others_with_meta(self.cluster) != holders {
+                        return;
+                    }
+                    let silent = answered.lock().elapsed();
+                    if silent > POLL_ALL_AFTER {
+                        self.poll_all_nodes().await;
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                () = requests => {}
+                () = moved => {}
+            }
+        }
+    }
+
+    async fn poll_node(&self, node: NodeId, answered: &Mutex<Instant>) {
+        let mut behind = self.cluster.catalog.watch_refresh_requests();
+        loop {
+            if self.poll(node).await.is_some() {
+                *answered.lock() = Instant::now();
+            }
+            // Wake early if a request finds the catalog stale, even if it did so during the last poll.
+            let _ = timeout(POLL_EVERY, behind.changed()).await;
+        }
+    }
+
+    /// Brings the catalog up to the version of a node. `None` without a valid reply.
+    async fn poll(&self, node: NodeId) -> Option<()> {
+        let known = || self.cluster.catalog.current().version();
+        let rows_request = |fetched: &Fetched, len_max| pb::DirectoryRequest {
+            version: known(),
+            changes_after: fetched.mark(),
+            len_max,
+            ..version_request(self.cluster)
+        };
+        let request = match self.fetched.try_lock() {
+            Ok(fetched) => rows_request(&fetched, Some(POLLED_LEN_MAX)),
+            Err(_) => version_request(self.cluster),
+        };
+        let reply = self.request(node, request).await?;
+        let offered = reply.version;
+        if offered <= known() {
+            return Some(());
+        }
+        // Only a node that has just replied gets a turn, so an unreachable one does not hold the lock.
+        let mut fetched = self.fetched.lock().await;
+        self.install(&mut fetched, node, reply)?;
+        if offered > known() {
+            let reply = self.request(node, rows_request(&fetched, None)).await?;
+            self.install(&mut fetched, node, reply)?;
+        }
+        Some(())
+    }
+
+    fn install(
+        &self,
+        fetched: &mut Fetched,
+        node: NodeId,
+        reply: pb::DirectoryReply,
+    ) -> Option<()> {
+        let catalog = &self.cluster.catalog;
+        if reply.version > catalog.current().version() {
+            let newer = fetched.update(&reply, &self.cluster.membership()?.founders).inspect_err(
+                |error| tracing::warn!(peer = %node, %error, "cannot decode the directory from a peer"),
+            );
+            newer.ok()?.into_iter().for_each(|directory| catalog.offer(directory));
+        }
+        Some(())
+    }
+
+    async fn request(
+        &self,
+        node: NodeId,
+        request: pb::DirectoryRequest,
+    ) -> Option<pb::DirectoryReply> {
+        let mut client = self.cluster.peers.client(node).ok()?;
+        Some(timeout(POLL_TIMEOUT, client.directory(request)).await.ok()?.ok()?.into_inner())
+    }
 }

@@ -12,23 +12,30 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Sets the room now, and periodically until the node stops. Call it before a replica opens and purges its log.
 pub(crate) fn watch(replicas: &Arc<Replicas>) {
     if replicas.host.config.limits.kept_log_percent > 0 {
-        update(replicas);
+        let mut visited = None;
+        update(replicas, &mut visited);
         let watched = Arc::clone(replicas);
-        replicas.host.tasks.every("log room", CHECK_INTERVAL, move || update(&watched));
+        replicas
+            .host
+            .tasks
+            .every("log room", CHECK_INTERVAL, move || update(&watched, &mut visited));
     }
 }
 
-fn update(replicas: &Replicas) {
+/// `visited` is the version of the directory whose leaving replicas the room knows.
+fn update(replicas: &Replicas, visited: &mut Option<u64>) {
     let (host, directory) = (&replicas.host, replicas.cluster.catalog.current());
     let room = replicas.snapshots.log_room();
     // Older nodes do not report their positions. A node that is starting does not know the level yet.
     if directory.version() > 0 && directory.enabled_level() < REGIONS_LEVEL {
         return room.set(0);
     }
-    let leaving = directory
-        .ranges()
-        .flat_map(|range| range.leaving().iter().map(move |replica| (range.id, *replica)));
-    room.set_replaced(leaving.collect());
+    if visited.replace(directory.version()) != Some(directory.version()) {
+        let leaving = directory
+            .ranges()
+            .flat_map(|range| range.leaving().iter().map(move |replica| (range.id, *replica)));
+        room.set_replaced(leaving.collect());
+    }
     // The disk watch reports a failure.
     let Ok(free) = host.engine.free_space() else { return };
     // The room shrinks to nothing before writes are refused.

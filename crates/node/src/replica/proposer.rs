@@ -36,7 +36,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 pub(crate) use self::pending::Attempt;
 use self::pending::{PendingWrite, PendingWrites};
-use crate::cluster::Cluster;
+use super::Replicas;
+use super::prompt_commits::PromptCommits;
 use crate::cluster::peers::Peers;
 use crate::host::clock::Clock;
 use crate::host::{Host, stages};
@@ -122,14 +123,23 @@ impl Proposer {
     pub(crate) fn new(
         group: Group,
         keyspace: KeyspaceId,
-        cluster: &Cluster,
+        Replicas { cluster, prompt_commits, .. }: &Replicas,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (queue, waiting) = mpsc::unbounded_channel();
         let (barriers, barrier_requests) = mpsc::unbounded_channel();
         let (settle, settled) = watch::channel(Settled::default());
         let (host, peers) = (Arc::clone(&cluster.host), cluster.peers.clone());
         let (clock, node) = (host.clock.clone(), group.replica().node);
-        let stamper = Stamper { group, keyspace, clock, node, stamped_under: None, proposed: 0 };
+        let prompt_commits = Arc::clone(prompt_commits);
+        let stamper = Stamper {
+            group,
+            keyspace,
+            clock,
+            node,
+            prompt_commits,
+            stamped_under: None,
+            proposed: 0,
+        };
         let open = Arc::default();
         let run = run(stamper, peers, host, waiting, barrier_requests, settle, Arc::clone(&open));
         (Self { queue, pending: PendingWrites::default(), barriers, settled, open }, run)
@@ -245,6 +255,7 @@ struct Stamper {
     keyspace: KeyspaceId,
     clock: Clock,
     node: NodeId,
+    prompt_commits: Arc<PromptCommits>,
     stamped_under: Option<LeaderToken>,
     /// The number of entries proposed.
     proposed: u64,
@@ -317,7 +328,12 @@ async fn run(
             continue;
         };
         match &body {
-            Body::Write(write) => host.metrics.observe_entry(write.operations.len()),
+            Body::Write(write) => {
+                host.metrics.observe_entry(write.operations.len());
+                if stamper.prompt_commits.admits(range, write.operations.len(), Instant::now()) {
+                    stamper.group.pause_batching();
+                }
+            }
             Body::Sweep(_) => {}
             // Requests wait until followers apply these entries. Until then, the child of a split has no
             // quorum.

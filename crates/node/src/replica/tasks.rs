@@ -26,7 +26,7 @@ impl Replica {
         campaigns_first: bool,
     ) -> Self {
         let Replicas { host, cluster, .. } = &**replicas;
-        let (proposer, propose) = Proposer::new(group.clone(), record.keyspace, cluster);
+        let (proposer, propose) = Proposer::new(group.clone(), record.keyspace, replicas);
         let (reads, read) = {
             let (group, wait) = (group.clone(), host.config.settings.election_timeout_max);
             SingleFlight::new(ReadError::Stopped, move || {

@@ -49,6 +49,8 @@ pub(super) struct Checkpoint {
     restored: BTreeMap<RangeId, Vec<(NodeId, Timestamp)>>,
     /// For each origin, the timestamp up to which its stream is visible on every node.
     stable: OriginTimestamps,
+    /// The same for this node's stream, as of the last report from a peer.
+    shown_by_peers: Timestamp,
     /// The members of this node's ranges that allow local writes.
     pub(super) members: Members,
     /// The other nodes among `members`. `None` while the members of some range are unknown.
@@ -68,6 +70,7 @@ impl Checkpoint {
             dirty: BTreeSet::new(),
             restored: BTreeMap::new(),
             stable: OriginTimestamps::default(),
+            shown_by_peers: Timestamp::ZERO,
             members: Members::new(here),
             peers: None,
             gone: BTreeSet::new(),
@@ -312,6 +315,10 @@ impl Streams {
         let mut state = self.state();
         state.followers.on_report(from, told);
         state.followed.insert(from, keys);
+        let shown = state.checkpoint.counted().map(|nodes| state.followers.stable(nodes));
+        // Without peers, the minimum is the largest timestamp, which would not hold for a later member.
+        state.checkpoint.shown_by_peers =
+            shown.filter(|shown| *shown < Timestamp::MAX).unwrap_or_default();
         drop(state);
         self.inner.reports.send_replace(());
     }
@@ -330,6 +337,22 @@ impl Streams {
     pub(crate) fn all_stable(&self) -> OriginTimestamps {
         let mut stable = self.state().checkpoint.stable.clone();
         stable.advance(self.inner.node, self.stable(self.inner.node));
+        stable
+    }
+
+    /// Returns a stable timestamp for each origin that `seen` lists. Unlike [`Self::all_stable`], it visits no peers.
+    pub(crate) fn stable_among(&self, seen: &OriginTimestamps) -> OriginTimestamps {
+        let mut stable = OriginTimestamps::default();
+        for (origin, _) in &seen.by_node {
+            let State { checkpoint, visible, .. } = &*self.state();
+            let up_to = match checkpoint.counted().map(|mut nodes| nodes.next()) {
+                _ if *origin != self.inner.node => checkpoint.stable.of(*origin),
+                None => Timestamp::ZERO,
+                Some(None) => visible.of(*origin),
+                Some(Some(_)) => checkpoint.shown_by_peers.min(visible.of(*origin)),
+            };
+            stable.advance(*origin, up_to);
+        }
         stable
     }
 

@@ -217,6 +217,9 @@ impl Streams {
                 self.inner.sealing.notify_one();
             }
         }
+        if !new_origins.is_empty() {
+            self.inner.origin_added.notify_waiters();
+        }
         new_origins.into_iter().for_each(|origin| state.skip_unused(range, origin));
         self.notify();
     }

@@ -72,6 +72,7 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
     // The ranges that each sender last refused. The next subscription at that sender omits them.
     let mut refusals: BTreeMap<NodeId, BTreeSet<RangeId>> = BTreeMap::new();
     loop {
+        shares_a_range(&streams, origin).await;
         let ranges = wanted(&streams, origin);
         let relays = match replicas.cluster.is_live(origin) {
             true => Vec::new(),
@@ -109,6 +110,17 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
             }
         }
         sleep(PAUSE).await;
+    }
+}
+
+/// Waits until a range on this node has the origin. In a large cluster, most nodes never do.
+async fn shares_a_range(streams: &Streams, origin: NodeId) {
+    loop {
+        let added = streams.inner.origin_added.notified();
+        if streams.state().watermarks.of_origin(origin).next().is_some() {
+            return;
+        }
+        added.await;
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::try_join;
-use latitude_client::{Level, NodeId, RangeId, ReceiptDetail, Role, Transaction, wire};
+use latitude_client::{Level, NodeId, RangeId, Reason, ReceiptDetail, Role, Transaction, wire};
 use latitude_sim::workload::{KEYSPACE, Workload};
 use latitude_sim::{ClientHost, Cluster, Layout};
 use rand::rngs::SmallRng;
@@ -136,6 +136,45 @@ fn a_strict_request_takes_one_round_trip_to_the_nearest_region() {
 }
 
 #[test]
+fn a_read_of_the_sessions_causal_write_takes_one_round_trip() {
+    let layout = Layout { near: (ms(1), ms(1)), far: (ms(80), ms(80)), ..Layout::three_regions(1) };
+    play(layout, led_from_us(&[]), async |script| {
+        near(script, AP, async |host| {
+            let send = host.connect(AP)?;
+            send(command(Level::Strict, put("k", "v"))).await?;
+            for (level, key, has_session) in [
+                (Level::Strict, "a", true),
+                (Level::Sequential, "b", true),
+                (Level::Strict, "c", false),
+            ] {
+                sleep(SECOND).await;
+                let token = send(command(Level::Causal, put(key, "v"))).await?.token;
+                let token = if has_session { token } else { Default::default() };
+                let sent = Instant::now();
+                let got = send(wire::Command { token, ..command(level, get(key)) }).await?;
+                assert_eq!((served_by(&got), has_value(&got)), (AP, true), "{level}");
+                assert!(sent.elapsed() < ms(160) + MARGIN, "{level}: {:?}", sent.elapsed());
+            }
+            Ok(())
+        })
+        .await
+    });
+}
+
+/// The follower stops waiting for the fold, and must not serve the read without the write.
+#[test]
+fn a_follower_serves_no_strict_read_before_the_fold_of_its_session() {
+    play(regions(3), led_from_us(&[]), async |script| {
+        script.on(|cluster| cluster.isolate(EU)).await;
+        let token = script.send(EU, Level::Causal, put("k", "v")).await?.token;
+        let got =
+            script.host.send(AP, wire::Command { token, ..command(Level::Strict, get("k")) }).await;
+        assert_eq!(got.map_err(|error| error.reason), Err(Reason::NotFolded));
+        Ok(())
+    });
+}
+
+#[test]
 fn in_one_region_only_the_leader_replies_to_strict_requests() {
     play(layout(2, 3), split_at(&[]), async |script| {
         let [leader, follower, _] = script.nodes_of("k").await?;
@@ -156,10 +195,6 @@ fn a_follower_leaves_the_harder_requests_to_its_leader() {
 
             let acked = send(wire::Command { ack_replicas: 3, ..strict(put("k", "v")) }).await?;
             assert_eq!(served_by(&acked), US, "a write with ack_replicas");
-
-            send(command(Level::Causal, put("local", "v"))).await?;
-            let own = send(strict(get("local"))).await?;
-            assert_eq!((served_by(&own), has_value(&own)), (US, true), "an unfolded write");
 
             send(wire::Command { ttl_ms: Some(1), ..strict(put("due", "v")) }).await?;
             assert!(!has_value(&send(strict(get("due"))).await?), "a due key");

@@ -10,7 +10,7 @@ use latitude_client::{Level, Operation, Reason, TransactOutcome, Transaction, wi
 use latitude_sim::Cluster;
 use tokio::time::sleep;
 
-use super::script::{SECOND, Script, command, get, layout, play, split_at};
+use super::script::{SECOND, Script, command, get, layout, play, put, split_at};
 
 /// Reads `a` and `x` at node 1, at one moment.
 async fn read_both(script: &Script) -> Result<Vec<Option<Bytes>>> {
@@ -72,6 +72,23 @@ fn v21_a_read_of_two_ranges_counts_a_dropped_tombstone_as_a_change() {
         script.age("x").await?;
         assert_eq!(script.rows(4).await.deleted, 0);
         assert_no_torn_read(script, None).await
+    });
+}
+
+#[test]
+fn a_strict_read_has_the_local_write_of_its_session_before_the_leader_has_it() {
+    play(layout(1, 3), split_at(&["m"]), async |script| {
+        let [leader, origin, _] = script.nodes_of("a").await?;
+        script.on(move |cluster| cluster.delay(origin, leader, SECOND / 5)).await;
+        let token = script.send(origin, Level::Causal, put("a", "own")).await?.token;
+        let keys = Command::GetMany(wire::GetMany { keys: vec!["a".into()] });
+        let read =
+            script.host.send(leader, wire::Command { token, ..command(Level::Strict, keys) });
+        let Some(wire::reply::Result::GetMany(many)) = read.await?.result else {
+            bail!("no result")
+        };
+        assert_eq!(many.results[0].value, Some("own".into()));
+        Ok(())
     });
 }
 

@@ -81,6 +81,11 @@ impl GuardedWatch {
         Ok(frame)
     }
 
+    /// See [`Watch::use_compact_positions`].
+    pub(crate) fn use_compact_positions(&mut self) {
+        self.watch.use_compact_positions();
+    }
+
     /// The number of ranges that hold the watched keys.
     pub(crate) fn range_count(&self) -> usize {
         self.watch.range_count()

@@ -35,9 +35,9 @@ use crate::control::{Control, health, loads, members};
 use crate::host::frames::gather::{Sharing, expects_more_replies};
 use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
-use crate::kv::commit;
 use crate::kv::read::full;
 use crate::kv::watch::poll;
+use crate::kv::{commit, own_writes};
 use crate::replica::distant;
 use crate::streams;
 
@@ -244,6 +244,8 @@ impl Peer {
             MessageKind::Fetch => self.fetch(call, &body),
             MessageKind::Transaction => self.transaction(call, body),
             MessageKind::Page => self.page(call, body),
+            MessageKind::Fold => self.fold(call, body),
+            MessageKind::Survey => self.survey(call),
         }
     }
 
@@ -352,6 +354,21 @@ impl Peer {
         Reply::Later(Box::pin(
             async move { call.success(full::source::on_message(&kv, body).await) },
         ))
+    }
+
+    fn fold(&self, call: Call, body: Bytes) -> Reply {
+        let kv = Arc::clone(&self.control.kv);
+        Reply::Later(Box::pin(async move {
+            call.outcome(own_writes::on_fold_request(&kv, call.range, &body).await)
+        }))
+    }
+
+    fn survey(&self, call: Call) -> Reply {
+        let control = Arc::clone(&self.control);
+        Reply::Later(Box::pin(async move {
+            let health = health::of_cluster(&control, health::shared::AGE_MAX).await;
+            call.outcome(health.ok_or("this node cannot judge the health of the cluster"))
+        }))
     }
 
     fn member(&self, call: Call) -> Reply {

@@ -21,7 +21,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::Error;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Response, Status};
 
 use super::parts::{self, PART_LEN};
@@ -98,11 +98,14 @@ async fn frames(
     encoding: Encoding,
 ) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
     let is_busy = request.initial || !request.position.is_empty();
-    let watch = services.gateway.watch(principal.clone(), request).await?;
+    let mut watch = services.gateway.watch(principal.clone(), request).await?;
+    if matches!(encoding, Encoding::Events(_)) {
+        watch.use_compact_positions();
+    }
     let watches = &services.connections.watches;
     let slot = watches.assign_slot(connection, principal.user(), watch.range_count())?;
     let drained = services.gateway.drained();
-    let sender = Sender { watch, slot, is_busy, encoding, heartbeat: None };
+    let sender = Sender { watch, slot, is_busy, turn: None, encoding, heartbeat: None };
     let frames = stream::unfold(Some((sender, Box::pin(drained))), |state| async move {
         let (mut sender, mut drained) = state?;
         let next = tokio::select! {
@@ -122,6 +125,8 @@ struct Sender {
     slot: Arc<Slot>,
     /// Whether the next frame is likely to be large.
     is_busy: bool,
+    /// The time until which the next frame waits for those of other watches.
+    turn: Option<Instant>,
     encoding: Encoding,
     /// A frame that repeats the state of the last one. `None` until the client has a position.
     heartbeat: Option<v1::WatchFrame>,
@@ -131,6 +136,9 @@ impl Sender {
     async fn next(&mut self) -> Result<Bytes, Error> {
         while timeout(HEARTBEAT_INTERVAL, self.slot.sent()).await.is_err() {
             self.watch.confirm()?;
+        }
+        if let Some(turn) = self.turn.take() {
+            sleep_until(turn).await;
         }
         let heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
         while self.is_busy && !self.slot.has_room() || !self.watch.has_bandwidth().await? {
@@ -145,6 +153,10 @@ impl Sender {
         let bytes = self.slot.hold(self.encoding.encode(&frame))?;
         self.watch.count_sent(&frame);
         self.is_busy = bytes.len() > SMALL_FRAME_LEN;
+        // A watch with large frames gains nothing from waiting.
+        if !self.is_busy && !frame.events.is_empty() {
+            self.turn = self.slot.next_turn();
+        }
         self.heartbeat = Some(v1::WatchFrame {
             position_continues: true,
             caught_up: frame.caught_up,

@@ -1,13 +1,11 @@
 //! The requests that a node sends to a peer over the multiplexed stream, one method for each message kind.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::{Class, Transport, TransportError};
-use latitude_rpc::pb::peer as pb;
-use latitude_types::{NodeId, RangeId, ReplicaId};
+use latitude_rpc::pb::{peer as pb, v1};
+use latitude_types::{NodeId, OriginTimestamps, RangeId, ReplicaId};
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -29,12 +27,7 @@ impl Peers {
         let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
         let round_trip = sent.elapsed();
         self.prepare_forwarding(node);
-        self.update_state(node, |state| {
-            // Track a recent minimum: a slow reply indicates a busy machine, not a long distance.
-            let eased = state.round_trip.map(|old| old + old / 16 + Duration::from_micros(50));
-            state.round_trip = Some(eased.map_or(round_trip, |old| old.min(round_trip)));
-            state.distance.observe(round_trip);
-        });
+        self.observe_round_trip(node, round_trip);
         if let Some((physical_us, suspects)) = body.split_first_chunk() {
             let received_us = self.inner.host.clock.hybrid().physical_us();
             let mut offsets = self.inner.offsets.lock();
@@ -166,6 +159,26 @@ impl Peers {
         let (kind, body) = (pb::MessageKind::Health, request.encode_to_vec().into());
         let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
         pb::HealthReport::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
+    }
+
+    /// Requests a node's recent result for the health of the whole cluster.
+    pub(crate) async fn survey(&self, node: NodeId) -> Result<v1::ClusterHealth, TransportError> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        let kind = pb::MessageKind::Survey;
+        let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, Bytes::new()).await?;
+        v1::ClusterHealth::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
+    }
+
+    /// Makes a range's leader fold some local writes at once. Resolves when it has proposed that.
+    pub(crate) async fn fold(
+        &self,
+        leader: NodeId,
+        range: RangeId,
+        up_to: &OriginTimestamps,
+    ) -> Result<(), TransportError> {
+        let to = ReplicaId { node: leader, ..ReplicaId::default() };
+        let body = postcard::to_stdvec(up_to).expect("timestamps always serialize").into();
+        self.queue(pb::MessageKind::Fold, to, range, Class::Heartbeat, body).await.map(drop)
     }
 
     /// Requests tokens from the home node of a rate limit.

@@ -26,6 +26,10 @@ impl Peers {
     }
 
     fn disagrees_with_majority(&self) -> bool {
+        // Counting the nodes visits them all, and every write asks.
+        if self.inner.offsets.lock().refused().next().is_none() {
+            return false;
+        }
         let nodes = self.inner.catalog.current().nodes().count();
         self.inner.offsets.lock().is_unsynced(nodes)
     }

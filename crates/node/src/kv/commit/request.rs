@@ -56,7 +56,8 @@ impl Kv {
                 // A recreated keyspace is empty, so it would pass the check.
                 let keyspace = self
                     .keyspace_of_item(command, &item.keyspace, mark.keyspace_id, started)
-                    .await?;
+                    .await
+                    .map_err(|error| self.explain_mark(mark, error))?;
                 conditions.push((keyspace, condition));
                 continue;
             }
@@ -107,6 +108,18 @@ impl Kv {
             transaction::check_limit(commit.key_bytes(), KEY_BYTES_MAX, "bytes of keys")?;
         }
         Ok(commit)
+    }
+
+    /// A mark whose keyspace still exists was sent with the wrong name.
+    fn explain_mark(&self, mark: &v1::SpanMark, error: Error) -> Error {
+        let directory = self.cluster.catalog.current();
+        let exists = directory.keyspaces().any(|keyspace| keyspace.id.0 == mark.keyspace_id);
+        if error.reason != Reason::KeyspaceChanged || !exists {
+            return error;
+        }
+        let message =
+            "a condition on a span has the mark of another keyspace: name the keyspace of its scan";
+        Error::new(Reason::ArgumentInvalid, message)
     }
 
     async fn keyspace_of_item(

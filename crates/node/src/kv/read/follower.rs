@@ -1,14 +1,16 @@
 //! Strict reads at a voter whose leader is [distant](crate::replica::distant).
 //!
-//! The voter catches up with a new closed timestamp, and reads its own base. It leaves every other case to the leader.
+//! The voter catches up with a new closed timestamp and with its session's local writes, and reads its own base. It leaves
+//! every other case to the leader.
 
 use std::time::Duration;
 
 use latitude_consistency::Route;
+use latitude_directory::GROWTH_LEVEL;
 use latitude_probe::Mark;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Reason};
-use tokio::time::{Instant, timeout};
+use latitude_types::{Error, NodeId, Reason};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::ReadEvidence;
 use crate::kv::deadlines::Wait;
@@ -31,11 +33,14 @@ impl Serving<'_> {
     pub(super) async fn follower_read(&self) -> Result<Answer, Error> {
         let to_leader = || not_leader(self.handle.id(), self.handle.group.leadership().leader);
         // With a wrong clock, this node cannot tell whether a key is due.
-        if self.needs_fold() || self.kv.cluster.peers.is_unsynced() || !self.catches_up().await {
+        if self.kv.cluster.peers.is_unsynced()
+            || self.needs_fold() && self.leader_for_fold().is_none()
+        {
             return Err(to_leader());
         }
-        // The new entries may have admitted an origin at which the session has written.
-        if self.needs_fold() {
+        let (has_caught_up, ()) = futures::join!(self.catches_up(), self.request_fold());
+        // The new entries may also have admitted an origin at which the session has written.
+        if !has_caught_up || self.needs_fold() {
             return Err(to_leader());
         }
         let (mut first_read, limit) = (None, (self.short_deadline(), Reason::ReplicaBehind));
@@ -62,13 +67,43 @@ impl Serving<'_> {
         Ok(answer)
     }
 
-    /// Whether the base lacks local writes of the session. The leader folds them at once.
+    /// Whether the base lacks local writes of the session.
     pub(super) fn needs_fold(&self) -> bool {
         let Some(session) = &self.request.session else { return false };
         let origins = self.handle.group.origins();
         let origins = origins.borrow();
         let range = self.handle.id();
         self.kv.streams.own_unfolded(range, &origins.span, &origins, session.own()).is_some()
+    }
+
+    /// The distant leader, if it can fold the session's local writes for this replica.
+    fn leader_for_fold(&self) -> Option<NodeId> {
+        let Self { kv, handle, request, .. } = *self;
+        let own = request.session.as_ref()?.own();
+        let may_fold = kv.cluster.catalog.current().enabled_level() >= GROWTH_LEVEL
+            && self.explain_stopped_fold(own).is_none();
+        handle.distant_leader(&kv.cluster).filter(|_| may_fold)
+    }
+
+    /// Has a distant leader fold the session's local writes, and waits briefly for them. This replica completes the
+    /// quorum of that entry, so it takes one round trip. The caller must check the base afterwards.
+    pub(super) async fn request_fold(&self) {
+        let Self { kv, handle, request, .. } = *self;
+        let Some(session) = request.session.as_ref().filter(|_| self.needs_fold()) else { return };
+        let Some(leader) = self.leader_for_fold() else { return };
+        kv.streams.mark_awaited();
+        handle.group.request_offers();
+        let folded = async {
+            kv.cluster.peers.fold(leader, handle.id(), session.own()).await.ok()?;
+            let mut origins = handle.group.origins();
+            origins.mark_unchanged();
+            while self.needs_fold() {
+                origins.changed().await.ok()?;
+            }
+            Some(())
+        };
+        let until = self.give_up_at().min(LAG_MAX.deadline(&kv.cluster.peers));
+        let _ = timeout_at(until, folded).await;
     }
 
     /// Whether the replica reaches a new closed timestamp in time. The request carries this node's clock, so that

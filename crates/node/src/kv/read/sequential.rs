@@ -90,8 +90,11 @@ impl Serving<'_> {
             }
             Mark::ClosedOnDemand.hit();
             let asked = Instant::now();
-            match timeout_at(give_up, self.handle.catch_up()).await {
-                Ok(Ok(_)) => took = Some(asked.elapsed()),
+            let timed = async { self.handle.catch_up().await.map(|_| asked.elapsed()) };
+            let caught_up = async { futures::join!(timed, self.request_fold()).0 };
+            // Boxed, so that the future of a read that does not wait stays small.
+            match timeout_at(give_up, Box::pin(caught_up)).await {
+                Ok(Ok(elapsed)) => took = Some(elapsed),
                 _ if self.may_skip_own_writes(&shortfall, give_up) => {}
                 Ok(Err(error)) if Instant::now() + PAUSE >= give_up => {
                     return Err(self.behind(shortfall, Some(error)));

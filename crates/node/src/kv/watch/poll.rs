@@ -32,7 +32,7 @@ use crate::cluster::Cluster;
 use crate::cluster::replica_choice::ReplicaChoice;
 use crate::kv::deadlines::Wait;
 use crate::kv::read::locks;
-use crate::kv::{Kv, quorum, router};
+use crate::kv::{Kv, meters, quorum, router};
 use crate::replica::handle::Replica;
 
 /// The size limit of a reply to a poll, and of an event. It leaves room for the rest of a frame.
@@ -240,6 +240,7 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
     let poll = match message {
         Message::Poll(poll) => Poll { passes_stuck: take_if_present::<bool>(rest)?.0, ..poll },
         Message::Keep(ranges) => {
+            kv.replicas.prompt_commits.on_watched(&ranges, Instant::now());
             ranges.into_iter().for_each(|range| kv.replicas.snapshots.change_buffers().keep(range));
             return Ok(Bytes::new());
         }
@@ -467,7 +468,24 @@ async fn cover_session(
     let mut request = router::parse(&kv.cluster, command, keyspace, started)?;
     // A causal read that returns no token does not wait for the causes of its row, which the watch may not need.
     request.session_is_implicit = poll.is_session_implicit || level == Level::Causal;
+    // Usually the closed timestamp of a strict poll has covered the session, and the read would find nothing to wait for.
+    if poll.close == Close::Now
+        && poll.level == Level::Strict
+        && request.session.as_ref().is_some_and(|session| covers(kv, handle, session))
+    {
+        meters::count(kv, handle, &request);
+        return Ok(());
+    }
     router::serve_boxed(kv, handle, &request, started).await.map(drop)
+}
+
+/// Whether the base has all entries and local writes of a session.
+fn covers(kv: &Kv, handle: &Replica, session: &Token) -> bool {
+    // The entries come first, because they may admit an origin at which the session has written.
+    handle.has_entries_up_to(session.session_ts()) && {
+        let origins = Arc::clone(&handle.group.origins().borrow());
+        kv.streams.own_unfolded(handle.id(), &origins.span, &origins, session.own()).is_none()
+    }
 }
 
 /// Waits until the replica has all entries that were committed before this call.
