@@ -14,7 +14,8 @@ use super::script::{SECOND, Script, play, split_at};
 
 const MS: Duration = Duration::from_millis(1);
 
-/// The median time by which the events at a node follow the replies to their puts.
+/// The median time by which the events at a node follow the replies to their puts. It omits the first second of
+/// puts, because batching resumes only 400 ms after the last prompt entry.
 async fn median_delay(script: &Script, node: u32, per_second: u32) -> Result<Duration> {
     let request = wire::WatchRequest { keyspace: KEYSPACE.into(), ..Default::default() };
     let mut frames = script.host.watch(node, request).await?;
@@ -22,22 +23,22 @@ async fn median_delay(script: &Script, node: u32, per_second: u32) -> Result<Dur
     sleep(SECOND / 10).await;
 
     let (began, keys) = (Instant::now(), &script.strict());
-    let puts = (0..per_second).map(|number| async move {
+    let puts = (0..2 * per_second).map(|number| async move {
         sleep_until(began + SECOND * number / per_second).await;
         keys.put(number.to_string(), "v").await?;
         anyhow::Ok(Instant::now())
     });
     let events = async {
         let mut arrivals = Vec::new();
-        while arrivals.len() < per_second as usize {
+        while arrivals.len() < 2 * per_second as usize {
             let frame = frames.next().await.context("the watch has ended")??;
             arrivals.extend(frame.events.iter().map(|_| Instant::now()));
         }
         Ok(arrivals)
     };
     let (replies, arrivals) = futures::try_join!(try_join_all(puts), events)?;
-    let mut delays: Vec<_> =
-        arrivals.into_iter().zip(replies).map(|(event, reply)| event - reply).collect();
+    let delays = arrivals.into_iter().zip(replies).map(|(event, reply)| event - reply);
+    let mut delays: Vec<_> = delays.skip(per_second as usize).collect();
     delays.sort();
     Ok(delays[delays.len() / 2])
 }
