@@ -142,6 +142,8 @@ struct State {
     passive: BTreeSet<RangeId>,
     /// Origins that were removed from a range. Their stored deltas can be deleted.
     removed: BTreeSet<(RangeId, NodeId)>,
+    /// Replicas that have left the streams, but are still in the store.
+    undeleted: BTreeSet<RangeId>,
     /// Reports of origins that have stopped in a range. Each is kept until the range's log has sealed the
     /// origin.
     stopped: seal::Stopped,
@@ -233,6 +235,7 @@ impl Streams {
             folded: BTreeMap::new(),
             passive: BTreeSet::new(),
             removed: BTreeSet::new(),
+            undeleted: BTreeSet::new(),
             stopped: seal::Stopped::default(),
             cut_off: BTreeSet::new(),
             checkpoint: checkpoint::Checkpoint::load(&*engine, node)?,

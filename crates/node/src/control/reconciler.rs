@@ -355,6 +355,7 @@ async fn delete_replica(
     stored.stage_delete(range, directory, &mut batch);
     batch.delete(Column::Node, key::node::installing(range));
     kv.host.engine.write(batch).map_err(|error| error.to_string())?;
+    kv.streams.on_deleted(range);
     kv.host.committer.durable().await.map_err(|error| error.to_string())?;
     for (column, rows) in large {
         kv.host.engine.reclaim(column, rows);

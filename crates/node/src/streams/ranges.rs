@@ -138,9 +138,11 @@ impl Streams {
         }
     }
 
-    /// Discards the state of a replica that has left this node.
+    /// Discards the state of a replica that has left this node. Its deltas stay until [`Self::on_deleted`], because
+    /// the replica could open again after a crash.
     pub(crate) fn close_range(&self, range: RangeId) {
         let mut state = self.state();
+        state.undeleted.insert(range);
         state.overlays.close(range);
         state.flow_control.forget(range);
         state.locks.remove(&range);
@@ -162,6 +164,11 @@ impl Streams {
         drop(state);
         self.delete_watermarks(range);
         self.notify();
+    }
+
+    /// Records that the deletion of a closed replica is in the write-ahead log.
+    pub(crate) fn on_deleted(&self, range: RangeId) {
+        self.state().undeleted.remove(&range);
     }
 
     /// Records the fold progress of a range's base. Every later snapshot includes those folds.

@@ -220,7 +220,10 @@ impl Streams {
             (seen, *from) = (seen + 1, origin_ts.next());
             let mut state = self.state();
             let Some(range) = state.retaining_range(keyspace, key) else { continue };
-            if limits.get(&range).is_some_and(|limit| origin_ts <= limit.up_to) {
+            if range == NOWHERE && !state.undeleted.is_empty() {
+                // The row may belong to that replica, so a later pass returns to it.
+                state.row_index.stored(*origin, NOWHERE, origin_ts);
+            } else if limits.get(&range).is_some_and(|limit| origin_ts <= limit.up_to) {
                 // Raise the limit before deleting, so that no sender builds a stretch with missing rows.
                 state.mark_dropped(self.inner.node, *origin, range, origin_ts);
                 bytes += row.len();
@@ -501,6 +504,9 @@ mod tests {
             streams.close_range(B);
             streams.give_up_all_but(|of, _| [keyspace(A), keyspace(not_yet)].contains(&of));
             streams.close_range(A);
+            streams.on_deleted(B);
+            assert_eq!(drop_folded().await, [20, 30, 40], "A would open again after a crash");
+            streams.on_deleted(A);
             assert_eq!(drop_folded().await, [40]);
             assert_eq!(streams.state().own_above, BTreeMap::new());
             let known: Vec<_> = streams.state().row_index.ranges_of(origin).collect();
