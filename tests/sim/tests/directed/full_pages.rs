@@ -347,7 +347,9 @@ fn a_page_avoids_a_replica_that_is_cut_off_and_ends_before_a_range_without_a_quo
             // The node learns that the quorum is lost.
             sleep(5 * SECOND).await;
         }
-        assert_eq!(reason(script, 1, strict(snapshot())).await, Some(Reason::NoQuorum));
+        for node in [1, 2, 3] {
+            assert_eq!(reason(script, node, strict(snapshot())).await, Some(Reason::NoQuorum));
+        }
         let first = strict(wire::Scan { limit: 1, ..snapshot() });
         assert_eq!(page(script, 1, first).await?, "a=old ..m snapshot");
         Ok(())

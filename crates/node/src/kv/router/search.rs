@@ -314,11 +314,22 @@ impl<'a> Search<'a> {
         let missing = quorum::missing_by_record(self.cluster, record);
         if self.wants_leader() {
             // The report of one node is enough for a fallback, but not for an error: an election may be due.
-            return missing.or_else(|| self.no_quorum.clone().filter(|_| falls_back));
+            let reported = self.no_quorum.as_ref();
+            return missing.or_else(|| {
+                reported.filter(|report| falls_back || self.confirms(report)).cloned()
+            });
         }
         // At the local levels the missing writes may still arrive from another replica.
         let gives_up = falls_back || self.request.plan.route == Route::ClosedTime;
         (missing.is_some() && gives_up).then(|| self.timeout_error(record))
+    }
+
+    /// Whether this node also misses the quorum that an error names. A snapshot needs more ranges than its first.
+    fn confirms(&self, report: &Error) -> bool {
+        let directory = self.cluster.catalog.current();
+        let range =
+            report.missing_quorum.as_ref().and_then(|missing| directory.range(missing.range));
+        range.is_some_and(|range| quorum::missing_by_record(self.cluster, range).is_some())
     }
 
     /// The error for a command that no node served in time.
