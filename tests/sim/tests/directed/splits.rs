@@ -396,7 +396,11 @@ fn a_split_delays_a_write_by_at_most_three_round_trips() {
             keyspace.put("x", "new").await.map(|_| host.now() - began)
         };
         put(0).await?;
-        let usual = put(0).await?;
+        // A round trip varies by the ticks of the simulator, and the bound multiplies that.
+        let mut usual = Duration::ZERO;
+        for _ in 0..10 {
+            usual = usual.max(put(0).await?);
+        }
         let (admin, began) = (host.client.admin(), host.now());
         let split = async { admin.split_range(THINGS, "m").await.map(|_| host.now() - began) };
         let (split, took) =
