@@ -108,8 +108,9 @@ struct Order<'a> {
 
 /// Checks a history of list appends. It should end with a read of all keys, or a lost append may pass.
 ///
-/// Of two unrelated writes during a snapshot, it may have only the later one (contract 1.8). So real time binds each of
-/// its keys alone. As a whole, it must fit one serial order with the writers and the other snapshots.
+/// If two unrelated writes overlap a snapshot, the snapshot may have only the later write (contract 1.8). So real-time
+/// order is checked for each key separately. The whole snapshot must fit one serial order with the writers and the
+/// other snapshots.
 pub fn check_appends(history: &[Txn]) -> Result<(), Problem> {
     if let Some(txn) = history.iter().find(|txn| txn.steps.iter().any(Access::leaves_span)) {
         return violation("a scan has a key outside its span", &[txn]);

@@ -7,7 +7,7 @@ use latitude_sim::{ClientHost, Cluster};
 use super::script::{SECOND, layout};
 use crate::common::{WITHIN, metric};
 
-/// Of four nodes, the first three have a replica of the meta range.
+/// The only node without a replica of the meta range.
 const ELSEWHERE: u32 = 4;
 /// Less than the whole directory, and more than the rows of a split from three nodes.
 const FEW_BYTES: f64 = 1_200.0;

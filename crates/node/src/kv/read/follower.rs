@@ -85,8 +85,8 @@ impl Serving<'_> {
         handle.distant_leader(&kv.cluster).filter(|_| may_fold)
     }
 
-    /// Has a distant leader fold the session's local writes, and waits briefly for them. This replica completes the
-    /// quorum of that entry, so it takes one round trip. The caller must check the base afterwards.
+    /// Asks a distant leader to fold the session's local writes, and waits briefly for the fold. This replica completes
+    /// the fold's quorum, so the wait is one round trip. The caller must check the base afterwards.
     pub(super) async fn request_fold(&self) {
         let Self { kv, handle, request, .. } = *self;
         let Some(session) = request.session.as_ref().filter(|_| self.needs_fold()) else { return };

@@ -1,7 +1,7 @@
 //! Reads the first version of a full page. Its rows may be stale, so this wakes no range and waits for no quorum.
 //!
-//! One call reads a *run*: consecutive ranges on one node. While the runs leave room in the page, each round calls more
-//! of them at once. So a short scan reads few ranges, and a sparse span on many nodes takes few round trips.
+//! One call reads a *run*: consecutive ranges on one node. Until the page is full, each round reads more runs in
+//! parallel. So a short scan reads few ranges, and a sparse span on many nodes takes few round trips.
 
 use std::time::Duration;
 
