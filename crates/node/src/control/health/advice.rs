@@ -43,6 +43,8 @@ fn problems(found: &Findings) -> Vec<String> {
     let lagging: Vec<_> = found.lagging.iter().collect();
     let awaited: Vec<_> = found.awaited.iter().collect();
     let lacking = found.under_replicated.len();
+    // At one end of a broken link, a range may have a leader and a quorum at the other end.
+    let from_here = if found.reached_by.is_empty() { "" } else { " that this node reaches" };
     let problems = [
         phrase(&found.unreachable, "is unreachable", "are unreachable"),
         phrase(&broken_links(found), "is broken", "are broken"),
@@ -57,8 +59,8 @@ fn problems(found: &Findings) -> Vec<String> {
             let lack = if lacking == 1 { "lacks" } else { "lack" };
             format!("{lacking} of {} {ranges} {lack} replicas", found.ranges)
         }),
-        phrase(&found.without_quorum, "has no quorum", "have no quorum"),
-        phrase(&found.without_leader, "has no leader", "have no leader"),
+        phrase(&found.without_quorum, "has no quorum", "have no quorum").map(|text| text + from_here),
+        phrase(&found.without_leader, "has no leader", "have no leader").map(|text| text + from_here),
         phrase(&found.unstable, "keeps losing its leader", "keep losing their leaders"),
         phrase(&awaited, "blocks a transaction", "block transactions"),
         found.is_stale.then(|| "this node's list of ranges is out of date".into()),

@@ -195,6 +195,18 @@ fn the_end_of_a_broken_link_refers_to_a_node_that_reaches_both_ends() {
 }
 
 #[test]
+fn the_end_of_a_broken_link_does_not_claim_that_the_leader_at_the_other_end_is_gone() {
+    let cases = [(&[2][..], "r1 has no leader that this node reaches"), (&[2, 3], "r1 has no leader")];
+    for (reporters, problem) in cases {
+        let found = health(3, &[1, 2, 3], |all| {
+            all.remove(&NodeId(1));
+            reporters.iter().for_each(|reporter| node(all, *reporter).unreachable.push(1));
+        });
+        assert_eq!(found.problems.last().unwrap(), problem);
+    }
+}
+
+#[test]
 fn a_fault_of_a_node_is_not_a_broken_link() {
     let faults: [fn(&mut Reports); 2] =
         [|all| drop(all.remove(&NodeId(3))), |all| node(all, 3).clock_unsynced = true];
