@@ -74,7 +74,8 @@ func (c *Client) addChanges(commit *pb.Commit, part Changes) error {
 // checkSize names the number of items. A node cannot, because it stops counting at the limit.
 func checkSize(items int) error {
 	if items > itemsMax {
-		return newError("BATCH_TOO_LARGE", "the transaction has %d conditions and writes, but the limit is %d: split it", items, itemsMax)
+		return newError("BATCH_TOO_LARGE", "the transaction has %d conditions and writes, but the limit is %d: split it. "+
+			"Each read or scan is a condition", items, itemsMax)
 	}
 	return nil
 }

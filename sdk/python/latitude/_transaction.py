@@ -59,7 +59,7 @@ def check_size(transaction: pb.Commit | pb.Transact) -> None:
     """A node stops counting at the limit, so only the client can name the number of items."""
     if (items := len(transaction.conditions) + len(transaction.writes)) > _ITEMS_MAX:
         message = f"the transaction has {items} conditions and writes, but the limit is {_ITEMS_MAX}: split it"
-        raise LatitudeError("BATCH_TOO_LARGE", message)
+        raise LatitudeError("BATCH_TOO_LARGE", f"{message}. Each read or scan is a condition")
 
 
 def to_commit(sender: "Sender", changes: Iterable[Changes]) -> pb.Commit:

@@ -306,7 +306,7 @@ export function checkWrite({ operation, options = {} }: ops.Operation, shared: o
 export function checkSize(items: number): void {
   if (items <= ITEMS_MAX) return;
   const message = `the transaction has ${items} conditions and writes, but the limit is ${ITEMS_MAX}: split it`;
-  throw new LatitudeError("BATCH_TOO_LARGE", message);
+  throw new LatitudeError("BATCH_TOO_LARGE", `${message}. Each read or scan is a condition`);
 }
 
 async function send(sender: Sender, conditions: pb.CommitCondition[], writes: pb.CommitWrite[]): Promise<Written> {

@@ -125,7 +125,7 @@ pub(super) async fn a_function_has_up_to_1024_items(rows: &Keyspace) -> Result<(
     fails(
         with_writes(824).await,
         Reason::BatchTooLarge,
-        "1025 conditions and writes, and the limit is 1024",
+        "1025 conditions and writes, and the limit is 1024: split it. Each read or scan is a condition",
     )?;
     Ok(with_writes(823).await?)
 }

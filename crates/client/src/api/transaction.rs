@@ -205,7 +205,8 @@ pub(crate) fn check_count(count: usize) -> Result<()> {
     }
     if count > ITEMS_MAX {
         let message = format!(
-            "the transaction has {count} conditions and writes, and the limit is {ITEMS_MAX}: split it"
+            "the transaction has {count} conditions and writes, and the limit is {ITEMS_MAX}: split it. \
+             Each read or scan is a condition"
         );
         return Err(Error::new(Reason::BatchTooLarge, message));
     }

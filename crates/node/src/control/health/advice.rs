@@ -59,8 +59,10 @@ fn problems(found: &Findings) -> Vec<String> {
             let lack = if lacking == 1 { "lacks" } else { "lack" };
             format!("{lacking} of {} {ranges} {lack} replicas", found.ranges)
         }),
-        phrase(&found.without_quorum, "has no quorum", "have no quorum").map(|text| text + from_here),
-        phrase(&found.without_leader, "has no leader", "have no leader").map(|text| text + from_here),
+        phrase(&found.without_quorum, "has no quorum", "have no quorum")
+            .map(|text| text + from_here),
+        phrase(&found.without_leader, "has no leader", "have no leader")
+            .map(|text| text + from_here),
         phrase(&found.unstable, "keeps losing its leader", "keep losing their leaders"),
         phrase(&awaited, "blocks a transaction", "block transactions"),
         found.is_stale.then(|| "this node's list of ranges is out of date".into()),

@@ -196,7 +196,8 @@ fn the_end_of_a_broken_link_refers_to_a_node_that_reaches_both_ends() {
 
 #[test]
 fn the_end_of_a_broken_link_does_not_claim_that_the_leader_at_the_other_end_is_gone() {
-    let cases = [(&[2][..], "r1 has no leader that this node reaches"), (&[2, 3], "r1 has no leader")];
+    let cases =
+        [(&[2][..], "r1 has no leader that this node reaches"), (&[2, 3], "r1 has no leader")];
     for (reporters, problem) in cases {
         let found = health(3, &[1, 2, 3], |all| {
             all.remove(&NodeId(1));
