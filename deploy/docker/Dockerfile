@@ -1,6 +1,6 @@
 # The build context is the directory `image` of a release, which context.sh assembles:
 #
-#   docker build --tag localhost/latitude:0.3.0 RELEASE_DIR/image
+#   docker build --tag localhost/latitude:0.4.0 RELEASE_DIR/image
 FROM scratch
 
 COPY etc /etc

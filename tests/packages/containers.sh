@@ -116,7 +116,7 @@ refused() {
     [[ $printed == *"$message"* ]] || fail "\`$*\` printed '$printed', without '$message'"
 }
 
-# The version of the release, such as 0.3.0.
+# The version of the release, such as 0.4.0.
 version() {
     "$LATITUDE" --version | awk 'NR == 1 { print $2 }'
 }
