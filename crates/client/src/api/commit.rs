@@ -1,5 +1,6 @@
 //! Transactions on any keys, as one request.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +34,11 @@ pub struct Commit {
     /// The error of the first invalid argument.
     invalid: Option<Error>,
 }
+
+// Programs may pass a commit into `catch_unwind`. Its clients serve only to compare clusters, so a panic leaves
+// nothing in it half changed.
+impl UnwindSafe for Commit {}
+impl RefUnwindSafe for Commit {}
 
 /// The result of a [`Commit`]. Indexes count over all its parts, in the order in which they were added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -213,4 +219,18 @@ impl Keyspace {
 /// Whether the error proves that no attempt with this id takes effect, not even one whose outcome was unknown.
 pub(super) fn is_aborted(error: &Error) -> bool {
     error.reason == Reason::Conflict && !error.may_have_applied()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::catch_unwind;
+
+    use super::*;
+
+    #[test]
+    fn a_commit_can_enter_catch_unwind_by_reference_and_by_value() {
+        let commit = Commit::new();
+        assert!(catch_unwind(|| commit.check().is_err()).unwrap());
+        assert!(catch_unwind(move || commit.check().is_err()).unwrap());
+    }
 }
