@@ -38,7 +38,7 @@ pub const REGIONS_LEVEL: u32 = 6;
 /// The first feature level at which an `Idempotency-Key` is bound to all writes of its request.
 pub const RETRIES_LEVEL: u32 = 7;
 
-/// The first feature level with snapshots of spans, scans in transactions, and transactions of 1,024 items.
+/// The first feature level with snapshots of spans, full pages, and scans in transactions.
 pub const SCANS_LEVEL: u32 = 7;
 
 /// The first feature level with compact watch positions, shared health surveys, and folds that a follower requests.
