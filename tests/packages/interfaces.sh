@@ -1,0 +1,78 @@
+#!/usr/bin/env bash
+# Fails if the proto files, the OpenAPI file or an SDK of this commit break a call of the last release.
+#
+# The tools judge only names and types. `cargo xtask upgrade` and the tests of the SDKs cover behaviour.
+# shellcheck source=tests/packages/lib.sh
+source "$(dirname "$0")/lib.sh"
+
+# The first of RELEASES in xtask/src/upgrade.rs. It was compared with the release before it.
+RELEASED=9d5d9c35
+export PATH=$PATH:$TOOLS/bin
+
+compare_proto() {
+    need_conda buf
+    buf breaking new/proto --against old/proto
+}
+
+compare_openapi() {
+    GOBIN=$TOOLS/bin go install github.com/oasdiff/oasdiff@v1.39.0
+    oasdiff breaking {old,new}/crates/http/openapi.json --fail-on WARN
+}
+
+compare_go() {
+    GOBIN=$TOOLS/bin go install golang.org/x/exp/cmd/apidiff@v0.0.0-20261121134650-e1094eeca1b5
+    for side in old new; do
+        (cd $side/sdk/go && apidiff -m -w "$SCRATCH/$side.go-api" latitude.invalid/sdk)
+    done
+    # It exits with 0 whatever it finds.
+    expect "" apidiff -m -incompatible old.go-api new.go-api
+}
+
+compare_python() {
+    python3 -m venv venv
+    venv/bin/pip install --quiet --disable-pip-version-check griffe==2.5.0
+    (cd new && ../venv/bin/griffe check latitude --search sdk/python --against $RELEASED)
+}
+
+compare_typescript() {
+    for side in old new; do
+        (cd $side/sdk/typescript && npm ci --prefer-offline --no-audit --no-fund --silent && npm run --silent build)
+    done
+    node new/sdk/typescript/compare.mjs old/sdk/typescript
+}
+
+compare_rust() {
+    command -v cargo-semver-checks > /dev/null ||
+        cargo install --locked --debug --root "$TOOLS" cargo-semver-checks@0.51.0
+    # The tool does not follow a re-export into another crate, so it also compares the crates that the SDK re-exports.
+    local crates=(client rpc tls types)
+    for side in old new; do
+        (cd $side && RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS="-Z unstable-options --output-format json --cap-lints allow" \
+            cargo doc --quiet --locked --no-deps --target-dir "$TOOLS/rustdoc" "${crates[@]/#/--package=latitude-}")
+        mv "$TOOLS/rustdoc/doc" $side/rustdoc
+    done
+    for crate in "${crates[@]}"; do
+        cargo-semver-checks semver-checks --release-type minor --baseline-rustdoc "old/rustdoc/latitude_$crate.json" \
+            --current-rustdoc "new/rustdoc/latitude_$crate.json" > findings || [ -s findings ]
+        # The generated wire types may gain fields and variants.
+        expect "" awk '/^--- failure/ { lint = $3; listed = 0 }
+            listed && /^  / && !(lint ~ /struct_adds_field|enum_variant_added/ && /out.latitude\./) { print lint $0 }
+            /^Failed in:/ { listed = 1 }' findings
+    done
+}
+
+git clone --quiet --shared "$ROOT" new
+mkdir old
+git -C new archive $RELEASED | tar x -C old
+
+failed=()
+for interface in ${INTERFACES:-proto openapi go python typescript rust}; do
+    step "$interface"
+    # A condition such as `if` would turn off `set -e` inside the function.
+    set +e
+    (set -e && "compare_$interface")
+    status=$?
+    set -e
+    [ $status = 0 ] || failed+=("$interface")
+done
+[ ${#failed[@]} = 0 ] || fail "these interfaces break calls of $RELEASED, or their tool failed: ${failed[*]}"
