@@ -32,6 +32,14 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      # The comparison with the last release builds the SDKs.
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
       - run: cargo xtask release --check
       - uses: actions/upload-artifact@v4
         with:

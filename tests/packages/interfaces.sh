@@ -5,8 +5,7 @@
 # shellcheck source=tests/packages/lib.sh
 source "$(dirname "$0")/lib.sh"
 
-# The first of RELEASES in xtask/src/upgrade.rs. It was compared with the release before it.
-RELEASED=9d5d9c35
+RELEASED=$(grep -oP '^const RELEASES: .* = \["\K\w+' "$ROOT/xtask/src/upgrade.rs")
 export PATH=$PATH:$TOOLS/bin
 
 compare_proto() {
@@ -29,9 +28,10 @@ compare_go() {
 }
 
 compare_python() {
+    python3 -c 'import ensurepip' 2> /dev/null || install_debian python3-venv
     python3 -m venv venv
     venv/bin/pip install --quiet --disable-pip-version-check griffe==2.5.0
-    (cd new && ../venv/bin/griffe check latitude --search sdk/python --against $RELEASED)
+    (cd new && ../venv/bin/griffe check latitude --search sdk/python --against "$RELEASED")
 }
 
 compare_typescript() {
@@ -63,10 +63,10 @@ compare_rust() {
 
 git clone --quiet --shared "$ROOT" new
 mkdir old
-git -C new archive $RELEASED | tar x -C old
+git -C new archive "$RELEASED" | tar x -C old
 
 failed=()
-for interface in ${INTERFACES:-proto openapi go python typescript rust}; do
+for interface in proto openapi go python typescript rust; do
     step "$interface"
     # A condition such as `if` would turn off `set -e` inside the function.
     set +e
