@@ -150,7 +150,7 @@ impl Arguments {
             .replace("LOAD", &format!("--connections 4 --warm-up {}ms", seconds * 250))
             .replace("TURNS", &format!("--rounds {rounds} --seconds {seconds}"))
             .replace("PHASE", &format!("--seconds {}", rounds * seconds))
-            .replace("ROWS", &format!("--rows {rows}"))
+            .replace("ROWS", &format!("--rows {rows} --load-seconds 7200 --wait-seconds 900"))
             .replace("BOTH", &format!("--binary {PROGRAMS}"))
     }
 }

@@ -158,7 +158,12 @@ fn large(rows: &Rows) -> Result<String> {
         "/errors",
     ];
     let header = "step | seconds | per second | 99th percentile, ms | compaction debt, MB | memory, MB | disk, MB | write stalls | failed";
-    Ok(table(header, steps.iter().map(|step| cells(step, &pointers) + &cell(step, "/failure"))))
+    let lines = steps.iter().map(|step| cells(step, &pointers) + &cell(step, "/failure"));
+    Ok(format!(
+        "The load wrote {} rows.\n\n{}",
+        cell(&steps[0], "/operations"),
+        table(header, lines)
+    ))
 }
 
 fn outages(rows: &Rows) -> Result<String> {
