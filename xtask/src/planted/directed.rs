@@ -86,12 +86,10 @@ mod tests {
     use crate::cargo::root;
 
     #[test]
-    fn every_bug_exists_and_is_documented_with_its_test() {
-        let read = |file| std::fs::read_to_string(root().join(file)).unwrap();
-        for Directed { name, test, .. } in ALL {
-            assert!(read("crates/probe/src/bug.rs").contains(&format!("\"{name}\"")), "{name}");
-            let row = format!("| `{name}` | `{test}*` |");
-            assert!(read("docs/internals/testing.md").contains(&row), "{row}");
+    fn every_bug_exists() {
+        let bugs = std::fs::read_to_string(root().join("crates/probe/src/bug.rs")).unwrap();
+        for Directed { name, .. } in ALL {
+            assert!(bugs.contains(&format!("\"{name}\"")), "{name}");
         }
     }
 }

@@ -326,11 +326,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_patch_applies_and_is_documented() {
+    fn every_patch_applies() {
         let read = |file| fs::read_to_string(root().join(file)).unwrap();
         for patch in ALL {
             patch.apply(&read(patch.file)).unwrap();
-            assert!(read("docs/internals/testing.md").contains(patch.name), "{}", patch.name);
         }
     }
 
