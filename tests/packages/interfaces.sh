@@ -55,10 +55,11 @@ compare_rust() {
         cargo-semver-checks semver-checks --release-type minor --baseline-rustdoc "old/rustdoc/latitude_$crate.json" \
             --current-rustdoc "new/rustdoc/latitude_$crate.json" > findings || [ -s findings ]
         # The generated wire types may gain fields and variants.
-        expect "" awk '/^--- failure/ { lint = $3; listed = 0 }
+        awk '/^--- failure/ { lint = $3; listed = 0 }
             listed && /^  / && !(lint ~ /struct_adds_field|enum_variant_added/ && /out.latitude\./) { print lint $0 }
-            /^Failed in:/ { listed = 1 }' findings
+            /^Failed in:/ { listed = 1 }' findings >> breaks
     done
+    expect "" cat breaks
 }
 
 git clone --quiet --shared "$ROOT" new
