@@ -94,8 +94,7 @@ impl Outage {
         let probes = self.probed.probe(cluster, probes, |node| {
             let reach = match self.loss {
                 _ if self.minority.contains(&node) => Reach::Minority,
-                Loss::Partition => Reach::Majority,
-                Loss::Incoming => Reach::Minority,
+                Loss::Partition | Loss::Incoming => Reach::Majority,
                 Loss::OthersDown => return None,
             };
             Some(promise(reach, Duration::ZERO))
