@@ -42,8 +42,10 @@ compare_typescript() {
 }
 
 compare_rust() {
-    command -v cargo-semver-checks > /dev/null ||
-        cargo install --locked --debug --root "$TOOLS" cargo-semver-checks@0.51.0
+    # The filter below knows the output of this version.
+    local tool=$TOOLS/bin/cargo-semver-checks version=0.51.0
+    [ "$("$tool" --version 2> /dev/null)" = "cargo-semver-checks $version" ] ||
+        cargo install --locked --debug --root "$TOOLS" "cargo-semver-checks@$version"
     # The tool does not follow a re-export into another crate, so it also compares the crates that the SDK re-exports.
     local crates=(client rpc tls types)
     for side in old new; do
@@ -52,8 +54,8 @@ compare_rust() {
         mv "$TOOLS/rustdoc/doc" $side/rustdoc
     done
     for crate in "${crates[@]}"; do
-        cargo-semver-checks semver-checks --release-type minor --baseline-rustdoc "old/rustdoc/latitude_$crate.json" \
-            --current-rustdoc "new/rustdoc/latitude_$crate.json" > findings || [ -s findings ]
+        "$tool" semver-checks --release-type minor --baseline-rustdoc "old/rustdoc/latitude_$crate.json" \
+            --current-rustdoc "new/rustdoc/latitude_$crate.json" > findings || grep -q '^Failed in:' findings
         # The generated wire types may gain fields and variants.
         awk '/^--- failure/ { lint = $3; listed = 0 }
             listed && /^  / && !(lint ~ /struct_adds_field|enum_variant_added/ && /out.latitude\./) { print lint $0 }
