@@ -196,10 +196,14 @@ fn the_end_of_a_broken_link_refers_to_a_node_that_reaches_both_ends() {
 
 #[test]
 fn the_end_of_a_broken_link_does_not_claim_that_the_leader_at_the_other_end_is_gone() {
-    let cases =
-        [(&[2][..], "r1 has no leader that this node reaches"), (&[2, 3], "r1 has no leader")];
-    for (reporters, problem) in cases {
-        let found = health(3, &[1, 2, 3], |all| {
+    let cases = [
+        (&[1, 2, 3][..], &[2][..], "r1 has no leader that this node reaches"),
+        (&[1, 2, 3], &[2, 3], "r1 has no leader"),
+        (&[1, 3], &[2], "r1 has no quorum that this node reaches"),
+        (&[1, 3], &[2, 3], "r1 has no quorum"),
+    ];
+    for (voters, reporters, problem) in cases {
+        let found = health(3, voters, |all| {
             all.remove(&NodeId(1));
             reporters.iter().for_each(|reporter| node(all, *reporter).unreachable.push(1));
         });
