@@ -5,6 +5,7 @@
 //! | fault | effect on the data that is sent during it |
 //! | --- | --- |
 //! | cut (one direction) | lost, and the connection stays broken: nothing is retransmitted |
+//! | firewall (one direction) | none, but that host's attempts to connect hang |
 //! | hold (both directions) | delivered all at once when the last hold ends |
 //! | delay (one direction) | delivered later, in order |
 //! | throttle (one direction) | buffered without limit, and delivered at a fixed rate for each connection |
@@ -12,7 +13,7 @@
 //!
 //! A held link buffers messages. They are lost if their direction is still cut when the hold ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -32,6 +33,8 @@ pub(crate) struct Links(Arc<Mutex<State>>);
 struct State {
     /// The number of cuts of each direction.
     cuts: BTreeMap<Direction, u32>,
+    /// The directions in which no connection can be opened.
+    firewalls: BTreeSet<Direction>,
     /// The number of holds of each link, by its ends in order.
     holds: BTreeMap<Direction, u32>,
     /// The total additional latency of each direction.
@@ -76,6 +79,18 @@ impl Links {
     /// Removes every cut. Returns the directions that had one.
     pub(crate) fn heal_all(&self) -> Vec<Direction> {
         std::mem::take(&mut self.lock().cuts).into_keys().collect()
+    }
+
+    pub(crate) fn add_firewall(&self, from: &Host, to: &Host) {
+        self.lock().firewalls.insert((Arc::clone(from), Arc::clone(to)));
+    }
+
+    pub(crate) fn remove_firewalls(&self) {
+        self.lock().firewalls.clear();
+    }
+
+    pub(crate) fn has_firewall(&self, from: &Host, to: &str) -> bool {
+        self.lock().firewalls.contains(&(Arc::clone(from), to.into()))
     }
 
     /// Adds a hold. Returns whether it is the first.

@@ -50,6 +50,9 @@ impl SimNet {
     async fn connect(self, address: String) -> io::Result<Connection> {
         let peer: Arc<str> = address.as_str().into();
         let name = host_of(&address);
+        while self.links.has_firewall(&self.host, name) {
+            tokio::time::sleep(DIAL_RETRY_INTERVAL).await;
+        }
         loop {
             self.trace.record(Kind::Dialled, &self.host, &peer, b"");
             match TcpStream::connect(address.clone()).await {

@@ -16,6 +16,7 @@ mod disk;
 mod everyday;
 mod expiry;
 mod expiry_outages;
+mod firewalls;
 mod full_pages;
 mod health;
 mod homes;

@@ -37,6 +37,13 @@ impl Cluster {
         self.is_live(node) && !self.is_suspect(node)
     }
 
+    /// Whether a peer answers pings but sends none, as behind a firewall that blocks its connections to this node.
+    /// Each node sends its requests on its own connections, so that peer cannot lead this node.
+    pub(crate) fn cannot_connect(&self, node: NodeId) -> bool {
+        let answering_for = self.ping_interval() * self.peers.state(node).pings_since_request;
+        answering_for > self.peers.reconnect_time_max()
+    }
+
     /// Whether peers may look unreachable only because this process was paused. No plan or advice may rest on that.
     pub(crate) fn is_liveness_stale(&self) -> bool {
         self.pauses.is_recent(self.tick_gap_max()) && !self.all_are_live()

@@ -75,6 +75,8 @@ pub(crate) struct PeerState {
     pub(crate) is_disconnected: bool,
     /// The time of its last request.
     last_request: Option<Instant>,
+    /// The number of pings that it has answered since then.
+    pub(super) pings_since_request: u32,
     /// The last connection attempt found nothing listening, so its process has ended.
     is_refused: bool,
 }
@@ -172,6 +174,11 @@ impl Peers {
         self.inner.connection_timeout
     }
 
+    /// The longest time until a link works again after a partition: one hanging attempt, and the pause after it.
+    pub(super) fn reconnect_time_max(&self) -> Duration {
+        self.inner.connection_timeout + link::RECONNECT_PAUSE.1
+    }
+
     /// The largest round trip to any peer.
     pub(crate) fn round_trip_max(&self) -> Duration {
         self.inner.round_trip_max.get()
@@ -221,6 +228,7 @@ impl Peers {
     pub(crate) fn on_request(&self, node: NodeId) {
         self.update_state(node, |state| {
             (state.last_request, state.is_refused) = (Some(Instant::now()), false);
+            state.pings_since_request = 0;
         });
     }
 

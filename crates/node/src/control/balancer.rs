@@ -1,6 +1,6 @@
 //! Transfers leaderships to spread them over the nodes. The rule is in `latitude_placement`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use latitude_placement::{RangeInfo, ReplicaInfo, rebalance_leaders};
 use latitude_probe::Mark;
-use latitude_rpc::pb::peer::HealthRequest;
+use latitude_rpc::pb::peer::{HealthReport, HealthRequest};
+use latitude_streams::Reachability;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -69,6 +70,7 @@ pub(crate) async fn run(control: Arc<Control>) {
             .await;
             continue;
         }
+        hand_over_unreachable(&control).await;
         in_cooldown.retain(|_, since| since.elapsed() < cooldown);
         let replicas = control.replicas.count();
         if in_cooldown.is_empty() && skipped < replicas / REPLICAS_PER_CHECK {
@@ -127,7 +129,8 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
             let mut info = node_info(record);
             info.live = can_take_over(&control.cluster, record.id)
                 && has_space(control, record.id)
-                && is_steady(control, record.id);
+                && is_steady(control, record.id)
+                && !control.cluster.cannot_connect(record.id);
             info.leaders = led.get(&record.id).copied().unwrap_or(0);
             info
         })
@@ -167,9 +170,46 @@ async fn is_fit_to_lead(cluster: &Cluster, node: NodeId) -> bool {
     if !cluster.peers.state(node).reports_health {
         return true;
     }
-    let report =
-        timeout(cluster.liveness_timeout(), cluster.peers.health(node, HealthRequest::default()));
-    matches!(report.await, Ok(Ok(report)) if !report.stopping && !report.disk_full)
+    health_of(cluster, node).await.is_some_and(|report| !report.stopping && !report.disk_full)
+}
+
+async fn health_of(cluster: &Cluster, node: NodeId) -> Option<HealthReport> {
+    let report = cluster.peers.health(node, HealthRequest::default());
+    timeout(cluster.liveness_timeout(), report).await.ok()?.ok()
+}
+
+/// Transfers each leadership to which most voters cannot connect. They cannot forward requests to this node, but they
+/// receive its heartbeats, so they would never elect another leader.
+async fn hand_over_unreachable(control: &Control) {
+    let cluster = &control.cluster;
+    let Ok(own) = cluster.node() else { return };
+    let mut silences = Reachability::default();
+    for peer in cluster.other_nodes() {
+        if cluster.cannot_connect(peer)
+            && cluster.is_live(peer)
+            && let Some(report) = health_of(cluster, peer).await
+        {
+            silences.report(peer, report.unreachable.into_iter().map(NodeId).collect());
+        }
+    }
+    if silences.is_empty() {
+        return;
+    }
+    let voters_of = |handle: &Replica| -> BTreeSet<NodeId> {
+        handle.group.voters().iter().map(|voter| voter.node).collect()
+    };
+    let mut led = control.replicas.all();
+    led.retain(|handle| handle.leads() && silences.is_lost(own, &voters_of(handle)));
+    transfer_all(led, |handle| {
+        let voters = voters_of(handle);
+        // If the others can connect nowhere, only this node can win an election.
+        let reaches_quorum = |target| {
+            let reached = voters.iter().filter(|voter| !silences.reports(target, **voter));
+            silences.reports(target, own) && reached.count() * 2 > voters.len()
+        };
+        transfer_target(control, handle, reaches_quorum)
+    })
+    .await;
 }
 
 fn is_steady(control: &Control, node: NodeId) -> bool {

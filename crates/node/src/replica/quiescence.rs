@@ -36,10 +36,8 @@ impl Visits {
 
 /// Wakes the replicas that rely on a node which was lost, has returned or has restarted.
 pub(crate) fn update_liveness(replicas: &Replicas) {
-    let live = replicas.cluster.other_nodes().into_iter();
-    let live =
-        live.filter(|node| replicas.cluster.is_live(*node) && !replicas.cluster.is_suspect(*node));
-    replicas
-        .registry
-        .set_live(live.map(|node| (node, replicas.cluster.peers.state(node).starts)).collect());
+    let cluster = &replicas.cluster;
+    let live = cluster.other_nodes().into_iter();
+    let live = live.filter(|node| cluster.is_reachable(*node) && !cluster.cannot_connect(*node));
+    replicas.registry.set_live(live.map(|node| (node, cluster.peers.state(node).starts)).collect());
 }

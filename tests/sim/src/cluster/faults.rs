@@ -153,6 +153,21 @@ impl Cluster {
         }
     }
 
+    /// Keeps one node from connecting to another, and resets their connections. The other node can reconnect.
+    pub fn add_firewall(&mut self, from: u32, to: u32) {
+        let (from, to) = (self.host(from), self.host(to));
+        self.fault("firewall", json!({ "from": &*from, "to": &*to }));
+        self.links.add_firewall(&from, &to);
+        self.reset_hosts(&from, &to);
+        self.reset_hosts(&to, &from);
+    }
+
+    /// Lets all nodes connect again.
+    pub fn remove_firewalls(&mut self) {
+        self.fault("no firewall", json!({}));
+        self.links.remove_firewalls();
+    }
+
     /// Holds all messages between two nodes until [`Cluster::release`]. They are delayed, but not lost.
     pub fn hold(&mut self, a: u32, b: u32) {
         let (a, b) = (self.host(a), self.host(b));

@@ -34,7 +34,7 @@ use super::transfer::Transfer;
 use super::{CLOCK_REFUSED, Compressor, Decompressor, Peers};
 
 /// The first and the longest pause before a reconnect. The pause doubles after each failure.
-const RECONNECT_PAUSE: (Duration, Duration) =
+pub(super) const RECONNECT_PAUSE: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(1000));
 
 /// Selects one of the links to a peer.

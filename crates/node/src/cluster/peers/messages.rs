@@ -28,6 +28,9 @@ impl Peers {
         let round_trip = sent.elapsed();
         self.prepare_forwarding(node);
         self.observe_round_trip(node, round_trip);
+        self.update_state(node, |state| {
+            state.pings_since_request = state.pings_since_request.saturating_add(1);
+        });
         if let Some((physical_us, suspects)) = body.split_first_chunk() {
             let received_us = self.inner.host.clock.hybrid().physical_us();
             let mut offsets = self.inner.offsets.lock();

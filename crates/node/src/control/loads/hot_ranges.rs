@@ -160,6 +160,7 @@ fn hand_over(kv: &Kv, directory: &Directory, record: &RangeRecord, handle: &Repl
         && record.leaving().is_empty()
         && (is_origin || !handle.has_streams())
         && kv.cluster.is_live(to.node)
+        && !kv.cluster.cannot_connect(to.node)
         && !kv.cluster.peers.state(to.node).pauses_often
         && offset <= kv.host.config.max_clock_offset
         && !kv.cluster.leases.may_be_silent(to.node)
