@@ -47,6 +47,15 @@ impl VisibleDeltas {
         }
     }
 
+    /// Adds a delta, unless it is included.
+    pub fn insert(&mut self, delta: Arc<Delta>) {
+        let deltas = self.0.entry(delta.key.clone()).or_default();
+        let order = |delta: &Arc<Delta>| (delta.origin, delta.origin_ts);
+        if let Err(index) = deltas.binary_search_by_key(&order(&delta), order) {
+            deltas.insert(index, delta);
+        }
+    }
+
     /// The keys with deltas, in order.
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &Key> {
         self.0.keys()

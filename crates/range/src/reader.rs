@@ -32,7 +32,10 @@ pub struct Reader<'a> {
     visible: VisibleDeltas,
     /// Registers that are due at this time count as deleted.
     now: Timestamp,
+    inspect: Option<Inspect<'a>>,
 }
+
+type Inspect<'a> = &'a (dyn Fn(&RangeMeta, &Key, &ValueRow) + Sync);
 
 /// The rows of a range to read.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -103,13 +106,18 @@ impl<'a> Reader<'a> {
 
     /// Creates a reader from the range's metadata in `view`, which the caller already has.
     pub fn with_meta(meta: Arc<RangeMeta>, view: &'a dyn View) -> Self {
-        Self { view, meta, visible: VisibleDeltas::default(), now: Timestamp::ZERO }
+        Self { view, meta, visible: VisibleDeltas::default(), now: Timestamp::ZERO, inspect: None }
     }
 
     /// Merges these deltas into all reads, unless the snapshot has folded them. They must have been looked up
     /// before the snapshot was taken.
     pub fn with_deltas(self, visible: VisibleDeltas) -> Self {
         Self { visible, ..self }
+    }
+
+    /// Calls `inspect` with each row that a get or a scan visits, after merging its deltas. Deleted keys count too.
+    pub fn inspecting(self, inspect: Inspect<'a>) -> Self {
+        Self { inspect: Some(inspect), ..self }
     }
 
     /// Shows the registers that are due at `now` as deleted, although the log has not removed them. In a range
@@ -188,6 +196,9 @@ impl<'a> Reader<'a> {
         }
         if let Some(row) = row.as_mut().filter(|row| row.is_due(self.now)) {
             row.content = Content::Deleted;
+        }
+        if let Some((inspect, row)) = self.inspect.zip(row.as_ref()) {
+            inspect(&self.meta, key, row);
         }
         Ok(row)
     }
