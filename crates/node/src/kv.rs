@@ -56,6 +56,7 @@ use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::host::arrivals::Arrivals;
 use crate::replica::Replicas;
+use crate::replica::handle::Replica;
 use crate::streams::Streams;
 
 /// The key-value service of a node. Clones share its state.
@@ -107,6 +108,18 @@ impl Kv {
         self.host.tasks.spawn("delta signals", keeper::signal_deltas(Arc::clone(self)));
         self.host.tasks.spawn("holds", holds::run(Arc::clone(self)));
         self.host.tasks.every("transactions", monitor::CHECK_EVERY, monitor::job(Arc::clone(self)));
+    }
+
+    /// Passes the origins in a range's applied log to the streams. Call this before relying on the set of
+    /// origins.
+    fn sync_origins(&self, handle: &Replica) {
+        let origins = Arc::clone(&handle.group.origins().borrow());
+        self.streams.on_folded(handle.id(), &origins);
+    }
+
+    /// Records for the node's status that a cause of a row has not arrived in time.
+    fn record_missing_cause(&self, error: &Error) {
+        *self.missing_cause.lock() = Some((Instant::now(), error.clone()));
     }
 
     /// The time at which a causal or eventual read hides due registers. A node whose clock is out of sync uses only

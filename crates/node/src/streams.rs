@@ -36,6 +36,7 @@ mod overlays;
 mod ownership;
 mod ranges;
 mod receiving;
+mod recent;
 mod retention;
 mod seal;
 mod sending;

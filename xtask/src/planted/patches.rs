@@ -38,6 +38,46 @@ const SIM: &str = "-p latitude-node -p latitude-sim-runner --test sim";
 /// Each name begins with its pitfall in `docs/internals/pitfalls.md`.
 pub(super) const ALL: &[Patch] = &[
     Patch {
+        name: "p34-get-unchecked",
+        file: "crates/node/src/kv/read/causal.rs",
+        right: "else { Unit::Key }",
+        wrong: "else { Unit::Nothing }",
+        program: SIM,
+        test: "a_set_shows_no_element_from_the_log_without_its_unfolded_cause",
+    },
+    Patch {
+        name: "p34-page-unchecked",
+        file: "crates/node/src/kv/read/causal.rs",
+        right: "{ Unit::Page }",
+        wrong: "{ Unit::Key }",
+        program: SIM,
+        test: "a_page_waits_for_a_late_cause_and_flags_an_unreachable_one",
+    },
+    Patch {
+        name: "p34-watch-unchecked",
+        file: "crates/node/src/kv/watch/rows.rs",
+        right: "unit: Unit::Key",
+        wrong: "unit: Unit::Nothing",
+        program: SIM,
+        test: "a_watch_holds_back_only_the_key_that_lacks_a_cause",
+    },
+    Patch {
+        name: "p36-log-causes-ignored",
+        file: "crates/node/src/kv/read/view.rs",
+        right: "if needed > complete {",
+        wrong: "if false {",
+        program: NODE,
+        test: "a_cause_in_the_log_must_be_applied_or_below_the_closed_timestamp",
+    },
+    Patch {
+        name: "p37-only-read-again",
+        file: "crates/node/src/kv/read/gaps.rs",
+        right: "Ok(checked.ok())",
+        wrong: "Ok(None)",
+        program: SIM,
+        test: "a_busy_key_stays_readable_while_a_link_lags",
+    },
+    Patch {
         name: "p33-promises-ignored",
         file: "crates/node/src/cluster/leases.rs",
         right: "self.promised_us() > 0 || others.into_iter().any(promises)",

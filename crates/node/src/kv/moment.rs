@@ -90,10 +90,13 @@ pub(super) fn read<'a>(
             receipt.server_us = started.elapsed().as_micros() as u64;
         }
         let wants_receipt = request.receipt != v1::ReceiptDetail::None;
+        if !wants_receipt {
+            receipt = v1::Receipt { not_closed: receipt.not_closed, ..v1::Receipt::default() };
+        }
         kv.forget_stable(&mut session);
         let answer = Answer {
             result: v1::reply::Result::GetMany(v1::GetManyResult { results }),
-            receipt: if wants_receipt { receipt } else { v1::Receipt::default() },
+            receipt,
             session: (wants_receipt || request.session.is_some()).then_some(session),
             extent: None,
         };
@@ -283,6 +286,7 @@ impl Read<'_> {
                     purpose,
                     budget: Budget::About(BYTES_MAX),
                     passes_stuck: false,
+                    reports_gaps: false,
                     close,
                     token: token.clone(),
                     is_session_implicit: self.request.session.is_none()

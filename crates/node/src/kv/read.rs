@@ -4,11 +4,14 @@ pub(super) mod ahead;
 mod causal;
 mod follower;
 pub(crate) mod full;
+mod gaps;
 pub(super) mod locks;
 mod page;
 mod sequential;
 mod staleness;
 mod strict;
+pub(super) mod unmet;
+pub(super) mod view;
 
 use std::sync::Arc;
 
@@ -21,8 +24,8 @@ use latitude_range::{
 };
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, Error, KeySpan, KeyspaceId, NodeId, OriginTimestamps,
-    RangeId, Reason, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, Error, KeySpan, KeyspaceId, OriginTimestamps, RangeId,
+    Reason, Timestamp,
 };
 
 use self::locks::SnapshotLocks;
@@ -41,8 +44,7 @@ pub(crate) struct ReadEvidence {
     pub(crate) session_effect: SessionEffect,
     /// Whether all dependencies of the session were here before the read.
     pub(crate) covers_session: bool,
-    /// For a causal scan, or a causal get of a type that merges its writes: the visible watermarks of the range's origins
-    /// before the read.
+    /// For a causal scan with `report_folded`: the visible watermarks of the range's origins before the read.
     pub(crate) visible_to: OriginTimestamps,
     /// For a causal scan with `report_folded`: the closed timestamp that the replica had reached before the read.
     pub(crate) reached: Option<Timestamp>,
@@ -62,22 +64,6 @@ impl ReadEvidence {
             reached: None,
         }
     }
-
-    /// The local writes among some dependencies that a causal read of this snapshot may not have merged.
-    fn gaps(&self, meta: &RangeMeta, deps: &Dependencies) -> impl Iterator<Item = Gap> {
-        meta.origins.iter().filter_map(move |origin| {
-            let shown = self.visible_to.of(origin.node).max(origin.folded);
-            let needed = origin.capped(deps.seen.of(origin.node));
-            (shown < needed).then_some(Gap { origin: origin.node, shown, needed })
-        })
-    }
-}
-
-/// The writes of an origin after `shown` and up to `needed`.
-struct Gap {
-    origin: NodeId,
-    shown: Timestamp,
-    needed: Timestamp,
 }
 
 /// The effect of a read on its session.
@@ -135,9 +121,6 @@ impl Serving<'_> {
             Operation::Get { key } => {
                 let row = reader.get(key).map_err(internal)?;
                 row.iter().for_each(|row| observed.row(row));
-                receipt.not_closed = evidence.session_effect == SessionEffect::Causal
-                    && meta.value_type != ValueType::Register
-                    && evidence.gaps(meta, &observed.deps).next().is_some();
                 if reader.may_show_swept(row.as_ref()) {
                     observed.deps.join(&meta.gc_deps);
                 }
@@ -169,11 +152,9 @@ impl Serving<'_> {
             Operation::Scan(scan) => {
                 let (mut page, unfolded) =
                     read_scan(reader, scan, &self.kv.host.clock, observed).map_err(internal)?;
-                // These rows may depend on writes in other ranges, which this replica cannot check. For this
-                // range, use the watermarks from the time of the read, not the current ones.
-                receipt.not_closed = evidence.session_effect == SessionEffect::Causal
-                    && (page.resume.is_some()
-                        || evidence.gaps(meta, &observed.deps).next().is_some());
+                // These rows and those of later pages may depend on each other, which one snapshot cannot check.
+                receipt.not_closed =
+                    evidence.session_effect == SessionEffect::Causal && page.resume.is_some();
                 if scan.paging == Paging::Marked {
                     page.marks =
                         Vec::from_iter(span_of_page(scan, &page).map(|span| v1::SpanMark {

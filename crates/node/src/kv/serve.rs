@@ -68,7 +68,7 @@ pub(crate) async fn serve(
         _ if request.scan().is_some() => Box::pin(serving.serve_scan()).await,
         Route::ReadIndex => serving.strict_read().await,
         Route::ClosedTime => serving.sequential_read().await,
-        Route::CausalRead => serving.causal_read().await,
+        Route::CausalRead => serving.causal_get().await,
         Route::EventualRead => serving.eventual_read().await,
     };
     let mut answer = served.map_err(|error| {

@@ -11,10 +11,12 @@
 //! a slow client costs a position, and no queue.
 
 mod cursor;
+mod held;
 pub(crate) mod keeper;
 mod local;
 mod passed;
 pub(crate) mod poll;
+mod rows;
 mod step;
 mod unfolded;
 
@@ -23,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{AbortHandle, Abortable, BoxFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consistency::Token;
@@ -37,6 +39,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::cursor::{Cursor, FRAME_BYTES};
+use self::held::HeldKeys;
 use self::poll::Polled;
 use super::{Kv, features, lookup, sessions, values};
 
@@ -44,10 +47,15 @@ use super::{Kv, features, lookup, sessions, values};
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The most polls of one watch that may return a whole frame. All others return a few small changes.
 const FETCHES_MAX: usize = 2;
+/// The same for the polls that wait for causes. They can take seconds, and must not delay the others.
+const HELD_FETCHES_MAX: usize = 16;
 /// A position with at most this many marks is always sent whole.
 const WHOLE_MARKS_MAX: usize = 8;
 /// The most stalled spans in a frame.
 const STALLED_MAX: usize = 16;
+
+/// A poll in flight. It returns its cursor, unless another cursor has taken over the keys.
+type Polling = Abortable<BoxFuture<'static, (Cursor, Result<Polled, Error>)>>;
 
 /// An open watch.
 pub(crate) struct Watch {
@@ -64,8 +72,10 @@ pub(crate) struct Watch {
     session: Token,
     /// The cursors whose next poll has not started.
     idle: Vec<Cursor>,
-    polls: FuturesUnordered<BoxFuture<'static, (Cursor, Result<Polled, Error>)>>,
+    polls: FuturesUnordered<Polling>,
     fetches: Arc<Semaphore>,
+    held: HeldKeys,
+    held_fetches: Arc<Semaphore>,
     /// The number of cursors that have not caught up.
     catching_up: usize,
     /// All changes up to this time have been returned by the cursors that have caught up.
@@ -158,6 +168,8 @@ impl Watch {
             idle: vec![Cursor::new(span)],
             polls: FuturesUnordered::new(),
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+            held: HeldKeys::default(),
+            held_fetches: Arc::new(Semaphore::new(HELD_FETCHES_MAX)),
             catching_up: 1,
             complete_to: Timestamp::MAX,
             stalled: BTreeSet::new(),
@@ -197,7 +209,8 @@ impl Watch {
         while !self.has_news() {
             self.start_polls();
             match timeout_at(heartbeat, self.polls.next()).await {
-                Ok(Some((cursor, polled))) => self.on_polled(cursor, polled)?,
+                Ok(Some(Ok((cursor, polled)))) => self.on_polled(cursor, polled)?,
+                Ok(Some(Err(_))) => {}
                 Ok(None) | Err(_) => break,
             }
             if Instant::now() >= heartbeat {
@@ -206,9 +219,11 @@ impl Watch {
         }
         // Other ranges may have changes too. Their cursors stay idle until the client reads again.
         while self.next.bytes < FRAME_BYTES
-            && let Some(Some((cursor, polled))) = self.polls.next().now_or_never()
+            && let Some(Some(ended)) = self.polls.next().now_or_never()
         {
-            self.on_polled(cursor, polled)?;
+            if let Ok((cursor, polled)) = ended {
+                self.on_polled(cursor, polled)?;
+            }
         }
         Ok(self.take_frame())
     }
@@ -223,12 +238,15 @@ impl Watch {
     fn start_polls(&mut self) {
         let directory = self.kv.cluster.catalog.current();
         while let Some(mut cursor) = self.idle.pop() {
+            self.held.rejoin(&mut cursor, &self.position);
             let range = directory.range_at(self.keyspace.id, cursor.span().start());
             if let Some(range) = range {
                 self.divide(&mut cursor, &range.span);
             }
+            let (abort, registration) = AbortHandle::new_pair();
+            self.held.on_poll_started(&cursor, abort);
             let poll = cursor.next_poll(self, range.map(Arc::as_ref));
-            self.polls.push(poll);
+            self.polls.push(Abortable::new(poll, registration));
         }
     }
 
@@ -248,8 +266,11 @@ impl Watch {
         mut cursor: Cursor,
         polled: Result<Polled, Error>,
     ) -> Result<(), Error> {
+        self.held.on_poll_ended(&cursor);
+        let mut held_keys = Vec::new();
         match polled {
-            Ok(polled) => {
+            Ok(mut polled) => {
+                held_keys = std::mem::take(&mut polled.held);
                 self.divide(&mut cursor, &polled.span);
                 let was_caught_up = cursor.is_caught_up();
                 self.add(&polled)?;
@@ -270,7 +291,13 @@ impl Watch {
             true => self.stalled.insert(cursor.span().clone()),
             false => self.stalled.remove(cursor.span()),
         };
-        self.idle.push(cursor);
+        if held_keys.is_empty() {
+            self.idle.push(cursor);
+        } else {
+            let parts = self.held.divide(&cursor, &held_keys, &self.position);
+            self.catching_up += if cursor.is_caught_up() { 0 } else { parts.len() - 1 };
+            self.idle.extend(parts);
+        }
         Ok(())
     }
 
@@ -331,13 +358,15 @@ impl Watch {
             && self.catching_up == 0
             && !self.sent.is_caught_up;
         (self.sent.at, self.sent.is_caught_up) = (Instant::now(), self.catching_up == 0);
+        let overdue = self.held.polling().chain(&self.idle).filter(|cursor| cursor.is_overdue());
+        let stalled = overdue.map(Cursor::span).chain(&self.stalled).collect();
         let frame = v1::WatchFrame {
             events,
             position: position.into(),
             position_continues,
             token,
             caught_up: self.sent.is_caught_up,
-            stalled: stalled_to_wire(&self.stalled),
+            stalled: stalled_to_wire(&stalled),
             complete_to: if passes_barrier { self.complete_to.0 } else { 0 },
             merged_to: merged_to.0,
             passed: if passes_barrier { std::mem::take(&mut self.passed) } else { Vec::new() },
@@ -391,7 +420,7 @@ fn resumed(new: &Position, bytes: &[u8]) -> Result<Position, Error> {
 }
 
 /// Joins adjacent spans. If there are too many, the last one covers all remaining ones.
-fn stalled_to_wire(stalled: &BTreeSet<KeySpan>) -> Vec<v1::Span> {
+fn stalled_to_wire(stalled: &BTreeSet<&KeySpan>) -> Vec<v1::Span> {
     let mut spans: Vec<v1::Span> = Vec::new();
     for span in stalled {
         let (is_full, end) = (spans.len() == STALLED_MAX, span.end().map(Bytes::copy_from_slice));

@@ -98,7 +98,7 @@ impl Replica {
     }
 
     /// The highest commit timestamp for which [`Self::has_entries_up_to`] holds.
-    pub(super) fn complete_up_to(&self) -> CommitTimestamp {
+    pub(crate) fn complete_up_to(&self) -> CommitTimestamp {
         let (at, applied) = self.group.applied_position();
         let Some(time) = self.closed_timestamps.reached_or_stored(at) else { return applied };
         self.group.rely_on_closed(time);

@@ -265,7 +265,7 @@ impl Streams {
 
     /// Returns `seen` plus the dependencies that a token may omit: this node's reported V and the stable
     /// timestamps.
-    pub(super) fn with_implied(&self, seen: &OriginTimestamps) -> OriginTimestamps {
+    pub(crate) fn with_implied(&self, seen: &OriginTimestamps) -> OriginTimestamps {
         let mut all = seen.clone();
         let state = self.state();
         all.join(&state.checkpoint.persisted);

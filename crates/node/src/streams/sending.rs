@@ -164,7 +164,7 @@ pub(super) fn is_full(stretch: &pb::Stretch) -> bool {
 }
 
 /// Scans the rows of a stream in (`from`, `to`], with their origin timestamps.
-fn stored(
+pub(super) fn stored(
     view: &dyn View,
     origin: NodeId,
     from: Timestamp,

@@ -4,8 +4,8 @@ use latitude_probe::InjectedBug;
 use latitude_range::{Origin, VisibleDeltas};
 use latitude_streams::MissingDependency;
 use latitude_types::{
-    Dependencies, KeySpan, KeyspaceId, Level, NodeId, OperationId, OriginTimestamps, RangeId,
-    RoutingKey, Timestamp,
+    Dependencies, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId, RoutingKey,
+    Timestamp,
 };
 
 use super::ownership::Owner;
@@ -88,18 +88,6 @@ impl Streams {
         let state = self.state();
         let origins = state.watermarks.unsealed_in(range).map(|(origin, _)| origin);
         origins.filter(|origin| *origin != self.inner.node).collect()
-    }
-
-    /// Returns the deltas in `span` that a causal read sees: those up to each origin's V. Call this before
-    /// taking the snapshot of the base.
-    pub(crate) fn causal_deltas(&self, range: RangeId, span: &KeySpan) -> VisibleDeltas {
-        self.deltas_in(range, Level::Causal, [span].into_iter())
-    }
-
-    /// Like [`Self::causal_deltas`] for an eventual read, which sees every delta that is durable on this
-    /// node.
-    pub(crate) fn eventual_deltas(&self, range: RangeId, span: &KeySpan) -> VisibleDeltas {
-        self.deltas_in(range, Level::Eventual, [span].into_iter())
     }
 
     /// Returns an origin at which the session may have a write that is missing from the base (contract 1.2

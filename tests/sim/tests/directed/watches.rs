@@ -1,6 +1,6 @@
 //! Watches. The prefixes `v12` to `v18` are the numbers of pitfalls in `docs/internals/pitfalls.md`.
 
-mod watcher;
+pub(super) mod watcher;
 
 use std::cell::Cell;
 use std::time::Duration;

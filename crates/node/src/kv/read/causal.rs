@@ -8,162 +8,75 @@
 //!
 //! An eventual read has no dependencies. It returns the state that is durable on this node.
 
-use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consistency::Token;
-use latitude_probe::{InjectedBug, Mark};
-use latitude_range::{Reader, ValueType};
+use latitude_probe::InjectedBug;
+use latitude_range::Reader;
 use latitude_rpc::pb::v1;
-use latitude_types::{Dependencies, Error, Key, NodeId, OriginTimestamps, Reason, Timestamp};
-use tokio::time::{Instant, timeout_at};
+use latitude_types::{
+    Dependencies, Error, KeySpan, Level, NodeId, OriginTimestamps, Reason, Timestamp,
+};
+use tokio::time::Instant;
 
-use crate::host::stages::Stage;
-use crate::kv::quorum;
-use crate::kv::read::{Gap, ReadEvidence, SessionEffect};
-use crate::kv::request::Operation;
+use super::unmet::{RESULT, SESSION, Unmet, Waiter};
+use super::view::{Gaps, Target, Unchecked, Unit, View};
+use crate::kv::read::{ReadEvidence, SessionEffect};
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::replica::handle::Replica;
 use crate::streams::{behind_reported, demand_of, unmet_logs};
 
-/// The evidence for a read whose dependencies are covered by this replica's watermarks.
-fn by_watermarks() -> ReadEvidence {
-    ReadEvidence::in_log(v1::Proof::Watermarks)
-}
-
-/// A dependency of the session that this node lacks.
-enum Unmet {
-    /// Local writes of this origin.
-    Stream(NodeId),
-    /// Log entries of these ranges, or the proof that there are none.
-    Logs(Vec<Replica>),
-}
-
-/// The subjects of [`Unmet::error`].
-const SESSION: &str = "the session";
-const RESULT: &str = "the result of this read";
-
-/// The most ranges that an error names.
-const NAMED_RANGES_MAX: usize = 8;
-
-impl Unmet {
-    fn error(&self, dependent: &str) -> Error {
-        let what = match self {
-            Self::Stream(origin) => {
-                format!("local writes from {origin} that have not reached this node")
-            }
-            Self::Logs(ranges) => {
-                let named = ranges.iter().take(NAMED_RANGES_MAX);
-                let mut names =
-                    named.map(|handle| handle.id().to_string()).collect::<Vec<_>>().join(", ");
-                if ranges.len() > NAMED_RANGES_MAX {
-                    names += &format!(" and {} more", ranges.len() - NAMED_RANGES_MAX);
-                }
-                format!("log entries of range {names} that this node may not have applied yet")
-            }
-        };
-        Error::new(
-            Reason::ReplicaBehind,
-            format!("{dependent} depends on {what}: try another replica"),
-        )
-    }
-}
-
-/// Waits until the ranges have reached new closed timestamps, or until `unmet` lacks no log any more. The missing entries
-/// are usually in flight, and arrive a round trip before a closed timestamp. Returns false after a failure.
-async fn advance_logs(ranges: &[Replica], unmet: &impl Fn() -> Option<Unmet>) -> bool {
-    let mut closed = pin!(futures::future::join_all(
-        ranges.iter().map(|handle| async move { handle.catch_up().await.ok().map(drop) })
-    ));
-    // All ranges must advance, so it is enough to watch one at a time.
-    let mut watched = ranges[0].clone();
-    loop {
-        // Read before the check, so that no entry is missed.
-        let next = watched.group.applied_position().0.index + 1;
-        let Some(Unmet::Logs(mut left)) = unmet() else { return true };
-        if left[0].id() != watched.id() {
-            watched = left.swap_remove(0);
-            continue;
-        }
-        tokio::select! {
-            biased;
-            closed = &mut closed => return closed.iter().all(Option::is_some),
-            applied = watched.group.applied(next) => if applied.is_err() {
-                return false;
-            }
-        }
-    }
+/// The evidence for a read whose dependencies are covered by this replica's watermarks, which have this age.
+fn by_watermarks(session_effect: SessionEffect, age: Option<Duration>) -> ReadEvidence {
+    let staleness_ms = age.map(|age| age.as_micros().div_ceil(1000) as u64);
+    ReadEvidence { session_effect, staleness_ms, ..ReadEvidence::in_log(v1::Proof::Watermarks) }
 }
 
 impl Serving<'_> {
     pub(crate) async fn eventual_read(&self) -> Result<Answer, Error> {
-        let age = self.ensure_fresh(false).await?;
-        let span = self.request.span();
+        let mut evidence = by_watermarks(SessionEffect::Eventual, self.ensure_fresh(false).await?);
         // Check before the read: writes that arrive later are not in the result.
-        let covers_session = self.wants_full_receipt() && self.deps_are_met();
-        let shown = self.kv.streams.eventual_deltas(self.handle.id(), &span);
-        let session_effect = SessionEffect::Eventual;
-        self.answer_with(
-            shown,
-            age,
-            ReadEvidence { session_effect, covers_session, ..by_watermarks() },
-        )
-        .await
-        .map(|(answer, _)| answer)
+        evidence.covers_session = self.wants_full_receipt() && self.deps_are_met();
+        let answer = self.read_in_view(Level::Eventual, evidence).await?;
+        Ok(answer.check().expect("an eventual read needs no causes"))
     }
 
-    /// The base may have an element of a set before its cause is visible here. A get then waits, and reads again.
-    pub(crate) async fn causal_read(&self) -> Result<Answer, Error> {
-        loop {
-            let checked = match (self.read_visible().await?, &self.request.operation) {
-                ((answer, gaps), Operation::Get { key }) if !gaps.is_empty() => {
-                    Box::pin(self.unless_cause_missed(answer, key, gaps))
-                }
-                ((answer, _), _) => return Ok(answer),
-            };
-            if let Some(answer) = checked.await? {
-                return Ok(answer);
-            }
-        }
-    }
-
-    /// Waits for the gaps of a get. Returns its answer if they have no write to its key.
-    async fn unless_cause_missed(
-        &self,
-        answer: Answer,
-        key: &Key,
-        gaps: Vec<Gap>,
-    ) -> Result<Option<Answer>, Error> {
-        let (streams, range) = (&self.kv.streams, self.handle.id());
-        let mut needed = OriginTimestamps::default();
-        for gap in &gaps {
-            needed.advance(gap.origin, gap.needed);
-        }
-        self.sync_origins(self.handle);
-        let unmet = || Some(Unmet::Stream(streams.unreadable(Some(range), &needed)?.origin));
-        self.wait_for_result(unmet).await?;
-        // The overlay comes first: a delta that has left it is in the base by then.
-        let readable = streams.readable(range);
-        let limit = |origin| needed.of(origin).min(readable.of(origin));
-        let unfolded = streams.last_unfolded(self.handle, &self.request.span(), limit);
-        let origins = Arc::clone(&self.handle.group.origins().borrow());
-        let may_have_write = |gap: &&Gap| {
-            unfolded.get(&gap.origin).is_some_and(|last| *last > gap.shown)
-                || origins
-                    .iter()
-                    .any(|origin| origin.node == gap.origin && origin.folded > gap.shown)
-                || !origins.span.contains(key.as_bytes())
+    /// Serves a get. If its value may lack a cause, it waits for that cause, or fails.
+    pub(crate) async fn causal_get(&self) -> Result<Answer, Error> {
+        let evidence = self.prepare_causal().await?;
+        let gaps = match self.read_in_view(Level::Causal, evidence.clone()).await?.check() {
+            Ok(answer) => return Ok(answer),
+            Err(gaps) => gaps,
         };
-        match gaps.iter().find(may_have_write) {
-            None => Ok(Some(answer)),
-            Some(_) if Instant::now() < self.give_up_at() => Ok(None),
-            Some(gap) => Err(Unmet::Stream(gap.origin).error(RESULT)),
-        }
+        let filled = Box::pin(self.fill(gaps, &evidence, self.give_up_at())).await;
+        filled.inspect_err(|error| {
+            if error.reason == Reason::ReplicaBehind {
+                self.kv.record_missing_cause(error);
+            }
+        })
     }
 
-    /// Reads the base with the visible deltas. For a get, also returns the causes that its value may lack.
-    async fn read_visible(&self) -> Result<(Answer, Vec<Gap>), Error> {
+    /// Serves a page. If its rows may lack a cause, it waits for that cause, or reports `not_closed`.
+    pub(super) async fn causal_page(&self, reports_folded: bool) -> Result<Answer, Error> {
+        let mut evidence = self.prepare_causal().await?;
+        if reports_folded {
+            evidence.reached = Some(self.reached_and_refresh());
+            evidence.visible_to = self.kv.streams.readable(self.handle.id());
+        }
+        let (page, gaps) = self.read_in_view(Level::Causal, evidence.clone()).await?.flagged();
+        // The near cache and the poll of a watch use a scan only to probe the replica.
+        let uses_rows = !reports_folded && !self.request.session_is_implicit;
+        let Some(gaps) = gaps.filter(|gaps| uses_rows && gaps.are_reachable(self.kv, self.handle))
+        else {
+            return Ok(page);
+        };
+        // The wait must cause no error, so it leaves half of the time to the rest of the request.
+        let now = Instant::now();
+        let give_up = now + self.give_up_at().saturating_duration_since(now) / 2;
+        Ok(Box::pin(self.fill(gaps, &evidence, give_up)).await.unwrap_or(page))
+    }
+
+    /// Waits until the replica covers the session and the staleness bound.
+    async fn prepare_causal(&self) -> Result<ReadEvidence, Error> {
         self.handle.closed_timestamps.record_read();
         if self.handle.has_streams() {
             // Tokens omit the writes that all origins have. A replica that is not an origin may lack them
@@ -171,31 +84,49 @@ impl Serving<'_> {
             self.own_origin(self.short_deadline()).await?;
         }
         let session = self.request.session.as_ref();
-        self.wait_until_met(SESSION, || self.unmet_in_range(session)).await?;
-        let age = self.ensure_fresh(true).await?;
-        if self.handle.has_streams() {
-            // The origin may have been sealed during the wait. Its deltas are dropped soon after that.
+        self.waiter().until_met(SESSION, || self.unmet_in_range(session)).await?;
+        Ok(by_watermarks(SessionEffect::Causal, self.ensure_fresh(true).await?))
+    }
+
+    async fn read_in_view(
+        &self,
+        level: Level,
+        evidence: ReadEvidence,
+    ) -> Result<Unchecked<Answer>, Error> {
+        if level == Level::Causal && self.handle.has_streams() {
+            // The origin may have been sealed during a wait. Its deltas are dropped soon after that.
             self.own_origin(Instant::now()).await?;
         }
-        let span = self.request.span();
-        let here = &self.kv.streams;
-        let reports_folded =
-            matches!(&self.request.operation, Operation::Scan(scan) if scan.report_folded);
-        let reached = reports_folded.then(|| self.reached_and_refresh());
-        let shows_one_write =
-            self.request.scan().is_none() && self.handle.record.value_type == ValueType::Register;
-        let visible_to = match shows_one_write {
-            true => OriginTimestamps::default(),
-            false => here.readable(self.handle.id()),
-        };
-        let shown = here.causal_deltas(self.handle.id(), &span);
-        let session_effect = SessionEffect::Causal;
-        self.answer_with(
-            shown,
-            age,
-            ReadEvidence { session_effect, visible_to, reached, ..by_watermarks() },
+        let view = View::open(&self.target(level, &[self.request.span()]));
+        self.read_base(move |serving, tier| {
+            let base = serving.base(tier);
+            view.read(serving.kv, serving.handle, base.reader().map_err(internal)?, |reader| {
+                serving.read_from(reader, evidence.clone())
+            })
+        })
+        .await
+    }
+
+    async fn fill(
+        &self,
+        mut gaps: Box<Gaps>,
+        evidence: &ReadEvidence,
+        give_up: Instant,
+    ) -> Result<Answer, Error> {
+        gaps.fill(
+            &self.target(Level::Causal, &[self.request.span()]),
+            || Waiter { give_up: give_up.min(self.short_deadline()), ..self.waiter() },
+            || self.read_in_view(Level::Causal, evidence.clone()),
+            |reader| self.read_from(reader, evidence.clone()),
         )
         .await
+    }
+
+    fn target<'a>(&'a self, level: Level, spans: &'a [KeySpan]) -> Target<'a> {
+        let Self { kv, handle, request, .. } = *self;
+        let now = kv.expiry_time(request.session.as_ref().map(Token::clock).unwrap_or_default());
+        let unit = if request.scan().is_some() { Unit::Page } else { Unit::Key };
+        Target { kv, handle, level, spans, unit, now }
     }
 
     /// Returns the replica's closed timestamp. Requests a newer one and newer watermarks for the next read.
@@ -221,7 +152,7 @@ impl Serving<'_> {
             self.unmet_logs_on_node(session.deps())
                 .or_else(|| self.unmet_streams_on_node(session.deps()))
         };
-        self.wait_until_met(SESSION, unmet).await
+        self.waiter().until_met(SESSION, unmet).await
     }
 
     /// Waits until this node meets the dependencies that a read adds to its session. Otherwise a cut between a row and
@@ -239,14 +170,8 @@ impl Serving<'_> {
         if unmet().is_none() {
             return Ok(());
         }
-        Box::pin(self.wait_for_result(unmet)).await
-    }
-
-    /// Waits for the causes of a result, and records a failure for the node's status.
-    async fn wait_for_result(&self, unmet: impl Fn() -> Option<Unmet>) -> Result<(), Error> {
-        self.wait_until_met(RESULT, unmet).await.inspect_err(|error| {
-            *self.kv.missing_cause.lock() = Some((Instant::now(), error.clone()));
-        })
+        let waited = Box::pin(self.waiter().until_met(RESULT, unmet)).await;
+        waited.inspect_err(|error| self.kv.record_missing_cause(error))
     }
 
     fn unmet_logs_on_node(&self, deps: &Dependencies) -> Option<Unmet> {
@@ -259,7 +184,11 @@ impl Serving<'_> {
     /// The request's range must also hold the deltas. A set could otherwise show an element without its cause.
     fn unmet_streams_on_node(&self, deps: &Dependencies) -> Option<Unmet> {
         for entry in &deps.log {
-            self.kv.replicas.get(entry.range).iter().for_each(|handle| self.sync_origins(handle));
+            self.kv
+                .replicas
+                .get(entry.range)
+                .iter()
+                .for_each(|handle| self.kv.sync_origins(handle));
         }
         let unreadable = |range| self.kv.streams.unreadable(range, &deps.seen);
         let unseen = unreadable(None).or_else(|| unreadable(Some(self.handle.id())));
@@ -288,7 +217,7 @@ impl Serving<'_> {
         if !handle.has_entries_up_to(demand) {
             return Some(Unmet::Logs(vec![handle.clone()]));
         }
-        self.sync_origins(handle);
+        self.kv.sync_origins(handle);
         None
     }
 
@@ -302,14 +231,7 @@ impl Serving<'_> {
                 lacked.map(Unmet::Stream)
             })
         };
-        self.wait_until_met(SESSION, unmet).await
-    }
-
-    /// Passes the origins in a range's applied log to the streams. Call this before relying on the set of
-    /// origins.
-    pub(crate) fn sync_origins(&self, handle: &Replica) {
-        let origins = Arc::clone(&handle.group.origins().borrow());
-        self.kv.streams.on_folded(handle.id(), &origins);
+        self.waiter().until_met(SESSION, unmet).await
     }
 
     /// Whether all dependencies of the session in this range are readable here without waiting.
@@ -317,82 +239,9 @@ impl Serving<'_> {
         self.unmet_in_range(self.request.session.as_ref()).is_none()
     }
 
-    async fn wait_until_met(
-        &self,
-        dependent: &str,
-        unmet: impl Fn() -> Option<Unmet>,
-    ) -> Result<(), Error> {
-        let give_up = self.short_deadline();
-        let mut nudged: Option<NodeId> = None;
-        loop {
-            // Subscribe before the check, so that no change is missed.
-            let mut changes = self.kv.streams.changes();
-            let Some(missing) = unmet() else { return Ok(()) };
-            let _waiting = Stage::Dependency.begin();
-            match &missing {
-                Unmet::Stream(_) => Mark::WaitsForStream.hit(),
-                Unmet::Logs(_) => Mark::WaitsForLogs.hit(),
-            }
-            match &missing {
-                Unmet::Stream(origin) => {
-                    if nudged != Some(*origin) {
-                        self.kv.streams.nudge(&self.kv.cluster, *origin);
-                        nudged = Some(*origin);
-                    }
-                    if timeout_at(give_up, changes.changed()).await.is_err() {
-                        return Err(missing.error(dependent));
-                    }
-                    self.kv.streams.advance_visible(&self.kv.replicas);
-                }
-                Unmet::Logs(ranges) => {
-                    let has_no_quorum =
-                        |handle: &Replica| quorum::missing(&self.kv.cluster, handle).is_some();
-                    if self.request.may_fall_back() && ranges.iter().any(has_no_quorum) {
-                        return Err(missing.error(dependent));
-                    }
-                    let advanced = Box::pin(advance_logs(ranges, &unmet));
-                    let Ok(advanced) = timeout_at(give_up, advanced).await else {
-                        return Err(missing.error(dependent));
-                    };
-                    if !advanced {
-                        let pause = Instant::now() + Duration::from_millis(20);
-                        if pause >= give_up {
-                            return Err(missing.error(dependent));
-                        }
-                        tokio::time::sleep_until(pause).await;
-                    }
-                }
-            }
-        }
-    }
-
-    async fn answer_with(
-        &self,
-        shown: latitude_range::VisibleDeltas,
-        age: Option<Duration>,
-        evidence: ReadEvidence,
-    ) -> Result<(Answer, Vec<Gap>), Error> {
-        let staleness_ms = age.map(|age| age.as_micros().div_ceil(1000) as u64);
-        let now = self
-            .kv
-            .expiry_time(self.request.session.as_ref().map(Token::clock).unwrap_or_default());
-        self.read_base(move |serving, tier| {
-            let base = serving.base(tier);
-            let reader = base.reader().map_err(internal)?.with_deltas(shown.clone());
-            let reader = reader.hiding_expired(now);
-            let mut answer =
-                serving.read_from(&reader, ReadEvidence { staleness_ms, ..evidence.clone() })?;
-            let mut gaps = Vec::new();
-            // Only a scan may report `not_closed` to its client.
-            if let Operation::Get { key } = &serving.request.operation
-                && std::mem::take(&mut answer.receipt.not_closed)
-                && let Some(row) = reader.get(key).map_err(internal)?
-            {
-                gaps.extend(evidence.gaps(reader.meta(), &row.deps));
-            }
-            Ok((answer, gaps))
-        })
-        .await
+    fn waiter(&self) -> Waiter<'_> {
+        let needs_quorum = self.request.may_fall_back();
+        Waiter { kv: self.kv, give_up: self.short_deadline(), needs_quorum }
     }
 
     /// Returns an origin that has local writes of the session which this range's base may lack. The leader

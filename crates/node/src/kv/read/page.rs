@@ -24,7 +24,7 @@ impl Serving<'_> {
         let scan = self.request.scan().expect("the request is a scan");
         let mut answer = match self.request.plan.level {
             Level::Strict | Level::Sequential => self.page_from_log(scan).await,
-            Level::Causal => self.causal_read().await,
+            Level::Causal => self.causal_page(scan.report_folded).await,
             Level::Eventual => self.eventual_read().await,
         }?;
         self.apply_query(&mut answer).await?;

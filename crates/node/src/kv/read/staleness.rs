@@ -87,7 +87,7 @@ impl Serving<'_> {
     fn age(&self, shown: bool) -> Age {
         let (applied, _) = self.handle.group.applied_position();
         // An origin admitted up to this position may have writes older than the base, so it must be included.
-        self.sync_origins(self.handle);
+        self.kv.sync_origins(self.handle);
         let closed = self.handle.closed_timestamps.reached(applied);
         let base = closed.map(|closed| closed.age(self.kv.host.started.elapsed()));
         let streams = self.kv.streams.as_of(self.handle.id(), shown);

@@ -27,8 +27,17 @@ const BACKOFF: Backoff = Backoff {
     longest: Duration::from_secs(1),
     growth_percent: 25,
 };
-/// Keys are reported as stalled after this time without a usable replica. An election takes less.
+/// Keys are reported as stalled after this time without a usable replica, or without their causes. An election takes less.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
+
+/// The state of a cursor after a [division](super::held), until a poll returns a mark.
+#[derive(Clone, Copy)]
+enum Part {
+    /// A key has lacked a cause since this time, so polls wait for causes.
+    Held(Instant),
+    /// The other keys. If they rejoined before they have a result, a busy key could cancel all their polls.
+    Free,
+}
 
 #[derive(Clone)]
 pub(super) struct Cursor {
@@ -54,6 +63,7 @@ pub(super) struct Cursor {
     was_healthy: bool,
     has_tried_all: bool,
     is_local_level: bool,
+    part: Option<Part>,
 }
 
 impl Cursor {
@@ -73,6 +83,7 @@ impl Cursor {
             was_healthy: false,
             has_tried_all: false,
             is_local_level: false,
+            part: None,
         }
     }
 
@@ -101,6 +112,41 @@ impl Cursor {
         self.failing_since.is_some_and(|since| never_worked || since.elapsed() >= STALLED_AFTER)
     }
 
+    pub(super) fn is_held(&self) -> bool {
+        matches!(self.part, Some(Part::Held(_)))
+    }
+
+    /// Whether it has been held back for long enough to be reported as stalled.
+    pub(super) fn is_overdue(&self) -> bool {
+        matches!(self.part, Some(Part::Held(since)) if since.elapsed() >= STALLED_AFTER)
+    }
+
+    /// A cursor for some of the keys, which continues at the same replica.
+    pub(super) fn part(&self, span: KeySpan, is_held: bool) -> Self {
+        let part = match self.part {
+            _ if !is_held => Part::Free,
+            Some(held @ Part::Held(_)) => held,
+            Some(Part::Free) | None => Part::Held(Instant::now()),
+        };
+        Self { span, part: Some(part), ..self.clone() }
+    }
+
+    /// Whether both cursors only wait for changes at the same replica, so that no key can go back there.
+    pub(super) fn can_join(&self, other: &Self) -> bool {
+        let waits = |cursor: &Self| {
+            cursor.part.is_none() && cursor.is_open && cursor.is_caught_up && !cursor.has_more
+        };
+        waits(self) && waits(other) && self.node == other.node
+    }
+
+    /// Takes over the keys of an adjacent cursor.
+    pub(super) fn join(&mut self, other: &Self, position: &Position) {
+        let (lower, upper) = ((&self.span).min(&other.span), (&self.span).max(&other.span));
+        assert_eq!(lower.end(), Some(upper.start()), "the cursors are adjacent");
+        self.span = KeySpan::new(lower.start(), upper.end()).expect("both spans have keys");
+        self.seen = position.seen_within(&self.span);
+    }
+
     /// Removes the keys beyond a range that has the first key, and returns a cursor for them.
     pub(super) fn split_off(&mut self, range: &KeySpan) -> Option<Self> {
         let rest = self.span.intersection(&KeySpan::new(range.end()?, None)?)?;
@@ -126,7 +172,8 @@ impl Cursor {
             return sleep(pause).map(|()| (self, Err(error))).boxed();
         };
         let poll = self.poll(watch);
-        let (kv, fetches) = (watch.kv.clone(), Arc::clone(&watch.fetches));
+        let fetches = if self.is_held() { &watch.held_fetches } else { &watch.fetches };
+        let (kv, fetches) = (watch.kv.clone(), Arc::clone(fetches));
         Box::pin(async move {
             let _permit = match poll.budget {
                 Budget::About(_) => fetches.acquire().await.ok(),
@@ -153,13 +200,15 @@ impl Cursor {
             Level::Eventual => false,
         };
         let fetches = self.is_open && self.has_more;
+        let waits = self.is_open && !fetches && self.part.is_none();
         Poll {
             keyspace: (watch.keyspace.name.clone(), watch.keyspace.id),
             level: watch.level,
-            purpose: if self.is_open && !fetches { Purpose::Wait } else { Purpose::Watch },
+            purpose: if waits { Purpose::Wait } else { Purpose::Watch },
             budget: if fetches { Budget::About(FRAME_BYTES) } else { Budget::AtMost(GLANCE_BYTES) },
             close,
             passes_stuck: watch.passes_stuck && close == Close::Now,
+            reports_gaps: watch.level == Level::Causal && !self.is_held(),
             token: (needs_session && !self.is_open).then(|| watch.session.encode()),
             is_session_implicit: false,
             clock: watch.session.clock(),
@@ -175,6 +224,7 @@ impl Cursor {
     /// Records a result, whose marks are in `position` already.
     pub(super) fn succeeded(&mut self, polled: Polled, position: &Position) {
         (self.seen, self.has_more) = (polled.seen, polled.has_more);
+        self.part = self.part.filter(|_| polled.marks.is_empty());
         if !self.is_caught_up && (!polled.is_stalled || self.has_tried_all) {
             // Under constant load, there may always be more.
             if self.target.is_none() {

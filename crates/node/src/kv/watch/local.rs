@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use latitude_range::{
-    Budget, Cause, Change, ENTRY_CHANGES_MAX, OriginState, Reader, Since, Unfolded, VisibleDeltas,
-};
+use latitude_range::{Budget, Cause, Change, ENTRY_CHANGES_MAX, OriginState, Since, Unfolded};
 use latitude_types::{Error, Key, KeySpan, NodeId, Reason, Timestamp};
 
 use super::poll::{Poll, Polled};
-use super::step::{Plan, moved, read_base};
+use super::rows::{self, NoRows};
+use super::step::{Plan, moved};
 use crate::kv::Kv;
 use crate::kv::serve::internal;
 use crate::replica::handle::Replica;
@@ -36,45 +35,13 @@ pub(super) fn new_deltas(
 }
 
 /// A replica that is not an origin stops receiving deltas, and drops those that it has.
-fn check_origin(handle: &Replica) -> Result<(), Error> {
+pub(super) fn check_origin(handle: &Replica) -> Result<(), Error> {
     let own = handle.group.replica().node;
     let origins = Arc::clone(&handle.group.origins().borrow());
     if !origins.iter().any(|origin| origin.node == own && origin.state == OriginState::Active) {
         return Err(Error::new(Reason::NotOrigin, "the replica is not an origin of its range"));
     }
     Ok(())
-}
-
-/// The additions to the base that a read at some level sees.
-#[derive(Clone, Default)]
-pub(super) struct Shown {
-    deltas: VisibleDeltas,
-    now: Timestamp,
-}
-
-impl Shown {
-    /// Call this before taking the snapshot.
-    pub(super) fn of<'a>(
-        kv: &Kv,
-        handle: &Replica,
-        poll: &Poll,
-        spans: impl Iterator<Item = &'a KeySpan>,
-    ) -> Result<Self, Error> {
-        if poll.level.writes_through_log() {
-            return Ok(Self::default());
-        }
-        let now = kv.expiry_time(poll.clock);
-        let deltas = kv.streams.deltas_in(handle.id(), poll.level, spans);
-        if handle.has_streams() {
-            // The origin may have been sealed during an earlier read of this poll.
-            check_origin(handle)?;
-        }
-        Ok(Self { deltas, now })
-    }
-
-    pub(super) fn apply<'r>(&self, reader: Reader<'r>) -> Reader<'r> {
-        reader.with_deltas(self.deltas.clone()).hiding_expired(self.now)
-    }
 }
 
 /// The keys to read, in the order of their first change. Each has the cause to report.
@@ -106,7 +73,7 @@ pub(super) async fn merge(
     new: NewDeltas,
     plan: &mut Plan,
     polled: &mut Polled,
-) -> Result<(), Error> {
+) -> Result<(), NoRows> {
     polled.seen = new.from;
     let mut changed = Changed::default();
     for change in &plan.read.changes {
@@ -162,18 +129,17 @@ async fn read(
     plan: &Plan,
     keys: Vec<(Key, Cause)>,
     required: usize,
-) -> Result<(Vec<Option<(Change, Timestamp)>>, Unfolded), Error> {
+) -> Result<(Vec<Option<(Change, Timestamp)>>, Unfolded), NoRows> {
     if keys.is_empty() {
         return Ok(Default::default());
     }
     let spans: Vec<_> = keys.iter().map(|(key, _)| KeySpan::of_key(key)).collect();
-    let shown = Shown::of(kv, handle, poll, spans.iter())?;
     let (epoch, budget) = (plan.meta.epoch, poll.budget);
-    read_base(kv, handle, true, move |reader| {
+    rows::read(kv, handle, poll, &spans, true, move |reader| {
         if reader.meta().epoch != epoch {
             return Err(moved());
         }
-        let (reader, mut changes, mut bytes) = (shown.apply(reader), Vec::new(), 0);
+        let (mut changes, mut bytes) = (Vec::new(), 0);
         for (key, cause) in &keys {
             let change = reader.get(key).map_err(internal)?.map(|row| {
                 let hidden = row.hidden_at();

@@ -74,6 +74,10 @@ pub(crate) struct Poll {
     /// Whether it passes stuck transactions. In a message it follows the poll. An older node ignores it, and waits.
     #[serde(skip)]
     pub(crate) passes_stuck: bool,
+    /// Whether it returns [`Polled::held`] at once, instead of waiting for the causes first. In a message it follows
+    /// `passes_stuck`. An older node cannot hold keys back, so its polls wait.
+    #[serde(skip)]
+    pub(crate) reports_gaps: bool,
     /// A session that the replica must cover first, as for a read at the level.
     pub(crate) token: Option<Vec<u8>>,
     /// See [`Request::session_is_implicit`](crate::kv::request::Request::session_is_implicit).
@@ -142,6 +146,10 @@ pub(crate) struct Polled {
     /// The transactions that are exempt from `closed`. In a message they follow [`Self::earlier_changes`].
     #[serde(skip)]
     pub(crate) passed: Vec<Passed>,
+    /// The sorted keys that may lack a cause. If there are any, the result has no change and no mark. In a message they
+    /// follow `passed`.
+    #[serde(skip)]
+    pub(crate) held: Vec<Key>,
 }
 
 impl Poll {
@@ -157,6 +165,14 @@ impl Polled {
         let changes = self.changes.iter().enumerate();
         let earlier = changes.filter(|(_, change)| change.changed != change.commit_ts.time);
         earlier.map(|(index, change)| (index, change.changed)).collect()
+    }
+
+    /// Replaces all progress with the keys that may lack a cause, so that the next polls repeat this one.
+    pub(super) fn hold_back(&mut self, poll: &Poll, keys: Vec<Key>) {
+        assert!(self.scanned == 0, "the scan is the last read of a step");
+        (self.marks, self.changes, self.held) = (Vec::new(), Vec::new(), keys);
+        (self.seen, self.has_all_deltas) = (poll.seen.clone(), false);
+        self.has_more = matches!(poll.budget, Budget::About(_));
     }
 
     /// Adds the result to a session, like that of a read at this level.
@@ -201,9 +217,9 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
             sleep(check_every).await;
         }
     };
-    let message = match poll.passes_stuck {
-        true => encode(&(Message::Poll(poll), true)),
-        false => encode(&Message::Poll(poll)),
+    let message = match (poll.passes_stuck, poll.reports_gaps) {
+        (false, false) => encode(&Message::Poll(poll)),
+        flags => encode(&(Message::Poll(poll), flags)),
     };
     let reply = tokio::select! {
         biased;
@@ -216,8 +232,9 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
         postcard::take_from_bytes::<Result<Polled, Error>>(&reply).map_err(malformed)?;
     let (folds, rest) = take_if_present(rest).map_err(malformed)?;
     let (earlier, rest) = take_if_present::<BTreeMap<usize, Timestamp>>(rest).map_err(malformed)?;
-    let (passed, _) = take_if_present(rest).map_err(malformed)?;
-    let mut polled = Polled { folds, passed, ..polled? };
+    let (passed, rest) = take_if_present(rest).map_err(malformed)?;
+    let (held, _) = take_if_present(rest).map_err(malformed)?;
+    let mut polled = Polled { folds, passed, held, ..polled? };
     for (index, change) in polled.changes.iter_mut().enumerate() {
         let changed = earlier.get(&index).copied().unwrap_or(change.commit_ts.time);
         Arc::make_mut(change).changed = changed;
@@ -238,7 +255,10 @@ pub(super) fn encode(message: &impl Serialize) -> Bytes {
 pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::Error> {
     let (message, rest) = postcard::take_from_bytes(body)?;
     let poll = match message {
-        Message::Poll(poll) => Poll { passes_stuck: take_if_present::<bool>(rest)?.0, ..poll },
+        Message::Poll(poll) => {
+            let (passes_stuck, rest) = take_if_present(rest)?;
+            Poll { passes_stuck, reports_gaps: take_if_present(rest)?.0, ..poll }
+        }
         Message::Keep(ranges) => {
             kv.replicas.prompt_commits.on_watched(&ranges, Instant::now());
             ranges.into_iter().for_each(|range| kv.replicas.snapshots.change_buffers().keep(range));
@@ -251,8 +271,10 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
     };
     let polled = serve(kv, poll).await;
     let folds = polled.as_ref().ok().and_then(|polled| polled.folds.as_ref());
-    let reply = match polled.as_ref().map(|polled| (polled.earlier_changes(), &polled.passed)) {
-        Ok((earlier, passed)) if !passed.is_empty() => encode(&(&polled, folds, earlier, passed)),
+    let reply = match polled.as_ref().map(|polled| (polled.earlier_changes(), polled)) {
+        Ok((earlier, Polled { passed, held, .. })) if !passed.is_empty() || !held.is_empty() => {
+            encode(&(&polled, folds, earlier, passed, held))
+        }
         Ok((earlier, _)) if !earlier.is_empty() => encode(&(&polled, folds, earlier)),
         _ => encode(&(&polled, folds)),
     };
@@ -299,7 +321,8 @@ async fn serve(kv: &Kv, mut poll: Poll) -> Result<Polled, Error> {
                 return Err(Error::new(Reason::ReplicaBehind, message));
             }
             Step::Done(mut polled) => {
-                let is_idle = polled.changes.is_empty() && !polled.has_more;
+                let is_idle =
+                    polled.changes.is_empty() && !polled.has_more && polled.held.is_empty();
                 if is_idle
                     && poll.level.writes_through_log()
                     && (checks > 0 || poll.purpose == Purpose::Watch)

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use latitude_consensus::FeedView;
 use latitude_probe::InjectedBug;
 use latitude_range::{Budget, Buffered, ChangePage, RangeMeta, Reader, Since};
-use latitude_storage::{Lane, Tier, offload};
 use latitude_types::{Error, KeySpan, Reason, Timestamp};
 
 use super::poll::{Close, Poll, Polled, Purpose};
+use super::rows::{self, NoRows};
 use super::unfolded::Folds;
 use super::{local, passed};
 use crate::kv::Kv;
@@ -16,6 +16,7 @@ use crate::kv::read::locks::SnapshotLocks;
 use crate::kv::serve::internal;
 use crate::replica::closed_timestamps::gone;
 use crate::replica::handle::Replica;
+use crate::streams::NewDeltas;
 
 pub(super) enum Step {
     Done(Box<Polled>),
@@ -72,7 +73,7 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
     closed.iter().for_each(|closed| handle.group.rely_on_closed(closed.time));
     // Read the overlay before the buffer: a delta that has left the overlay is in the buffer by then.
     let deltas = local::new_deltas(kv, handle, poll)?;
-    let mut plan = match handle.group.feed().read(|feed| Plan::new(feed, handle, poll)) {
+    let plan = match handle.group.feed().read(|feed| Plan::new(feed, handle, poll)) {
         Some(Ok(plan)) => plan,
         Some(Err(applied)) => return Ok(Step::Behind(applied)),
         None => return Err(gone()),
@@ -110,9 +111,27 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
         scanned: 0,
         passed,
         folds: deltas.is_some().then(|| Folds::new(&plan.meta.origins)),
+        held: Vec::new(),
     };
+    match add_changes(kv, handle, poll, plan, deltas, &mut polled).await {
+        Ok(()) => {}
+        Err(NoRows::Held(keys)) => polled.hold_back(poll, keys),
+        Err(NoRows::Failed(error)) => return Err(error),
+    }
+    Ok(Step::Done(Box::new(polled)))
+}
+
+/// Adds the changes from the buffer, the overlay and the base to a result, with their marks.
+async fn add_changes(
+    kv: &Kv,
+    handle: &Replica,
+    poll: &Poll,
+    mut plan: Plan,
+    deltas: Option<NewDeltas>,
+    polled: &mut Polled,
+) -> Result<(), NoRows> {
     match deltas {
-        Some(deltas) => local::merge(kv, handle, poll, deltas, &mut plan, &mut polled).await?,
+        Some(deltas) => local::merge(kv, handle, poll, deltas, &mut plan, polled).await?,
         None => polled.changes = std::mem::take(&mut plan.read.changes),
     }
     let is_new = !poll.level.writes_through_log()
@@ -122,20 +141,20 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
             polled.marks.push((keys, mark.max(plan.read.up_to)));
         }
     }
-    polled.has_more |= plan.read.up_to < applied;
+    polled.has_more |= plan.read.up_to < polled.applied;
     match poll.budget {
         _ if plan.unbuffered.is_empty() => {}
         // One large entry and one large row together would not fit in a message.
         Budget::About(most)
             if polled.changes.iter().map(|it| it.size()).sum::<usize>() < most + (1 << 20) =>
         {
-            scan(kv, handle, poll, plan.unbuffered, most, &mut polled).await?;
+            scan(kv, handle, poll, plan.unbuffered, most, polled).await?;
         }
         Budget::About(_) | Budget::AtMost(_) => polled.has_more = true,
     }
     let changed = polled.changes.iter().map(|change| change.commit_ts);
     polled.last_change = changed.fold(polled.last_change, Ord::max);
-    Ok(Step::Done(Box::new(polled)))
+    Ok(())
 }
 
 /// Scans one page of the base. Its keys get the mark of the snapshot, and follow the buffer from there.
@@ -146,17 +165,17 @@ async fn scan(
     mut pieces: Vec<(KeySpan, Since)>,
     bytes_max: usize,
     polled: &mut Polled,
-) -> Result<(), Error> {
+) -> Result<(), NoRows> {
     // The oldest marks come first. Otherwise a client that is too slow for the buffer would repeat its first page.
     pieces.sort_by_key(|(_, since)| *since);
-    let shown = local::Shown::of(kv, handle, poll, pieces.iter().map(|(span, _)| span))?;
-    let (span, all, replica) = (polled.span.clone(), pieces.clone(), handle.clone());
-    let read = move |reader: Reader<'_>| {
+    let spans: Vec<_> = pieces.iter().map(|(span, _)| span.clone()).collect();
+    let (span, replica) = (polled.span.clone(), handle.clone());
+    let read = move |reader: &Reader<'_>| {
         let locks = SnapshotLocks::of(&replica, reader.meta());
         if reader.meta().span != span && !InjectedBug::MarkPastSplit.is_on() {
             return Err(moved());
         }
-        let (reader, mut page) = (shown.apply(reader), ChangePage::default());
+        let mut page = ChangePage::default();
         for (keys, since) in &pieces {
             if !page.is_full(bytes_max) {
                 reader.changed_since(keys, *since, &mut page, bytes_max).map_err(internal)?;
@@ -166,14 +185,14 @@ async fn scan(
     };
     // Long scans use the engine's threads even if they would hit the cache.
     let is_short = matches!(poll.purpose, Purpose::Read | Purpose::Moment);
-    let (page, mark, merged, locks) = read_base(kv, handle, is_short, read).await?;
+    let (page, mark, merged, locks) = rows::read(kv, handle, poll, &spans, is_short, read).await?;
     if is_short && poll.pieces.iter().all(|(_, since)| *since == Since::Start) {
         // All rows come from the snapshot, which may be newer than the buffer.
         let unlocked_to = locks.unlocked_to(poll.spans()).unwrap_or_default();
         polled.closed = polled.closed.max(mark.min(unlocked_to));
     }
     polled.folds.iter_mut().for_each(|folds| folds.show(&merged));
-    polled.has_more |= !page.scanned.iter().eq(all.iter().map(|(span, _)| span));
+    polled.has_more |= page.scanned != spans;
     // The buffer reaches the snapshot's entry a moment later.
     polled.has_more |= !is_short && mark > polled.applied;
     polled.marks.extend(page.scanned.into_iter().map(|keys| (keys, mark)));
@@ -183,32 +202,6 @@ async fn scan(
     (polled.resets, polled.last_change, polled.scanned) =
         (page.resets, page.last_change, page.work.max(1));
     Ok(())
-}
-
-/// Reads one snapshot of a replica's base. A short read first tries the cache on this thread.
-pub(super) async fn read_base<T: Send + 'static>(
-    kv: &Kv,
-    handle: &Replica,
-    is_short: bool,
-    read: impl Fn(Reader<'_>) -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    let (engine, range) = (Arc::clone(&kv.host.engine), handle.id());
-    let read_in =
-        move |tier| read(Reader::new(range, &*engine.snapshot_in(tier)).map_err(internal)?);
-    let result = match is_short.then(|| read_in(Tier::Cache)) {
-        // A miss is an internal error.
-        Some(Err(error)) if error.reason == Reason::Internal => {
-            offload(&*kv.host.engine, Lane::Foreground, move || read_in(Tier::Disk)).await
-        }
-        Some(result) => result,
-        None => offload(&*kv.host.engine, Lane::Background, move || read_in(Tier::Bulk)).await,
-    };
-    if let Err(error) = &result
-        && error.reason == Reason::ReplicaQuarantined
-    {
-        kv.replicas.report_damage(handle, &error.message);
-    }
-    result
 }
 
 pub(super) fn moved() -> Error {

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{Accepted, result_of};
 use crate::host::clock::with_deadline;
+use crate::kv::read::view::{Target, Unit, View};
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::streams::Draft;
@@ -190,12 +191,10 @@ impl Serving<'_> {
         id: &OperationId,
     ) -> Result<Found, Error> {
         let Self { kv, handle, request, .. } = *self;
-        let span = KeySpan::of_key(key);
+        let (level, spans) = (request.plan.level, &[KeySpan::of_key(key)]);
         // The write removes the state that a read at its level would return here.
-        let shown = match request.plan.level == Level::Causal {
-            true => kv.streams.causal_deltas(handle.id(), &span),
-            false => kv.streams.eventual_deltas(handle.id(), &span),
-        };
+        let target = Target { kv, handle, level, spans, unit: Unit::Nothing, now: Timestamp::ZERO };
+        let view = View::open(&target);
         // Check the overlay before the base: a delta that leaves the overlay is in the base by then.
         let in_overlay = kv.streams.holds(handle.id(), id);
         let has_unfolded_rival = kv.streams.holds_rival(handle.id(), id);
@@ -216,8 +215,8 @@ impl Serving<'_> {
         if is_reused {
             return Err(latitude_range::Refusal::IdReused.into_error());
         }
-        let reader = reader.with_deltas(shown);
-        let seen = reader.get(key).map_err(internal)?;
+        let seen = view.read(kv, handle, reader, |reader| reader.get(key).map_err(internal))?;
+        let seen = seen.for_write();
         // A put of siblings replaces those that its client has read. Any other write removes the state
         // visible here.
         let current_version = match value_type {
@@ -268,7 +267,7 @@ impl Serving<'_> {
                     if origin.state == OriginState::Active || InjectedBug::SealIgnored.is_on() =>
                 {
                     // The streams assign origin timestamps, so they must know of the admission too.
-                    self.sync_origins(self.handle);
+                    self.kv.sync_origins(self.handle);
                     return Ok(origin);
                 }
                 Some(origin) => {

@@ -1,0 +1,97 @@
+//! Reads rows for a poll from one snapshot, as a get at its level sees them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_range::Reader;
+use latitude_storage::{Lane, Tier, offload};
+use latitude_types::{Error, Key, KeySpan, Reason};
+use tokio::time::Instant;
+
+use super::local::check_origin;
+use super::poll::Poll;
+use crate::kv::Kv;
+use crate::kv::read::unmet::Waiter;
+use crate::kv::read::view::{Target, Unchecked, Unit, View};
+use crate::kv::serve::internal;
+use crate::replica::handle::Replica;
+
+/// How long one poll waits for causes. A replica stops recording changes after 10 s without a new poll.
+const CAUSES_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The reason why a poll gets no rows.
+pub(super) enum NoRows {
+    /// These keys may lack a cause. They are sorted.
+    Held(Vec<Key>),
+    Failed(Error),
+}
+
+impl From<Error> for NoRows {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Runs a read of keys in `spans`. A short read first tries the cache on this thread.
+pub(super) async fn read<T: Send + 'static>(
+    kv: &Kv,
+    handle: &Replica,
+    poll: &Poll,
+    spans: &[KeySpan],
+    is_short: bool,
+    read: impl Fn(&Reader<'_>) -> Result<T, Error> + Send + Sync + 'static,
+) -> Result<T, NoRows> {
+    let (level, now, read) = (poll.level, kv.expiry_time(poll.clock), Arc::new(read));
+    let target = Target { kv, handle, level, spans, unit: Unit::Key, now };
+    let read_now = || read_once(target, is_short, Arc::clone(&read));
+    let mut gaps = match read_now().await?.check() {
+        Ok(rows) => return Ok(rows),
+        Err(gaps) => gaps,
+    };
+    if !poll.reports_gaps {
+        let waiter = Waiter { kv, give_up: Instant::now() + CAUSES_TIMEOUT, needs_quorum: false };
+        match Box::pin(gaps.fill(&target, || waiter, read_now, &*read)).await {
+            Err(error) if error.reason == Reason::ReplicaBehind => kv.record_missing_cause(&error),
+            filled => return Ok(filled?),
+        }
+    }
+    Err(NoRows::Held(Vec::from_iter(gaps.keys)))
+}
+
+async fn read_once<T: Send + 'static>(
+    target: Target<'_>,
+    is_short: bool,
+    read: Arc<impl Fn(&Reader<'_>) -> Result<T, Error> + Send + Sync + 'static>,
+) -> Result<Unchecked<T>, Error> {
+    let Target { kv, handle, level, .. } = target;
+    let view = View::open(&target);
+    if !level.writes_through_log() && handle.has_streams() {
+        // The origin may have been sealed during an earlier read of this poll.
+        check_origin(handle)?;
+    }
+    let read_in = move |kv: &Kv, handle: &Replica, tier| {
+        let snapshot = kv.host.engine.snapshot_in(tier);
+        view.read(kv, handle, Reader::new(handle.id(), &*snapshot).map_err(internal)?, &*read)
+    };
+    // A miss is an internal error.
+    let cached = is_short
+        .then(|| read_in(kv, handle, Tier::Cache))
+        .filter(|result| !matches!(result, Err(error) if error.reason == Reason::Internal));
+    let result = match cached {
+        Some(result) => result,
+        None => {
+            let (lane, tier) = match is_short {
+                true => (Lane::Foreground, Tier::Disk),
+                false => (Lane::Background, Tier::Bulk),
+            };
+            let (engine, kv, handle) = (&*kv.host.engine, kv.clone(), handle.clone());
+            offload(engine, lane, move || read_in(&kv, &handle, tier)).await
+        }
+    };
+    if let Err(error) = &result
+        && error.reason == Reason::ReplicaQuarantined
+    {
+        kv.replicas.report_damage(handle, &error.message);
+    }
+    result
+}
