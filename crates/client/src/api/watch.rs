@@ -190,7 +190,9 @@ impl Watch {
             None if status.stalled.is_empty() => Error::new(Reason::DeadlineExceeded, message),
             None => Error::new(
                 Reason::NoQuorum,
-                format!("{message}: a range of its keys has no reachable leader"),
+                format!(
+                    "{message}: a range of its keys has no reachable leader, or a causal value lacks a cause"
+                ),
             ),
         })
     }

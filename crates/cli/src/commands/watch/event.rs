@@ -68,7 +68,10 @@ pub(super) fn stalled_note(form: KeyForm, stalled: &[(Bytes, Option<Bytes>)]) ->
         format!("[{}, {end})", form.line(start))
     };
     let spans: Vec<String> = stalled.iter().map(span).collect();
-    format!("stalled: no leader is reachable for {}; changes follow later", spans.join(", "))
+    format!(
+        "stalled: no leader is reachable for {}, or a causal value there lacks a cause; changes follow later",
+        spans.join(", ")
+    )
 }
 
 fn removal(expired: bool) -> &'static str {
@@ -89,7 +92,7 @@ mod tests {
         let stalled = [("a\x1b".into(), Some("m".into())), ("t".into(), None)];
         assert_eq!(
             stalled_note(KeyForm::Text, &stalled),
-            "stalled: no leader is reachable for [a\\x1b, m), [t, ∞); changes follow later"
+            "stalled: no leader is reachable for [a\\x1b, m), [t, ∞), or a causal value there lacks a cause; changes follow later"
         );
     }
 }

@@ -18,7 +18,8 @@ pub struct Changes {
     /// false again while the watch catches up after an interruption.
     pub caught_up: bool,
     /// The spans whose changes cannot be followed now, as inclusive start and exclusive end. Their ranges have
-    /// no reachable leader, or the client reaches no node. The watch reports their changes later.
+    /// no reachable leader, their values lack a cause at level causal, or the client reaches no node. The watch reports
+    /// their changes later.
     pub stalled: Vec<(Bytes, Option<Bytes>)>,
     /// Set once for each [`Watch::start_barrier`](super::Watch::start_barrier), at strict and sequential: every
     /// change up to this commit timestamp has been reported, in all ranges.
