@@ -6,7 +6,7 @@
 //!                          └────── in memory ──────┘
 //!
 //!   consistency levels   linearizable   sequential   causal
-//!   single guarantees    sessions   counter   set   durability   convergence
+//!   single guarantees    sessions   causes   counter   set   durability   convergence
 //!   features             expiry   locks   watch   bank   serializable
 //!   liveness             availability
 //! ```
@@ -24,6 +24,7 @@
 pub mod availability;
 pub mod bank;
 pub mod causal;
+pub mod causes;
 pub mod convergence;
 pub mod counter;
 pub mod durability;
