@@ -303,6 +303,19 @@ async fn a_causal_scan_of_several_ranges_reports_not_closed() {
         assert_eq!(receipt.not_closed, not_closed, "{level}: {receipt}");
         assert!(receipt.covers_session);
     }
+
+    // Each page ends with its range, so no server has a reason to set the flag.
+    for key in ["a", "x"] {
+        zones.put(key, "1").await.unwrap();
+    }
+    for detail in [ReceiptDetail::None, ReceiptDetail::Short] {
+        let causal = zones.clone().with_level(Level::Causal).with_receipt(detail);
+        let first = causal.scan_entries(Scan::all().limit(1)).await.unwrap();
+        let last = causal.scan_entries(first.value.next.clone().unwrap()).await.unwrap();
+        for page in [first, last] {
+            assert!(page.value.not_closed && page.receipt.is_none_or(|receipt| receipt.not_closed));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

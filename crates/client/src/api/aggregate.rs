@@ -106,7 +106,7 @@ impl Keyspace {
     ///
     /// Each page of rows is a read at the handle's level, with the handle's timeout. Each key counts at most once.
     /// [`Aggregate::snapshot`] reports whether the whole is a snapshot, and [`Scan::snapshot`] requires it. If a range
-    /// cannot be read, the error names its keys.
+    /// cannot be read, the error names its keys. At causal, see [`Receipt::not_closed`].
     ///
     /// ```no_run
     /// # async fn example(shop: latitude_client::Keyspace) -> latitude_client::Result<()> {
@@ -154,6 +154,11 @@ impl Keyspace {
             all.merge(piece?, reduce)?;
         }
         self.options().session.iter().try_for_each(|session| session.join(&seen))?;
+        if let Some(receipt) = &mut all.receipt {
+            // The counted rows may depend on the missing ones.
+            receipt.not_closed |=
+                receipt.level_given == Some(Level::Causal) && !all.missing.is_empty();
+        }
         all.missing.sort_by(|a, b| a.start.cmp(&b.start));
         Ok(Answer {
             value: (all.aggregate, all.missing),

@@ -94,7 +94,7 @@ impl Keyspace {
     /// Reads a key from the cache. `None` is a miss.
     pub(crate) fn get_cached(&self, key: &[u8]) -> Option<Answer<KeyState>> {
         let cache = self.options().cache.as_ref().filter(|cache| cache.span.contains(key))?;
-        cache.read(self, |content, now| {
+        cache.read(self, |content, _, now| {
             let Some((entry, token)) = content.rows.get(key) else {
                 let held = Held { value: cache.absent.clone(), version: None };
                 let state = KeyState { held, expiry: None, changed: Timestamp::ZERO };
@@ -110,11 +110,15 @@ impl Keyspace {
         })
     }
 
-    /// Reads the first entries of a span from the cache. `None` is a miss.
-    pub(crate) fn scan_cached(&self, span: &KeySpan, limit: usize) -> Option<Answer<Vec<Entry>>> {
+    /// Reads the first entries of a span from the cache, and returns them with their level. `None` is a miss.
+    pub(crate) fn scan_cached(
+        &self,
+        span: &KeySpan,
+        limit: usize,
+    ) -> Option<Answer<(Vec<Entry>, Level)>> {
         let cache = self.options().cache.as_ref();
         let cache = cache.filter(|cache| span.without(&cache.span).next().is_none())?;
-        cache.read(self, |content, now| {
+        cache.read(self, |content, level, now| {
             // A newer row may depend on a write that the cache still lacks.
             let complete = content.complete?.to;
             if content.latest.as_ref().is_some_and(|token| token.clock() > complete) {
@@ -126,18 +130,18 @@ impl Keyspace {
             );
             let rows = content.rows.range::<[u8], _>(bounds).take(limit);
             let entries: Option<_> = rows.map(|(_, (entry, _))| current(entry, now)).collect();
-            Some((entries?, content.latest.clone()))
+            Some(((entries?, level), content.latest.clone()))
         })
     }
 }
 
 impl Cache {
-    /// Runs `find` with the cluster's Unix time in milliseconds, if the handle's level and session allow a hit.
-    /// Adds the token that it returns to the session.
+    /// Runs `find` with the level and the cluster's Unix time in milliseconds, if the handle's level and session
+    /// allow a hit. Adds the token that it returns to the session.
     fn read<T>(
         &self,
         keyspace: &Keyspace,
-        find: impl FnOnce(&Content, u64) -> Option<(T, Option<Arc<Token>>)>,
+        find: impl FnOnce(&Content, Level, u64) -> Option<(T, Option<Arc<Token>>)>,
     ) -> Option<Answer<T>> {
         let (options, started) = (keyspace.options(), Instant::now());
         keyspace.check().ok()?;
@@ -154,7 +158,7 @@ impl Cache {
             if is_ahead || staleness > options.staleness_max.unwrap_or(STALENESS_DEFAULT) {
                 return None;
             }
-            let (value, token) = find(&content, clock.unix_ms() + age.as_millis() as u64)?;
+            let (value, token) = find(&content, level, clock.unix_ms() + age.as_millis() as u64)?;
             if let Some((session, token)) = session.zip(token) {
                 session.observe_cached(&token, level).ok()?;
             }

@@ -8,7 +8,7 @@ use latitude_types::{Aggregate, Error, Reason, Result};
 
 use crate::api::keyspace::Keyspace;
 use crate::api::run::Call;
-use crate::api::scan::{self, Scan};
+use crate::api::scan::{self, Scan, Scanned};
 use crate::model::answer::{Answer, unexpected_reply};
 use crate::model::entry::{Entry, KEYS_MAX, KeyState, checked_key};
 
@@ -28,12 +28,15 @@ pub struct EntryPage {
     pub warnings: Vec<String>,
     /// Whether the entries of this page are known to be those of one moment. The next page has another moment.
     pub snapshot: bool,
+    /// Whether this causal scan may show a write without its dependencies. Unlike
+    /// [`Receipt::not_closed`](crate::Receipt::not_closed), it needs no receipt.
+    pub not_closed: bool,
 }
 
 impl EntryPage {
-    fn new(entries: Vec<Entry>, next: Option<Scan>, report: Aggregate) -> Self {
+    fn new(Scanned { rows: entries, next, report, not_closed }: Scanned<Entry>) -> Self {
         let Aggregate { skipped, incomparable, warnings, snapshot, .. } = report;
-        Self { entries, next, skipped, incomparable, warnings, snapshot }
+        Self { entries, next, skipped, incomparable, warnings, snapshot, not_closed }
     }
 }
 
@@ -70,12 +73,9 @@ impl Keyspace {
     /// Like [`Keyspace::scan`], but also returns the expiry of each key, and whether the page is a snapshot.
     pub async fn scan_entries(&self, scan: Scan) -> Result<Answer<EntryPage>> {
         if let Some(hit) = scan.read_cached(self) {
-            return Ok(
-                hit.map(|(entries, next)| EntryPage::new(entries, next, Aggregate::default()))
-            );
+            return Ok(hit.map(EntryPage::new));
         }
-        let answer = scan::run(self, scan, Entry::of_row).await?;
-        Ok(answer.map(|(entries, next, report)| EntryPage::new(entries, next, report)))
+        Ok(scan::run(self, scan, Entry::of_row).await?.map(EntryPage::new))
     }
 
     /// Reads up to 128 keys of any ranges, and returns one result for each key, in the same order.

@@ -337,13 +337,13 @@ impl Keyspace {
     /// scan or between its pages, the scan fails.
     pub async fn scan(&self, scan: Scan) -> Result<Answer<Page>> {
         if let Some(hit) = scan.read_cached(self) {
-            return Ok(hit.map(|(entries, next)| Page {
-                rows: entries.into_iter().map(Entry::into_row).collect(),
+            return Ok(hit.map(|scan::Scanned { rows, next, .. }| Page {
+                rows: rows.into_iter().map(Entry::into_row).collect(),
                 next,
             }));
         }
         let answer = scan::run(self, scan, |row, _| Ok(row)).await?;
-        Ok(answer.map(|(rows, next, report)| {
+        Ok(answer.map(|scan::Scanned { rows, next, report, .. }| {
             report.warnings.iter().for_each(log_once);
             Page { rows, next }
         }))

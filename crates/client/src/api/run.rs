@@ -148,6 +148,8 @@ pub(crate) struct Served {
     pub(crate) reply: v1::Reply,
     pub(crate) route: Arc<Route>,
     pub(crate) attempts: u32,
+    /// The flag of the receipt. A node sends it with a page even if no receipt was requested.
+    pub(crate) not_closed: bool,
 }
 
 /// The state of an operation across its attempts.

@@ -193,6 +193,11 @@ impl Scan {
         self.snapshot
     }
 
+    /// Whether an earlier page returned this scan.
+    fn is_continued(&self) -> bool {
+        self.origin.0.is_some()
+    }
+
     pub(crate) fn forward(self) -> Self {
         Self { reverse: false, ..self }
     }
@@ -235,24 +240,21 @@ impl Scan {
     }
 
     /// Reads the next page from the handle's cache. `None` is a miss.
-    pub(crate) fn read_cached(
-        &self,
-        keyspace: &Keyspace,
-    ) -> Option<Answer<(Vec<Entry>, Option<Self>)>> {
-        if keyspace.options().cache.is_none()
-            || self.reverse
-            || self.keys_only
-            || self.snapshot
-            || self.has_filter()
-        {
+    pub(crate) fn read_cached(&self, keyspace: &Keyspace) -> Option<Answer<Scanned<Entry>>> {
+        let cache = keyspace.options().cache.as_ref()?;
+        if self.reverse || self.keys_only || self.snapshot || self.has_filter() {
             return None;
         }
         let (scan, limit) = (self.clone().narrowed().ok()??, self.limit.unwrap_or(LIMIT_DEFAULT));
         let hit = keyspace.scan_cached(&scan.key_span().ok()?, limit.saturating_add(1))?;
-        Some(hit.map(|mut entries| {
-            let next = entries.split_off(limit.min(entries.len())).pop();
-            (entries, next.map(|first| Self { start: first.key, ..scan }))
-        }))
+        Some(flag_receipt(hit.map(|(mut rows, level)| {
+            let next = rows.split_off(limit.min(rows.len())).pop().map(|first| {
+                let origin = Origin(Some((keyspace.name().to_owned(), cache.receipt.keyspace)));
+                Self { start: first.key, origin, ..scan }
+            });
+            let not_closed = level == Level::Causal && (self.is_continued() || next.is_some());
+            Scanned { rows, next, report: Aggregate::default(), not_closed }
+        })))
     }
 
     /// Requests up to `rows` rows, or their aggregate, from the range that holds the next ones. Also returns the rest of
@@ -415,6 +417,35 @@ pub struct Page {
     pub next: Option<Scan>,
 }
 
+/// One page, with rows of any form.
+pub(crate) struct Scanned<T> {
+    pub(crate) rows: Vec<T>,
+    pub(crate) next: Option<Scan>,
+    /// Reports on the filter, and on whether the page is a snapshot.
+    pub(crate) report: Aggregate,
+    pub(crate) not_closed: bool,
+}
+
+/// Copies a page's `not_closed` to its receipt.
+fn flag_receipt<T>(mut answer: Answer<Scanned<T>>) -> Answer<Scanned<T>> {
+    if let Some(receipt) = &mut answer.receipt {
+        receipt.not_closed = answer.value.not_closed;
+    }
+    answer
+}
+
+/// Whether a part was served at causal. Without a receipt, a fallback is invisible, so an accepted level counts.
+fn may_be_causal(keyspace: &Keyspace, served: &Served) -> bool {
+    let options = keyspace.options();
+    match &served.reply.receipt {
+        Some(receipt) => receipt.level_given() == v1::Level::Causal,
+        None => {
+            options.level.or(served.route.default_level) == Some(Level::Causal)
+                || options.accept.contains(&Level::Causal)
+        }
+    }
+}
+
 /// The smallest key above `key`.
 pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
@@ -435,12 +466,11 @@ pub(crate) fn empty_span(start: &[u8], end: &[u8]) -> Error {
 }
 
 /// Reads range after range until the page is full or the span ends.
-/// Returns the converted rows, the scan for the next page, and a report on its filter and on whether it is a snapshot.
 pub(crate) async fn run<T>(
     keyspace: &Keyspace,
     scan: Scan,
     convert: impl Fn(Row, Option<v1::Expiry>) -> Result<T>,
-) -> Result<Answer<(Vec<T>, Option<Scan>, Aggregate)>> {
+) -> Result<Answer<Scanned<T>>> {
     let started = Instant::now();
     let pinned = match &scan.origin.0 {
         Some((name, id)) if name == keyspace.name() => keyspace.clone().pinned_to(*id),
@@ -459,7 +489,9 @@ pub(crate) async fn run<T>(
     };
     let is_requested = !own_session || keyspace.options().receipt != ReceiptDetail::None;
     let Some(scan) = scan.narrowed()? else {
-        return Ok(Answer::without_request((Vec::new(), None, empty_report())));
+        let empty =
+            Scanned { rows: Vec::new(), next: None, report: empty_report(), not_closed: false };
+        return Ok(Answer::without_request(empty));
     };
     let (mut kind, limit_default) = match scan.snapshot {
         true => (PartKind::Snapshot, usize::MAX),
@@ -470,6 +502,7 @@ pub(crate) async fn run<T>(
     let mut bytes = 0usize;
     let (mut attempts, mut report) = (0, Aggregate::default());
     let mut so_far: Option<Receipt> = None;
+    let (mut has_several_parts, mut not_closed) = (scan.is_continued(), false);
     let mut rest = scan;
     loop {
         let wanted = limit - rows.len();
@@ -478,6 +511,9 @@ pub(crate) async fn run<T>(
         report.merge(filter_report(&result));
         report.snapshot = result.snapshot && kind != PartKind::Ordinary;
         attempts += served.attempts;
+        // A node sees only the part in its range, and cannot know that the scan has others.
+        has_several_parts |= next.is_some();
+        not_closed |= served.not_closed || (has_several_parts && may_be_causal(keyspace, &served));
         let level = keyspace.options().level.or(served.route.default_level);
         if own_session && level.is_some_and(|level| may_be_local(&level)) {
             of_parts = keyspace.clone();
@@ -497,13 +533,13 @@ pub(crate) async fn run<T>(
         if page_ends {
             let origin = Origin(Some((keyspace.name().to_owned(), served.route.keyspace)));
             let next = next.map(|next| Scan { origin, ..next });
-            return Ok(Answer {
-                value: (rows, next, report),
+            return Ok(flag_receipt(Answer {
+                value: Scanned { rows, next, report, not_closed },
                 receipt: so_far.filter(|_| is_requested),
                 token: if is_requested { served.reply.token } else { Bytes::new() },
                 attempts,
                 latency: started.elapsed(),
-            });
+            }));
         }
         let next = next.expect("the page has not ended");
         if next == rest && rows.len() == had {

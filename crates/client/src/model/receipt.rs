@@ -12,7 +12,7 @@ use latitude_types::{Epoch, KeyspaceId, Level, NodeId, RangeId, Result, Timestam
 pub enum ReceiptDetail {
     /// No receipt.
     None,
-    /// Level, node, region, role, range and version.
+    /// Level, node, region, role, range, version and [`Receipt::not_closed`].
     #[default]
     Short,
     /// All fields.
@@ -94,7 +94,8 @@ words! {
 
 /// Reports how a request was served: at which level, by which replica, and with which guarantees.
 ///
-/// The fields from [`log`](Self::log) on are set only with [`ReceiptDetail::Full`].
+/// The fields from [`log`](Self::log) on are set only with [`ReceiptDetail::Full`], except for
+/// [`not_closed`](Self::not_closed).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Receipt {
     /// The requested level, or the keyspace's default if the request had none.
@@ -138,7 +139,8 @@ pub struct Receipt {
     pub staleness: Option<Duration>,
     /// Whether the result reflects all dependencies of the session.
     pub covers_session: bool,
-    /// True if a causal scan may contain a write without its dependencies, as when it reads several ranges.
+    /// True if a causal scan, aggregate or read of several keys may show a write without its dependencies. A causal
+    /// scan of several pages or ranges has it on every page.
     pub not_closed: bool,
     /// The local writes that the result includes and that were not in the replica's Raft log yet, by origin.
     pub unfolded: Vec<Unfolded>,
@@ -181,7 +183,7 @@ impl Receipt {
         capped.extend(last.capped);
         capped.sort_unstable();
         capped.dedup();
-        let is_causal = last.level_given == Some(Level::Causal);
+        let is_causal = [self.level_given, last.level_given].contains(&Some(Level::Causal));
         Self {
             // Weaker levels compare greater.
             level_given: self.level_given.max(last.level_given),

@@ -240,6 +240,7 @@ impl Run<'_> {
                     self.unknown = self.call.write;
                     return Err((self.keyspace_changed(), place));
                 }
+                let not_closed = reply.receipt.as_ref().is_some_and(|receipt| receipt.not_closed);
                 if options.receipt == ReceiptDetail::None {
                     reply.receipt = None;
                 }
@@ -254,7 +255,7 @@ impl Run<'_> {
                         Some(node),
                     );
                 }
-                Ok(Served { reply, route, attempts: self.attempts })
+                Ok(Served { reply, route, attempts: self.attempts, not_closed })
             }
         }
     }
