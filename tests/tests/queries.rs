@@ -1,5 +1,6 @@
 //! Scans in transactions, snapshots and calls on prefixes, through the Rust SDK, the command line and HTTP.
 
+mod not_closed;
 mod snapshots;
 mod transactions;
 
@@ -32,6 +33,7 @@ async fn scans_are_protected_across_ranges() -> Result<()> {
     Box::pin(transactions::http_passes_marks_to_a_commit(&fixture)).await?;
     Box::pin(snapshots::totals_are_exact_during_transfers(rows)).await?;
     Box::pin(snapshots::a_span_fits_or_fails(&fixture, rows)).await?;
+    Box::pin(not_closed::http_and_commands_show_the_flag(&fixture)).await?;
     Box::pin(a_tenant_is_placed_and_deleted(rows)).await?;
     fixture.passed();
     Ok(())

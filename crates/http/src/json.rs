@@ -154,6 +154,8 @@ pub fn receipt(receipt: &v1::Receipt) -> Json {
         json["covers_session"] = receipt.covers_session.into();
         json["not_closed"] = receipt.not_closed.into();
         json["server_us"] = receipt.server_us.into();
+    } else if receipt.not_closed {
+        json["not_closed"] = true.into();
     }
     if receipt.closed != 0 {
         json["closed"] = timestamp(receipt.closed).into();

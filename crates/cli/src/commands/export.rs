@@ -43,6 +43,8 @@ Examples:
   latitude export --keyspace users --prefix eu/ --format jsonl > eu.jsonl
   latitude export --start a --end n --format tsv";
 
+const NOT_CLOSED: &str = "not closed: this causal export may have a write without its dependencies";
+
 /// The arguments of `latitude export`.
 #[derive(Args, Debug)]
 pub struct ExportArgs {
@@ -107,6 +109,7 @@ pub(super) async fn run(
         format,
         has_expiry: args.with_expiry,
         is_snapshot: false,
+        not_closed: false,
         args: &args,
     };
     let (rows, bytes) = loop {
@@ -114,6 +117,9 @@ pub(super) async fn run(
             break counts;
         }
     };
+    if export.not_closed {
+        output.note(NOT_CLOSED)?;
+    }
     let summary = format!("{} exported, {}", count(rows, "row"), count(bytes, "byte"));
     match output.format() {
         Format::Json if !to_stdout => {
@@ -135,6 +141,8 @@ struct Export<'a> {
     has_expiry: bool,
     /// Whether all rows are from one page, which is a snapshot.
     is_snapshot: bool,
+    /// Whether any page may lack the dependencies of a row.
+    not_closed: bool,
     args: &'a ExportArgs,
 }
 
@@ -149,6 +157,7 @@ impl Export<'_> {
         while let Some(scan) = next {
             let page = self.keyspace.scan_entries(scan).await?.value;
             self.is_snapshot = page.snapshot && header.is_none();
+            self.not_closed |= page.not_closed;
             let keeps_expiry = !self.args.no_expiry;
             self.has_expiry |=
                 keeps_expiry && page.entries.iter().any(|entry| entry.expiry.is_some());

@@ -107,11 +107,13 @@ fn receipt_line<T>(answer: &Answer<T>) -> String {
         Some(staleness) => format!("at most {} ms old", staleness.as_millis()),
         None => "staleness unknown".to_string(),
     };
-    format!("{level} from {} ({}), {how}", receipt.node, receipt.region)
+    let flag = if receipt.not_closed { ", not closed" } else { "" };
+    format!("{level} from {} ({}), {how}{flag}", receipt.node, receipt.region)
 }
 
 /// The fields of a receipt: JSON key, text value and JSON value.
 fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
+    const NOT_CLOSED: &str = "yes: the result may show a write without its dependencies";
     let mut fields = Vec::new();
     let mut add = |name, text: String, json| fields.push((name, text, json));
     let ms = |duration: Duration| {
@@ -175,21 +177,18 @@ fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
             let text = format!("{node} accepted no local writes in this range after {last}");
             add("capped", text, json!({ "node": node, "last": last.to_string() }));
         }
-        // Only a full receipt has a proof. In a short one, the remaining fields are unset.
+        // Only a full receipt has a proof. Of the remaining fields, a short one has only `not_closed`.
         if receipt.proof.is_some() {
             let staleness = receipt.staleness.map(|staleness| staleness.as_millis() as u64);
             let text = staleness.map_or("unknown".to_string(), |ms| format!("at most {ms} ms"));
             add("staleness_ms", text, json!(staleness));
             add("covers_session", yes_or_no(receipt.covers_session), json!(receipt.covers_session));
-            let text = match receipt.not_closed {
-                true => {
-                    "yes: rows from one range may depend on writes that are missing from another"
-                }
-                false => "no",
-            };
+            let text = if receipt.not_closed { NOT_CLOSED } else { "no" };
             add("not_closed", text.to_string(), json!(receipt.not_closed));
             let (text, us) = ms(receipt.server_time);
             add("server_us", text, us);
+        } else if receipt.not_closed {
+            add("not_closed", NOT_CLOSED.to_string(), json!(true));
         }
     }
     if !answer.token.is_empty() {
