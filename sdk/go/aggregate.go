@@ -29,6 +29,8 @@ type Aggregate struct {
 	Warnings []string
 	// Snapshot is true if all rows were those of one moment.
 	Snapshot bool
+	// NotClosed is true if this causal aggregate may include a write without its dependencies.
+	NotClosed bool
 }
 
 // Ranked is a key with its number.
@@ -94,7 +96,7 @@ func (c *Client) aggregate(ctx context.Context, prefix string, opts []Option, ta
 			return Aggregate{}, err
 		}
 		total.add(reply.GetScan(), o.top)
-		total.Snapshot = isSnapshot
+		total.Snapshot, total.NotClosed = isSnapshot, unread.notClosed
 	}
 	return total, nil
 }

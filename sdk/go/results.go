@@ -26,6 +26,9 @@ type Receipt struct {
 	Role string
 	// Raw has all fields. Most of them need [FullReceipt].
 	Raw *pb.Receipt
+	// NotClosed is true if a causal [Client.Scan] or [Client.GetMany] may show a write without its
+	// dependencies.
+	NotClosed bool
 }
 
 // The roles, by their numbers in the protocol.
@@ -150,7 +153,10 @@ func writtenOf(reply *pb.Reply) Written {
 }
 
 func receiptOf(raw *pb.Receipt) Receipt {
-	return Receipt{nameOf(levels, raw.GetLevelGiven()), raw.GetNode(), raw.GetRegion(), nameOf(roles, raw.GetRole()), raw}
+	return Receipt{
+		Level: nameOf(levels, raw.GetLevelGiven()), Node: raw.GetNode(), Region: raw.GetRegion(),
+		Role: nameOf(roles, raw.GetRole()), Raw: raw, NotClosed: raw.GetNotClosed(),
+	}
 }
 
 // nameOf returns the empty name for a number that this client does not know.

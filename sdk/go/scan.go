@@ -46,6 +46,8 @@ type cursor struct {
 	keySpan
 	reverse, keysOnly, hasAdvanced bool
 	limit                          int
+	// notClosed is true if the pages so far may lack a dependency.
+	notClosed bool
 }
 
 func (o *options) cursor(prefix string) cursor {
@@ -101,6 +103,11 @@ func (c *Client) nextPage(ctx context.Context, unread *cursor, reduce *pb.Reduct
 	}
 	if o.snapshot && !unread.isDone() {
 		return nil, false, newError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys")
+	}
+	if receipt := reply.GetReceipt(); receipt != nil {
+		// A node cannot know that a last page had others before it.
+		unread.notClosed = unread.notClosed || receipt.NotClosed || (!isFirst && receipt.LevelGiven == pb.Level_LEVEL_CAUSAL)
+		receipt.NotClosed = unread.notClosed
 	}
 	return reply, isFirst && page.GetSnapshot() && unread.isDone(), nil
 }

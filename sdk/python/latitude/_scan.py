@@ -41,7 +41,7 @@ class Scan:
 
 async def pages(read: ReadPage, scan: Scan, *, snapshot: bool) -> AsyncIterator[tuple[pb.Reply, bool]]:
     """Yields each page, and whether the whole scan is a snapshot. With `snapshot`, it fails unless that is so."""
-    is_first = True
+    is_first, not_closed = True, False
     while not scan.is_done:
         # A snapshot with the limit 0 has all rows.
         most, default = (_ROWS_MAX, 0) if snapshot else (_PAGE_ROWS, _PAGE_ROWS)
@@ -54,8 +54,11 @@ async def pages(read: ReadPage, scan: Scan, *, snapshot: bool) -> AsyncIterator[
             raise _not_enabled("a snapshot")
         if snapshot and not scan.is_done:
             raise LatitudeError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys")
+        # A node cannot know that a last page had others before it.
+        if not_closed or (not is_first and Receipt(reply.receipt).level == "causal"):
+            reply.receipt.not_closed = True
         yield reply, is_first and reply.scan.snapshot and scan.is_done
-        is_first = False
+        is_first, not_closed = False, reply.receipt.not_closed
 
 
 async def marked(

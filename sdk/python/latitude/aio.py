@@ -586,7 +586,7 @@ class Client:
         total = Aggregate(snapshot=True)
         async for reply, is_snapshot in _scan.pages(read, Scan(span), snapshot=snapshot):
             add_page(total, reply.scan, reduce.top)
-            total.snapshot = is_snapshot
+            total.snapshot, total.not_closed = is_snapshot, reply.receipt.not_closed
         return total
 
     async def _run_together(self, commands: list[pb.Command], given: Defaults) -> list[Entry | Written | LatitudeError]:

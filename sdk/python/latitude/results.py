@@ -44,6 +44,11 @@ class Receipt:
         return _name(types.Role, self.raw.role)
 
     @property
+    def not_closed(self) -> bool:
+        """Whether a causal `scan` or `get_many` may show a write without its dependencies."""
+        return self.raw.not_closed
+
+    @property
     def proof(self) -> str | None:
         """With `full_receipt`: the mechanism that guaranteed the level, such as "committed"."""
         return _name(types.Proof, self.raw.proof) if self.raw.proof else None
@@ -247,6 +252,8 @@ class Aggregate:
     """Likely mistakes in the filter."""
     snapshot: bool = dataclasses.field(default=False, kw_only=True, compare=False)
     """Whether all rows were those of one moment."""
+    not_closed: bool = dataclasses.field(default=False, kw_only=True, compare=False)
+    """Whether this causal aggregate may include a write without its dependencies."""
 
 
 def add_page(total: Aggregate, page: pb.ScanResult, top: int) -> None:

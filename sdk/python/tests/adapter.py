@@ -60,7 +60,7 @@ def plain(result):
         case latitude.Version():
             return version(result)
         case latitude.Receipt():
-            return fields("level", "node", "region")
+            return fields("level", "node", "region", "not_closed")
         case latitude.Part():
             return fields("size", "elements", "fields")
         case latitude.Leader():
@@ -75,7 +75,8 @@ def plain(result):
         case latitude.Written():
             return fields("applied", "version", "sum", "failed_condition", "failed_bound", "existed", "receipt")
         case latitude.Aggregate():
-            return fields("count", "skipped", "sum", "min", "max", "top", "incomparable", "warnings", "snapshot")
+            figures = fields("count", "skipped", "sum", "min", "max", "top", "incomparable")
+            return figures | fields("warnings", "snapshot", "not_closed")
         case latitude.Taken():
             return fields("allowed")
         case latitude.LatitudeError():

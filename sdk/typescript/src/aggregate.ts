@@ -18,6 +18,8 @@ export interface Aggregate {
   warnings?: string[];
   /** Whether all rows were those of one moment. */
   snapshot?: boolean;
+  /** Whether this causal aggregate may include a write without its dependencies. */
+  notClosed?: boolean;
   sum: Numeric;
   min: Numeric | undefined;
   max: Numeric | undefined;
@@ -31,7 +33,7 @@ function numeric(number: pb.Number | undefined): Numeric {
 
 export function emptyAggregate(): Required<Aggregate> {
   const counts = { count: 0, skipped: 0, incomparable: 0 };
-  return { ...counts, warnings: [], snapshot: true, sum: 0n, min: undefined, max: undefined, top: [] };
+  return { ...counts, warnings: [], snapshot: true, notClosed: false, sum: 0n, min: undefined, max: undefined, top: [] };
 }
 
 export function addPage(total: Required<Aggregate>, result: pb.ScanResult, top: number): void {

@@ -221,9 +221,10 @@ export class Client {
     const query = { filter: [where].flat(), reduce: { sum, min, max, top, topBy } };
     const read = (scan: pb.Scan) => this.#execute({ operation: { case: "query", value: { ...query, scan } } }, options);
     const total = serializable(emptyAggregate());
-    for await (const { result, isSnapshot } of pages(read, select(prefix, { start, end }), options.snapshot)) {
+    for await (const { reply, result, isSnapshot } of pages(read, select(prefix, { start, end }), options.snapshot)) {
       addPage(total, result, top);
       total.snapshot = isSnapshot;
+      total.notClosed = reply.receipt?.notClosed ?? false;
     }
     return total;
   }

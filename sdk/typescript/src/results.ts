@@ -19,6 +19,8 @@ export interface Receipt {
   region: string;
   /** That of the serving replica. */
   role?: "leader" | "follower" | "learner";
+  /** Whether a causal `scan` or `getMany` may show a write without its dependencies. */
+  notClosed?: boolean;
   /** All fields. */
   raw: types.Receipt;
 }
@@ -118,8 +120,8 @@ export function levelName(level: types.Level): Level {
 }
 
 function receipt({ receipt: raw = create(types.ReceiptSchema) }: pb.Reply): Receipt {
-  const { levelGiven, node, region, role } = raw;
-  return serializable({ level: levelName(levelGiven), node, region, role: ROLES[role], raw });
+  const { levelGiven, node, region, role, notClosed } = raw;
+  return serializable({ level: levelName(levelGiven), node, region, role: ROLES[role], notClosed, raw });
 }
 
 function stored(key: Uint8Array, exists: boolean, raw: Partial<pb.GetResult | pb.Row | pb.Event>): Stored {

@@ -6,6 +6,7 @@ import { natural } from "./arguments.js";
 import { copy, type Data, EMPTY } from "./data.js";
 import { invalid, LatitudeError } from "./errors.js";
 import * as pb from "./generated/latitude/v1/latitude_pb.js";
+import { Level } from "./generated/latitude/v1/types_pb.js";
 import type { Rows } from "./options.js";
 import { type Entry, entry, resultOf } from "./results.js";
 import { after, intersect, isEmpty, type KeySpan, span, through } from "./span.js";
@@ -41,6 +42,7 @@ export function select(prefix: Data, options: Rows): Scan {
 
 /** With `snapshot`, it fails unless the whole scan is one. */
 export async function* pages(read: ReadPage, scan: Scan, snapshot = false): AsyncGenerator<Page, void> {
+  let notClosed = false;
   for (let isFirst = true; !isDone(scan); isFirst = false) {
     // A snapshot with the limit 0 has all rows.
     const limit = snapshot ? (scan.limit > ROWS_MAX ? 0 : scan.limit) : Math.min(scan.limit, PAGE_ROWS);
@@ -51,6 +53,11 @@ export async function* pages(read: ReadPage, scan: Scan, snapshot = false): Asyn
     if (snapshot && !result.snapshot) throw notEnabled("a snapshot");
     if (snapshot && !isDone(scan)) {
       throw new LatitudeError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys");
+    }
+    if (reply.receipt) {
+      // A node cannot know that a last page had others before it.
+      notClosed ||= reply.receipt.notClosed || (!isFirst && reply.receipt.levelGiven === Level.CAUSAL);
+      reply.receipt.notClosed = notClosed;
     }
     yield { reply, result, isSnapshot: isFirst && result.snapshot && isDone(scan) };
   }

@@ -103,14 +103,21 @@ impl Rust {
                 found
             })),
             "get_many" => {
-                let states = keys.get_states(list(&args[0]).iter().map(text)).await?.value;
-                states.iter().map(|state| content(&state.held.value, state.held.version)).collect()
+                let answer = keys.get_states(list(&args[0]).iter().map(text)).await?;
+                let rows = answer.value.iter().map(|state| {
+                    let mut row = content(&state.held.value, state.held.version);
+                    row["receipt"] = receipt(&answer);
+                    row
+                });
+                rows.collect()
             }
             "scan" => {
-                let page = keys.scan_entries(scan(key, call)).await?.value;
+                let answer = keys.scan_entries(scan(key, call)).await?;
+                let page = &answer.value;
                 let mut rows: Vec<_> = page.entries.iter().map(entry).collect();
                 for row in &mut rows {
                     row["snapshot"] = json!(page.snapshot);
+                    row["receipt"] = receipt(&answer);
                 }
                 rows.into()
             }
@@ -121,7 +128,8 @@ impl Rust {
                 reduce = call["sum"].as_str().into_iter().fold(reduce, Reduce::sum);
                 reduce = call["min"].as_str().into_iter().fold(reduce, Reduce::min);
                 reduce = call["max"].as_str().into_iter().fold(reduce, Reduce::max);
-                let all = keys.aggregate(scan(key, call), reduce).await?.value;
+                let answer = keys.aggregate(scan(key, call), reduce).await?;
+                let all = &answer.value;
                 let number =
                     |of: Number| of.to_string().parse::<Value>().expect("a number is JSON");
                 let top: Vec<_> =
@@ -130,6 +138,7 @@ impl Rust {
                 json!({
                     "count": all.count, "sum": sum, "min": min, "max": max, "top": top, "snapshot": all.snapshot,
                     "skipped": all.skipped, "incomparable": all.incomparable, "warnings": all.warnings,
+                    "not_closed": receipt(&answer)["not_closed"],
                 })
             }
             "update" => {
@@ -300,11 +309,17 @@ fn outcome(result: Result<Answer<Outcome>>) -> Value {
     result.map_or_else(failure, |answer| with_receipt(answer.map(describe)))
 }
 
-fn with_receipt(answer: Answer<Value>) -> Value {
-    let mut result = answer.value;
-    result["receipt"] =
-        json!({"level": answer.receipt.and_then(|it| it.level_given).map(|level| level.name())});
-    result
+fn with_receipt(mut answer: Answer<Value>) -> Value {
+    answer.value["receipt"] = receipt(&answer);
+    answer.value
+}
+
+fn receipt<T>(answer: &Answer<T>) -> Value {
+    let receipt = answer.receipt.as_ref();
+    json!({
+        "level": receipt.and_then(|receipt| receipt.level_given).map(|level| level.name()),
+        "not_closed": receipt.map(|receipt| receipt.not_closed),
+    })
 }
 
 fn entry(entry: &Entry) -> Value {

@@ -2,6 +2,7 @@
 
 mod home;
 mod load;
+mod not_closed;
 mod recovery;
 mod transactions;
 
@@ -451,7 +452,9 @@ async fn check(sdk: Sdk, fault: Option<&str>) -> Result<()> {
     a_write_keeps_its_id_at_every_node(Scene::start(sdk, fault).await?).await?;
     a_level_is_weakened_only_if_listed_and_known_not_applied(Scene::start(sdk, fault).await?)
         .await?;
-    large_messages_pass(Scene::start(sdk, fault).await?).await
+    let mut scene = Scene::start(sdk, fault).await?;
+    not_closed::the_flag_reaches_the_caller(&mut scene).await?;
+    large_messages_pass(scene).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

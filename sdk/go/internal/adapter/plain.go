@@ -61,11 +61,12 @@ func plain(result any) any {
 		}
 		return orNull([]uint64{r.Time, 1, uint64(r.Node), r.Sequence}, r != latitude.Version{})
 	case latitude.Receipt:
-		return object{"level": r.Level, "node": r.Node, "region": r.Region}
+		return object{"level": r.Level, "node": r.Node, "region": r.Region, "not_closed": r.NotClosed}
 	case latitude.Aggregate:
 		return object{
 			"count": r.Count, "skipped": r.Skipped, "sum": plain(&r.Sum), "min": plain(r.Min), "max": plain(r.Max),
 			"top": plainEach(r.Top), "incomparable": r.Incomparable, "warnings": plainEach(r.Warnings), "snapshot": r.Snapshot,
+			"not_closed": r.NotClosed,
 		}
 	case latitude.Ranked:
 		return []any{r.Key, plain(&r.Number)}
