@@ -106,7 +106,8 @@ pub fn judge(history: &History, workload: Workload) -> Vec<Check> {
         | Workload::Watch
         | Workload::Transfers
         | Workload::TxnAppend
-        | Workload::TxnBank => {
+        | Workload::TxnBank
+        | Workload::Causes => {
             return features::judge(history, workload);
         }
         Workload::Deletes | Workload::Durability => vec![

@@ -82,11 +82,13 @@ pub enum Fault {
     OldCopy,
     /// Limit the bandwidth between all regions to 256 kbit/s
     ThinLink,
+    /// Delay the link between two regions by up to 2 seconds, so that writes overtake their causes
+    Lag,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::Kill,
         Self::KillAll,
         Self::Pause,
@@ -116,6 +118,7 @@ impl Fault {
         Self::Truncate,
         Self::OldCopy,
         Self::ThinLink,
+        Self::Lag,
     ];
 
     /// The faults that a seed draws and shuffles. With one more, every recorded seed would give another run.
@@ -194,6 +197,9 @@ impl Fault {
                 Some("it needs at least 4 nodes")
             }
             _ if bed.cluster.nodes().len() < 3 => Some("it needs at least 3 nodes"),
+            Self::Lag if bed.cluster.hosts().is_some() || bed.parts().len() < 3 => {
+                Some("it needs --loopback and 3 regions")
+            }
             Self::ThinLink if bed.parts().len() < 2 => Some("on loopback it needs 2 regions"),
             _ if self.is_partition() && bed.parts().len() < 3 => {
                 Some("on loopback it needs 3 regions")
@@ -219,6 +225,7 @@ impl Fault {
                 network::limit_links(bed, Some(network::THIN_KILOBITS)).await?;
                 Ok(all(bed))
             }
+            Self::Lag => network::lag(bed, random),
             Self::Ring => network::ring(bed, random).await,
             Self::Lossy => network::lose_packets(bed, random).await,
             Self::LostReplies => {
@@ -291,7 +298,7 @@ impl Fault {
             }
             Self::Join => members::remove_joined(bed).await,
             Self::Decommission => members::join_again(bed, nodes).await,
-            Self::Slow => network::restore_speed(bed, nodes).await,
+            Self::Slow | Self::Lag => network::restore_speed(bed, nodes).await,
             Self::ThinLink => network::limit_links(bed, None).await,
             Self::Drift | Self::Jump => defects::reset_clocks(bed, nodes),
             Self::Full => stores::free(bed, nodes).await,
@@ -320,6 +327,9 @@ mod tests {
         let (mut all, mut seeded) = (Fault::ALL, Fault::SEEDED.to_vec());
         Fault::shuffle(&mut all, &mut SmallRng::seed_from_u64(7));
         seeded.shuffle(&mut SmallRng::seed_from_u64(7));
-        assert!(all.starts_with(&[Fault::ThinLink]) && all.ends_with(&seeded), "{all:?}");
+        assert!(
+            all.starts_with(&[Fault::ThinLink, Fault::Lag]) && all.ends_with(&seeded),
+            "{all:?}"
+        );
     }
 }

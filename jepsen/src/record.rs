@@ -1,10 +1,10 @@
-//! The observations of the workloads for expiry, locks, watches and transactions.
+//! The observations of the workloads for causes, expiry, locks, watches and transactions.
 //!
 //! The micro-operations of a history have no place for a TTL, a fence or an event. So the line that completes an
 //! operation has these details in its `receipt`, and a stored history is enough to repeat the checks.
 
 use latitude_checker::history::Body;
-use latitude_checker::{History, bank, expiry, locks, serializable, watch};
+use latitude_checker::{History, bank, causes, expiry, locks, serializable, watch};
 use latitude_client::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -25,6 +25,9 @@ pub(crate) enum Record {
     Transfer(serializable::Transfer),
     /// All accounts at one moment.
     Balances(Vec<i64>),
+    /// A chain so far. It replaces the earlier records of that chain.
+    Steps(causes::Chain),
+    Reply(causes::Reply),
 }
 
 impl Record {

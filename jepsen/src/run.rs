@@ -110,7 +110,11 @@ pub async fn run(
     progress: &mut dyn FnMut(String),
 ) -> Result<RunResult> {
     for &workload in &plan.workloads {
-        create_keyspace(target.any(), workload, plan.ranges).await?;
+        for (name, value_type) in workload.keyspaces() {
+            // A further keyspace only adds a value type.
+            let ranges = if name == workload.name() { plan.ranges } else { 1 };
+            create_keyspace(target.any(), workload, name, value_type, ranges).await?;
+        }
     }
     if bed.is_some()
         && plan.probe_ranges.is_none()
@@ -308,11 +312,17 @@ fn note(loads: &[Load], fault: &str, at: &str, nodes: &[String]) -> Result<()> {
     loads.iter().try_for_each(|load| load.note(fault, json!({"at": at, "nodes": nodes})))
 }
 
-async fn create_keyspace(client: &Client, workload: Workload, ranges: u32) -> Result<()> {
+async fn create_keyspace(
+    client: &Client,
+    workload: Workload,
+    name: &str,
+    value_type: wire::ValueType,
+    ranges: u32,
+) -> Result<()> {
     let request = wire::CreateKeyspaceRequest {
-        name: workload.name().to_owned(),
+        name: name.to_owned(),
         ranges,
-        r#type: workload.value_type() as i32,
+        r#type: value_type as i32,
         default_level: wire::Level::Strict as i32,
         log_only: workload == Workload::Locks,
         group_separator: if workload == Workload::Transfers { GROUP_SEPARATOR } else { "" }.into(),
@@ -322,9 +332,9 @@ async fn create_keyspace(client: &Client, workload: Workload, ranges: u32) -> Re
     match made {
         Ok(_) => Ok(()),
         Err(error) if error.reason == Reason::KeyspaceExists => bail!(
-            "the keyspace {workload} already exists, perhaps from an earlier run: `latitude admin keyspace drop {workload}` removes it"
+            "the keyspace {name} already exists, perhaps from an earlier run: `latitude admin keyspace drop {name}` removes it"
         ),
-        Err(error) => Err(error).with_context(|| format!("cannot create the keyspace {workload}")),
+        Err(error) => Err(error).with_context(|| format!("cannot create the keyspace {name}")),
     }
 }
 

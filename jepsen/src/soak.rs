@@ -121,8 +121,8 @@ async fn reset(bed: &Bed, plan: &Plan) -> Result<()> {
     }
     bed.cluster.live_within(RESET_TIMEOUT).await.context("the cluster has not recovered")?;
     let admin = bed.target().any().admin();
-    for workload in &plan.workloads {
-        let drop_keyspace = async || match admin.drop_keyspace(workload.name()).await {
+    for (name, _) in plan.workloads.iter().flat_map(|workload| workload.keyspaces()) {
+        let drop_keyspace = async || match admin.drop_keyspace(name).await {
             Err(error) if error.reason != Reason::KeyspaceUnknown => Err(error.into()),
             _ => Ok(()),
         };

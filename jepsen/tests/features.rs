@@ -1,9 +1,9 @@
-//! Runs the workloads for expiry, locks, watches and transactions together, with a killed node and splits.
+//! Runs the workloads for causes, expiry, locks, watches and transactions together, with a killed node and splits.
 
 use std::process::Command;
 
 /// A busy machine may recover slowly, and this test is not about recovery time.
-const RUN: &str = "--workload expiry,locks,watch,transfers,txn-append,txn-bank --nemesis kill --nodes 3 --loopback \
+const RUN: &str = "--workload causes,expiry,locks,watch,transfers,txn-append,txn-bank --nemesis kill --nodes 3 --loopback \
                    --split-every 1 --rate 40 --watch-every 0.5 --time 12 --quiet-time 4 --fault-time 2 \
                    --served-within 60";
 
@@ -26,6 +26,7 @@ fn expiry_locks_watches_and_transfers_hold_and_their_stored_histories_do_too() {
     let output = harness(&args);
     assert!(output.contains("kill: n"), "{output}");
     let checks = [
+        ("causes", "causes"),
         ("expiry", "expiry"),
         ("locks", "one holder"),
         ("watch", "events"),

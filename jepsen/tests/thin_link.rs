@@ -1,4 +1,4 @@
-//! The fault `thin-link`, with the proxy between regions.
+//! The faults `thin-link` and `lag`, with the proxy between regions.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 const HARNESS: &str = env!("CARGO_BIN_EXE_latitude-jepsen");
 
 #[tokio::test]
-async fn all_links_between_regions_are_thin_until_the_fault_ends() {
+async fn all_links_are_thin_or_one_lags_until_the_fault_ends() {
     let dir = tempfile::tempdir().unwrap();
     let spec = ClusterSpec {
         binary: Path::new(HARNESS).with_file_name("latitude"),
@@ -35,6 +35,17 @@ async fn all_links_between_regions_are_thin_until_the_fault_ends() {
     assert_eq!(bandwidths(), [Bandwidth::kilobits(256); 3]);
     Box::pin(Fault::ThinLink.end(&mut bed, &nodes)).await.unwrap();
     assert_eq!(bandwidths(), [Bandwidth::UNLIMITED; 3]);
+
+    let latencies = || {
+        [(EU, US), (US, AP), (AP, EU)]
+            .map(|(from, to)| wan.links_between(from, to)[0].forth().latency())
+    };
+    let usual = latencies();
+    let nodes = Box::pin(Fault::Lag.begin(&mut bed, &mut random)).await.unwrap();
+    let lagging = latencies().into_iter().zip(usual).filter(|(now, usual)| now > usual);
+    assert_eq!((lagging.count(), nodes.len()), (1, 2));
+    Box::pin(Fault::Lag.end(&mut bed, &nodes)).await.unwrap();
+    assert_eq!(latencies(), usual);
 }
 
 #[test]

@@ -89,6 +89,11 @@ impl Way {
         }))
     }
 
+    /// The latency, without jitter.
+    pub fn latency(&self) -> Duration {
+        self.0.shape.borrow().latency
+    }
+
     /// Sets the latency, also for bytes in flight. Timers add up to a millisecond.
     pub fn set_latency(&self, latency: Duration) {
         self.0.shape.send_modify(|shape| shape.latency = latency);

@@ -1,10 +1,11 @@
-//! Passes the records of a history to the checkers for expiry, locks, watches, banks and transactions.
+//! Passes the records of a history to the checkers for causes, expiry, locks, watches, banks and transactions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use latitude_checker::history::Body;
 use latitude_checker::serializable::{self, End, Transfer, Txn};
-use latitude_checker::{History, Level, Problem, bank, expiry, locks, watch};
+use latitude_checker::{History, Level, Problem, bank, causes, expiry, locks, watch};
 
 use super::{Check, Finding};
 use crate::load::{OPENING_BALANCES, TRANSFERS_TOTAL, Workload};
@@ -25,6 +26,7 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
     let (mut puts, mut reads, mut holds, mut writes) = (vec![], vec![], vec![], vec![]);
     let (mut watchers, mut banks, mut chains) = (Vec::<watch::Watcher>::new(), vec![], vec![]);
     let (mut txns, mut transfers, mut snapshots) = (vec![], vec![], vec![]);
+    let (mut steps, mut replies) = (BTreeMap::new(), vec![]);
     for record in records {
         match record {
             Record::Put(put) => puts.push(put),
@@ -40,11 +42,16 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
             Record::Txn(txn) => txns.push(txn),
             Record::Transfer(transfer) => transfers.push(transfer),
             Record::Balances(balances) => snapshots.push(balances),
+            Record::Steps(chain) => _ = steps.insert(chain.name.clone(), chain),
+            Record::Reply(reply) => replies.push(reply),
         }
     }
     match workload {
         Workload::Expiry => {
             vec![to_check("expiry", expiry::check(&puts, &reads, &bounds(history)))]
+        }
+        Workload::Causes => {
+            vec![to_check("causes", causes::check(&Vec::from_iter(steps.into_values()), &replies))]
         }
         Workload::Locks => vec![to_check("one holder", locks::check(&holds))],
         Workload::Watch => vec![to_check("events", watch::check(&writes, &watchers))],

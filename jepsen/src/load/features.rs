@@ -1,6 +1,7 @@
-//! Starts and ends the workloads for expiry, locks, watches and transactions. Their clients use only the SDK.
+//! Starts and ends the workloads for causes, expiry, locks, watches and transactions. Their clients use only the SDK.
 
 mod actor;
+mod causes;
 mod expiry;
 mod locks;
 mod transactions;
@@ -32,6 +33,7 @@ impl Load {
         let actor = |id| Actor::new(&self.shared, id, pause);
         for actor in (0..clients).map(actor) {
             match workload {
+                Workload::Causes => self.processes.spawn(causes::run_chains(actor)),
                 Workload::Expiry => self.processes.spawn(expiry::put_and_read(actor)),
                 Workload::Locks => self.processes.spawn(locks::compete(actor)),
                 Workload::Watch => self.processes.spawn(watch::write(actor)),
@@ -60,7 +62,9 @@ impl Load {
         let watchers = std::mem::take(&mut self.watchers).join_all().await;
         let watchers = watchers.into_iter().collect::<Result<Vec<_>>>()?;
         let workload = self.workload();
-        self.shared.target.replicas_equal(workload.name(), time_limit).await?;
+        for (name, _) in workload.keyspaces() {
+            self.shared.target.replicas_equal(name, time_limit).await?;
+        }
         let mut actor = Actor::new(&self.shared, 0, Duration::ZERO);
         if workload.spans_ranges() {
             return Box::pin(transactions::read_back(actor, time_limit)).await;

@@ -1,6 +1,7 @@
 //! The workloads: the type of their keys, the levels of their operations, and the choice of the next operation.
 
 use clap::ValueEnum;
+use latitude_checker::causes::Shape;
 use latitude_checker::history::{MicroOp, Value};
 use latitude_client::{Level, wire};
 use rand::rngs::SmallRng;
@@ -52,6 +53,8 @@ pub enum Workload {
     TxnAppend,
     /// Transfer money between counters in several ranges, beside causal writers
     TxnBank,
+    /// Write chains of dependent steps from changing regions, and read them on every causal path
+    Causes,
 }
 
 /// The behaviour of a process: its levels, and the sessions that it continues.
@@ -100,6 +103,7 @@ impl Workload {
             Self::Transfers => "transfers",
             Self::TxnAppend => "txn-append",
             Self::TxnBank => "txn-bank",
+            Self::Causes => "causes",
         }
     }
 
@@ -117,6 +121,7 @@ impl Workload {
             | Self::Watch
             | Self::Transfers
             | Self::TxnAppend
+            | Self::Causes
             | Self::Mixed
             | Self::Causal => wire::ValueType::Register,
             Self::Counter | Self::Bounded | Self::TxnBank => wire::ValueType::Counter,
@@ -124,6 +129,14 @@ impl Workload {
             Self::Map => wire::ValueType::Map,
             Self::Flag => wire::ValueType::Flag,
             Self::Siblings => wire::ValueType::Siblings,
+        }
+    }
+
+    /// The names and types of all its keyspaces.
+    pub fn keyspaces(self) -> Vec<(&'static str, wire::ValueType)> {
+        match self {
+            Self::Causes => Shape::ALL.map(keyspace_of).into(),
+            _ => vec![(self.name(), self.value_type())],
         }
     }
 
@@ -142,7 +155,7 @@ impl Workload {
 
     /// Whether it has its own clients, because single reads and writes cannot express its operations.
     pub fn is_feature(self) -> bool {
-        matches!(self, Self::Expiry | Self::Locks | Self::Watch | Self::Transfers)
+        matches!(self, Self::Expiry | Self::Locks | Self::Watch | Self::Transfers | Self::Causes)
             || self.spans_ranges()
     }
 
@@ -156,6 +169,7 @@ impl Workload {
         match self {
             _ if self.is_log() => &[Level::Strict, Level::Sequential],
             Self::Causal => &[Level::Causal],
+            Self::Causes => &[Level::Strict, Level::Sequential, Level::Causal],
             _ => &[Level::Strict, Level::Sequential, Level::Causal, Level::Eventual],
         }
     }
@@ -232,7 +246,8 @@ impl Workload {
                 | Self::Watch
                 | Self::Transfers
                 | Self::TxnAppend
-                | Self::TxnBank,
+                | Self::TxnBank
+                | Self::Causes,
                 ..,
             ) => MicroOp::Read { key: key(), value: Value::Absent },
             (Self::Bank, _, Value::Integer(from)) => MicroOp::CompareAndSet {
@@ -284,6 +299,16 @@ impl Workload {
             (Self::Register, ..) => MicroOp::Delete { key: key() },
             (Self::Mixed | Self::Causal, ..) => MicroOp::Write { key: key(), value: number },
         }
+    }
+}
+
+/// The keyspace in which [`Workload::Causes`] has the chains of a shape.
+pub(super) fn keyspace_of(shape: Shape) -> (&'static str, wire::ValueType) {
+    match shape {
+        Shape::Registers => (Workload::Causes.name(), wire::ValueType::Register),
+        Shape::Set => ("causes-set", wire::ValueType::Set),
+        Shape::Map => ("causes-map", wire::ValueType::Map),
+        Shape::Counter => ("causes-counter", wire::ValueType::Counter),
     }
 }
 

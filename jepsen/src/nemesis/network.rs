@@ -17,6 +17,8 @@ const SLOW_KILOBITS: u32 = 300;
 pub(super) const THIN_KILOBITS: u32 = 256;
 /// The round trip of a slow link.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(800);
+/// The delay of a lagging link in each direction. The way through the third region is always faster.
+const LAG_MS: std::ops::RangeInclusive<u64> = 400..=2_000;
 /// The share of packets that a lossy link drops, in each direction.
 const LOST_PERCENT: u8 = 10;
 /// One reply in this many is dropped. Enough still arrive to open new connections.
@@ -116,7 +118,15 @@ pub(super) async fn slow(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>
     Ok(vec![node.name().to_owned()])
 }
 
-/// Ends [`slow`].
+pub(super) fn lag(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+    let ends = &shuffled(bed, random)[..2];
+    let round_trip = 2 * Duration::from_millis(random.random_range(LAG_MS));
+    let wan = bed.cluster.wan().context("the cluster has no links")?;
+    wan.set_round_trip(&ends[0], &ends[1], round_trip);
+    Ok(nodes_in(bed, ends))
+}
+
+/// Ends [`slow`] and [`lag`].
 pub(super) async fn restore_speed(bed: &Bed, nodes: &[String]) -> Result<()> {
     if let Some(hosts) = bed.cluster.hosts() {
         for name in nodes {

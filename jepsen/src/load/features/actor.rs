@@ -50,8 +50,12 @@ impl Actor {
 
     /// The workload's keyspace, in this actor's region and session.
     pub(super) fn at(&self, level: Level) -> Keyspace {
-        let keyspace =
-            self.shared.target.client(&self.region).keyspace(self.shared.workload.name());
+        self.keyspace(self.shared.workload.name(), level)
+    }
+
+    /// Any keyspace, in this actor's region and session.
+    pub(super) fn keyspace(&self, name: &str, level: Level) -> Keyspace {
+        let keyspace = self.shared.target.client(&self.region).keyspace(name);
         keyspace
             .with_level(level)
             .with_session(self.session.clone())
@@ -86,6 +90,17 @@ impl Actor {
         sleep_until(self.next_turn).await;
         self.next_turn = Instant::now() + self.pause;
         !self.is_stopped()
+    }
+
+    /// Waits until the rate has allowed `count` operations since the last turn, or the load stops.
+    pub(super) async fn pay_for(&mut self, count: u32) {
+        for _ in 1..count {
+            if self.is_stopped() {
+                return;
+            }
+            sleep_until(self.next_turn).await;
+            self.next_turn += self.pause;
+        }
     }
 
     /// Records an invocation, and returns its time.
