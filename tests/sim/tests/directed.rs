@@ -26,6 +26,7 @@ mod learners;
 mod leases;
 mod locks;
 mod moves;
+mod near_cache;
 mod no_meta_quorum;
 mod nodes;
 mod offers;

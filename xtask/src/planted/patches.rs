@@ -94,6 +94,14 @@ pub(super) const ALL: &[Patch] = &[
         test: "pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election",
     },
     Patch {
+        name: "p35-cached-get-unchecked",
+        file: "crates/client/src/api/cache.rs",
+        right: "if needs_causes && ",
+        wrong: "if false && needs_causes && ",
+        program: SIM,
+        test: "a_cached_set_shows_no_effect_without_its_cause",
+    },
+    Patch {
         name: "m1-joins-without-snapshot",
         file: CONTROLLER,
         right: "!self.is_member(*replica) && self.peer(*replica).has_data",

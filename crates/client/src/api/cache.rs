@@ -79,6 +79,14 @@ pub(crate) struct Complete {
     pub(crate) clock: Timestamp,
 }
 
+impl Content {
+    /// Whether the cache has the causes of all writes that a token covers. The log can hold an effect before its
+    /// cause, but the cause has the lower timestamp (pitfall 35).
+    fn has_causes(&self, token: Option<&Token>) -> bool {
+        self.complete.is_some_and(|complete| token.is_none_or(|token| token.clock() <= complete.to))
+    }
+}
+
 impl Drop for Cache {
     fn drop(&mut self) {
         self.task.abort();
@@ -94,11 +102,19 @@ impl Keyspace {
     /// Reads a key from the cache. `None` is a miss.
     pub(crate) fn get_cached(&self, key: &[u8]) -> Option<Answer<KeyState>> {
         let cache = self.options().cache.as_ref().filter(|cache| cache.span.contains(key))?;
-        cache.read(self, |content, _, now| {
-            let Some((entry, token)) = content.rows.get(key) else {
+        cache.read(self, |content, level, now| {
+            let row = content.rows.get(key);
+            let token = row.map_or(&content.deletions, |(_, token)| token);
+            // A register is one write. Any other value merges several, even if they leave it absent.
+            let needs_causes =
+                level == Level::Causal && !matches!(cache.absent, TypedValue::Register(_));
+            if needs_causes && !content.has_causes(token.as_deref()) {
+                return None;
+            }
+            let Some((entry, _)) = row else {
                 let held = Held { value: cache.absent.clone(), version: None };
                 let state = KeyState { held, expiry: None, changed: Timestamp::ZERO };
-                return Some((state, content.deletions.clone()));
+                return Some((state, token.clone()));
             };
             let Entry { value, version, expiry, changed, .. } = current(entry, now)?;
             let value = match value {
@@ -119,9 +135,7 @@ impl Keyspace {
         let cache = self.options().cache.as_ref();
         let cache = cache.filter(|cache| span.without(&cache.span).next().is_none())?;
         cache.read(self, |content, level, now| {
-            // A newer row may depend on a write that the cache still lacks.
-            let complete = content.complete?.to;
-            if content.latest.as_ref().is_some_and(|token| token.clock() > complete) {
+            if !content.has_causes(content.latest.as_deref()) {
                 return None;
             }
             let bounds = (
