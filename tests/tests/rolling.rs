@@ -55,7 +55,7 @@ async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
     // `init` has enabled all features.
     let first = fixture.cluster().node(0);
     ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
-    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 7 is enabled."));
+    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 8 is enabled."));
     restart_in_turn(&fixture, &mut load).await?;
     versions_are(&fixture, [env!("CARGO_PKG_VERSION"); 3]).await?;
     load.finish().await?;
@@ -82,6 +82,10 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     let has_level_5 = old != "0.1.0";
     // From 0.3.0 on, `init` has enabled it.
     let has_level_6 = has_level_5 && old != "0.2.0";
+    let check_scans = async || match has_level_6 && old != "0.3.0" {
+        true => scans::work(&fixture).await,
+        false => scans::are_not_enabled(&fixture).await,
+    };
     let commits = match has_level_6 {
         true => Some(WatchedCommits::new(&fixture).await?.repeat()),
         false => None,
@@ -93,7 +97,7 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     if !has_level_5 {
         features::are_not_enabled(&fixture).await.context("while one old node remains")?;
     }
-    scans::are_not_enabled(&fixture).await.context("while one old node remains")?;
+    check_scans().await.context("while one old node remains")?;
     versions_are(&fixture, [new, new, &old]).await?;
     ensure!(admin(first, "status --wait 2m", 0)?.contains("upgrade the older version"));
     ensure!(admin(first, "upgrade finish", NOT_ENABLED)?.contains("runs an older version"));
@@ -113,7 +117,7 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
         true => features::level_6_works(&fixture).await?,
         false => features::wait_for_level_6(&fixture).await?,
     }
-    scans::are_not_enabled(&fixture).await.context("before the upgrade is finished")?;
+    check_scans().await.context("before the upgrade is finished")?;
     admin(first, "upgrade finish", 0)?;
     scans::work(&fixture).await?;
     ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));

@@ -10,7 +10,7 @@ use crate::cargo::{self, Metadata, cargo, run};
 use crate::setup::{Build, setup};
 
 /// The earlier releases, as in docs/reference/releases.md. The newest comes first, because most upgrades start there.
-const RELEASES: [&str; 4] = ["9d5d9c35", "9ce026a9", "ba7679d", "a904995"];
+const RELEASES: [&str; 5] = ["2ac5bc2b", "9d5d9c35", "9ce026a9", "ba7679d", "a904995"];
 
 /// Builds the releases if necessary, and runs the test that upgrades from each.
 pub(crate) fn upgrade() -> Result<()> {

@@ -74,6 +74,14 @@ pub mod key {
         make(RETRIES, "")
     }
 
+    pub(crate) const RELEASE_0_5: &str = "feature/0.5";
+
+    /// The key of the marker row that enables [`crate::RELEASE_0_5_LEVEL`] and all lower levels. It holds a time like
+    /// [`retries`], which counts only without that row. An older version rejects a directory with this row.
+    pub fn release_0_5() -> Key {
+        make(RELEASE_0_5, "")
+    }
+
     // The keys below share the prefix of the counters, because every version ignores unknown keys with that
     // prefix.
 

@@ -256,6 +256,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         replace_after: settings.replace_after.0,
         adversary: options.adversary,
         recover: options.recover,
+        founding_level: None,
     };
     let ports = Ports {
         clock: Arc::new(clock),

@@ -88,6 +88,8 @@ pub struct Layout {
     pub replace_after: Duration,
     /// Nodes return the weakest results that each level allows.
     pub adversary: bool,
+    /// The feature level until `admin upgrade finish`, at least 6. `None`: the highest.
+    pub founding_level: Option<u32>,
 }
 
 impl Layout {
@@ -110,6 +112,7 @@ impl Layout {
             founded_by_one: false,
             replace_after: Duration::from_secs(900),
             adversary: false,
+            founding_level: None,
         }
     }
 
@@ -413,6 +416,7 @@ impl Cluster {
                 thresholds: self.layout.thresholds,
                 replace_after: self.layout.replace_after,
                 adversary: self.layout.adversary,
+                founding_level: self.layout.founding_level,
                 recover: false,
             },
             host: Arc::clone(&host),

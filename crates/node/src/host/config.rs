@@ -48,6 +48,8 @@ pub struct NodeConfig {
     pub adversary: bool,
     /// Whether the node waits for a recovery plan before it opens a replica.
     pub recover: bool,
+    /// The highest feature level that `init` enables, at least 6. The simulation uses it to run an unfinished upgrade.
+    pub founding_level: Option<u32>,
 }
 
 /// How a leader confirms its leadership for a strict read.

@@ -358,8 +358,11 @@ async fn enable_features(kv: &Kv, deadline: Instant) -> Result<(), Error> {
     let give_up = Instant::now() + ADOPTION_TIMEOUT;
     loop {
         let error = match upgrade::check_nodes(&kv.cluster, &nodes, REGIONS_LEVEL).await {
-            // A new cluster has no earlier writes to retry.
-            Ok(level) => return upgrade::enable(kv, level, Timestamp::ZERO, deadline).await,
+            Ok(supported) => {
+                let level = kv.host.config.founding_level.unwrap_or(supported).min(supported);
+                // A new cluster has no earlier writes to retry.
+                return upgrade::enable(kv, level, Timestamp::ZERO, deadline).await;
+            }
             Err(error) => error,
         };
         if error.reason == Reason::NotEnabled || Instant::now() >= give_up {
