@@ -32,6 +32,7 @@ mod freshness;
 mod fuzz;
 mod locked;
 mod new_origins;
+mod newcomers;
 mod overlays;
 mod ownership;
 mod ranges;
@@ -141,6 +142,8 @@ struct State {
     /// Ranges whose replicas have not joined the streams yet. They join when this node becomes an origin or
     /// the leader.
     passive: BTreeSet<RangeId>,
+    /// Whether the cluster's feature level lets this node follow [`newcomers`].
+    follows_newcomers: bool,
     /// Origins that were removed from a range. Their stored deltas can be deleted.
     removed: BTreeSet<(RangeId, NodeId)>,
     /// Replicas that have left the streams, but are still in the store.
@@ -235,6 +238,7 @@ impl Streams {
             splits: 0,
             folded: BTreeMap::new(),
             passive: BTreeSet::new(),
+            follows_newcomers: false,
             removed: BTreeSet::new(),
             undeleted: BTreeSet::new(),
             stopped: seal::Stopped::default(),

@@ -67,6 +67,18 @@ impl Members {
         self.ranges.get(&range)?.as_ref().map(|known| &known.nodes)
     }
 
+    /// The other members of a range that are not origins yet. A range with its first members has none, because they
+    /// may not have created their replicas.
+    pub fn newcomers(
+        &self,
+        range: RangeId,
+        is_origin: impl Fn(NodeId) -> bool,
+    ) -> BTreeSet<NodeId> {
+        let changed = self.ranges.get(&range).into_iter().flatten().filter(|known| known.at > 0);
+        let members = changed.flat_map(|known| &known.nodes).copied();
+        members.filter(|node| *node != self.here && !is_origin(*node)).collect()
+    }
+
     /// The other nodes that share a range with this one, counting only ranges that allow local writes; `None`
     /// while the members of such a range are unknown.
     pub fn peers(&self, has_streams: impl Fn(RangeId) -> bool) -> Option<BTreeSet<NodeId>> {
@@ -101,6 +113,15 @@ mod tests {
         assert_eq!(members.of(R), Some(&BTreeSet::from([HERE, Y])));
         members.forget(R);
         assert_eq!((members.of(R), members.peers(|_| true)), (None, Some(BTreeSet::new())));
+    }
+
+    #[test]
+    fn only_a_range_whose_members_have_changed_has_newcomers() {
+        let mut members = Members::new(HERE);
+        members.applied(R, 0, [HERE, X]);
+        assert_eq!(members.newcomers(R, |_| false), BTreeSet::new());
+        members.applied(R, 7, [HERE, X, Y]);
+        assert_eq!(members.newcomers(R, |node| node == X), BTreeSet::from([Y]));
     }
 
     /// Its snapshot predates its membership, and other nodes may have applied an entry with another new

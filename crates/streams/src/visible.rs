@@ -107,8 +107,13 @@ impl Visible {
                     if origin_ts > held {
                         break;
                     }
-                    let seen_is_visible =
-                        self.deps_visible(origin, origin_ts, &delta.deps.seen, &unsealed);
+                    let seen_is_visible = self.deps_visible(
+                        origin,
+                        origin_ts,
+                        &delta.deps.seen,
+                        &unsealed,
+                        watermarks,
+                    );
                     if !seen_is_visible || !logs_met(&delta.deps) {
                         up_to = Timestamp(origin_ts.0 - 1);
                         break;
@@ -140,10 +145,12 @@ impl Visible {
         origin_ts: Timestamp,
         seen: &OriginTimestamps,
         unsealed: &BTreeSet<NodeId>,
+        watermarks: &Watermarks,
     ) -> bool {
         let own_is_before =
             |unmet: &MissingDependency| unmet.origin == origin && unmet.up_to < origin_ts;
-        self.unmet(seen, unsealed.iter().copied()).all(|unmet| own_is_before(&unmet))
+        self.unmet(seen, unsealed.iter().copied())
+            .all(|unmet| own_is_before(&unmet) || watermarks.waives(unmet.origin, unmet.up_to))
     }
 
     /// The dependencies in `seen` that are not visible here, for the streams of these origins.
@@ -178,7 +185,8 @@ impl Visible {
             Some(range) => watermarks.unsealed_in(range).map(|(origin, _)| origin).collect(),
             None => watermarks.unsealed().into_iter().collect(),
         };
-        if let Some(unmet) = self.unmet(seen, origins.iter().copied()).next() {
+        let is_needed = |unmet: &MissingDependency| !watermarks.waives(unmet.origin, unmet.up_to);
+        if let Some(unmet) = self.unmet(seen, origins.iter().copied()).find(is_needed) {
             return Some(unmet);
         }
         let range = range?;

@@ -1,6 +1,7 @@
 //! The prefix of each origin's stream that a node holds, for each range (INV-6).
 
 mod column;
+mod newcomers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,8 @@ use latitude_types::{NodeId, RangeId, Timestamp};
 /// the range's leader.
 ///
 /// An origin that is sealed in a range accepts nothing there, so no read waits for it there. Its watermark
-/// still advances: it may be admitted again, and accept more writes, before this node learns of that.
+/// still advances: it may be admitted again, and accept more writes, before this node learns of that. For the same
+/// reason, a member has a watermark before its first admission: see [`Watermarks::follow_newcomer`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Watermarks {
     /// No column is empty.
@@ -42,22 +44,39 @@ struct Watermark {
     streamed: Timestamp,
     /// W.
     up_to: Timestamp,
-    /// Whether the origin is sealed in the range, so that the base has all its deltas.
-    sealed: bool,
+    standing: Standing,
+    /// Dependencies up to here need nothing from the stream in this range. Above W only for a newcomer.
+    waived: Timestamp,
+}
+
+/// The role of a stream's node in a range, according to the base.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Standing {
+    /// A member that is not admitted yet.
+    Newcomer,
+    Unsealed,
+    /// The base has all its deltas.
+    Sealed,
 }
 
 impl Watermarks {
     /// Records that a range's base has folded an origin up to `up_to`. The first call for an origin adds it
-    /// to the range.
+    /// to the range, or ends its time as a newcomer.
     pub fn folded(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
         let column = self.origins.entry(origin).or_default();
-        column.add(range, Watermark { above: up_to, streamed: up_to, up_to, sealed: false });
-        column.change(range, |watermark| watermark.up_to = watermark.up_to.max(up_to));
+        column.add(range, Watermark::new(up_to, Standing::Unsealed));
+        column.change(range, |watermark| {
+            watermark.up_to = watermark.up_to.max(up_to);
+            if watermark.standing == Standing::Newcomer {
+                watermark.admit(up_to);
+            }
+        });
     }
 
     /// Sets whether an origin of a range is sealed there.
     pub fn seal(&mut self, range: RangeId, origin: NodeId, sealed: bool) {
-        self.change(range, origin, |watermark| watermark.sealed = sealed);
+        let standing = if sealed { Standing::Sealed } else { Standing::Unsealed };
+        self.change(range, origin, |watermark| watermark.standing = standing);
     }
 
     /// Records that the store may lack an origin's deltas in a range up to `up_to`, because they were folded
@@ -159,8 +178,8 @@ impl Watermarks {
         Some((above, streamed))
     }
 
-    /// The lowest watermark of an origin over all ranges here that have it. Its stream is complete up to
-    /// there.
+    /// The lowest watermark of an origin over all ranges here that have it. That limits its V. The waived
+    /// part of a newcomer's stream counts as held.
     pub fn least(&self, origin: NodeId) -> Option<Timestamp> {
         self.origins.get(&origin).map(Column::least)
     }
@@ -185,10 +204,11 @@ impl Watermarks {
         watermarks.iter().map(|(range, watermark)| (*range, watermark.up_to))
     }
 
-    /// The origins that are unsealed in at least one range here.
+    /// The origins that are unsealed or newcomers in at least one range here.
     pub fn unsealed(&self) -> BTreeSet<NodeId> {
-        let is_unsealed =
-            |column: &Column| column.all().iter().any(|(_, watermark)| !watermark.sealed);
+        let is_unsealed = |column: &Column| {
+            column.all().iter().any(|(_, watermark)| watermark.standing != Standing::Sealed)
+        };
         self.origins
             .iter()
             .filter(|(_, column)| is_unsealed(column))
@@ -199,7 +219,7 @@ impl Watermarks {
     /// The unsealed origins of a range, with their watermarks.
     pub fn unsealed_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
         self.watermarks_in(range)
-            .filter(|(_, watermark)| !watermark.sealed)
+            .filter(|(_, watermark)| watermark.standing == Standing::Unsealed)
             .map(|(origin, watermark)| (origin, watermark.up_to))
     }
 
@@ -208,7 +228,7 @@ impl Watermarks {
         self.origins.keys().copied().collect()
     }
 
-    /// The origins of a range, with their watermarks.
+    /// The origins and newcomers of a range, with their watermarks.
     pub fn of_range(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
         self.watermarks_in(range).map(|(origin, watermark)| (origin, watermark.up_to))
     }
@@ -224,6 +244,15 @@ fn among(ranges: &BTreeSet<RangeId>) -> impl FnMut(RangeId) -> bool {
 }
 
 impl Watermark {
+    fn new(up_to: Timestamp, standing: Standing) -> Self {
+        Self { above: up_to, streamed: up_to, up_to, standing, waived: Timestamp::ZERO }
+    }
+
+    /// The highest V that this range allows.
+    fn limit(&self) -> Timestamp {
+        self.up_to.max(self.waived)
+    }
+
     fn advance(&mut self, from: Timestamp, to: Timestamp) -> bool {
         let follows = from <= self.up_to;
         if follows {

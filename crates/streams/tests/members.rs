@@ -1,4 +1,4 @@
-//! No session goes back while the members of ranges change (INV-12).
+//! No session goes back while the members of ranges change (INV-12), and no admission blocks one (pitfall M40).
 //!
 //! ```text
 //!   node that joins:  snapshot ─▶ member ─▶ every member counts it ─▶ earlier writes folded ─▶ origin: it serves
@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Nodes join and leave at random while others lag, restart, write and read. The types of this crate decide
-//! which writes are held, visible, reported and stable. Then each rule is left out once, and some run must
+//! which writes are held, visible, reported and stable. Half of the runs follow newcomers, as from feature level 8 on.
+//! Then each rule is left out once, and some run must
 //! fail.
 
 mod log;

@@ -14,7 +14,7 @@ use crate::kv::Kv;
 ///
 /// Tokens omit writes that every member has. So the leader lets a new node serve only once each member counts
 /// it, and all writes that were reported as held everywhere are folded. Those writes are below the clock in
-/// this status.
+/// this status. So are the dependencies that this node has waived when it began to follow the new node's stream.
 pub(crate) async fn status(
     kv: &Kv,
     range: RangeId,
@@ -25,7 +25,7 @@ pub(crate) async fn status(
     let Some(handle) = handle else { return Ok(pb::MemberAnswer::default()) };
     // Read the index first, so that the members tracked below include all that the log names up to it.
     let applied = handle.group.applied_position().0.index;
-    kv.streams.track_members(&handle);
+    kv.streams.track_members(&kv.replicas, &handle);
     kv.streams.update_applied_by_all(&kv.cluster.catalog.current());
     // The applied index must not go back after a restart.
     kv.host.committer.durable().await.map_err(|error| error.to_string())?;

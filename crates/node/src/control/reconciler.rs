@@ -293,7 +293,7 @@ async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<
     let handle = Replica::start(&kv.replicas, &group, record, campaigns_first);
     // Do this before any read: a range without an overlay knows no origins, and would not wait for their
     // writes.
-    kv.streams.track_members(&handle);
+    kv.streams.track_members(&kv.replicas, &handle);
     let origins = Arc::clone(&group.origins().borrow());
     let is_new = group.configuration().borrow().at() == 0;
     // The range may have split since a replica that this one replaces claimed its keys.

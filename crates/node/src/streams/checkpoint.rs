@@ -39,7 +39,7 @@ const PERSIST_INTERVAL: Duration = Duration::from_secs(1);
 /// This node's persisted progress, and the peers whose progress decides the stable timestamps.
 pub(super) struct Checkpoint {
     /// The persisted V of each origin. No session is served below it.
-    persisted: OriginTimestamps,
+    pub(super) persisted: OriginTimestamps,
     /// The highest origin timestamp of a delta received from each origin, through its stream or the log.
     received: BTreeMap<NodeId, Timestamp>,
     /// The ranges whose watermarks the next checkpoint must persist.

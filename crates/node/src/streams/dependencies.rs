@@ -152,7 +152,7 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
                 if changed.is_err() {
                     return;
                 }
-                streams.track_members(&handle);
+                streams.track_members(&replicas, &handle);
                 replicas.changes.record(handle.id());
             }
             changed = origins.changed() => {

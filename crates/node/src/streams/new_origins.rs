@@ -1,4 +1,7 @@
 //! Advances the watermarks of new origins before this node has subscribed to them, by [`UsedAdmissions`].
+//!
+//! This serves the origins that it has not followed as [newcomers](super::newcomers): those of a new range or a new
+//! replica, and all below feature level 8.
 
 use latitude_streams::UsedAdmissions;
 use latitude_types::{NodeId, RangeId, Timestamp};
@@ -20,7 +23,7 @@ impl Streams {
 
 impl State {
     /// Records the used admissions of a stretch, and advances the ranges that the subscription lacks. An origin
-    /// refuses a range until it has applied its own admission, which would stop V in all ranges.
+    /// may refuse a range until it has applied its own admission, which would stop V in all ranges.
     ///
     /// Call this under the lock that advances W, so that V never passes the recorded prefix.
     pub(super) fn on_used_admissions(&mut self, origin: NodeId, used: UsedAdmissions) {

@@ -7,6 +7,7 @@ use latitude_range::{Origin, OriginState, Overlay, Reader};
 use latitude_types::{NodeId, OriginTimestamps, RangeId, Timestamp};
 
 use super::{Inner, State, Streams, folded_of, receiving};
+use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 
 impl Streams {
@@ -22,12 +23,17 @@ impl Streams {
         state.claim(range, origins.keyspace, &origins.span);
         state.passive.insert(range);
         if is_new || self.is_origin(origins) {
+            // An earlier incarnation may have deleted any folded delta.
+            state.keep_own_above(range, folded_of(origins, self.inner.node));
             self.join_streams(&mut state, range, origins);
+        } else {
+            // The other members follow this node as a newcomer. The deltas of its earlier admissions are below its base.
+            state.keep_own_above(range, origins.commit_ts.time);
         }
     }
 
-    /// Records the range's members according to the replica's log.
-    pub(crate) fn track_members(&self, handle: &Replica) {
+    /// Records the range's members according to the replica's log, and follows the newcomers among them.
+    pub(crate) fn track_members(&self, replicas: &Replicas, handle: &Replica) {
         let configuration = Arc::clone(&handle.group.configuration().borrow());
         let members = configuration.members();
         if !handle.has_streams() {
@@ -38,6 +44,7 @@ impl Streams {
         } else {
             let nodes = members.into_iter().map(|member| member.node);
             self.set_members(handle.id(), configuration.at(), nodes);
+            self.track_newcomers(replicas, handle);
         }
     }
 
@@ -100,6 +107,9 @@ impl Streams {
         folded.remove(&range);
         state.grown.insert(range);
         self.fold(state, range, origins);
+        // An earlier incarnation may have confirmed the members, so the clock may be above an admission.
+        let reported = state.checkpoint.persisted.clone();
+        self.follow_newcomers(state, range, origins.commit_ts.time, |node| reported.of(node));
         // Every delta up to a restored watermark was synced before the watermark was persisted. Deltas
         // deleted since then are in the base, because a deletion follows its fold in the same write-ahead
         // log.
@@ -107,15 +117,17 @@ impl Streams {
         // A node reports a delta as held before it persists the watermark, so the last stored row also counts
         // as a watermark. This is safe because stretches are stored in order and only folded rows are
         // deleted. Rows of an earlier replica are below the fold of this node's admission.
-        let proving =
-            origins.iter().filter(|of| of.state < OriginState::Sealed && self.is_origin(origins));
-        let proved = proving.map(|of| (of.node, stored.of(of.node)));
+        let unsealed = origins.iter().filter(|origin| origin.state < OriginState::Sealed);
+        let newcomers = watermarks.newcomers_in(range).map(|(node, _)| node);
+        let proving = unsealed.map(|origin| origin.node).chain(newcomers);
+        let proved: Vec<_> = proving
+            .filter(|_| self.is_origin(origins))
+            .map(|node| (node, stored.of(node)))
+            .collect();
         for (origin, persisted) in checkpoint.take_restored(range).into_iter().chain(proved) {
             let folded = watermarks.of(range, origin).unwrap_or_default();
             watermarks.advance(range, origin, folded, persisted);
         }
-        // An earlier incarnation may have deleted any folded delta.
-        state.keep_own_above(range, folded_of(origins, here));
         self.notify();
     }
 
@@ -192,8 +204,7 @@ impl Streams {
             return;
         }
         self.control_flow(state, range, origins);
-        let State { overlays, watermarks, visible, folded, checkpoint, stopped, removed, .. } =
-            state;
+        let State { overlays, folded, stopped, removed, .. } = state;
         let Some(overlay) = overlays.get_mut(&range) else { return };
         let before = folded.insert(range, Arc::clone(origins));
         self.observe_folded(overlay, origins);
@@ -203,11 +214,9 @@ impl Streams {
         removed.retain(|(of, node)| *of != range || !is_origin(*node));
         let before = before.iter().flat_map(|before| before.iter());
         for gone in before.map(|origin| origin.node).filter(|node| !is_origin(*node)) {
-            overlay.remove_origin(gone);
-            watermarks.retain_origins(range, |origin| origin != gone);
-            visible.retain_origins(range, |origin| origin != gone);
-            removed.insert((range, gone));
+            state.remove_stream(range, gone);
         }
+        let State { watermarks, visible, checkpoint, .. } = state;
         let mut new_origins = Vec::new();
         for origin in origins.iter() {
             match watermarks.of(range, origin.node) {
@@ -240,5 +249,17 @@ impl Streams {
             let took_ms = now_ms.saturating_sub(delta.origin_ts.unix_ms());
             metrics.folded_after.observe(took_ms as f64 / 1_000.0);
         }
+    }
+}
+
+impl State {
+    /// Stops following a node that has left a range. The base has all its deltas.
+    pub(super) fn remove_stream(&mut self, range: RangeId, node: NodeId) {
+        if let Some(overlay) = self.overlays.get_mut(&range) {
+            overlay.remove_origin(node);
+        }
+        self.watermarks.retain_origins(range, |origin| origin != node);
+        self.visible.retain_origins(range, |origin| origin != node);
+        self.removed.insert((range, node));
     }
 }

@@ -436,12 +436,12 @@ impl Streams {
 }
 
 /// Returns the dependencies that must be met before a delta is visible. They include the origin's
-/// readmission, if this replica has not applied that entry yet.
+/// admission, if this replica has not applied that entry yet.
 pub(super) fn deps_of(delta: &Delta, origins: &[Origin]) -> Dependencies {
     let mut deps = delta.deps.clone();
-    let is_readmitted =
-        |origin: &Origin| origin.node == delta.origin && origin.admitted < delta.admitted;
-    if origins.iter().any(is_readmitted) {
+    let has_admission =
+        |origin: &Origin| origin.node == delta.origin && origin.admitted >= delta.admitted;
+    if !origins.iter().any(has_admission) {
         // The epoch does not matter: a range on this node is identified by its id alone.
         deps.add_log(delta.range, Epoch(1), delta.admitted);
     }

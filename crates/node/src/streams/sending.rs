@@ -42,6 +42,8 @@ pub(super) struct Subscriber {
     ranges: Arc<BTreeSet<RangeId>>,
     wanted: Vec<Wanted>,
     by_key: Arc<Spans<RangeId>>,
+    /// The subscriber needs no delta up to here.
+    needs_above: Timestamp,
     /// The end of the last stretch. The lock is held while a pull is answered, so pulls are answered in
     /// order.
     sent: Mutex<Timestamp>,
@@ -206,7 +208,9 @@ impl Streams {
         for Wanted { range, keys, .. } in &wanted {
             keys.iter().for_each(|(keyspace, span)| by_key.set(*keyspace, span, *range));
         }
+        let needs_above = wanted.iter().map(|wanted| self.needs_above(origin, wanted)).min()?;
         let new = Arc::new(Subscriber {
+            needs_above,
             subscription: pull.subscription,
             ranges: Arc::new(wanted.iter().map(|wanted| wanted.range).collect()),
             sent: Mutex::new(wanted.iter().map(|wanted| wanted.after).min()?),
@@ -217,6 +221,16 @@ impl Streams {
         });
         subscribers.insert((from, origin), Arc::clone(&new));
         Some(new)
+    }
+
+    /// Returns the timestamp up to which a range needs no delta. The subscription to a newcomer starts at the last
+    /// entry of its range, which may be days old. The deltas of the other ranges must not be sent again from there.
+    fn needs_above(&self, origin: NodeId, wanted: &Wanted) -> Timestamp {
+        let state = self.state();
+        let is_newcomer = origin == self.inner.node
+            && state.passive.contains(&wanted.range)
+            && state.keys.get(&wanted.range) == wanted.keys.as_ref();
+        if is_newcomer { state.frontier.durable() } else { wanted.after }
     }
 
     /// Waits for a durable write above `sent`, a nudge or the idle timeout. Returns the end of the next
@@ -359,7 +373,8 @@ impl Streams {
             Mark::StreamRefused.hit();
             return Ok(pb::Stretch { refused, ..pb::Stretch::default() });
         }
-        if to == from {
+        let from = from.max(subscriber.needs_above);
+        if to <= from {
             return Ok(stretch);
         }
         let mut bytes = 0;

@@ -36,13 +36,17 @@ impl Streams {
     ) -> NewDeltas {
         let mut new = NewDeltas { is_complete: true, ..NewDeltas::default() };
         let state = self.state();
+        // A read ignores the deltas of a newcomer, so the watch must not pass them.
+        let visible_to = |origin| match state.watermarks.is_newcomer(range, origin) {
+            true => Timestamp::ZERO,
+            false => self.visible_to(&state, range, level, origin),
+        };
         for (origin, seen) in &seen.by_node {
-            new.from.advance(*origin, self.visible_to(&state, range, level, *origin).min(*seen));
+            new.from.advance(*origin, visible_to(*origin).min(*seen));
         }
         let Some(overlay) = state.overlays.get(&range) else { return new };
         for (origin, ..) in overlay.origins() {
-            let (visible, before) =
-                (self.visible_to(&state, range, level, origin), new.deltas.len());
+            let (visible, before) = (visible_to(origin), new.deltas.len());
             for (count, delta) in
                 overlay.of_origin(origin, new.from.of(origin), visible).enumerate()
             {

@@ -11,7 +11,7 @@ use super::Watermark;
 pub(super) struct Column {
     /// Ordered by range.
     watermarks: Vec<(RangeId, Watermark)>,
-    /// The lowest W, and the number of ranges that have it.
+    /// The lowest limit of V, and the number of ranges that have it.
     least: (Timestamp, usize),
 }
 
@@ -43,7 +43,7 @@ impl Column {
         }
     }
 
-    /// Changes the watermark of a range. Its W must not fall.
+    /// Changes the watermark of a range.
     pub(super) fn change<T>(
         &mut self,
         range: RangeId,
@@ -51,9 +51,12 @@ impl Column {
     ) -> Option<T> {
         let place = self.place(range).ok()?;
         let (_, watermark) = &mut self.watermarks[place];
-        let before = watermark.up_to;
+        let before = watermark.limit();
         let result = change(watermark);
-        if before == self.least.0 && watermark.up_to > before {
+        let after = watermark.limit();
+        if after < before {
+            self.find_least();
+        } else if before == self.least.0 && after > before {
             self.least.1 -= 1;
             if self.least.1 == 0 {
                 self.find_least();
@@ -73,8 +76,8 @@ impl Column {
     }
 
     fn find_least(&mut self) {
-        let all = || self.watermarks.iter().map(|(_, watermark)| watermark.up_to);
+        let all = || self.watermarks.iter().map(|(_, watermark)| watermark.limit());
         let least = all().min().unwrap_or_default();
-        self.least = (least, all().filter(|up_to| *up_to == least).count());
+        self.least = (least, all().filter(|limit| *limit == least).count());
     }
 }

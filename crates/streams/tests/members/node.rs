@@ -6,6 +6,7 @@ use latitude_streams::{Applied, Followers, Frontier, Members, Visible, Watermark
 use latitude_types::{CommitTimestamp, Dependencies, NodeId, OriginTimestamps, RangeId, Timestamp};
 
 use crate::members::log::{OriginState, State};
+use crate::members::rule::Rule;
 
 pub(crate) struct Node {
     pub(crate) clock: u64,
@@ -21,6 +22,9 @@ pub(crate) struct Node {
     pub(crate) replicas: BTreeMap<RangeId, Replica>,
     /// Whether the node has paused applying its logs.
     pub(crate) lags: bool,
+    pub(crate) follows_newcomers: bool,
+    /// The dependencies of a session that uses only this node. It ends when a replica joins the streams.
+    pub(crate) session: OriginTimestamps,
 }
 
 /// The progress that a node has reported, which survives restarts.
@@ -43,17 +47,19 @@ pub(crate) struct Replica {
     pub(crate) is_open: bool,
     /// Whether it takes part in the streams: it is an origin, or leads.
     pub(crate) follows: bool,
+    /// The last applied entry when it began to do so.
+    pub(crate) follows_since: usize,
 }
 
 impl Replica {
     /// A replica that has applied the log up to this entry.
     pub(crate) fn new(log_only: bool, applied: usize) -> Self {
-        Self { log_only, applied, synced: applied, is_open: true, follows: false }
+        Self { log_only, applied, synced: applied, is_open: true, follows: false, follows_since: 0 }
     }
 }
 
 impl Node {
-    pub(crate) fn new(here: NodeId) -> Self {
+    pub(crate) fn new(here: NodeId, follows_newcomers: bool) -> Self {
         Self {
             clock: 0,
             frontier: Frontier::default(),
@@ -66,6 +72,8 @@ impl Node {
             persisted: Persisted::default(),
             replicas: BTreeMap::new(),
             lags: false,
+            follows_newcomers,
+            session: OriginTimestamps::default(),
         }
     }
 
@@ -94,7 +102,7 @@ impl Node {
         range: RangeId,
         state: &State,
         leads: bool,
-        keep_watermarks: bool,
+        without: Option<Rule>,
     ) {
         self.clock = self.clock.max(state.commit_ts.time.0);
         let Some(replica) = self.replicas.get_mut(&range).filter(|replica| replica.is_open) else {
@@ -102,7 +110,10 @@ impl Node {
         };
         self.members.applied(range, state.members_at as u64, state.members.iter().copied());
         let begins = !replica.follows && (leads || state.state_of(here).is_some());
-        replica.follows |= begins;
+        if begins {
+            (replica.follows, replica.follows_since) = (true, replica.applied);
+            self.session = OriginTimestamps::default();
+        }
         if !replica.follows {
             return;
         }
@@ -111,9 +122,23 @@ impl Node {
             self.visible.folded(range, *origin, of.folded);
             self.watermarks.seal(range, *origin, of.state == OriginState::Sealed);
         }
-        if !keep_watermarks {
-            self.watermarks.retain_origins(range, |origin| state.origins.contains_key(&origin));
-            self.visible.retain_origins(range, |origin| state.origins.contains_key(&origin));
+        let is_origin = |node| state.origins.contains_key(&node);
+        let mut newcomers = self.members.newcomers(range, is_origin);
+        newcomers.retain(|_| self.follows_newcomers && without != Some(Rule::FollowNewcomers));
+        if without != Some(Rule::WatermarkDroppedWithOrigin) {
+            let followed: BTreeMap<_, _> = self.watermarks.newcomers_in(range).collect();
+            let stays =
+                |node| is_origin(node) || followed.contains_key(&node) && newcomers.contains(&node);
+            self.watermarks.retain_origins(range, stays);
+            self.visible.retain_origins(range, stays);
+        }
+        for node in newcomers {
+            let waived = match without {
+                Some(Rule::WaiveEarlierDependencies) => Timestamp::ZERO,
+                _ if begins => self.persisted.visible.of(node),
+                _ => Timestamp(self.clock),
+            };
+            self.watermarks.follow_newcomer(range, node, state.commit_ts.time, waived);
         }
         // Deltas that an earlier incarnation held are still on disk.
         let persisted = self.persisted.held.get(&range).filter(|_| begins);

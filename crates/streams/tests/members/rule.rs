@@ -1,4 +1,4 @@
-//! The rules that keep sessions from going back while members change. A test leaves out one at a time.
+//! The rules that keep sessions from going back or blocking while members change. A test leaves out one at a time.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Rule {
@@ -24,10 +24,14 @@ pub(crate) enum Rule {
     NonOriginFoldsAll,
     /// Tokens keep their dependencies on a log-only range, because every replica serves causal reads there.
     LogOnlyStaysInTokens,
+    /// A member follows the stream of a newcomer before it confirms the configuration (pitfall M40).
+    FollowNewcomers,
+    /// Dependencies from before that time do not wait for this stream.
+    WaiveEarlierDependencies,
 }
 
 impl Rule {
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::MembersByTheLog,
         Self::OpenFirst,
         Self::WaitBeforeAdmission,
@@ -38,5 +42,12 @@ impl Rule {
         Self::WatermarkDroppedWithOrigin,
         Self::NonOriginFoldsAll,
         Self::LogOnlyStaysInTokens,
+        Self::FollowNewcomers,
+        Self::WaiveEarlierDependencies,
     ];
+
+    /// Whether sessions only block without the rule, and do not go back.
+    pub(crate) fn is_for_availability(self) -> bool {
+        matches!(self, Self::FollowNewcomers | Self::WaiveEarlierDependencies)
+    }
 }

@@ -33,6 +33,9 @@ const WORK: [(usize, Action); 8] = [
     (8, World::control_all),
 ];
 
+/// The action of the runs that follow newcomers.
+const SESSIONS: (usize, Action) = (8, World::inherit);
+
 /// Actions that each occur in half of the runs.
 const FAULTS: [(usize, Action); 6] = [
     (2, World::lag),
@@ -47,6 +50,8 @@ const FAULTS: [(usize, Action); 6] = [
 pub(crate) struct World {
     random: SmallRng,
     without: Option<Rule>,
+    /// Such a run also has sessions and cancelled moves.
+    follows_newcomers: bool,
     nodes: BTreeMap<NodeId, Node>,
     ranges: Vec<Range>,
     /// Messages in flight, each with its receiver and the sender's clock.
@@ -74,16 +79,22 @@ struct Range {
     /// Local writes by origin and origin timestamp, with the entry that admitted the origin.
     writes: BTreeMap<NodeId, BTreeMap<Timestamp, usize>>,
     admitted: BTreeMap<NodeId, usize>,
+    /// The entry that last made each node a member, unless that was the first entry.
+    joined: BTreeMap<NodeId, usize>,
     /// The largest commit timestamp that some node has reported as applied by every replica.
     by_all: CommitTimestamp,
 }
 
 impl World {
     pub(crate) fn new(seed: u64, without: Option<Rule>) -> Self {
+        let follows_newcomers = without.map_or(seed % 2 == 1, Rule::is_for_availability);
         let mut world = Self {
+            follows_newcomers,
             random: SmallRng::seed_from_u64(seed),
             without,
-            nodes: (1..=NODES).map(|node| (NodeId(node), Node::new(NodeId(node)))).collect(),
+            nodes: (1..=NODES)
+                .map(|node| (NodeId(node), Node::new(NodeId(node), follows_newcomers)))
+                .collect(),
             ranges: Vec::new(),
             messages: Vec::new(),
             cut: (NodeId(1), NodeId(2)),
@@ -115,6 +126,7 @@ impl World {
             records: vec![members.clone()],
             writes: BTreeMap::new(),
             admitted: BTreeMap::new(),
+            joined: BTreeMap::new(),
             by_all: CommitTimestamp::ZERO,
         });
         let at = self.ranges.len() - 1;
@@ -129,9 +141,10 @@ impl World {
     /// Runs random steps with a check after each. Then finishes all changes in progress, and none may be
     /// stuck.
     pub(crate) fn run(&mut self) -> Result<(), String> {
+        let sessions = self.follows_newcomers.then_some(SESSIONS);
         let faults = FAULTS.into_iter().filter(|_| self.chance(1, 2));
         let often = |(weight, act)| vec![act; weight];
-        let actions: Vec<_> = faults.chain(WORK).flat_map(often).collect();
+        let actions: Vec<_> = faults.chain(WORK).chain(sessions).flat_map(often).collect();
         for _ in 0..STEPS {
             actions[self.below(actions.len())](self);
             self.check()?;
@@ -222,11 +235,10 @@ impl World {
     }
 
     fn follow_log(&mut self, at: usize, node: NodeId) {
-        let keep_watermarks = self.leaves_out(Rule::WatermarkDroppedWithOrigin);
         let range = &self.ranges[at];
         let of_node = self.nodes.get_mut(&node).expect("the node exists");
         let Some(replica) = of_node.replicas.get(&range.id) else { return };
         let (state, leads) = (range.log.at(replica.applied), range.leader == node);
-        of_node.follow_log(node, range.id, state, leads && !range.log_only, keep_watermarks);
+        of_node.follow_log(node, range.id, state, leads && !range.log_only, self.without);
     }
 }

@@ -11,6 +11,7 @@ use latitude_client::{Level, NodeId, RangeId, Reason, wire};
 use latitude_sim::cluster::Crash;
 use latitude_sim::scenario::ProbedRanges;
 use latitude_sim::{Cluster, Layout};
+use latitude_types::Timestamp;
 
 use crate::common::{WITHIN, run_near};
 use crate::local::helpers::{command, put};
@@ -31,14 +32,19 @@ const CHECKPOINT: Duration = Duration::from_millis(1_200);
 /// Long enough for a stretch to arrive, and too short for an election.
 const DELIVERY: Duration = Duration::from_millis(150);
 
+/// The feature levels without and with following newcomers.
+const UPGRADING: u32 = 7;
+const UPGRADED: u32 = 8;
+
 struct Move {
     cluster: Cluster,
     range: RangeId,
 }
 
 impl Move {
-    fn prepare(value_type: wire::ValueType) -> Self {
-        let mut cluster = Cluster::new(Layout { nodes: 4, ..Layout::coarse(760) });
+    fn prepare(value_type: wire::ValueType, level: u32) -> Self {
+        let mut cluster =
+            Cluster::new(Layout { nodes: 4, founding_level: Some(level), ..Layout::coarse(760) });
         cluster.init().unwrap();
         let range = run_near(&mut cluster, LEADER, |host| async move {
             let admin = host.client.admin();
@@ -65,12 +71,16 @@ impl Move {
         Self { cluster, range }
     }
 
-    /// Runs the move until the leader has admitted `NEW`, and holds the leader's messages to one node from then on.
-    fn admit_without(&mut self, late: u32) {
+    fn start(&mut self) {
         let range = self.range;
         self.cluster.start_client(WITHIN, move |host| async move {
             host.client.admin().move_replica(range, NodeId(OLD), NodeId(NEW), WITHIN).await
         });
+    }
+
+    /// Runs the move until the leader has admitted `NEW`, and holds the leader's messages to one node from then on.
+    fn admit_without(&mut self, late: u32) {
+        self.start();
         // With an offer, a follower would apply the entry before the leader does.
         self.cluster.delay(LEADER, late, Duration::from_millis(72));
         self.run_until_admitted_at(LEADER);
@@ -85,6 +95,47 @@ impl Move {
         self.cluster.isolate(NEW);
         self.cluster.release(LEADER, READER);
         self.run_until_admitted_at(READER);
+    }
+
+    /// Lets `NEW` write in the moved range, and then in the shared one. No fold can bring these writes to `READER`.
+    fn write_before_reader_admits(&mut self) -> Bytes {
+        self.admit_without(READER);
+        self.run_until_admitted_at(NEW);
+        for node in [OLD, LEADER] {
+            self.cluster.partition(NEW, node);
+        }
+        let token = self.send(NEW, put(&first_key(MOVED), "early"), &Bytes::new()).unwrap();
+        self.send(NEW, put(&first_key(SHARED), "later"), &Bytes::new()).unwrap();
+        token
+    }
+
+    /// Cuts `READER` off, and checks these sessions and new ones.
+    fn probe_in_a_cut(&mut self, mut probes: Vec<Probe>) {
+        self.cluster.isolate(READER);
+        probes.extend(new_sessions());
+        writes_in_faults(&self.probe(probes, Reach::Minority, Duration::ZERO)).unwrap();
+    }
+
+    fn probe_after_a_restart(&mut self) {
+        self.cluster.crash(READER, Crash::Killed);
+        self.cluster.restart(READER);
+        self.probe(new_sessions(), Reach::Minority, Duration::from_secs(10));
+    }
+
+    /// Ends all faults, and waits until the old replica is deleted.
+    fn finish(&mut self) {
+        self.cluster.release_all();
+        self.cluster.heal();
+        let deadline = self.cluster.now() + WITHIN;
+        while self.cluster.holds(OLD, self.range) {
+            assert!(self.cluster.now() < deadline, "the move does not end");
+            self.cluster.run_for(DELIVERY).unwrap();
+        }
+    }
+
+    fn visible_at_reader(&self) -> Option<Timestamp> {
+        let visible = self.cluster.watermarks(READER).unwrap().visible;
+        visible.into_iter().find(|(origin, _)| origin.0 == NEW).map(|(_, up_to)| up_to)
     }
 
     fn is_admitted_at(&self, node: u32) -> bool {
@@ -128,7 +179,7 @@ fn get(range: u32) -> Operation {
 
 /// Checks the sessions of a node that has seen the new origin's stream beyond the admission, in another range.
 fn probe_after_a_late_admission(reach: Reach) -> Move {
-    let mut moving = Move::prepare(wire::ValueType::Register);
+    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADING);
     let probes = moving.probe(new_sessions(), Reach::All, WITHIN);
     moving.admit_without(READER);
     moving.send(NEW, put(&first_key(SHARED), "later"), &Bytes::new()).unwrap();
@@ -147,22 +198,110 @@ fn m40_a_majority_serves_its_sessions_although_a_new_origin_is_cut_off() {
 
 #[test]
 fn a_node_that_is_cut_off_after_an_admission_serves_its_sessions_also_after_a_restart() {
-    let mut moving = probe_after_a_late_admission(Reach::Minority);
-    moving.cluster.crash(READER, Crash::Killed);
-    moving.cluster.restart(READER);
-    moving.probe(new_sessions(), Reach::Minority, Duration::from_secs(10));
+    probe_after_a_late_admission(Reach::Minority).probe_after_a_restart();
+}
+
+#[test]
+fn m40_a_write_of_a_new_origin_blocks_no_member_that_is_cut_off_at_the_admission() {
+    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADED);
+    let probes = moving.probe(new_sessions(), Reach::All, WITHIN);
+    let token = moving.write_before_reader_admits();
+    moving.admit_at_reader_in_a_cut(CHECKPOINT);
+    moving.probe_in_a_cut(probes);
+    moving.probe_after_a_restart();
+    moving.send(READER, get(MOVED), &token).unwrap();
+    moving.finish();
+}
+
+#[test]
+fn a_member_that_is_cut_off_before_the_admission_serves_its_sessions_and_keeps_early_writes() {
+    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADED);
+    let probes = moving.probe(new_sessions(), Reach::All, WITHIN);
+    let token = moving.write_before_reader_admits();
+    moving.cluster.run_for(DELIVERY).unwrap();
+    moving.probe_in_a_cut(probes);
+    moving.probe_after_a_restart();
+    assert!(!moving.is_admitted_at(READER), "the admission is not late");
+    assert_eq!(moving.send(READER, get(MOVED), &token), Err(Reason::ReplicaBehind));
+    moving.cluster.release_all();
+    moving.cluster.heal();
+    moving.cluster.isolate(NEW);
+    moving.run_until_admitted_at(READER);
+    moving.send(READER, get(MOVED), &token).unwrap();
+}
+
+#[test]
+fn a_finished_upgrade_lets_members_follow_a_newcomer() {
+    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADING);
+    run_near(&mut moving.cluster, LEADER, |host| async move {
+        Ok(host.client.admin().finish_upgrade().await?)
+    });
+    let token = moving.write_before_reader_admits();
+    moving.admit_at_reader_in_a_cut(DELIVERY);
+    moving.probe_in_a_cut(Vec::new());
+    moving.send(READER, get(MOVED), &token).unwrap();
+}
+
+/// Runs a move until `READER` follows `NEW`, with which it shares no other range. Also returns its sessions.
+fn follow_a_stranger() -> (Move, Vec<Probe>) {
+    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADED);
+    run_near(&mut moving.cluster, LEADER, |host| async move {
+        let admin = host.client.admin();
+        let shared = RangeId(admin.ranges(&PROBED.keyspace_of(MOVED)).await?[1].range_id);
+        ensure!(admin.move_replica(shared, NodeId(NEW), NodeId(OLD), WITHIN).await?.done);
+        Ok(())
+    });
+    let probes = moving.probe(new_sessions(), Reach::All, WITHIN);
+    assert_eq!(moving.visible_at_reader(), None, "the nodes share another range");
+    moving.start();
+    let deadline = moving.cluster.now() + WITHIN;
+    while moving.visible_at_reader().is_none() {
+        assert!(moving.cluster.now() < deadline, "the newcomer is not followed");
+        moving.cluster.step().unwrap();
+    }
+    (moving, probes)
+}
+
+/// The planner cancels a move to an unreachable node.
+#[test]
+fn a_member_stops_following_the_newcomer_of_a_cancelled_move() {
+    let (mut moving, probes) = follow_a_stranger();
+    moving.cluster.isolate(NEW);
+    moving.cluster.run_for(Duration::from_secs(10)).unwrap();
+    assert_eq!(moving.visible_at_reader(), None);
+    moving.probe_in_a_cut(probes);
+}
+
+#[test]
+fn an_unreachable_newcomer_stalls_no_stream_and_blocks_no_session() {
+    let (mut moving, probes) = follow_a_stranger();
+    // The voters change, so the move cannot be cancelled. The admission waits for `OLD`.
+    moving.cluster.isolate(OLD);
+    moving.cluster.run_for(Duration::from_secs(10)).unwrap();
+    moving.cluster.isolate(NEW);
+    for _ in 0..2 {
+        let before = moving.visible_at_reader();
+        moving.cluster.run_for(Duration::from_secs(3)).unwrap();
+        assert!(moving.visible_at_reader() > before, "V has stalled");
+    }
+    assert!(!moving.is_admitted_at(READER), "the cut is too late");
+    moving.probe_in_a_cut(probes);
+    moving.probe_after_a_restart();
+    moving.finish();
 }
 
 #[test]
 fn the_writes_of_an_origin_become_visible_while_it_does_not_know_of_an_admission() {
-    let mut moving = Move::prepare(wire::ValueType::Register);
-    moving.admit_without(NEW);
-    moving.run_until_admitted_at(READER);
-    let token = moving.send(NEW, put(&first_key(SHARED), "later"), &Bytes::new()).unwrap();
-    for range in [SHARED, MOVED] {
-        moving.send(READER, get(range), &token).unwrap();
+    for level in [UPGRADING, UPGRADED] {
+        let mut moving = Move::prepare(wire::ValueType::Register, level);
+        moving.admit_without(NEW);
+        moving.run_until_admitted_at(READER);
+        let token = moving.send(NEW, put(&first_key(SHARED), "later"), &Bytes::new()).unwrap();
+        for range in [SHARED, MOVED] {
+            moving.send(READER, get(range), &token).unwrap();
+        }
+        assert!(!moving.is_admitted_at(NEW), "the admission is not late");
     }
-    assert!(!moving.is_admitted_at(NEW), "the admission is not late");
 }
 
 #[test]
@@ -174,7 +313,7 @@ fn a_missing_write_of_a_new_origin_blocks_only_its_range() {
     let remove = |range| {
         Operation::SetRemove(wire::SetRemove { key: first_key(range).into(), element: element() })
     };
-    let mut moving = Move::prepare(wire::ValueType::Set);
+    let mut moving = Move::prepare(wire::ValueType::Set, UPGRADING);
     moving.admit_without(READER);
     moving.run_until_admitted_at(NEW);
     for node in [OLD, LEADER] {
@@ -198,7 +337,7 @@ fn a_late_range_shows_no_element_without_the_one_that_it_depends_on() {
     let add = |element: &'static str| {
         Operation::SetAdd(wire::SetAdd { key: first_key(MOVED).into(), element: element.into() })
     };
-    let (mut moving, new_session) = (Move::prepare(wire::ValueType::Set), Bytes::new());
+    let (mut moving, new_session) = (Move::prepare(wire::ValueType::Set, UPGRADING), Bytes::new());
     moving.admit_without(READER);
     moving.run_until_admitted_at(NEW);
     for node in [OLD, LEADER] {
@@ -223,7 +362,7 @@ fn a_late_range_shows_no_element_without_the_one_that_it_depends_on() {
 /// A closed timestamp has no node.
 #[test]
 fn a_replica_that_is_behind_a_sequential_session_names_no_placeholder_node() {
-    let Move { mut cluster, .. } = Move::prepare(wire::ValueType::Register);
+    let Move { mut cluster, .. } = Move::prepare(wire::ValueType::Register, UPGRADED);
     let sequential = |operation| command(&PROBED.keyspace_of(MOVED), Level::Sequential, operation);
     let write_then_read = |cluster: &mut Cluster| {
         run_near(cluster, READER, |host| async move {

@@ -179,7 +179,13 @@ impl World {
         if !state.members.contains(&node) {
             let members = state.members.iter().copied().chain([node]).collect();
             self.append(at, Entry::Members(members));
+            let range = &mut self.ranges[at];
+            range.joined.insert(node, range.log.last());
             return Some(change);
+        }
+        if self.follows_newcomers && self.chance(1, 40) {
+            // The move is cancelled.
+            return Some(Change { joins: false, ..change });
         }
         if self.ranges[at].log_only {
             self.publish(at);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use latitude_types::{NodeId, Timestamp};
+use latitude_types::{NodeId, OriginTimestamps, Timestamp};
 
 use super::{Range, World};
 use crate::members::log::{OriginState, State};
@@ -18,6 +18,9 @@ impl World {
                     continue;
                 };
                 let state = range.log.at(replica.applied);
+                if self.follows_newcomers {
+                    check_unblocked(range, *here, node, replica)?;
+                }
                 if self.may_serve(*here, replica, state)
                     && node.has_omitted(*here, range.id, state.commit_ts)
                 {
@@ -143,5 +146,26 @@ impl World {
         let applied = |node: &Node| node.replicas.get(&range.id).map(|it| it.applied);
         range.change.is_none()
             && self.nodes.values().filter_map(applied).all(|applied| applied == range.log.last())
+    }
+}
+
+/// Checks that a node could serve its sessions in a cut, as far as they depend on members that have joined after its
+/// replica.
+fn check_unblocked(
+    range: &Range,
+    here: NodeId,
+    node: &Node,
+    replica: &Replica,
+) -> Result<(), String> {
+    let mut seen = OriginTimestamps::default();
+    for (member, joined) in &range.joined {
+        if replica.follows && replica.follows_since < *joined && *joined <= replica.applied {
+            seen.advance(*member, node.session.of(*member).max(node.visible.of(*member)));
+        }
+    }
+    let unreadable = |scope| node.visible.unreadable(here, scope, &seen, &node.watermarks);
+    match unreadable(None).or_else(|| unreadable(Some(range.id))) {
+        Some(missing) => Err(format!("a move of {} blocks {here}: {missing:?}", range.id)),
+        None => Ok(()),
     }
 }

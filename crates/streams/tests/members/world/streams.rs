@@ -53,6 +53,22 @@ impl World {
         range.writes.entry(node).or_default().insert(origin_ts, admitted);
     }
 
+    /// A node's session reads a row that depends on all writes of some origin, if the node allows that.
+    pub(super) fn inherit(&mut self) {
+        let (here, origin) = (self.any_node(), self.any_node());
+        let up_to = self.node(origin).advance_frontier(origin);
+        let node = self.node(here);
+        node.merge(up_to.0);
+        let mut seen = node.session.clone();
+        seen.advance(origin, up_to);
+        // The first three admissions of a range are not part of a move.
+        let is_founded =
+            node.replicas.values().all(|replica| replica.log_only || replica.applied >= 3);
+        if is_founded && node.visible.unreadable(here, None, &seen, &node.watermarks).is_none() {
+            node.session = seen;
+        }
+    }
+
     pub(super) fn advance_frontier(&mut self) {
         let node = self.any_node();
         self.node(node).advance_frontier(node);
