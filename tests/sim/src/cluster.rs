@@ -5,6 +5,7 @@
 mod faults;
 mod program;
 mod rows;
+mod shared_hosts;
 
 pub use faults::RowPart;
 pub use rows::RowCounts;
@@ -173,6 +174,8 @@ pub struct Cluster {
     clients: u32,
     /// Hosts and their regions, in the order in which they were added.
     hosts: Vec<(Arc<str>, String)>,
+    /// The hosts of [`Cluster::run_client_in`].
+    shared_hosts: BTreeMap<Arc<str>, shared_hosts::NextTask>,
     /// The snapshot step at which nodes lose power, and the number of crashes that remain.
     armed: Arc<Mutex<Option<(Step, u32)>>>,
 }
@@ -234,7 +237,24 @@ pub struct ClientHost {
     invariants: Invariants,
 }
 
+/// A client's program. It is boxed, or the compiler would copy tokio's task code for each of several hundred programs.
+type ClientTask = LocalBoxFuture<'static, turmoil::Result>;
+
 impl ClientHost {
+    fn into_task<T: 'static, F: Future<Output = T> + 'static>(
+        self,
+        program: impl FnOnce(Self) -> F,
+    ) -> (Pending<T>, ClientTask) {
+        let pending = Pending { host: Arc::clone(&self.host), result: Arc::default() };
+        let (program, slot) = (program(self), Arc::clone(&pending.result));
+        let task = async move {
+            let value = program.await;
+            *slot.lock().expect(NO_PANIC) = Some(value);
+            Ok(())
+        };
+        (pending, Box::pin(task))
+    }
+
     /// Records the claim of a read receipt: every entry of the range with a commit timestamp below `time` is
     /// at or before `index`.
     pub fn on_receipt(&self, range: RangeId, index: u64, time: Timestamp) {
@@ -375,6 +395,7 @@ impl Cluster {
             random: SmallRng::seed_from_u64(derive(layout.seed, "cluster")),
             clients: 0,
             hosts: Vec::new(),
+            shared_hosts: BTreeMap::new(),
             armed: Arc::default(),
             layout,
         };
@@ -548,33 +569,17 @@ impl Cluster {
         timeout: Duration,
         program: impl FnOnce(ClientHost) -> F,
     ) -> Pending<T> {
-        let client = self.new_client(&region, timeout);
-        let pending = Pending { host: Arc::clone(&client.host), result: Arc::default() };
-        let (program, slot) = (program(client), Arc::clone(&pending.result));
-        let task = async move {
-            let value = program.await;
-            *slot.lock().expect(NO_PANIC) = Some(value);
-            Ok(())
-        };
-        self.spawn_client(&pending.host, region, Box::pin(task));
+        let host = format!("client-{}", self.clients + 1).into();
+        let client = self.new_client(host, &region, timeout);
+        let (pending, task) = client.into_task(program);
+        self.sim.client(&*pending.host, task);
+        self.place(&pending.host, region);
         pending
     }
 
-    /// Takes a boxed task, or the compiler would copy tokio's task code for each of several hundred programs.
-    fn spawn_client(
-        &mut self,
-        host: &Arc<str>,
-        region: String,
-        task: LocalBoxFuture<'static, turmoil::Result>,
-    ) {
-        self.sim.client(&**host, task);
-        self.place(host, region);
-    }
-
-    fn new_client(&mut self, region: &str, timeout: Duration) -> ClientHost {
+    fn new_client(&mut self, host: Arc<str>, region: &str, timeout: Duration) -> ClientHost {
         self.clients += 1;
-        let host: Arc<str> = format!("client-{}", self.clients).into();
-        let seed = derive(self.layout.seed, &host);
+        let seed = derive(self.layout.seed, &format!("client-{}", self.clients));
         let net = SimNet::new(Arc::clone(&host), self.links.clone(), self.trace.clone());
         let net: Arc<dyn Net> = Arc::new(net);
         let (dialled, seeds, here) = (Arc::clone(&net), self.seeds(), region.to_owned());
@@ -611,6 +616,10 @@ impl Cluster {
         F: Future<Output = T> + 'static,
     {
         let pending = self.start_client(within, program);
+        self.await_client(&pending, within)
+    }
+
+    fn await_client<T>(&mut self, pending: &Pending<T>, within: Duration) -> Result<T> {
         let deadline = self.now() + within + Duration::from_secs(5);
         while self.now() < deadline {
             self.step()?;

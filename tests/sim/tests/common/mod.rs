@@ -26,20 +26,5 @@ pub(crate) fn run_near<T: 'static, F: Future<Output = Result<T>> + 'static>(
 ) -> T {
     let regions = &cluster.layout().regions;
     let region = regions[(node as usize - 1) % regions.len()].clone();
-    for _ in 0..cluster.layout().regions.len() {
-        let here = region.clone();
-        let ran = cluster.run_client(WITHIN, |host| {
-            let program = (host.region == here).then(|| program(host));
-            async move {
-                match program {
-                    Some(program) => Some(program.await),
-                    None => None,
-                }
-            }
-        });
-        if let Some(result) = ran.unwrap() {
-            return result.unwrap();
-        }
-    }
-    unreachable!("clients are placed in every region in turn")
+    cluster.run_client_in(&region, WITHIN, program).unwrap().unwrap()
 }
