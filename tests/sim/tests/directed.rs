@@ -30,6 +30,7 @@ mod near_cache;
 mod no_meta_quorum;
 mod nodes;
 mod offers;
+mod old_directories;
 mod overload;
 mod paused_replica;
 mod predictions;

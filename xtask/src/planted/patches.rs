@@ -110,6 +110,14 @@ pub(super) const ALL: &[Patch] = &[
         test: "a_new_replica_gets_the_data_then_follows_then_votes",
     },
     Patch {
+        name: "m41-reported-directory-ignored",
+        file: "crates/node/src/replica/catalog_sync.rs",
+        right: "self.cluster.catalog.current().version() < reported",
+        wrong: "false && self.cluster.catalog.current().version() < reported",
+        program: SIM,
+        test: "a_node_that_misses_its_removal_from_the_meta_range_catches_up",
+    },
+    Patch {
         name: "m5-new-voter-counted",
         file: CONTROLLER,
         right: "old.intersection(new)",

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use latitude_directory::{
     Counter, Directory, KeyspaceRecord, KeyspaceState, NodeRecord, RangeRecord,
@@ -28,6 +28,8 @@ pub(crate) struct Catalog {
     current: Arc<watch::Sender<Arc<Directory>>>,
     /// Changes when a refresh is requested.
     refresh_requests: Arc<watch::Sender<()>>,
+    /// The highest version that any node has reported.
+    reported_version: Arc<AtomicU64>,
     /// Whether this node has an open replica of the meta range.
     is_local: Arc<AtomicBool>,
     /// Whether this node started with a whole directory from its store.
@@ -68,6 +70,7 @@ impl Catalog {
         Self {
             current: Arc::new(watch::Sender::new(Arc::default())),
             refresh_requests: Arc::new(watch::Sender::new(())),
+            reported_version: Arc::default(),
             is_local: Arc::default(),
             is_restored: Arc::default(),
             dropped: Arc::default(),
@@ -92,6 +95,16 @@ impl Catalog {
     /// Changes after each call of [`Catalog::request_refresh`].
     pub(crate) fn watch_refresh_requests(&self) -> watch::Receiver<()> {
         self.refresh_requests.subscribe()
+    }
+
+    /// Records that some node has this version of the directory.
+    pub(crate) fn on_reported_version(&self, version: u64) {
+        self.reported_version.fetch_max(version, Ordering::Relaxed);
+    }
+
+    /// The highest version that any node has reported.
+    pub(crate) fn reported_version(&self) -> u64 {
+        self.reported_version.load(Ordering::Relaxed)
     }
 
     /// Whether the catalog follows a replica of the meta range on this node, instead of other nodes.

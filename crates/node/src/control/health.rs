@@ -8,6 +8,7 @@
 //! scrapes of a large cluster use the result of another node ([`shared`]).
 
 mod advice;
+mod directories;
 mod report;
 mod rule;
 pub(crate) mod shared;
@@ -25,6 +26,7 @@ use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::directories::{RequiredVersion, SeenVersions};
 pub(crate) use self::report::report;
 use self::rule::Survey;
 use super::Control;
@@ -37,9 +39,11 @@ pub(crate) const PROBE_AGE_MAX: Duration = Duration::from_secs(1);
 /// The pauses before nodes with lagging replicas are polled again. Followers of a busy range apply every 30 to
 /// 100 ms.
 const CATCH_UP_PAUSES_MS: [u64; 3] = [50, 150, 400];
+/// The pause before nodes are polled again whose directory lacks a version that is not due yet.
+const DIRECTORY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a node may take to report, beyond two round trips.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often damage and disk space are polled for repair.
+/// How often damage, disk space and the versions of the directory are polled for repair.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The cached health result and reports.
@@ -49,6 +53,7 @@ pub(crate) struct HealthCache {
     last: tokio::sync::Mutex<Option<(Instant, v1::ClusterHealth)>>,
     /// The last polled reports of other nodes, without running replicas.
     polled: Mutex<BTreeMap<NodeId, HealthReport>>,
+    directories: Mutex<SeenVersions>,
 }
 
 /// The health of the cluster, by reports that were requested at most `age_max` before this call. `None` if the node
@@ -71,18 +76,20 @@ pub(crate) async fn of_cluster(control: &Control, age_max: Duration) -> Option<v
         sleep(control.cluster.ping_interval()).await;
     }
     let begun = Instant::now();
-    let health = advice::explain(survey(&control.replicas).await);
+    let health = advice::explain(survey(control).await);
     *last = Some((begun, health.clone()));
     Some(health)
 }
 
 /// Collects reports. A replica that lags gets a moment to reach the index that its range had at the start.
-async fn survey(replicas: &Replicas) -> rule::Findings {
+async fn survey(control: &Control) -> rule::Findings {
+    let (replicas, begun) = (&control.replicas, Instant::now());
     replicas.host.metrics.health_surveys.inc();
     let request = HealthRequest { replicas: true };
-    let mut survey = Survey::new(
-        collect(replicas, &replicas.cluster.catalog.current(), request, |_| true).await,
-    );
+    let reports = collect(replicas, &replicas.cluster.catalog.current(), request, |_| true).await;
+    let required = observe_directories(control, &reports);
+    let mut survey = Survey::new(reports);
+    survey.require_directory(required.version);
     for pause in CATCH_UP_PAUSES_MS {
         let directory = replicas.cluster.catalog.current();
         let (lagging, is_stale) = (survey.lagging(), survey.is_ahead_of(&directory));
@@ -99,7 +106,46 @@ async fn survey(replicas: &Replicas) -> rule::Findings {
             break;
         }
     }
+    await_directories(replicas, &mut survey, begun, required.due).await;
     survey.evaluate(&replicas.cluster.catalog.current())
+}
+
+/// Records the newest version of the directory in these reports, and returns the one that every node must have.
+fn observe_directories(
+    control: &Control,
+    reports: &BTreeMap<NodeId, HealthReport>,
+) -> RequiredVersion {
+    let cluster = &control.cluster;
+    let versions = reports.values().map(|report| report.directory_version);
+    let newest = versions.fold(cluster.catalog.current().version(), u64::max);
+    cluster.catalog.on_reported_version(newest);
+    let round_trip = cluster.peers.round_trip_max();
+    control.health_cache.directories.lock().observe(newest, Instant::now(), round_trip)
+}
+
+/// Waits for directories that may still be in flight. Only a report that was `requested` after the required version
+/// was `due` shows that a directory is old.
+async fn await_directories(
+    replicas: &Replicas,
+    survey: &mut Survey,
+    mut requested: Instant,
+    due: Instant,
+) {
+    let catalog = &replicas.cluster.catalog;
+    // This node needs the newest version. Its poll in flight may have missed it.
+    let refreshed = catalog.wait_for(|directory| (!survey.is_ahead_of(directory)).then_some(()));
+    let _ = timeout(2 * replicas.cluster.peers.round_trip_max(), refreshed).await;
+    loop {
+        let outdated = survey.with_old_directory();
+        if outdated.is_empty() || requested >= due {
+            return;
+        }
+        sleep(DIRECTORY_PAUSE).await;
+        requested = Instant::now();
+        let (directory, request) = (catalog.current(), HealthRequest { replicas: true });
+        survey
+            .update(collect(replicas, &directory, request, |node| outdated.contains(&node)).await);
+    }
 }
 
 /// The reports of the wanted nodes that are live and reply in time.
@@ -129,7 +175,7 @@ async fn collect(
     join_all(requested).await.into_iter().flatten().collect()
 }
 
-/// Polls the other nodes for damage, disk space and write limits until the node stops.
+/// Polls the other nodes for damage, disk space, write limits and newer directories until the node stops.
 pub(crate) async fn run(control: Arc<Control>) {
     loop {
         sleep(POLL_INTERVAL).await;
@@ -142,6 +188,7 @@ pub(crate) async fn run(control: Arc<Control>) {
             control.cluster.peers.on_disk_report(*node, report.disk_full);
         }
         control.host.throttle.on_reports(&reports);
+        observe_directories(&control, &reports);
         *control.health_cache.polled.lock() = reports;
     }
 }

@@ -5,6 +5,9 @@
 //! version. [`Replicas::refresh_catalog`] is a linearizable read, for requests that name a record which the
 //! catalog lacks.
 //!
+//! Either source can be outdated without any sign. So a node also polls all nodes while it stays behind the versions in
+//! their health reports.
+//!
 //! A poll returns the rows that have changed ([`transfer`]) only if they are few. More come from one node at a time.
 
 mod transfer;
@@ -35,6 +38,7 @@ use crate::host::Host;
 /// How often a node without the meta range polls. It polls at once when a request finds the catalog stale.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
+/// The timeout of a poll, unless [`REFRESH_ROUND_TRIPS`] take longer.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The most bytes of rows in the reply to a poll. Up to five nodes send the same ones.
@@ -186,21 +190,32 @@ struct Poller<'a> {
 }
 
 impl Poller<'_> {
-    /// Polls the other nodes while this node's replica of the meta range may be stale: it has no leader, or was
-    /// removed from the range. A removed member does not learn of its removal from its log.
+    /// Polls the other nodes while this node's replica of the meta range may be stale: it stays behind them, has no
+    /// leader, or was removed from the range.
+    ///
+    /// A removed member does not learn of its removal from its log. A removed learner starts no election either, so it
+    /// remembers its leader and its membership forever. Only the versions of other nodes reveal that.
     async fn poll_if_left_out(&self, group: &Group) {
         loop {
-            sleep(POLL_EVERY).await;
+            let stays_behind = self.pause_and_compare().await;
             let (own, directory) = (group.replica(), self.cluster.catalog.current());
             let is_member = |meta: &Arc<RangeRecord>| {
                 meta.voters.iter().chain(&meta.learners).any(|replica| *replica == own)
             };
-            if group.leadership().leader.is_none()
+            if stays_behind
+                || group.leadership().leader.is_none()
                 || !directory.range(RangeId::META).is_some_and(is_member)
             {
                 self.poll_all_nodes().await;
             }
         }
+    }
+
+    /// Waits for [`POLL_EVERY`]. Returns whether the catalog still lacks a version that was reported before.
+    async fn pause_and_compare(&self) -> bool {
+        let reported = self.cluster.catalog.reported_version();
+        sleep(POLL_EVERY).await;
+        self.cluster.catalog.current().version() < reported
     }
 
     /// Polls every other node once.
@@ -209,7 +224,7 @@ impl Poller<'_> {
     }
 
     /// Polls each replica of the meta range independently, so that a partitioned or lagging one delays no other.
-    /// While none replies, polls all nodes, because the meta range may have moved.
+    /// While none replies or the catalog stays behind, polls all nodes, because the meta range may have moved.
     async fn poll_meta_replicas(&self) {
         loop {
             let holders = others_with_meta(self.cluster);
@@ -222,12 +237,12 @@ impl Poller<'_> {
             };
             let moved = async {
                 loop {
-                    sleep(POLL_EVERY).await;
+                    let stays_behind = self.pause_and_compare().await;
                     if others_with_meta(self.cluster) != holders {
                         return;
                     }
                     let silent = answered.lock().elapsed();
-                    if silent > POLL_ALL_AFTER {
+                    if stays_behind || silent > POLL_ALL_AFTER {
                         self.poll_all_nodes().await;
                     }
                 }
@@ -301,6 +316,7 @@ impl Poller<'_> {
         request: pb::DirectoryRequest,
     ) -> Option<pb::DirectoryReply> {
         let mut client = self.cluster.peers.client(node).ok()?;
-        Some(timeout(POLL_TIMEOUT, client.directory(request)).await.ok()?.ok()?.into_inner())
+        let within = POLL_TIMEOUT.max(REFRESH_ROUND_TRIPS * self.cluster.peers.round_trip_max());
+        Some(timeout(within, client.directory(request)).await.ok()?.ok()?.into_inner())
     }
 }

@@ -65,6 +65,7 @@ fn problems(found: &Findings) -> Vec<String> {
             .map(|text| text + from_here),
         phrase(&found.unstable, "keeps losing its leader", "keep losing their leaders"),
         phrase(&awaited, "blocks a transaction", "block transactions"),
+        phrase(&found.with_old_directory, "has an old directory", "have old directories"),
         found.is_stale.then(|| "this node's list of ranges is out of date".into()),
     ];
     problems.into_iter().flatten().collect()
@@ -136,6 +137,13 @@ fn advice(found: &Findings) -> Vec<String> {
                 "`latitude admin status --wait 5m` waits until replicas have caught up.".into()
             }
         });
+    }
+    if !found.with_old_directory.is_empty() {
+        advice.push(format!(
+            "Check that {} can connect to the other nodes: a node with an old directory may serve dropped keyspaces. \
+             If it runs an earlier release, upgrade it next.",
+            names(&found.with_old_directory)
+        ));
     }
     advice
 }

@@ -80,5 +80,8 @@ pub(super) fn from_load(load: &LoadAnswer) -> HealthReport {
         leader: range.leads.then(LeaderView::default),
         ..RunningReplica::default()
     });
-    HealthReport { replicas: replicas.collect(), ..HealthReport::default() }
+    // The version of a directory is an index of the meta range. It is unknown for a node without that range.
+    let meta = load.ranges.iter().find(|range| range.range_id == RangeId::META.0);
+    let directory_version = meta.map_or(0, |meta| meta.applied);
+    HealthReport { replicas: replicas.collect(), directory_version, ..HealthReport::default() }
 }

@@ -1,5 +1,5 @@
-//! The rule of health: every node reports no fault, and every range has a steady leader and its full number of
-//! replicas that are live, caught up and undamaged. A replica without a report counts as missing.
+//! The rule of health: every node reports no fault and a recent directory, and every range has a steady leader and its
+//! full number of replicas that are live, caught up and undamaged. A replica without a report counts as missing.
 
 #[cfg(test)]
 mod tests;
@@ -25,6 +25,8 @@ pub(super) struct Survey {
     goals: BTreeMap<RangeId, u64>,
     /// The newest directory in the first reports.
     directory_version: u64,
+    /// The version of the directory that has had time to reach every node.
+    required_version: u64,
 }
 
 /// The problems of a cluster.
@@ -48,6 +50,7 @@ pub(super) struct Findings {
     pub(super) clock_unsynced: Vec<NodeId>,
     /// Nodes with running replicas that are behind, or do not acknowledge their leader, although its link works.
     pub(super) lagging: BTreeSet<NodeId>,
+    pub(super) with_old_directory: Vec<NodeId>,
     pub(super) under_replicated: Vec<RangeId>,
     pub(super) without_quorum: Vec<RangeId>,
     pub(super) without_leader: Vec<RangeId>,
@@ -93,6 +96,20 @@ impl Survey {
         replicas.filter(|(_, replica)| !self.is_caught_up(replica)).map(|(node, _)| *node).collect()
     }
 
+    /// Sets the version of the directory that every node must have.
+    pub(super) fn require_directory(&mut self, version: u64) {
+        self.required_version = version;
+    }
+
+    /// The nodes that lack the required version. Version 0 is unknown. A quarantined store has its own finding.
+    pub(super) fn with_old_directory(&self) -> Vec<NodeId> {
+        let outdated = self.nodes.iter().filter(|(_, report)| {
+            (1..self.required_version).contains(&report.directory_version)
+                && report.quarantine.is_empty()
+        });
+        outdated.map(|(node, _)| *node).collect()
+    }
+
     /// Whether some node had a newer directory at the start.
     pub(super) fn is_ahead_of(&self, directory: &Directory) -> bool {
         self.directory_version > directory.version()
@@ -119,6 +136,7 @@ impl Survey {
             disk_full: reporting(|report| report.disk_full),
             stopping: reporting(|report| report.stopping),
             clock_unsynced: reporting(|report| report.clock_unsynced),
+            with_old_directory: self.with_old_directory(),
             ..Findings::default()
         };
         for node in &findings.unreachable {

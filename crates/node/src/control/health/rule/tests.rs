@@ -1,11 +1,12 @@
 use latitude_directory::{Address, Change, LEVEL, NodeRecord, NodeState, Placement};
 use latitude_range::ValueType;
-use latitude_rpc::pb::peer::DamagedReplica;
+use latitude_rpc::pb::peer::{DamagedReplica, LoadAnswer};
 use latitude_rpc::pb::v1::ClusterHealth;
 use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, StoreId};
 
 use super::*;
 use crate::control::health::advice::explain;
+use crate::control::health::report::from_load;
 
 type Reports = BTreeMap<NodeId, HealthReport>;
 
@@ -120,6 +121,33 @@ fn no_node_may_stop_without_a_steady_leader_or_a_current_directory() {
         let health = health(3, &[1, 2, 3], fault);
         assert!(health.problems.iter().any(|found| found == problem), "{problem}: {health:?}");
         assert_eq!(needed(&health), [1, 2, 3], "{problem}");
+    }
+}
+
+#[test]
+fn a_directory_is_old_only_if_its_version_is_known_and_below_the_required_one() {
+    let recent_release =
+        |directory_version| HealthReport { directory_version, ..HealthReport::default() };
+    let first_release = |range_id, applied| {
+        let mut load = LoadAnswer::default();
+        load.ranges.push(Default::default());
+        (load.ranges[0].range_id, load.ranges[0].applied) = (range_id, applied);
+        from_load(&load)
+    };
+    let cases = [
+        (recent_release(7), true),
+        (recent_release(8), false),
+        (first_release(1, 7), true),
+        (first_release(1, 8), false),
+        (first_release(2, 7), false),
+    ];
+    for (report, is_old) in cases {
+        let mut survey = Survey::new(reports(4, &[1, 2, 3]));
+        survey.require_directory(8);
+        survey.update([(NodeId(4), report)].into());
+        let found = explain(survey.evaluate(&cluster(4, &[1, 2, 3])));
+        assert_eq!(found.problems.concat(), if is_old { "n4 has an old directory" } else { "" });
+        assert!(found.needed.is_empty(), "n4 may stop for its upgrade");
     }
 }
 
