@@ -27,7 +27,7 @@ use serde_json::Value;
 use self::process::Ended;
 use self::report::{Outcome, Report};
 pub(crate) use self::tiers::Tier;
-use crate::cargo::{Metadata, cargo, output};
+use crate::cargo::{Metadata, cargo, output, write_if_different};
 use crate::test::{format_duration, now};
 
 /// The default time limit of a program: three times the duration of the process tests on two cores.
@@ -82,6 +82,17 @@ pub(crate) enum Selection<'a> {
     Names(&'a [String]),
 }
 
+impl Selection<'_> {
+    /// The file in the target directory that gets the duration of each test.
+    fn durations_file(self) -> &'static str {
+        match self {
+            Self::Tier(Tier::Quick) => "durations-quick.txt",
+            Self::Tier(Tier::Slow) => "durations-slow.txt",
+            Self::Names(_) => "durations-named.txt",
+        }
+    }
+}
+
 /// Builds all tests, and runs the selected ones.
 pub(crate) fn run(selection: Selection<'_>) -> Result<()> {
     let minutes = env::var("LATITUDE_TEST_MINUTES").map_or(Ok(LIMIT_MINUTES), |text| text.parse());
@@ -101,6 +112,9 @@ pub(crate) fn run(selection: Selection<'_>) -> Result<()> {
         programs.into_iter().partition(|program| clusters.contains(&program.package.as_str()));
 
     let outcomes = run_lanes(&[(clusters, 1, false), (others, cores(), true)], limit);
+    let durations = metadata.target_dir()?.join(selection.durations_file());
+    write_if_different(&durations, &(report::durations(&outcomes).join("\n") + "\n"))?;
+    println!("test: the duration of each test is in {}", durations.display());
     println!("{}", report::summary(&outcomes));
     if matches!(selection, Selection::Tier(Tier::Quick)) {
         println!(

@@ -129,19 +129,28 @@ impl Outcome {
     }
 }
 
+/// One line for each test that ran, with its duration. The slowest is first.
+pub(super) fn durations(outcomes: &[Outcome]) -> Vec<String> {
+    let mut durations = Vec::new();
+    for Outcome { name, report, .. } in outcomes {
+        durations.extend(report.durations.iter().map(|(test, took)| (Reverse(*took), name, test)));
+    }
+    durations.sort();
+    let lines = durations
+        .iter()
+        .map(|(took, name, test)| format!("{:>6.1} s  {name}::{test}", took.0.as_secs_f32()));
+    lines.collect()
+}
+
 /// Lists the slowest tests and all that did not pass. The last line has the totals.
 pub(super) fn summary(outcomes: &[Outcome]) -> String {
-    let (mut durations, mut ignored, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut ignored, mut skipped) = (Vec::new(), Vec::new());
     for Outcome { name, report, .. } in outcomes {
         let line = |(test, reason): &(String, String)| format!("{name}::{test}: {reason}");
-        durations.extend(report.durations.iter().map(|(test, took)| (Reverse(*took), name, test)));
         ignored.extend(report.ignored.iter().map(line));
         skipped.extend(report.skipped.iter().map(line));
     }
-    durations.sort();
-    let slowest = durations.iter().take(SLOWEST);
-    let slowest = slowest
-        .map(|(took, name, test)| format!("{:>6.1} s  {name}::{test}", took.0.as_secs_f32()));
+    let slowest = durations(outcomes).into_iter().take(SLOWEST);
     let failed: Vec<_> = outcomes.iter().flat_map(Outcome::failures).collect();
     let passed: usize = outcomes.iter().map(|outcome| outcome.report.passed).sum();
     let totals = format!("\n{passed} passed, {} failed", failed.len());
