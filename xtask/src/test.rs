@@ -1,9 +1,10 @@
 //! `cargo xtask test` and `cargo xtask lint`, which check a change, and `cargo xtask fix`, which applies automatic
 //! fixes.
 
+use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::cargo::{cargo, run};
 use crate::programs::{Selection, Tier};
@@ -20,11 +21,9 @@ const LINT: &[Step] = &[
     ("format", || run(&mut cargo(&["fmt", "--all", "--check"]))),
     ("graph", graph::check),
     ("shell", shell::check),
-    ("sdks", sdks::check),
-    ("console", console::check),
-    ("clippy", || {
-        let clippy = ["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"];
-        run(&mut cargo(&clippy))
+    // Clippy often has only one crate to check, which leaves a core idle.
+    ("linters", || {
+        run_lanes(&[&[("clippy", clippy)], &[("sdks", sdks::check), ("console", console::check)]])
     }),
 ];
 
@@ -54,7 +53,7 @@ pub(crate) fn test(args: &[String]) -> Result<()> {
     }
 }
 
-/// Runs the formatters, linters and type checkers of all languages. Stops at the first that fails.
+/// Runs the formatters, linters and type checkers of all languages.
 pub(crate) fn lint() -> Result<()> {
     run_steps(LINT)
 }
@@ -71,6 +70,24 @@ pub(crate) fn fix() -> Result<()> {
 fn prepare() -> Result<()> {
     packages::ensure_linters()?;
     setup(Build::Quick)
+}
+
+fn clippy() -> Result<()> {
+    run(&mut cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))
+}
+
+/// Runs the lanes in parallel, each until its first failure. The error names every step that failed.
+fn run_lanes(lanes: &[&[Step]]) -> Result<()> {
+    let run_lane = |lane: &[Step]| lane.iter().try_for_each(|(name, step)| step().context(*name));
+    let failures: Vec<String> = thread::scope(|scope| {
+        let running: Vec<_> =
+            lanes.iter().map(|lane| scope.spawn(move || run_lane(lane))).collect();
+        let errors =
+            running.into_iter().filter_map(|lane| lane.join().expect("no step panics").err());
+        errors.map(|error| format!("{error:#}")).collect()
+    });
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
+    Ok(())
 }
 
 fn run_steps(steps: &[Step]) -> Result<()> {
@@ -117,6 +134,15 @@ mod tests {
             &[("one", || Ok(())), ("two", || bail!("broken")), ("three", || unreachable!())];
         let error = run_steps(steps).unwrap_err();
         assert_eq!(format!("{error:#}"), "two failed: broken");
+    }
+
+    #[test]
+    fn the_failure_of_every_lane_is_reported() {
+        let passing: Step = ("one", || Ok(()));
+        let failing: Step = ("two", || bail!("broken"));
+        run_lanes(&[&[passing], &[passing]]).unwrap();
+        let error = run_lanes(&[&[failing], &[passing], &[passing, failing]]).unwrap_err();
+        assert_eq!(error.to_string(), "two: broken; two: broken");
     }
 
     #[test]
