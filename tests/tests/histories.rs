@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Error, Result, ensure};
-use latitude_client::{Reason, Timestamp, wire as v1};
+use anyhow::{Context, Result, ensure};
+use latitude_client::Reason;
 use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::load::{Phase, RANGES};
 use latitude_tests::raw::{self, Raw};
-use latitude_tests::{Fixture, Load, Workload, eventually, litmus};
-use tokio::time::{Instant, sleep};
+use latitude_tests::{Fixture, Load, Workload, litmus};
+use tokio::time::sleep;
 
 const KEYSPACE: &str = "register";
 /// Successful operations before the fault.
@@ -109,48 +109,6 @@ async fn no_litmus_program_has_a_forbidden_outcome_when_a_leader_is_killed() -> 
     runs.until_done(160).await?;
     node.restart(TIMEOUT).await?;
     runs.finish().await?;
-    fixture.passed();
-    Ok(())
-}
-
-/// A node whose clock is ten seconds ahead is fenced: it assigns no timestamps, and sessions that reach it
-/// continue at the other nodes. At the same time, another node receives nothing from it.
-#[tokio::test(flavor = "multi_thread")]
-async fn levels_hold_when_a_link_is_cut_one_way_and_a_clock_is_ahead() -> Result<()> {
-    let (fixture, mut load) = loaded("clock-ahead").await?;
-    let wan = fixture.cluster().wan().context("the cluster has no WAN links")?;
-    let ahead = fixture.cluster().node(2);
-    load.enter(Phase::During, "n3 ahead by 10 s; cut ap to us")?;
-    let number = fixture.number(2).await?;
-    let address = fixture.cluster().node(0).address().to_string();
-    let clock = async || Ok::<_, Error>(fixture.client("eu").status_of(&address).await?.clock);
-    let (started, before) = (Instant::now(), Timestamp(clock().await?));
-    ahead.restart_with(&["--clock-skew-ms", "10000"], TIMEOUT).await?;
-    let there = Raw::to(ahead.address())?;
-    eventually("the node knows that its clock is wrong", async || {
-        let put = raw::command(KEYSPACE, raw::put("z-fenced", "never"));
-        let refused = there.execute(v1::Command { no_forward: true, ..put }).await.err();
-        let error = refused.context("the node accepts writes")?;
-        ensure!(error.reason == Reason::ClockUnsynced && !error.may_have_applied(), "{error:?}");
-        Ok(())
-    })
-    .await?;
-    wan.cut_one_way("ap", "us");
-    load.until_ok(Phase::During, 500).await?;
-    sleep(FAULT).await;
-    let moved = Duration::from_millis(Timestamp(clock().await?).ms() - before.ms());
-    let most = started.elapsed() + Duration::from_secs(5);
-    ensure!(
-        moved < most,
-        "the cluster's clock has moved by {moved:?}: it has adopted the skewed clock"
-    );
-    let led = fixture.ranges(KEYSPACE).await?.iter().filter(|range| range.leader == number).count();
-    ensure!(led == 0, "the node whose clock is ahead leads {led} ranges");
-    wan.heal_all();
-    ahead.restart(TIMEOUT).await?;
-    load.enter(Phase::After, "heal; n3 in step")?;
-    fixture.live().await?;
-    load.judge(&fixture).await?;
     fixture.passed();
     Ok(())
 }

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
-use latitude_client::{Level, ReceiptDetail};
+use latitude_client::{Level, Reason, ReceiptDetail, Timestamp, wire};
 use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::load::{Phase, RANGES};
+use latitude_tests::raw::{self, Raw};
 use latitude_tests::{Fixture, Load, Workload, eventually};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How long the fault lasts.
 const FAULT: Duration = Duration::from_secs(3);
@@ -45,13 +46,15 @@ impl Loads {
         Ok(())
     }
 
-    /// Waits for the fault's duration, and until each of these regions has accepted local writes.
+    /// Waits for the fault's duration, and until each of these regions has accepted more local writes.
     async fn while_it_lasts(&mut self, regions: &[&str]) -> Result<()> {
-        sleep(FAULT).await;
         let registers = &self.0[0];
+        let earlier: Vec<u64> =
+            regions.iter().map(|region| registers.local_writes_during_fault(region)).collect();
+        sleep(FAULT).await;
         eventually("the regions accept local writes", async || {
-            for region in regions {
-                let taken = registers.local_writes_during_fault(region);
+            for (region, earlier) in regions.iter().zip(&earlier) {
+                let taken = registers.local_writes_during_fault(region) - earlier;
                 ensure!(taken >= ACCEPTED_MIN, "{region} has accepted {taken}");
             }
             Ok(())
@@ -74,15 +77,21 @@ async fn loaded(name: &str) -> Result<(Fixture, Loads)> {
     Ok((fixture, loads))
 }
 
-/// Writes that were acknowledged by a single disk are on that disk. A fourth load is only strict and sequential.
-#[tokio::test(flavor = "multi_thread")]
-async fn all_levels_hold_when_all_nodes_are_killed_at_once() -> Result<()> {
-    let fixture = Fixture::three("all-killed", Duration::from_millis(2)).await?;
+/// Adds a fourth load, which is only strict and sequential.
+async fn loaded_with_strict(name: &str) -> Result<(Fixture, Loads, Load)> {
+    let fixture = Fixture::three(name, Duration::from_millis(2)).await?;
     fixture.keyspace(Workload::Register.name(), RANGES).await?;
     fixture.leaders_spread(Workload::Register.name()).await?;
     let loads = Loads::start(&fixture).await?;
     let mut strict = Load::start(&fixture, Workload::Register)?;
     strict.until_ok(Phase::Before, 1_500).await?;
+    Ok((fixture, loads, strict))
+}
+
+/// Writes that were acknowledged by a single disk are on that disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_levels_hold_when_all_nodes_are_killed_at_once() -> Result<()> {
+    let (fixture, loads, strict) = loaded_with_strict("all-killed").await?;
     strict.enter(Phase::During, "kill all")?;
     loads.enter(Phase::During, "kill all")?;
     try_join_all(fixture.cluster().nodes().iter().map(|node| node.kill9())).await?;
@@ -132,23 +141,58 @@ async fn all_levels_hold_when_two_regions_have_only_a_relay_between_them() -> Re
     Ok(())
 }
 
-/// A clock that is ten seconds ahead does not affect a register: its node is fenced and accepts no writes. At
-/// the same time, messages from another node do not reach a third.
+/// A node whose clock is ten seconds ahead is fenced: it assigns no timestamps, and sessions that reach it continue at
+/// the other nodes. Meanwhile one link is cut one way: first from that node, then between the other two.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_levels_hold_when_a_clock_is_ahead_and_a_link_is_cut_one_way() -> Result<()> {
-    let (fixture, mut loads) = loaded("levels-clock").await?;
+    let (fixture, mut loads, mut strict) = loaded_with_strict("levels-clock").await?;
     let wan = fixture.cluster().wan().context("the cluster has no WAN links")?;
-    loads.enter(Phase::During, "n3 ahead by 10 s; cut us to eu")?;
-    let ahead = fixture.cluster().node(2);
+    let (ahead, number) = (fixture.cluster().node(2), fixture.number(2).await?);
+    let fault = "n3 ahead by 10 s; cut ap to us, then us to eu";
+    strict.enter(Phase::During, fault)?;
+    loads.enter(Phase::During, fault)?;
+    let address = fixture.cluster().node(0).address().to_string();
+    let clock = async || anyhow::Ok(fixture.client("eu").status_of(&address).await?.clock);
+    let (started, before) = (Instant::now(), Timestamp(clock().await?));
     ahead.restart_with(&["--clock-skew-ms", "10000"], TIMEOUT).await?;
+    until_fenced(&Raw::to(ahead.address())?).await?;
+
+    wan.cut_one_way("ap", "us");
+    strict.until_ok(Phase::During, 500).await?;
+    sleep(FAULT).await;
+    let moved = Duration::from_millis(Timestamp(clock().await?).ms() - before.ms());
+    let most = started.elapsed() + Duration::from_secs(5);
+    ensure!(
+        moved < most,
+        "the cluster's clock has moved by {moved:?}: it has adopted the skewed clock"
+    );
+    let ranges = fixture.ranges(Workload::Register.name()).await?;
+    let led = ranges.iter().filter(|range| range.leader == number).count();
+    ensure!(led == 0, "the node whose clock is ahead leads {led} ranges");
+    wan.heal_all();
+
     wan.cut_one_way("us", "eu");
     loads.while_it_lasts(&["eu", "us"]).await?;
     wan.heal_all();
+
     ahead.restart(TIMEOUT).await?;
+    strict.enter(Phase::After, "heal; n3 in step")?;
     loads.enter(Phase::After, "heal; n3 in step")?;
     loads.judge(&fixture).await?;
+    strict.judge(&fixture).await?;
     fixture.passed();
     Ok(())
+}
+
+async fn until_fenced(node: &Raw) -> Result<()> {
+    eventually("the node knows that its clock is wrong", async || {
+        let put = raw::command(Workload::Register.name(), raw::put("z-fenced", "never"));
+        let refused = node.execute(wire::Command { no_forward: true, ..put }).await.err();
+        let error = refused.context("the node accepts writes")?;
+        ensure!(error.reason == Reason::ClockUnsynced && !error.may_have_applied(), "{error:?}");
+        Ok(())
+    })
+    .await
 }
 
 /// Checks that the other region reads a write before it is folded there: only the stream can have delivered it.
