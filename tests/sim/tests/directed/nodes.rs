@@ -94,8 +94,7 @@ fn a_cluster_that_one_node_founded_outlives_that_node() {
 /// The leaving node, another node and the leader of all ranges lose power during the decommission.
 #[test]
 fn a_leaving_node_hands_over_all_its_data() {
-    let mut cluster =
-        Cluster::new(Layout { nodes: 5, rebalance: true, ..Layout::three_regions(92) });
+    let mut cluster = Cluster::new(Layout { nodes: 5, rebalance: true, ..Layout::coarse(92) });
     cluster.init().unwrap();
     workload().prepare(&mut cluster).unwrap();
     let running = workload().start(&mut cluster);
@@ -125,8 +124,7 @@ const KEYS: usize = 20;
 /// forgotten, the writes are readable everywhere and its ranges are fully replicated again.
 #[test]
 fn replicated_local_writes_survive_the_loss_of_their_origin() {
-    let mut cluster =
-        Cluster::new(Layout { nodes: 5, rebalance: true, ..Layout::three_regions(93) });
+    let mut cluster = Cluster::new(Layout { nodes: 5, rebalance: true, ..Layout::coarse(93) });
     cluster.init().unwrap();
     cluster.run_for(Duration::from_secs(8)).unwrap();
     let friend = run_near(&mut cluster, 1, |host| async move {

@@ -74,7 +74,7 @@ pub(super) fn assert_readable(cluster: &mut Cluster, node: u32, key: &'static st
 
 #[test]
 fn damaged_replicas_are_rebuilt_under_load_without_a_spare_node() {
-    let mut cluster = started(Layout::three_regions(101));
+    let mut cluster = started(Layout::coarse(101));
     let workload = Workload { strict: 3, local: 7, ranges: 2, ..Workload::default() };
     workload.prepare(&mut cluster).unwrap();
     let running = workload.start(&mut cluster);
@@ -127,7 +127,7 @@ fn a_rebuild_survives_a_missed_split_and_a_power_loss_and_keeps_unfolded_writes(
 
 #[test]
 fn a_running_replica_that_an_audit_cannot_read_is_rebuilt_under_load() {
-    let mut cluster = started(Layout::three_regions(110));
+    let mut cluster = started(Layout::coarse(110));
     let workload = Workload { strict: 3, local: 7, ranges: 1, ..Workload::default() };
     workload.prepare(&mut cluster).unwrap();
     let keyspace = run_near(&mut cluster, 1, |host| async move {

@@ -250,7 +250,7 @@ fn a_write_without_a_quorum_falls_back_to_a_level_its_client_accepts() {
 /// The same for reads, at the servers. A client that accepts no weaker level gets `NO_QUORUM`.
 #[test]
 fn a_read_without_a_quorum_falls_back_to_a_level_its_client_accepts() {
-    let mut cluster = cluster(47);
+    let mut cluster = cluster_of(Layout::coarse(47));
     run_near(&mut cluster, 3, |host| async move {
         host.client.keyspace(KEYSPACE).with_level(Level::Strict).put(KEYS[0], "before").await?;
         Ok(())

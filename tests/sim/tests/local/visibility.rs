@@ -77,7 +77,7 @@ fn receipts_report_where_a_local_write_is() {
 #[test]
 fn a_snapshot_that_is_installed_touches_no_local_write_that_it_does_not_have() {
     for (seed, restarts) in [(88, false), (89, true)] {
-        let mut layout = Layout::three_regions(seed);
+        let mut layout = Layout::coarse(seed);
         layout.snapshots.log_bytes_max = 4 << 10;
         let mut cluster = cluster_of(layout);
         let leader = leader_of(&mut cluster, KEYSPACE, KEYS[0]);
@@ -158,7 +158,7 @@ fn a_snapshot_that_is_installed_touches_no_local_write_that_it_does_not_have() {
 /// retains them for lagging nodes: its own writes, and those of nodes that neither reaches.
 #[test]
 fn a_lagging_node_receives_folded_writes_from_a_relay() {
-    let mut cluster = cluster_of(Layout { nodes: 5, ..Layout::three_regions(90) });
+    let mut cluster = cluster_of(Layout { nodes: 5, ..Layout::coarse(90) });
     let key = KEYS[0];
     let leader = leader_of(&mut cluster, KEYSPACE, key);
     let nodes: Vec<u32> = (1..=5).filter(|node| *node != leader).collect();
