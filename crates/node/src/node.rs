@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use latitude_clock::HybridClock;
 use latitude_consensus::{BackgroundBudget, Committer, Failpoints, Snapshots};
-use latitude_directory::Address;
+use latitude_directory::{Address, Directory};
 use latitude_storage::{Batch, Engine};
 use latitude_types::StoreId;
 use parking_lot::Mutex;
@@ -222,6 +222,11 @@ impl Node {
         };
         marks.held.retain(|(range, ..)| replicas.get(*range).is_some() || !is_rebuilding(*range));
         Some(marks)
+    }
+
+    /// The directory that the node uses now.
+    pub fn directory(&self) -> Arc<Directory> {
+        self.services.replicas.cluster.catalog.current()
     }
 
     /// How many of the node's replicas are quiet.

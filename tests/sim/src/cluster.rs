@@ -3,11 +3,13 @@
 //! Faults are in `cluster/faults.rs`, the program of a node's host is in `cluster/program.rs`.
 
 mod faults;
+mod moves;
 mod program;
 mod rows;
 mod shared_hosts;
 
 pub use faults::RowPart;
+pub(crate) use moves::{Move, MoveStep};
 pub use rows::RowCounts;
 
 use std::collections::BTreeMap;

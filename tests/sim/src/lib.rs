@@ -21,6 +21,7 @@
 //! Sources: FoundationDB's simulation (Zhou et al., SIGMOD 2021); turmoil.
 
 mod applications;
+mod chains;
 mod clock;
 pub mod cluster;
 mod cpu;
@@ -37,6 +38,7 @@ mod trace;
 mod violation;
 pub mod workload;
 
+pub use chains::ReadPath;
 pub use cluster::{ClientHost, Cluster, Layout, RowCounts};
 pub use trace::Trace;
 pub use violation::{Check, Violation};

@@ -7,7 +7,7 @@
 //! | cut (one direction) | lost, and the connection stays broken: nothing is retransmitted |
 //! | firewall (one direction) | none, but that host's attempts to connect hang |
 //! | hold (both directions) | delivered all at once when the last hold ends |
-//! | delay (one direction) | delivered later, in order |
+//! | delay (one direction, of all lanes or one) | delivered later, in order |
 //! | throttle (one direction) | buffered without limit, and delivered at a fixed rate for each connection |
 //! | reset | the connection breaks at one end; the other end receives the data in flight, then the reset |
 //!
@@ -19,6 +19,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+
+use latitude_rpc::pb::peer::Class;
 
 /// A host's name.
 pub(crate) type Host = Arc<str>;
@@ -39,6 +41,8 @@ struct State {
     holds: BTreeMap<Direction, u32>,
     /// The total additional latency of each direction.
     delays: BTreeMap<Direction, Duration>,
+    /// The further latency of single lanes.
+    lane_delays: BTreeMap<Direction, BTreeMap<Class, Duration>>,
     /// The time that a byte takes in each throttled direction.
     byte_times: BTreeMap<Direction, Duration>,
     /// The bytes that nodes have sent to each other.
@@ -126,12 +130,22 @@ impl Links {
 
     /// Removes every delay. Returns whether there was one.
     pub(crate) fn remove_all_delays(&self) -> bool {
-        !std::mem::take(&mut self.lock().delays).is_empty()
+        let mut state = self.lock();
+        std::mem::take(&mut state.delays).len() + std::mem::take(&mut state.lane_delays).len() > 0
     }
 
     /// The additional latency of a direction.
     pub(crate) fn delay_of(&self, direction: &Direction) -> Duration {
         self.lock().delays.get(direction).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn delay_lane(&self, direction: Direction, lane: Class, delay: Duration) {
+        self.lock().lane_delays.entry(direction).or_default().insert(lane, delay);
+    }
+
+    /// The latency of a lane, in addition to that of its direction.
+    pub(crate) fn lane_delay_of(&self, direction: &Direction, lane: Class) -> Option<Duration> {
+        self.lock().lane_delays.get(direction)?.get(&lane).copied()
     }
 
     pub(crate) fn throttle(&self, direction: Direction, byte_time: Duration) {

@@ -158,9 +158,11 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, breaker, links, direction, delayed, .. } = self.get_mut();
+        let Self { stream, breaker, links, direction, delayed, tap, .. } = self.get_mut();
         breaker.guard(Half::Read, cx, |cx| {
-            let delay = links.delay_of(direction);
+            let lane_delay =
+                tap.as_ref().and_then(|(tap, _)| links.lane_delay_of(direction, tap.lane?));
+            let delay = links.delay_of(direction) + lane_delay.unwrap_or_default();
             delayed.byte_time = links.byte_time_of(direction);
             if delay.is_zero() && delayed.byte_time.is_zero() && delayed.is_empty() {
                 return Pin::new(stream).poll_read(cx, buf);

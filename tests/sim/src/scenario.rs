@@ -6,14 +6,18 @@
 //!   init, create ranges ─▶ planned faults ─▶ a quorum serves ─▶ all serve and converge ─▶ check histories ─▶ outage
 //!                          └──── clients write and read throughout ────┘
 //! ```
+//!
+//! Some seeds [move replicas](has_moves) instead.
 
 mod fault;
+mod moves;
 mod nemesis;
 mod outage;
 mod plan;
 mod probes;
 mod thresholds;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -25,6 +29,7 @@ use plan::{Plan, Unavailable};
 pub use probes::ProbedRanges;
 
 use crate::applications::{self, Applications};
+use crate::chains::ReadPath;
 use crate::cluster::{Cluster, Crash};
 use crate::trace::{Kind, Trace};
 use crate::violation::{Check, Violation, catch};
@@ -40,6 +45,8 @@ pub const QUICK: [u64; 21] =
 pub const QUICK_APPLICATIONS: [u64; 3] = [64, 67, 70];
 /// A seed whose workload has more than 16 ranges, which runs before every commit.
 pub const QUICK_WIDE: u64 = 71;
+/// Seeds with moves that run before every commit. They must judge every [`ReadPath`].
+pub const QUICK_MOVES: [u64; 1] = [86];
 /// The first seed whose nodes keep logs for absent members, which runs before every commit. Half of the later seeds do
 /// so too. The others send more snapshots.
 pub const FIRST_WITH_KEPT_LOGS: u64 = 1_001;
@@ -79,6 +86,25 @@ pub struct Outcome {
     pub elections: u64,
     /// The number of receipts of reads that were checked against later entries.
     pub receipts: u64,
+    /// The number of causal replies that had to show a cause. Only seeds with moves have them.
+    pub judged: BTreeMap<ReadPath, usize>,
+}
+
+impl Outcome {
+    fn of(cluster: &Cluster, summary: Summary, faults: Vec<&'static str>) -> Self {
+        let (elections, receipts) = cluster.elections_and_receipts();
+        Self {
+            elections,
+            receipts,
+            summary,
+            faults,
+            trace: cluster.trace().clone(),
+            lasted: cluster.now(),
+            invariant_checks: cluster.invariant_checks(),
+            snapshots_installed: cluster.snapshots_installed(),
+            judged: BTreeMap::new(),
+        }
+    }
 }
 
 /// A run that passed or failed.
@@ -90,6 +116,11 @@ pub struct RunResult {
     pub trace: Option<Trace>,
     /// How often each mark was hit, if nothing else ran in the process at the same time.
     pub marks: Vec<(Mark, u64)>,
+}
+
+/// Whether the short run of a seed moves replicas under lag, with a crash or a cut at one step of each move.
+pub fn has_moves(seed: u64) -> bool {
+    seed >= STANDARD.end && matches!(seed % 9, 5 | 6)
 }
 
 /// Runs the short scenario of a seed.
@@ -110,6 +141,9 @@ pub fn run_traced(seed: u64, length: Length) -> RunResult {
 }
 
 fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<Outcome> {
+    if length == Length::Short && has_moves(seed) {
+        return moves::play(seed, trace);
+    }
     let plan = Plan::of(seed, length);
     let mut cluster = Cluster::new(plan.layout.clone());
     *trace = Some(cluster.trace().clone());
@@ -149,17 +183,7 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
     let served = plan.outage.run(&mut cluster);
     nemesis.check_failures(&mut cluster)?;
     served.with_context(|| format!("in {:?}", plan.outage))?;
-    let (elections, receipts) = cluster.elections_and_receipts();
-    Ok(Outcome {
-        elections,
-        receipts,
-        summary,
-        faults: plan.faults.iter().map(|fault| fault.name()).collect(),
-        trace: cluster.trace().clone(),
-        lasted: cluster.now(),
-        invariant_checks: cluster.invariant_checks(),
-        snapshots_installed: cluster.snapshots_installed(),
-    })
+    Ok(Outcome::of(&cluster, summary, plan.faults.iter().map(|fault| fault.name()).collect()))
 }
 
 fn inject_faults(cluster: &mut Cluster, nemesis: &mut Nemesis, plan: &Plan) -> anyhow::Result<()> {

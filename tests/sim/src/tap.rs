@@ -32,6 +32,8 @@ pub(crate) struct Tap {
     /// Whether this end dialled, once known. The dialling end sends requests, and the other end replies.
     dialled: Option<bool>,
     streams: BTreeMap<u32, Stream>,
+    /// The class in the greeting, once it is sent. Each lane has a connection of its own.
+    pub(crate) lane: Option<Class>,
 }
 
 #[derive(Debug)]
@@ -89,7 +91,7 @@ impl Tap {
                     false,
                     Decompressor::default(),
                 ));
-                let messages = state.data(unpadded(payload, flags));
+                let messages = state.data(unpadded(payload, flags), &mut self.lane);
                 let messages = messages.iter();
                 tapped.extend(
                     messages
@@ -114,7 +116,7 @@ fn unpadded(payload: &[u8], flags: u8) -> &[u8] {
 
 impl Stream {
     /// The messages that these bytes complete, each with its frame's clock.
-    fn data(&mut self, bytes: &[u8]) -> Vec<(Timestamp, Message)> {
+    fn data(&mut self, bytes: &[u8], lane: &mut Option<Class>) -> Vec<(Timestamp, Message)> {
         let mut messages = Vec::new();
         let Self::Read(rest, greeted, decompressor) = self else { return messages };
         rest.extend_from_slice(bytes);
@@ -125,11 +127,12 @@ impl Stream {
             let (is_compressed, len) = (*compressed != 0, u32::from_be_bytes(*len) as usize);
             let Some(message) = rest.get(PREFIX_LEN..PREFIX_LEN + len) else { return messages };
             let frame = Frame::decode(message).ok().filter(|_| !is_compressed);
-            let is_ours = |frame: &Frame| {
-                let greeting = frame.greeting.as_ref();
-                greeting.is_some_and(|g| g.class() == Class::Stream && g.cluster_id.len() == 16)
-            };
-            let Some(mut frame) = frame.filter(|frame| *greeted || is_ours(frame)) else {
+            let greeting = frame.as_ref().and_then(|frame| frame.greeting.as_ref());
+            let class = greeting
+                .filter(|greeting| greeting.cluster_id.len() == 16)
+                .map(|greeting| greeting.class());
+            *lane = lane.or(class);
+            let Some(mut frame) = frame.filter(|_| *greeted || class == Some(Class::Stream)) else {
                 *self = Self::Ignored;
                 return messages;
             };
@@ -227,6 +230,8 @@ mod tests {
         let mut sent = PREFACE.to_vec();
         sent.extend_from_slice(&bytes(1, &[frame(Class::Raft, std::slice::from_ref(&pull))], 50));
         sent.extend_from_slice(&bytes(3, &[frame(Class::Stream, &[pull])], 50));
-        assert_eq!(Tap::default().sent(&sent).len(), 1);
+        let mut tap = Tap::default();
+        assert_eq!(tap.sent(&sent).len(), 1);
+        assert_eq!(tap.lane, Some(Class::Raft));
     }
 }

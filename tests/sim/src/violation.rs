@@ -50,6 +50,8 @@ pub enum Check {
     Sequential,
     /// No effect is visible without its causes, across keys and sessions.
     Causal,
+    /// One causal reply holds its own causes.
+    Causes,
     /// A session reads its own writes, and its reads are monotonic.
     Sessions,
     /// A read sees every write that was acknowledged before its staleness bound.
@@ -66,6 +68,8 @@ pub enum Check {
     Deadline,
     /// After the faults, replicas converge.
     ReplicasEqual,
+    /// After the faults, every node gets the newest directory.
+    Directories,
     /// Local reads at every node end up equal to strict ones, and nothing is left unfolded.
     Convergence,
     /// A counter is the sum of its adds.
@@ -117,6 +121,7 @@ impl Check {
             Self::Linearizable => "linearizable",
             Self::Sequential => "sequential",
             Self::Causal => "causal",
+            Self::Causes => "causes",
             Self::Sessions => "sessions",
             Self::Staleness => "staleness",
             Self::Answers => "answers",
@@ -125,6 +130,7 @@ impl Check {
             Self::Available => "available",
             Self::Deadline => "deadline",
             Self::ReplicasEqual => "replicas equal",
+            Self::Directories => "directories",
             Self::Convergence => "convergence",
             Self::Counter => "counter",
             Self::Set => "set",

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::thread;
 
 use latitude_probe::Mark;
-use latitude_sim::scenario;
+use latitude_sim::{ReadPath, scenario};
 use serde_json::Value;
 
 /// Marks that only one seed in a hundred hits. A directed test in `local/replies.rs` covers them.
@@ -66,18 +66,31 @@ fn the_applications_and_a_wide_workload_pass_their_checks() {
     assert_all_pass(&seeds);
 }
 
+#[test]
+fn every_read_path_holds_its_causes_while_replicas_move_under_faults() {
+    let reports = assert_all_pass(&scenario::QUICK_MOVES);
+    for path in ReadPath::ALL.map(|path| format!("{path:?}")) {
+        let is_judged = |report: &Value| report["run"]["judged"][&path].is_u64();
+        assert!(reports.iter().any(is_judged), "no reply of {path} had to show a cause");
+    }
+}
+
 /// For the quick tier.
 #[test]
 fn three_short_seeds_pass_their_checks() {
     assert_all_pass(&[3, 12, 14]);
 }
 
-fn assert_all_pass(seeds: &[u64]) {
+/// Returns the reports.
+fn assert_all_pass(seeds: &[u64]) -> Vec<Value> {
+    let mut reports = Vec::new();
     for (seed, report) in run_all(seeds) {
         let report = report.unwrap();
         let replay = format!("replay: cargo xtask sim --seed {seed} --trace");
         assert!(!report["run"].is_null(), "seed {seed} WRONG: {}\n  {replay}", report["wrong"]);
+        reports.push(report);
     }
+    reports
 }
 
 #[test]
@@ -103,7 +116,7 @@ fn every_seed_passes_all_checks_and_recovers() {
         let count = |name: &str| run[name].as_u64().expect("reports count it");
         assert!(count("looked_at") > 0, "no invariant was checked");
         assert!(count("elections") > 0, "no election was observed");
-        assert!(count("receipts") > 0, "no receipt was checked");
+        assert!(count("receipts") > 0 || scenario::has_moves(seed), "no receipt was checked");
         snapshots += count("snapshots");
         let marks = report.as_ref().ok().and_then(|report| report["marks"].as_object());
         hit.extend(marks.expect("reports have marks").keys().cloned());

@@ -43,6 +43,8 @@ struct Run {
     snapshots: u64,
     elections: u64,
     receipts: u64,
+    /// The causal replies that had to show a cause, by read path.
+    judged: BTreeMap<String, u64>,
     causality_open: bool,
     trace: String,
 }
@@ -70,6 +72,11 @@ impl Report {
                 snapshots: outcome.snapshots_installed,
                 elections: outcome.elections,
                 receipts: outcome.receipts,
+                judged: outcome
+                    .judged
+                    .iter()
+                    .map(|(path, count)| (format!("{path:?}"), *count as u64))
+                    .collect(),
                 causality_open: outcome.summary.causality_open,
                 trace: format!("{:016x}", outcome.trace.hash()),
             }
@@ -118,6 +125,7 @@ pub(crate) struct Tally {
     marks: BTreeMap<String, u64>,
     elections: u64,
     receipts: u64,
+    judged: BTreeMap<String, u64>,
     /// Runs for which the causal checker gave no verdict.
     causality_open: u64,
 }
@@ -139,6 +147,9 @@ impl Tally {
         self.failed += times * run.failed;
         for fault in &run.faults {
             *self.faults.entry(fault.clone()).or_default() += times;
+        }
+        for (path, count) in &run.judged {
+            *self.judged.entry(path.clone()).or_default() += times * count;
         }
         self.looked_at += times * run.looked_at;
         self.snapshots += times * run.snapshots;
@@ -168,6 +179,7 @@ impl Tally {
         let took = took.as_secs_f64().max(1e-9);
         let counted = |(name, count): (&String, &u64)| format!("{name} {count}");
         let faults = self.faults.iter().map(counted).collect::<Vec<_>>().join(", ");
+        let judged = self.judged.iter().map(counted).collect::<Vec<_>>().join(", ");
         let mut lines = vec![
             format!("\n{seeds} seeds, {wrong} wrong, in {took:.0} s"),
             format!("simulated: {:.2} h, {:.1} s per s", simulated / 3600.0, simulated / took),
@@ -181,6 +193,7 @@ impl Tally {
                  snapshots installed: {snapshots}"
             ),
             format!("no verdict on causality: {} seeds", self.causality_open),
+            format!("replies checked for their causes: {judged}"),
             format!("faults: {faults}"),
             format!("marks: {}", self.marks.iter().map(counted).collect::<Vec<_>>().join(", ")),
         ];

@@ -7,6 +7,7 @@ use latitude_clock::PhysicalClock;
 use latitude_consensus::Step;
 use latitude_node::ReadMode;
 use latitude_range::ValueRow;
+use latitude_rpc::pb::peer::Class;
 use latitude_storage::{Backlog, Column, View, key};
 use latitude_types::{Generation, Key, KeyspaceId, RangeId};
 use rand::RngExt;
@@ -280,6 +281,14 @@ impl Cluster {
         self.links.delay(from, to, more);
     }
 
+    /// Sets the delay of one lane from one node to another, until [`Cluster::remove_all_delays`]. It applies to the
+    /// sender's requests and replies of that class.
+    pub fn delay_lane(&mut self, from: u32, to: u32, lane: Class, delay: Duration) {
+        let (name, ms) = (lane.as_str_name(), delay.as_millis() as u64);
+        self.fault("delay_lane", json!({ "from": from, "to": to, "lane": name, "ms": ms }));
+        self.links.delay_lane((self.host(from), self.host(to)), lane, delay);
+    }
+
     /// Limits the rate at which each connection delivers data from one node to another.
     pub fn throttle(&mut self, from: u32, to: u32, bytes_per_second: u32) {
         self.fault("throttle", json!({ "from": from, "to": to, "rate": bytes_per_second }));
@@ -306,6 +315,13 @@ impl Cluster {
         let (a, b) = (self.host(a), self.host(b));
         self.fault("mend_latency", json!({ "a": &*a, "b": &*b }));
         self.reset_latency(&a, &b);
+    }
+
+    /// Gives a client the least latency to every node, so that its session can outrun replication.
+    pub(crate) fn place_near_all_nodes(&mut self, client: &Host) {
+        for node in self.nodes.values() {
+            self.sim.set_link_latency(&**client, &*node.host, self.layout.near.0);
+        }
     }
 
     pub(super) fn reset_latency(&mut self, a: &Host, b: &Host) {
