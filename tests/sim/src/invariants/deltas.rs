@@ -46,7 +46,7 @@ pub(crate) struct Disk {
 pub(crate) struct Base {
     pub(super) keyspace: KeyspaceId,
     span: KeySpan,
-    folded: BTreeMap<NodeId, Timestamp>,
+    pub(super) folded: BTreeMap<NodeId, Timestamp>,
     pub(crate) last_commit_ts: CommitTimestamp,
 }
 

@@ -55,8 +55,9 @@ impl Watermarks {
         up_to: Timestamp,
         deltas: &Deltas,
     ) -> Option<Violation> {
-        deltas.disk(host)?.base(range)?;
-        lacks(host, range, origin, (Timestamp::ZERO, up_to), deltas)
+        // The base has the earlier deltas. Visiting them for each report would take quadratic time.
+        let folded = deltas.disk(host)?.base(range)?.folded.get(&origin).copied();
+        lacks(host, range, origin, (folded.unwrap_or(Timestamp::ZERO), up_to), deltas)
     }
 
     /// A host drops a delta from its store.
