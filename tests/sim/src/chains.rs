@@ -29,6 +29,8 @@ use crate::violation::{Check, Violation};
 
 /// The timeout of a request.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// A near cache misses while writes arrive. So each writer rests this long after its first two steps.
+const REST: Duration = Duration::from_millis(2_500);
 /// Readers choose among this many of the newest chains.
 const RECENT_CHAINS: usize = 3;
 /// The first key of the second range of registers.
@@ -190,16 +192,18 @@ impl Chains {
 
 impl Actor<'_> {
     async fn write(mut self, levels: &[Level]) -> Result<()> {
+        self.write_chain(levels, 2).await;
+        sleep(REST).await;
         loop {
-            self.write_chain(levels).await;
+            self.write_chain(levels, STEPS_MAX).await;
         }
     }
 
     /// Writes one chain in a new session.
-    async fn write_chain(&mut self, levels: &[Level]) {
+    async fn write_chain(&mut self, levels: &[Level], steps: u32) {
         let shared = self.shared;
         let (chain, mut step, mut token) = (shared.begin_chain(), 0, Bytes::new());
-        while step < STEPS_MAX && !shared.edited.borrow().contains(&chain) {
+        while step < steps && !shared.edited.borrow().contains(&chain) {
             self.pause(10..80).await;
             let (node, level) = (self.node(0.05), self.one_of(levels));
             shared.chains.borrow_mut()[chain].sent = step + 1;

@@ -23,8 +23,8 @@ use crate::seeds::derive;
 use crate::trace::Kind;
 use crate::violation::Check;
 
-/// The clients connect and load their cache before the first lag.
-const WARM_UP: Duration = Duration::from_millis(1_500);
+/// The clients connect, and load and read their cache, before the first lag.
+const WARM_UP: Duration = Duration::from_secs(3);
 /// The origin lags this long before the move.
 const LAG_TIME: Duration = Duration::from_secs(3);
 /// A lag can stall a move. The round then continues after this time.
