@@ -42,6 +42,7 @@ use self::cursor::{Cursor, FRAME_BYTES};
 use self::held::HeldKeys;
 use self::poll::Polled;
 use super::{Kv, features, lookup, sessions, values};
+use crate::streams::unmet_logs;
 
 /// An idle watch sends a frame at this interval.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -358,21 +359,38 @@ impl Watch {
             && self.catching_up == 0
             && !self.sent.is_caught_up;
         (self.sent.at, self.sent.is_caught_up) = (Instant::now(), self.catching_up == 0);
-        let overdue = self.held.polling().chain(&self.idle).filter(|cursor| cursor.is_overdue());
-        let stalled = overdue.map(Cursor::span).chain(&self.stalled).collect();
         let frame = v1::WatchFrame {
             events,
             position: position.into(),
             position_continues,
             token,
             caught_up: self.sent.is_caught_up,
-            stalled: stalled_to_wire(&stalled),
+            stalled: stalled_to_wire(&self.stalled_spans()),
             complete_to: if passes_barrier { self.complete_to.0 } else { 0 },
             merged_to: merged_to.0,
             passed: if passes_barrier { std::mem::take(&mut self.passed) } else { Vec::new() },
             ..v1::WatchFrame::default()
         };
         (frame, scanned)
+    }
+
+    /// The spans without a usable replica, and those that have been held back for too long.
+    ///
+    /// Most SDKs reconnect after a lasting stall, and a resumed watch first waits for its session. If this node lacks a
+    /// dependency of that session, the report of one held key would therefore stop all others.
+    fn stalled_spans(&self) -> BTreeSet<&KeySpan> {
+        let overdue = self.held.polling().chain(&self.idle).filter(|cursor| cursor.is_overdue());
+        let mut spans: BTreeSet<_> = overdue.map(Cursor::span).collect();
+        let deps = self.session.deps();
+        let can_resume = || {
+            self.kv.streams.unreadable(None, &deps.seen).is_none()
+                && unmet_logs(&self.kv.replicas, deps).is_empty()
+        };
+        if !spans.is_empty() && !can_resume() {
+            spans.clear();
+        }
+        spans.extend(&self.stalled);
+        spans
     }
 
     /// Encodes the new marks as a continuation, or the whole position. The client's copy stays within twice the

@@ -10,7 +10,7 @@ use latitude_range::Position;
 use latitude_sim::Cluster;
 use tokio::time::sleep;
 
-use super::script::{SECOND, Script, command, get, layout, play, put};
+use super::script::{SECOND, Script, command, get, layout, play, put, split_at};
 use super::watches::watcher::Watcher;
 
 /// A replica waits longer than this for a cause.
@@ -197,6 +197,37 @@ fn a_watch_holds_back_spans_when_its_position_has_no_room_for_more_keys() {
         script.send(leader, Level::Strict, add("z", 1)).await?;
         live.up_to("z").await?;
         assert_eq!(marks(&live).mark_count(), 1, "the cursors have not rejoined");
+        Ok(())
+    });
+}
+
+/// The SDKs for Python, TypeScript and Go reconnect after a lasting stall.
+#[test]
+fn a_held_key_is_no_stall_while_a_resumed_watch_would_wait_for_its_session() {
+    let keyspace = wire::CreateKeyspaceRequest { r#type: counters().r#type, ..split_at(&["m"]) };
+    play(layout(6, 3), keyspace, async |script| {
+        let [leader, origin, follower] = script.nodes_of("k").await?;
+        script.lead("p", leader).await?;
+        let mut watcher = Watcher::open(script, follower, Level::Causal).await?;
+        // The follower gets these writes only from the log of their own range.
+        script.on(move |cluster| cluster.partition(origin, follower)).await;
+        let token = script.send(origin, Level::Causal, add("p", 1)).await?.token;
+        let second = wire::Command { token, ..command(Level::Causal, add("p", 1)) };
+        script.host.send(origin, second).await?;
+        watcher.up_to("p=2").await?;
+        script.on(move |cluster| cluster.isolate(origin)).await;
+        write_pair(script, (origin, add("k", 100)), (leader, add("k", -30))).await?;
+        script.send(leader, Level::Strict, add("a", 1)).await?;
+        watcher.up_to("a=1").await?;
+        script.on(move |cluster| cluster.isolate(follower)).await;
+
+        let mut resumed = Watcher::resume(script, follower, watcher.position()).await?;
+        resumed.until(|resumed| resumed.is_stalled).await?;
+        ensure!(resumed.stalled[0].start.is_empty(), "the follower covers the session");
+        assert_eq!(read_for(script, &mut watcher, 6 * SECOND).await?, [""; 0]);
+        assert!(!watcher.is_stalled);
+        script.send(follower, Level::Causal, add("b", 1)).await?;
+        assert_eq!(watcher.up_to("b").await?, ["b=1"]);
         Ok(())
     });
 }
