@@ -27,9 +27,9 @@ pub(super) async fn http_and_commands_show_the_flag(fixture: &Fixture) -> Result
             ensure!(out.lines().count() == rows, "{line}: {out}");
             ensure!(err.matches("not closed").count() == usize::from(not_closed), "{line}: {err}");
         }
-        let count =
-            cli.json(&format!("count {prefix} --level {level} --receipt short -k rows")).await?;
-        ensure!((count["receipt"]["not_closed"] == true) == not_closed, "{count}");
+        let count = format!("count {prefix} --level {level} --receipt short -k rows --output json");
+        let (_, receipt) = cli.exits(0, &count).await?;
+        ensure!(receipt.contains(r#""not_closed":true"#) == not_closed, "{count}: {receipt}");
     }
     Ok(())
 }
