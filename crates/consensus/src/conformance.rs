@@ -296,6 +296,7 @@ impl StoreBuilder<Numbered, Log, Machine, ()> for Empty {
             range,
             generation: Generation(1),
             snapshots: snapshots.expect("the disk is empty"),
+            shared: Default::default(),
         };
         let log = RangeLog::open(engine, committer, range, Generation(1), u64::MAX);
         let log = log.expect("an empty log is intact");

@@ -39,6 +39,7 @@ use crate::replication::network::{Network, Transport};
 use crate::replication::offers::Offers;
 use crate::replication::pacing::Pacing;
 use crate::settings::Settings;
+use crate::shared::SharedState;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::{self, ReplicaStore};
 use crate::snapshot::receive::Receiver;
@@ -57,6 +58,8 @@ pub struct GroupContext {
     pub settings: Settings,
     /// The shared state of its snapshot transfers.
     pub snapshots: Snapshots,
+    /// Its caches and budgets.
+    pub shared: SharedState,
     /// The end of the node's silence after a restart. Leases may depend on promises of its previous
     /// incarnation. Until then, its replicas that have ever voted do not vote, campaign or accept a leader
     /// transfer.
@@ -110,6 +113,7 @@ pub struct Group {
     audits: Audits,
     settings: Settings,
     pub(crate) snapshots: Snapshots,
+    pub(crate) shared: SharedState,
     pub(crate) receiver: Receiver,
     /// See [`GroupContext::silent_until`].
     pub(crate) silent_until: Option<TokioInstant>,
@@ -139,14 +143,22 @@ impl Group {
         replica: ReplicaId,
     ) -> Result<Self, OpenError> {
         let fail = |source| OpenError { range, replica, source };
-        let GroupContext { engine, committer, transport, settings, snapshots, silent_until } =
-            context;
+        let GroupContext {
+            engine,
+            committer,
+            transport,
+            settings,
+            snapshots,
+            shared,
+            silent_until,
+        } = context;
         let store = ReplicaStore {
             engine: Arc::clone(engine),
             committer: committer.clone(),
             range,
             generation: replica.generation,
             snapshots: snapshots.clone(),
+            shared: shared.clone(),
         };
         install::resume(&store).await.map_err(fail)?;
         let log = RangeLog::open(
@@ -158,7 +170,7 @@ impl Group {
         )
         .map_err(fail)?;
         let closed_used = Arc::new(ClosedUsed::default());
-        let audits = Audits::new(Arc::clone(&snapshots.pace), Arc::clone(snapshots.background()));
+        let audits = Audits::new(Arc::clone(&snapshots.pace), Arc::clone(shared.background()));
         let (
             machine,
             Watched { progress, origins, locks, configuration, published, feed, awaited },
@@ -208,6 +220,7 @@ impl Group {
             audits,
             settings: *settings,
             snapshots: snapshots.clone(),
+            shared: shared.clone(),
             receiver: Receiver::new(store),
             silent_until,
             network,

@@ -15,6 +15,7 @@ use crate::inspect::{self, EntryId, entry_id};
 use crate::log::RangeLog;
 use crate::log::committer::Committer;
 use crate::members::Configuration;
+use crate::shared::SharedState;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::{self, ReplicaStore};
 use crate::types::{Entry, LogId, Membership, StoredMembership, Vote};
@@ -114,11 +115,13 @@ pub async fn finish_installation(
     engine: &Arc<dyn Engine>,
     committer: &Committer,
     snapshots: &Snapshots,
+    shared: &SharedState,
     range: RangeId,
     generation: Generation,
 ) -> io::Result<()> {
-    let (engine, committer, snapshots) = (Arc::clone(engine), committer.clone(), snapshots.clone());
-    install::resume(&ReplicaStore { engine, committer, range, generation, snapshots }).await
+    let (engine, committer) = (Arc::clone(engine), committer.clone());
+    let (snapshots, shared) = (snapshots.clone(), shared.clone());
+    install::resume(&ReplicaStore { engine, committer, range, generation, snapshots, shared }).await
 }
 
 /// Adds the rows that make `at.leader` the only voter of a range, with an empty log that ends at `at`. The store must

@@ -50,12 +50,7 @@ pub(crate) use header::Header;
 pub(crate) use pace::Pace;
 pub use steps::{Failpoints, NoFailpoints, Step};
 
-use crate::apply::feed::ChangeBuffers;
-use crate::apply::floors::FloorsInUse;
-use crate::apply::hints::Hints;
 use crate::apply::spans::Bases;
-use crate::background::BackgroundBudget;
-use crate::log::{CacheBudget, LogBudget, LogRoom};
 use crate::wire;
 
 /// The bounds of the chunk size, unless a single row is larger. Within them, a chunk takes an eighth of a
@@ -93,7 +88,7 @@ impl SnapshotSettings {
 
     /// The size of all logs of a node. By default that is half of the store's journal, which keeps their entries
     /// out of RocksDB.
-    fn log_bytes_total(&self) -> u64 {
+    pub(crate) fn log_bytes_total(&self) -> u64 {
         self.log_bytes_max.saturating_mul(8)
     }
 
@@ -168,16 +163,7 @@ pub struct Snapshots {
     interrupted: Arc<Semaphore>,
     installations: receive::Installations,
     pub(crate) pace: Arc<Pace>,
-    background: Arc<BackgroundBudget>,
     bases: Bases,
-    /// The fold cache of all replicas. A replica starts a new section of it whenever it installs a snapshot.
-    pub(crate) recent: Arc<latitude_range::FoldCacheTable>,
-    change_buffers: ChangeBuffers,
-    hints: Arc<Hints>,
-    floors_in_use: Arc<FloorsInUse>,
-    pub(crate) log_cache: Arc<CacheBudget>,
-    pub(crate) log_budget: Arc<LogBudget>,
-    log_room: Arc<LogRoom>,
     pub(crate) recipients: recipients::Recipients,
     attempts: progress::Attempts,
     /// The next number for a staged set or a transfer.
@@ -209,7 +195,6 @@ impl Snapshots {
         Ok(Self {
             settings,
             stats: Arc::default(),
-            background: Arc::default(),
             bases: Bases::default(),
             recipients: Default::default(),
             attempts: Default::default(),
@@ -217,22 +202,9 @@ impl Snapshots {
             outgoing: Arc::new(Semaphore::new(1)),
             interrupted: Arc::new(Semaphore::new(INTERRUPTED_MAX)),
             installations: Default::default(),
-            recent: Arc::default(),
-            change_buffers: ChangeBuffers::default(),
-            hints: Arc::default(),
-            floors_in_use: Arc::default(),
-            log_cache: Arc::new(CacheBudget::new(settings.log_cache_bytes)),
-            log_budget: Arc::new(LogBudget::new(settings.log_bytes_total())),
-            log_room: Arc::default(),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
             next: Arc::new(AtomicU64::new(next)),
         })
-    }
-
-    /// Replaces the default budget for background work. Call it before the first clone.
-    #[must_use]
-    pub fn with_background(self, budget: BackgroundBudget) -> Self {
-        Self { background: Arc::new(budget), ..self }
     }
 
     /// The rate limit of outgoing snapshots and audits, in bytes per second.
@@ -250,34 +222,9 @@ impl Snapshots {
         (self.rate() / 8).clamp(CHUNK_BYTES.0, CHUNK_BYTES.1) as usize
     }
 
-    /// The node's budget for background work.
-    pub fn background(&self) -> &Arc<BackgroundBudget> {
-        &self.background
-    }
-
     /// The bases that snapshots create and replace.
     pub fn bases(&self) -> &Bases {
         &self.bases
-    }
-
-    /// The change buffers of all replicas.
-    pub fn change_buffers(&self) -> &ChangeBuffers {
-        &self.change_buffers
-    }
-
-    /// The floors in the rows of all replicas.
-    pub fn floors_in_use(&self) -> &FloorsInUse {
-        &self.floors_in_use
-    }
-
-    /// The expiry hints of all replicas.
-    pub fn hints(&self) -> &Hints {
-        &self.hints
-    }
-
-    /// The room for logs that are kept for absent members.
-    pub fn log_room(&self) -> &LogRoom {
-        &self.log_room
     }
 
     /// The snapshots that this node is sending or trying to send.

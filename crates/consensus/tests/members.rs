@@ -61,7 +61,7 @@ async fn make(cluster: &mut Cluster, token: LeaderToken, expecting: Expecting) {
 #[tokio::test(start_paused = true)]
 async fn the_purge_of_a_kept_log_leaves_the_entries_that_a_new_replica_needs() {
     let (mut cluster, token) = cluster().await;
-    cluster.node(1).context.snapshots.log_room().set(1 << 30);
+    cluster.node(1).context.shared.log_room().set(1 << 30);
     cluster.net.isolate(3);
     for keys in [300, 200] {
         fill(&cluster, 1, token, "overwritten", keys).await;

@@ -141,6 +141,6 @@ impl Kv {
         session.shorten(|range| {
             directory.floor_id(range).filter(|_| directory.enabled_level() >= REGIONS_LEVEL)
         });
-        self.replicas.snapshots.floors_in_use().add(&session.deps().floors);
+        self.replicas.shared.floors_in_use().add(&session.deps().floors);
     }
 }

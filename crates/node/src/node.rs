@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use latitude_clock::HybridClock;
-use latitude_consensus::{BackgroundBudget, Committer, Failpoints, Snapshots};
+use latitude_consensus::{BackgroundBudget, Committer, Failpoints, SharedState, Snapshots};
 use latitude_directory::{Address, Directory};
 use latitude_storage::{Batch, Engine};
 use latitude_types::StoreId;
@@ -125,8 +125,9 @@ impl Node {
             false => failpoints,
         };
         let snapshots = Snapshots::open(&*engine, config.snapshots, failpoints)
-            .map_err(|error| StartError::Snapshots(error.to_string()))?
-            .with_background(BackgroundBudget::new(config.limits.background_bytes_per_second));
+            .map_err(|error| StartError::Snapshots(error.to_string()))?;
+        let background = BackgroundBudget::new(config.limits.background_bytes_per_second);
+        let shared = SharedState::new(&config.snapshots, background);
         let metrics = Metrics::new();
         let (committer, run_committer) =
             Committer::new(TimedFlush { flush, syncs: Arc::clone(&metrics.syncs) });
@@ -175,7 +176,7 @@ impl Node {
         let cluster = Arc::new(Cluster::new(&host, identity, incarnations, leases));
         let auth = Arc::new(Auth::new(&cluster, secrets));
         let kv = Arc::new(AfterJoin::new(&cluster));
-        let replicas = Arc::new(Replicas::new(&cluster, snapshots));
+        let replicas = Arc::new(Replicas::new(&cluster, snapshots, shared));
         let services = Arc::new(Services {
             recovery: Recovery::new(&replicas),
             replicas,

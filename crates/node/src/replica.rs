@@ -29,7 +29,7 @@ mod tasks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use latitude_consensus::{Registry, Snapshots};
+use latitude_consensus::{Registry, SharedState, Snapshots};
 use latitude_storage::scrub::Report;
 use latitude_types::RangeId;
 use parking_lot::{Mutex, RwLock};
@@ -50,6 +50,7 @@ pub(crate) struct Replicas {
     pub(crate) registry: Registry,
     /// The snapshot transfers of all ranges.
     pub(crate) snapshots: Snapshots,
+    pub(crate) shared: SharedState,
     /// Damaged replicas, with the reason. They wait for a rebuild.
     pub(crate) quarantined: Mutex<BTreeMap<RangeId, String>>,
     /// The ranges that the stuck transactions in these replicas wait for.
@@ -72,12 +73,13 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
-    pub(crate) fn new(cluster: &Arc<Cluster>, snapshots: Snapshots) -> Self {
+    pub(crate) fn new(cluster: &Arc<Cluster>, snapshots: Snapshots, shared: SharedState) -> Self {
         Self {
             host: Arc::clone(&cluster.host),
             cluster: Arc::clone(cluster),
             registry: Registry::default(),
             snapshots,
+            shared,
             quarantined: Mutex::default(),
             awaited_ranges: Mutex::default(),
             scrub: Mutex::default(),

@@ -116,7 +116,7 @@ impl Drop for StateMachine {
     fn drop(&mut self) {
         // The rows of a replica that has stopped may be deleted.
         self.published.withdraw();
-        self.store.snapshots.change_buffers().close(self.id);
+        self.store.shared.change_buffers().close(self.id);
     }
 }
 
@@ -147,7 +147,7 @@ impl StateMachine {
         let (range, applied, membership) = read(&*engine, id)?;
         // Only the base records the commit timestamps of purged entries.
         log.raise_commit_ts_max(range.last_commit_ts().max(range.meta().floor));
-        log.limit_cache(&store.snapshots.log_cache);
+        log.limit_cache(&store.shared.log_cache);
         let progress = watch::Sender::new(progress(applied.as_ref(), &range));
         let origins = watch::Sender::new(Arc::new(origins_of(applied.as_ref(), &range)));
         let locks = watch::Sender::new(Arc::clone(range.locks()));
@@ -160,7 +160,7 @@ impl StateMachine {
             configuration: configuration.subscribe(),
             published: Published::default(),
             awaited: AwaitedWrites::default(),
-            feed: store.snapshots.change_buffers().open(Arc::new(range.meta().clone())),
+            feed: store.shared.change_buffers().open(Arc::new(range.meta().clone())),
         };
         let machine = Self {
             garbage: GarbageRow::restore(
@@ -171,7 +171,7 @@ impl StateMachine {
             garbage_row: None,
             last_delayed: None,
             engine,
-            recent: FoldCache::new(&store.snapshots.recent),
+            recent: FoldCache::new(&store.shared.fold_cache),
             folded_up_to: range.last_commit_ts().time,
             store,
             log,
@@ -197,7 +197,7 @@ impl StateMachine {
 
     /// Reports the floors of rows that this process has not applied. A row's floors are below its commit timestamp.
     fn bound_unread_floors(&self) {
-        self.store.snapshots.floors_in_use().add_common(self.range.last_commit_ts());
+        self.store.shared.floors_in_use().add_common(self.range.last_commit_ts());
     }
 
     fn applied_row(&self) -> Bytes {
@@ -339,8 +339,8 @@ impl StateMachine {
             Mark::BatchApplied.hit();
         }
         let (released, changes) = (staged.take_released(), staged.take_changes());
-        self.store.snapshots.floors_in_use().add(staged.floors());
-        self.store.snapshots.hints().count_ttl_writes(staged.ttl_writes());
+        self.store.shared.floors_in_use().add(staged.floors());
+        self.store.shared.expiry_hints().count_ttl_writes(staged.ttl_writes());
         self.garbage.count += staged.garbage_rows();
         let first_hint = staged.first_hint();
         let mut batch: Batch = staged.into_batch();
@@ -355,10 +355,10 @@ impl StateMachine {
         self.engine.write(batch).map_err(io::Error::other)?;
         self.feed.publish(self.publish(row), changes);
         if let Some(child) = &child_meta {
-            self.store.snapshots.change_buffers().split(&self.feed, child);
+            self.store.shared.change_buffers().split(&self.feed, child);
         }
         if let Some(first) = first_hint {
-            self.store.snapshots.hints().written(first);
+            self.store.shared.expiry_hints().written(first);
         }
         if !released.is_empty() {
             self.engine.release(released);
@@ -540,7 +540,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let set =
             set.ok_or_else(|| io::Error::other("the staged rows belong to another snapshot"))?;
         self.published.withdraw();
-        self.recent = FoldCache::new(&self.store.snapshots.recent);
+        self.recent = FoldCache::new(&self.store.shared.fold_cache);
         // The row describes the old base. The installation syncs its deletion before it replaces any row.
         let mut batch = Batch::new();
         batch.delete(Column::Node, key::node::garbage(self.id));

@@ -47,7 +47,7 @@ impl<'a> Retention<'a> {
     /// Lowers `cut`, the last entry to purge, so that the members keep their entries. `None`: all entries stay.
     pub(super) async fn limit(&mut self, cut: u64) -> Option<u64> {
         // A kept log is beyond the size up to which the trimming waits for the recipient of a snapshot.
-        let has_room = !self.group.snapshots.log_room().is_zero();
+        let has_room = !self.group.shared.log_room().is_zero();
         let after_snapshot = has_room.then(|| self.group.needs_of_recipients().0.saturating_add(1));
         self.request_positions(cut).await;
         let first = self.group.log.first_index();
@@ -72,7 +72,7 @@ impl<'a> Retention<'a> {
     /// Records that no entry is kept for a member.
     pub(super) fn release(&self) {
         self.group.log.state().is_kept = false;
-        self.group.snapshots.log_room().release(self.group.range());
+        self.group.shared.log_room().release(self.group.range());
     }
 
     /// Whether a member needed purged entries when it last replied.
@@ -84,7 +84,7 @@ impl<'a> Retention<'a> {
     /// Updates the positions that are at most `cut`, and forgets former members.
     pub(super) async fn request_positions(&mut self, cut: u64) {
         let group = self.group;
-        let room = group.snapshots.log_room();
+        let room = group.shared.log_room();
         if room.is_zero() {
             return self.positions.clear();
         }
@@ -122,7 +122,7 @@ impl<'a> Retention<'a> {
     /// Whether the log fits on the disk, and is cheaper to send than a snapshot.
     fn may_keep(&self) -> bool {
         let (group, bytes) = (self.group, self.group.log.bytes());
-        group.snapshots.log_room().reserve(group.range(), bytes)
+        group.shared.log_room().reserve(group.range(), bytes)
             && (bytes / LOG_LIMITS_MIN <= group.log.shared.bytes_max
                 || bytes / RANGE_SIZES_MAX <= group.base_bytes())
     }

@@ -38,7 +38,7 @@ impl Group {
     pub fn run_log_trimming(&self) -> impl Future<Output = ()> + Send + use<> {
         let group = self.clone();
         async move {
-            let _account = group.log.limit_size(&group.snapshots.log_budget);
+            let _account = group.log.limit_size(&group.shared.log_budget);
             let mut retention = Retention::new(&group);
             loop {
                 let too_large = group.exceeds_log_limit() || group.log.purge_due().is_some();
@@ -115,7 +115,7 @@ impl Group {
         }
         let (unneeded, more) = self.needs_of_recipients();
         read_by_all = read_by_all.min(unneeded);
-        let hard_max = settings.log_bytes_hard_max().min(self.snapshots.log_budget.hard_level());
+        let hard_max = settings.log_bytes_hard_max().min(self.shared.log_budget.hard_level());
         let waits_for_followers = self.log.bytes() <= hard_max.saturating_add(more);
         let upto = if waits_for_followers { read_by_all } else { applied };
         if upto < applied {

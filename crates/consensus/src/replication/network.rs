@@ -441,7 +441,7 @@ where
             if self.in_flight.is_empty() {
                 std::mem::take(&mut self.held).into_iter().for_each(|request| self.send(request));
             }
-            let room = self.peer.network.store.snapshots.log_room();
+            let room = self.peer.network.store.shared.log_room();
             let takes_more = !self.ended
                 && self.held.is_empty()
                 && self.in_flight.len() < PIPELINE_MAX
@@ -648,6 +648,7 @@ mod tests {
             range: RangeId(7),
             generation: Generation(1),
             snapshots: snapshots.expect("the disk is new"),
+            shared: Default::default(),
         };
         let (range, from) = (RangeId(7), replica(1));
         let (acks, known_logs) = (Acks::default(), KnownLogs::default());

@@ -71,6 +71,7 @@ impl Creation {
             range: meta.id,
             generation: replica.generation,
             snapshots: context.snapshots.clone(),
+            shared: context.shared.clone(),
         };
         let inner = Inner {
             replica,

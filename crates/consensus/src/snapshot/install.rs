@@ -39,6 +39,7 @@ use super::{Header, Installing, SnapshotStats, Snapshots, Step, wait_for_callbac
 use crate::apply::spans::{self, Bases};
 use crate::log::RangeLog;
 use crate::log::committer::Committer;
+use crate::shared::SharedState;
 use crate::wire;
 
 /// The store and the replica that a snapshot is read from or installed into.
@@ -49,6 +50,7 @@ pub(crate) struct ReplicaStore {
     pub(crate) range: RangeId,
     pub(crate) generation: Generation,
     pub(crate) snapshots: Snapshots,
+    pub(crate) shared: SharedState,
 }
 
 /// Installs a complete set. The caller updates the log, if it is open.
@@ -117,7 +119,7 @@ pub(crate) async fn resume(store: &ReplicaStore) -> io::Result<()> {
 }
 
 async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Result<()> {
-    let ReplicaStore { engine, committer, range, generation, snapshots } = store;
+    let ReplicaStore { engine, committer, range, generation, snapshots, shared } = store;
     let before = store.read(|view, range| Header::read(range, view)).await?;
     // Nothing is applied in the meantime, so the base is either the old one or the snapshot.
     if before.as_ref().is_none_or(|before| before.last.index < header.last.index) {
@@ -150,7 +152,7 @@ async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Resu
     }
     RangeLog::stage_purge(*range, *generation, 0, &header.last, &mut batch);
     batch.delete(Column::Node, key::node::installing(*range));
-    snapshots.hints().write_installed(&**engine, &header.meta, batch)?;
+    shared.expiry_hints().write_installed(&**engine, &header.meta, batch)?;
     committer.durable().await?;
     store.reached(Step::Apply)?;
     SnapshotStats::count(&snapshots.stats.installed, 1);

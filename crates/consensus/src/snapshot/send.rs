@@ -149,7 +149,7 @@ impl Transfer<'_> {
                     // The rate limit protects the network, and the budget protects the disk and the CPU.
                     let bytes = part.size();
                     snapshots.pace.pass(bytes).await;
-                    snapshots.background().spend(Work::Snapshot, bytes_read).await;
+                    store.shared.background().spend(Work::Snapshot, bytes_read).await;
                     if let Some(reply) = self.wait_for_window(WINDOW - 1).await? {
                         return Ok(reply);
                     }

@@ -80,6 +80,7 @@ fn context_on(engine: Arc<dyn Engine>) -> GroupContext {
         transport: Arc::new(Down),
         settings: Settings::for_round_trip(Duration::from_millis(10)),
         snapshots: snapshots.expect("the disk is new"),
+        shared: Default::default(),
         silent_until: None,
     }
 }

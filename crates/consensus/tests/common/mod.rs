@@ -11,8 +11,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::{
     Appended, Birth, Class, Committer, Creation, Failpoints, Flush, Group, GroupContext,
-    LeaderToken, OpenError, ProposeError, Registry, Settings, SnapshotSettings, Snapshots, Step,
-    Transport, TransportError, seed_thread_rng,
+    LeaderToken, OpenError, ProposeError, Registry, Settings, SharedState, SnapshotSettings,
+    Snapshots, Step, Transport, TransportError, seed_thread_rng,
 };
 use latitude_range::{
     AUDIT_FORMAT, Audit, Body, Entry, Op, Operation, RangeMeta, Reader, Reply, Write, WriteResult,
@@ -476,6 +476,7 @@ impl Cluster {
         let snapshots = Snapshots::open(&*engine, self.snapshots, Arc::new(crashes));
         let context = GroupContext {
             snapshots: snapshots.expect("the store reads"),
+            shared: SharedState::new(&self.snapshots, Default::default()),
             engine: Arc::clone(&engine) as Arc<dyn Engine>,
             committer,
             transport: Arc::new(End { net: self.net.clone(), from: NodeId(node) }),

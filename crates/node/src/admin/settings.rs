@@ -49,7 +49,7 @@ pub(crate) fn current(replicas: &Replicas) -> RuntimeSettings {
         log_level: settings.process.as_ref().map(|process| process.log_level()),
         slow_request_ms: Some(settings.slow_request.ms()),
         snapshot_bytes_per_second: Some(replicas.snapshots.rate()),
-        background_bytes_per_second: Some(replicas.snapshots.background().rate()),
+        background_bytes_per_second: Some(replicas.shared.background().rate()),
         replace_after_ms: Some(settings.replace_after.ms()),
     }
 }
@@ -87,7 +87,7 @@ fn apply(replicas: &Replicas, wanted: &RuntimeSettings) -> Result<(), Error> {
         changes.push(format!("--snapshot-bytes-per-second {rate}"));
     }
     if let Some(rate) = wanted.background_bytes_per_second {
-        replicas.snapshots.background().set_rate(rate);
+        replicas.shared.background().set_rate(rate);
         changes.push(format!("--background-bytes-per-second {rate}"));
     }
     if let Some(ms) = wanted.replace_after_ms {

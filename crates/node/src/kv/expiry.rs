@@ -123,7 +123,7 @@ async fn detect_pauses(kv: &Kv) {
 async fn follow_new(kv: &Kv) {
     let mut next = Timestamp::MAX;
     loop {
-        next = next.min(kv.replicas.snapshots.hints().take_first());
+        next = next.min(kv.replicas.shared.expiry_hints().take_first());
         let now = kv.host.clock.estimate();
         if next <= now {
             next = pass(kv, next, now, Hints::New).await.next;
@@ -171,7 +171,7 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
     let (mut rest, mut oldest, mut position) = (key::node::expiries_from(first), None, first);
     let mut awaited = BTreeSet::new();
     let mut followed = if hints == Hints::Kept { FOLLOWED_ROWS_MAX } else { 0 };
-    let mut pace = Pace::new(kv.replicas.snapshots.background(), kv.replicas.snapshots.hints());
+    let mut pace = Pace::new(kv.replicas.shared.background(), kv.replicas.shared.expiry_hints());
     loop {
         let late_ms = kv.host.clock.estimate().ms().saturating_sub(position.ms());
         let rows = pace.begin_chunk(late_ms).await;
@@ -193,7 +193,7 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
                 continue;
             }
         };
-        kv.replicas.snapshots.hints().written(chunk.first_written);
+        kv.replicas.shared.expiry_hints().written(chunk.first_written);
         pace.end_chunk(chunk.rows, chunk.bytes);
         followed = chunk.followed;
         let only_waits = hints == Hints::Kept && !chunk.due.is_empty();

@@ -112,7 +112,7 @@ fn of_homes(floors: &Floors) -> impl Iterator<Item = (KeyspaceId, CommitTimestam
 pub(super) fn closer(replicas: Arc<Replicas>) -> impl FnMut() {
     let (mut last, mut keyspaces) = (RangeId(0), BTreeSet::new());
     move || {
-        let in_use = replicas.snapshots.floors_in_use();
+        let in_use = replicas.shared.floors_in_use();
         let directory = replicas.cluster.catalog.current();
         let current = directory.keyspaces().map(|keyspace| keyspace.id).collect();
         if !std::mem::replace(&mut keyspaces, current).is_subset(&keyspaces) {

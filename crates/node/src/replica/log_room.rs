@@ -25,7 +25,7 @@ pub(crate) fn watch(replicas: &Arc<Replicas>) {
 /// `visited` is the version of the directory whose leaving replicas the room knows.
 fn update(replicas: &Replicas, visited: &mut Option<u64>) {
     let (host, directory) = (&replicas.host, replicas.cluster.catalog.current());
-    let room = replicas.snapshots.log_room();
+    let room = replicas.shared.log_room();
     // Older nodes do not report their positions. A node that is starting does not know the level yet.
     if directory.version() > 0 && directory.enabled_level() < REGIONS_LEVEL {
         return room.set(0);

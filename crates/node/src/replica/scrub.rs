@@ -31,7 +31,7 @@ pub(super) async fn run(replicas: Arc<Replicas>) {
         let bytes = report.bytes;
         publish(&replicas, report);
         match bytes {
-            Some(bytes) => replicas.snapshots.background().spend(Work::Scrub, bytes).await,
+            Some(bytes) => replicas.shared.background().spend(Work::Scrub, bytes).await,
             None => sleep(pause).await,
         }
     }

@@ -84,7 +84,7 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
     let mut ranges: BTreeMap<RangeId, SweepState> = BTreeMap::new();
     let scanner = Arc::new(Scanner {
         host: Arc::clone(&replicas.host),
-        budget: Arc::clone(replicas.snapshots.background()),
+        budget: Arc::clone(replicas.shared.background()),
         turn: Mutex::new(()),
     });
     let mut visits = Visits::default();

@@ -28,7 +28,7 @@ pub(super) const STREAMED_WITHIN: Duration =
 impl Streams {
     /// The context for a Raft group on this node. Its transport sends thin entries to followers that have the deltas.
     pub(crate) fn group_context(&self, replicas: &Replicas) -> GroupContext {
-        let Replicas { host, cluster, snapshots, .. } = replicas;
+        let Replicas { host, cluster, snapshots, shared, .. } = replicas;
         let transport = WithStreams {
             peers: cluster.peers.clone(),
             streams: self.clone(),
@@ -41,6 +41,7 @@ impl Streams {
             transport: Arc::new(transport),
             settings: host.config.settings,
             snapshots: snapshots.clone(),
+            shared: shared.clone(),
             silent_until: cluster.leases.silent_until(),
         }
     }

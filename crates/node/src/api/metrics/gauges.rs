@@ -105,7 +105,7 @@ const GAUGES: &[Reading] = &[
     }),
     ("watches", "Open watches of clients", |at| at.services.connections.watches.count() as u64),
     ("change_buffer_bytes", "Memory of the recent changes that replicas keep for watches", |at| {
-        at.services.replicas.snapshots.change_buffers().bytes() as u64
+        at.services.replicas.shared.change_buffers().bytes() as u64
     }),
     ("nodes", "Nodes of the cluster", |at| at.directory.nodes().count() as u64),
     ("live_nodes", "Nodes that this node can reach, including itself", |at| {
@@ -123,7 +123,7 @@ const GAUGES: &[Reading] = &[
         at.ranges.iter().map(|handle| handle.group.log_bytes()).sum()
     }),
     ("kept_log_bytes", "Bytes in the logs that are kept for absent or lagging replicas", |at| {
-        at.services.replicas.snapshots.log_room().kept_bytes()
+        at.services.replicas.shared.log_room().kept_bytes()
     }),
     ("transaction_records", "Records of open transactions in this node's replicas", |at| {
         at.ranges.iter().map(|handle| handle.group.locks().borrow().records().len() as u64).sum()
@@ -291,7 +291,7 @@ impl Readings {
         }
         self.unfolded_age.set(at.unfolded.oldest_ms as f64 / 1e3);
         self.expiry_delay.set(kv.map_or(0.0, |kv| kv.expiry_delay().as_secs_f64()));
-        self.background.refresh(services.replicas.snapshots.background());
+        self.background.refresh(services.replicas.shared.background());
         self.clock_offset.clear();
         self.round_trip.clear();
         let Ok(own) = services.cluster.node() else { return };

@@ -51,6 +51,7 @@ pub(super) async fn survey(replicas: &Replicas, membership: Membership) -> io::R
                 &engine,
                 &host.committer,
                 &replicas.snapshots,
+                &replicas.shared,
                 range,
                 generation,
             )

@@ -118,7 +118,7 @@ pub(super) fn examine(
 pub(super) async fn hint_snapshots(kv: &Kv) {
     let mut done = None;
     loop {
-        let installed = Some(kv.replicas.snapshots.hints().installed());
+        let installed = Some(kv.replicas.shared.expiry_hints().installed());
         if done != installed {
             match hint_all(kv).await {
                 Ok(()) => done = installed,
@@ -133,7 +133,7 @@ pub(super) async fn hint_snapshots(kv: &Kv) {
 }
 
 async fn hint_all(kv: &Kv) -> Result<()> {
-    let (engine, snapshots) = (&kv.host.engine, &kv.replicas.snapshots);
+    let (engine, shared) = (&kv.host.engine, &kv.replicas.shared);
     let store = Arc::clone(engine);
     let mut result = Ok(());
     for keys in offload(&**engine, Lane::Background, move || Hints::unhinted(&*store)).await? {
@@ -144,13 +144,13 @@ async fn hint_all(kv: &Kv) -> Result<()> {
                 let hint = move || hint_rows(&*store, rows);
                 let (first, bytes);
                 (first, bytes, rest) = offload(&**engine, Lane::Background, hint).await?;
-                snapshots.hints().written(first);
+                shared.expiry_hints().written(first);
                 // As expiry, these large chunks would delay the keys that are due.
-                snapshots.background().spend(Work::Snapshot, bytes).await;
+                shared.background().spend(Work::Snapshot, bytes).await;
                 sleep(PACE).await;
             }
-            let (store, snapshots) = (Arc::clone(engine), snapshots.clone());
-            let finish = move || snapshots.hints().hinted(&*store, keys);
+            let (store, shared) = (Arc::clone(engine), shared.clone());
+            let finish = move || shared.expiry_hints().hinted(&*store, keys);
             Ok(offload(&**engine, Lane::Background, finish).await?)
         };
         result = result.and(hinted.await);

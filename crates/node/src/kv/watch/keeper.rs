@@ -23,7 +23,7 @@ const LOCAL_LEVELS: [Level; 2] = [Level::Causal, Level::Eventual];
 /// Ages the change buffers, and makes all replicas of a watched range record their changes. A watch that continues
 /// at another replica, after a failure or a move, then needs no scan and misses no version.
 pub(crate) async fn keep_buffers(kv: Arc<Kv>) {
-    let buffers = kv.replicas.snapshots.change_buffers();
+    let buffers = kv.replicas.shared.change_buffers();
     let mut directories = kv.cluster.catalog.watch();
     let mut tick = Instant::now();
     loop {

@@ -261,7 +261,7 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
         }
         Message::Keep(ranges) => {
             kv.replicas.prompt_commits.on_watched(&ranges, Instant::now());
-            ranges.into_iter().for_each(|range| kv.replicas.snapshots.change_buffers().keep(range));
+            ranges.into_iter().for_each(|range| kv.replicas.shared.change_buffers().keep(range));
             return Ok(Bytes::new());
         }
         Message::Applied(range) => {
