@@ -17,6 +17,7 @@ mod bank;
 pub mod bed;
 pub mod bulk;
 pub mod edn;
+mod handover;
 pub mod judge;
 pub mod load;
 mod lossy_net;

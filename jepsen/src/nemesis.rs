@@ -7,6 +7,7 @@
 mod cluster;
 mod copies;
 mod defects;
+mod leaders;
 mod members;
 mod network;
 mod processes;
@@ -20,6 +21,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
 use crate::bed::Bed;
+use crate::handover;
 
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
@@ -84,11 +86,17 @@ pub enum Fault {
     ThinLink,
     /// Delay the link between two regions by up to 2 seconds, so that writes overtake their causes
     Lag,
+    /// Make each sync of a leader take a second: after 20 seconds, the other nodes must serve as usual
+    SlowDiskLeader,
+    /// Let a leader run for only 0.1 s in every 0.7 s, with the same check
+    StarvedLeader,
+    /// Restart a leader with less free space than its floor, with the same check
+    FullLeader,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 33] = [
         Self::Kill,
         Self::KillAll,
         Self::Pause,
@@ -117,6 +125,9 @@ impl Fault {
         Self::Flip,
         Self::Truncate,
         Self::OldCopy,
+        Self::FullLeader,
+        Self::StarvedLeader,
+        Self::SlowDiskLeader,
         Self::ThinLink,
         Self::Lag,
     ];
@@ -139,7 +150,10 @@ impl Fault {
 
     /// Whether this fault requires the nodes to load the `latitude-preload` library.
     pub fn needs_library(self) -> bool {
-        matches!(self, Self::Sync | Self::SlowDisk | Self::Drift | Self::Jump)
+        matches!(
+            self,
+            Self::Sync | Self::SlowDisk | Self::SlowDiskLeader | Self::Drift | Self::Jump
+        )
     }
 
     /// Whether it may restart or add a node.
@@ -160,6 +174,7 @@ impl Fault {
                 | Self::Flip
                 | Self::Truncate
                 | Self::OldCopy
+                | Self::FullLeader
         )
     }
 
@@ -171,9 +186,18 @@ impl Fault {
         )
     }
 
+    /// Whether it hits a leader, which must then hand over its ranges.
+    pub(crate) fn needs_handover(self) -> bool {
+        matches!(self, Self::SlowDiskLeader | Self::StarvedLeader | Self::FullLeader)
+    }
+
     /// Returns the duration of this fault, given the `usual` duration of faults.
     pub fn time(self, usual: Duration) -> Duration {
-        if self == Self::LongPartition { usual * 15 } else { usual }
+        match self {
+            Self::LongPartition => usual * 15,
+            _ if self.needs_handover() => handover::GRACE + usual.max(handover::WINDOW_MIN),
+            _ => usual,
+        }
     }
 
     /// Returns the reason why this fault cannot be injected into this cluster, if there is one.
@@ -187,6 +211,7 @@ impl Fault {
                 Some("it needs the library latitude-preload")
             }
             Self::Upgrade if !bed.is_old() => Some("it needs an older release: --old"),
+            _ if self.needs_handover() && bed.is_old() => Some("older releases do not pass it"),
             Self::Lossy if !bed.can_lose => {
                 Some("it needs network namespaces, and a kernel with the tc filter bpf")
             }
@@ -250,6 +275,9 @@ impl Fault {
             Self::Flip => stores::damage(bed, random, stores::flip).await,
             Self::Truncate => stores::damage(bed, random, stores::truncate).await,
             Self::OldCopy => copies::copy(bed, random).await,
+            Self::SlowDiskLeader => leaders::slow_syncs(bed).await,
+            Self::StarvedLeader => Ok(vec![handover::leader(bed).await?.name().to_owned()]),
+            Self::FullLeader => leaders::raise_floor(bed).await,
         }
     }
 
@@ -271,6 +299,7 @@ impl Fault {
             // Run a mixed-version cluster for a while.
             Self::Upgrade => processes::restart_each(bed, time / nodes.len() as u32).await,
             Self::OldCopy => copies::restore(bed, nodes, time).await,
+            Self::StarvedLeader => leaders::starve(bed, &nodes[0], time).await,
             _ => {
                 tokio::time::sleep(time).await;
                 Ok(())
@@ -284,10 +313,10 @@ impl Fault {
     /// If a node does not start again.
     pub async fn end(self, bed: &mut Bed, nodes: &[String]) -> Result<()> {
         match self {
-            Self::Kill | Self::KillAll | Self::Clock | Self::Power => {
+            Self::Kill | Self::KillAll | Self::Clock | Self::Power | Self::FullLeader => {
                 processes::restart(bed, nodes).await
             }
-            Self::Pause => processes::resume(bed, nodes).await,
+            Self::Pause | Self::StarvedLeader => processes::resume(bed, nodes).await,
             Self::Partition | Self::LongPartition | Self::Bridge | Self::Ring | Self::OneWay => {
                 bed.heal().await
             }
@@ -303,7 +332,7 @@ impl Fault {
             Self::Drift | Self::Jump => defects::reset_clocks(bed, nodes),
             Self::Full => stores::free(bed, nodes).await,
             Self::Sync => defects::replace_disks(bed, nodes).await,
-            Self::SlowDisk => defects::restore_sync_speed(bed, nodes),
+            Self::SlowDisk | Self::SlowDiskLeader => defects::restore_sync_speed(bed, nodes),
             Self::Flip | Self::Truncate => stores::repair(bed, nodes).await,
             Self::OldCopy => copies::replace_refused(bed, nodes).await,
             Self::Leaders | Self::Move | Self::Rolling | Self::Upgrade | Self::Wipe => Ok(()),
@@ -327,9 +356,7 @@ mod tests {
         let (mut all, mut seeded) = (Fault::ALL, Fault::SEEDED.to_vec());
         Fault::shuffle(&mut all, &mut SmallRng::seed_from_u64(7));
         seeded.shuffle(&mut SmallRng::seed_from_u64(7));
-        assert!(
-            all.starts_with(&[Fault::ThinLink, Fault::Lag]) && all.ends_with(&seeded),
-            "{all:?}"
-        );
+        let earlier = [vec![Fault::ThinLink, Fault::Lag], seeded].concat();
+        assert!(all.ends_with(&earlier), "{all:?}");
     }
 }

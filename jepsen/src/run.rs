@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::availability::{self, Probes};
 use crate::bed::Bed;
+use crate::handover::Handover;
 use crate::judge::{Check, Finding, judge};
 use crate::load::{Finished, GROUP_SEPARATOR, Load, LoadSize, Workload, random_account, unserved};
 use crate::nemesis::Fault;
@@ -241,6 +242,13 @@ async fn inject_faults(
                 Err(error) => return Ok(Finding::Broken(format!("before {name}: {error:#}"))),
             }
         }
+        let mut handover = None;
+        if fault.needs_handover() {
+            match Box::pin(Handover::before_fault(bed, &mut random)).await {
+                Ok(ready) => handover = Some(ready),
+                Err(error) => return Ok(Finding::Broken(format!("before {name}: {error:#}"))),
+            }
+        }
         let nodes =
             fault.begin(bed, &mut random).await.with_context(|| format!("cannot inject {name}"))?;
         progress(format!("{}  {name}: {}", now(), nodes.join(", ")));
@@ -249,9 +257,20 @@ async fn inject_faults(
         let deduplicated: u64 = loads.iter().map(Load::deduplicated).sum();
         let ended = async {
             let time = fault.time(plan.fault_time);
-            match &mut probes {
-                Some(probes) => probes.during(fault, &nodes, time).await?,
-                None => fault.sustain(bed, &nodes, time, &mut random).await?,
+            match (&mut probes, handover) {
+                (Some(probes), _) => probes.during(fault, &nodes, time).await?,
+                (None, Some(handover)) => {
+                    let (sustained, (finding, figures)) = tokio::join!(
+                        fault.sustain(bed, &nodes, time, &mut random),
+                        Box::pin(handover.during(&nodes, time))
+                    );
+                    sustained?;
+                    for line in format!("{figures}\nhandover {finding}").lines() {
+                        progress(format!("{}  {name}: {line}", now()));
+                    }
+                    available.push(Check { name: "handover", finding });
+                }
+                (None, None) => fault.sustain(bed, &nodes, time, &mut random).await?,
             }
             fault.end(bed, &nodes).await?;
             note(loads, &name, "end", &nodes)?;

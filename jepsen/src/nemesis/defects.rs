@@ -17,7 +17,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The range of clock drift, in parts per million.
 const DRIFT_PPM: std::ops::RangeInclusive<i64> = 10_000..=50_000;
 
-fn defects(node: &Node) -> Result<&Defects> {
+pub(super) fn defects(node: &Node) -> Result<&Defects> {
     node.defects().context("the node runs without the preload library")
 }
 
