@@ -12,6 +12,7 @@ mod members;
 mod network;
 mod processes;
 mod stores;
+mod tables;
 
 use std::time::Duration;
 
@@ -92,11 +93,15 @@ pub enum Fault {
     StarvedLeader,
     /// Restart a leader with less free space than its floor, with the same check
     FullLeader,
+    /// Flip one bit in a Bloom filter on every node: each must repair its table
+    FlipFilters,
+    /// Flip one bit that makes a table unreadable: the node must recover with the same store
+    FlipFooter,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 35] = [
         Self::Kill,
         Self::KillAll,
         Self::Pause,
@@ -125,6 +130,8 @@ impl Fault {
         Self::Flip,
         Self::Truncate,
         Self::OldCopy,
+        Self::FlipFooter,
+        Self::FlipFilters,
         Self::FullLeader,
         Self::StarvedLeader,
         Self::SlowDiskLeader,
@@ -175,6 +182,8 @@ impl Fault {
                 | Self::Truncate
                 | Self::OldCopy
                 | Self::FullLeader
+                | Self::FlipFilters
+                | Self::FlipFooter
         )
     }
 
@@ -211,7 +220,12 @@ impl Fault {
                 Some("it needs the library latitude-preload")
             }
             Self::Upgrade if !bed.is_old() => Some("it needs an older release: --old"),
-            _ if self.needs_handover() && bed.is_old() => Some("older releases do not pass it"),
+            _ if bed.is_old()
+                && (self.needs_handover()
+                    || matches!(self, Self::FlipFilters | Self::FlipFooter)) =>
+            {
+                Some("older releases do not pass it")
+            }
             Self::Lossy if !bed.can_lose => {
                 Some("it needs network namespaces, and a kernel with the tc filter bpf")
             }
@@ -262,7 +276,7 @@ impl Fault {
             Self::Jump => defects::jump(bed, random),
             Self::Clock => processes::set_clock(bed, random).await,
             Self::Drift => defects::drift(bed, random),
-            Self::Leaders | Self::Move | Self::Rolling => Ok(all(bed)),
+            Self::Leaders | Self::Move | Self::Rolling | Self::FlipFilters => Ok(all(bed)),
             Self::Upgrade => {
                 bed.upgrade()?;
                 Ok(all(bed))
@@ -278,6 +292,7 @@ impl Fault {
             Self::SlowDiskLeader => leaders::slow_syncs(bed).await,
             Self::StarvedLeader => Ok(vec![handover::leader(bed).await?.name().to_owned()]),
             Self::FullLeader => leaders::raise_floor(bed).await,
+            Self::FlipFooter => tables::flip_footer(bed, random).await,
         }
     }
 
@@ -300,6 +315,7 @@ impl Fault {
             Self::Upgrade => processes::restart_each(bed, time / nodes.len() as u32).await,
             Self::OldCopy => copies::restore(bed, nodes, time).await,
             Self::StarvedLeader => leaders::starve(bed, &nodes[0], time).await,
+            Self::FlipFilters => tables::flip_filters(bed).await,
             _ => {
                 tokio::time::sleep(time).await;
                 Ok(())
@@ -334,6 +350,8 @@ impl Fault {
             Self::Sync => defects::replace_disks(bed, nodes).await,
             Self::SlowDisk | Self::SlowDiskLeader => defects::restore_sync_speed(bed, nodes),
             Self::Flip | Self::Truncate => stores::repair(bed, nodes).await,
+            Self::FlipFooter => tables::await_rebuild(bed).await,
+            Self::FlipFilters => bed.cluster.live_within(stores::REBUILD_TIMEOUT).await,
             Self::OldCopy => copies::replace_refused(bed, nodes).await,
             Self::Leaders | Self::Move | Self::Rolling | Self::Upgrade | Self::Wipe => Ok(()),
         }

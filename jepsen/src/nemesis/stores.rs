@@ -23,7 +23,7 @@ use crate::target::eventually;
 const SKIPPED_FOR: Duration = Duration::from_secs(3);
 
 /// The timeout for rebuilding a node's quarantined replicas.
-const REBUILD_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const REBUILD_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The maximum number of consecutive bytes to corrupt.
 const DAMAGED_MAX: u64 = 64;
@@ -168,7 +168,7 @@ fn random_file(store: &Path, random: &mut SmallRng) -> Result<(PathBuf, u64)> {
 }
 
 /// The files below a directory that are not empty, with their lengths, in a fixed order.
-fn files_in(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
+pub(super) fn files_in(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
