@@ -85,9 +85,9 @@ cargo xtask <verb>
                 `--rounds N` (3), `--seconds N` (2) and `--rows N` (1000000) set the size.
 
   jepsen [args] Build the database and the fault harness in release mode, and run the harness.
-                Without arguments it runs 64 ranges with wide-area delay for three minutes, then most
-                kinds of faults for twelve, and writes target/jepsen-wide.html and
-                target/jepsen.html. `--nightly` runs random configurations for four hours.
+                Without arguments it runs 64 ranges with wide-area delay for three minutes, a lagging
+                link for one, sick leaders and damaged tables for five, and most other faults for twelve.
+                It writes target/jepsen*.html. `--nightly` runs random configurations for four hours.
                 `jepsen --help` lists the other arguments.
 
   sim [args]    Run deterministic cluster simulations, built with the profile of the tests:

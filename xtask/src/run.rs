@@ -41,11 +41,20 @@ const STANDARD: &str = "--workload append,counter,mixed,register,set --time 720 
 const WIDE: &str = "--workload mixed --ranges 64 --loopback --nodes 3 --time 180 --rate 40 --watch-every 0.5 \
     --nemesis partition,bridge,one-way,kill,pause --report target/jepsen-wide.html";
 
+/// The run in which writes overtake their causes. Only the proxy on loopback can delay one link.
+const CAUSES: &str = "--workload causes --nemesis lag --loopback --nodes 3 --time 60 \
+    --report target/jepsen-causes.html";
+
+/// The run with sick leaders and damaged tables. Its load is light, because it judges latency.
+const REPAIR: &str = "--workload mixed --loopback --nodes 3 --time 300 --rate 40 --watch-every 0.5 \
+    --nemesis slow-disk-leader,starved-leader,full-leader,flip-filters,flip-footer \
+    --report target/jepsen-repair.html";
+
 /// `--nightly` starts new random runs for this long.
 const NIGHTLY: Duration = Duration::from_secs(4 * 3600);
 
-/// Runs the fault harness on real processes. Without arguments it runs [`WIDE`] and then [`STANDARD`]; with
-/// `--nightly` it repeats random runs for hours.
+/// Runs the fault harness on real processes. Without arguments it runs [`WIDE`], [`CAUSES`], [`REPAIR`] and
+/// [`STANDARD`]; with `--nightly` it repeats random runs for hours.
 #[expect(clippy::disallowed_methods, reason = "measures real time; nothing here is simulated")]
 pub(crate) fn jepsen(args: &[String]) -> Result<()> {
     // No `--bins`: `latitude-preload` is a library that the nodes load.
@@ -56,11 +65,13 @@ pub(crate) fn jepsen(args: &[String]) -> Result<()> {
         // The report goes to `target`, which may not exist if cargo has another target directory.
         std::fs::create_dir_all("target").context("cannot create target")?;
         if args.is_empty() {
-            let wide = Command::new(&harness).args(WIDE.split(' ')).status();
-            let status = wide.with_context(|| format!("cannot start {}", harness.display()))?;
-            if !status.success() {
-                // The exit code distinguishes a broken check from an undecided one.
-                std::process::exit(status.code().unwrap_or(2));
+            for line in [WIDE, CAUSES, REPAIR] {
+                let ran = Command::new(&harness).args(line.split(' ')).status();
+                let status = ran.with_context(|| format!("cannot start {}", harness.display()))?;
+                if !status.success() {
+                    // The exit code distinguishes a broken check from an undecided one.
+                    std::process::exit(status.code().unwrap_or(2));
+                }
             }
         }
         let standard = args.is_empty().then(|| STANDARD.split(' ')).into_iter().flatten();
