@@ -5175,7 +5175,7 @@ type WatchFrame struct {
 	Token []byte `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
 	// True once every key has been reported up to the start of this call, including the initial content.
 	CaughtUp bool `protobuf:"varint,5,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
-	// The keys whose changes cannot be followed now, because their range has no reachable leader. At most 16.
+	// The keys whose changes cannot be followed now: their leader is unreachable, or a cause is missing. At most 16.
 	Stalled []*Span `protobuf:"bytes,6,rep,name=stalled,proto3" json:"stalled,omitempty"`
 	// At strict and sequential with `barrier`, in the first frame that has `caught_up`: every change up to this
 	// commit timestamp has been reported, in all ranges of the span. Otherwise 0.

@@ -2590,7 +2590,7 @@ export type WatchFrame = Message<"latitude.v1.WatchFrame"> & {
   caughtUp: boolean;
 
   /**
-   * The keys whose changes cannot be followed now, because their range has no reachable leader. At most 16.
+   * The keys whose changes cannot be followed now: their leader is unreachable, or a cause is missing. At most 16.
    *
    * @generated from field: repeated latitude.v1.Span stalled = 6;
    */
