@@ -107,13 +107,15 @@ pub(super) async fn wait_for_level_6(fixture: &Fixture) -> Result<()> {
 }
 
 /// Checks that the operations of level 6 do not wait for a later level.
-pub(super) async fn level_6_works(fixture: &Fixture) -> Result<()> {
+pub(super) async fn level_6_works(fixture: &Fixture, has_level_7: bool) -> Result<()> {
     let client = fixture.client("eu");
     let keys = client.keyspace("default");
     client.commit(Commit::new().on(&keys, Transaction::new().put("a", "1").put("z", "1"))).await?;
     let address = fixture.cluster().node(0).address();
     let node = calls::Node::new(latitude_tests::raw::Raw::to(address)?.channel());
-    ensure_not_enabled("a span", calls::execute(&node, "", calls::check_span("a", "b")).await)?;
+    if !has_level_7 {
+        ensure_not_enabled("a span", calls::execute(&node, "", calls::check_span("a", "b")).await)?;
+    }
     keys.touch("a", TTL).await?;
     Ok(())
 }
