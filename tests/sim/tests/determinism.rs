@@ -1,19 +1,15 @@
-//! The same seed gives the same run, to the last byte on the network and the last write to a disk, with
-//! faults of every kind in it; another seed gives another run.
+//! The same seed gives the same run, to the last byte on the network and the last write to a disk. Another seed gives
+//! another run. `seeds.rs` also repeats four scenarios with random faults.
 //!
 //! The test has its own process: tokio numbers tasks across the process, so any other run would change the trace.
 
 use std::time::Duration;
 
 use latitude_sim::cluster::Crash;
-use latitude_sim::scenario::{self, Length};
 use latitude_sim::workload::Workload;
 use latitude_sim::{Cluster, Layout, Trace};
 
 use crate::own_process;
-
-/// Seeds of the general scenario that are also run twice.
-const SWARM: std::ops::Range<u64> = 900..904;
 
 fn run(seed: u64) -> anyhow::Result<Trace> {
     let mut cluster = Cluster::new(Layout::small(seed));
@@ -46,9 +42,4 @@ fn compare_runs() {
     assert_eq!(first.first_difference(&second), None);
     assert_eq!(first.hash(), second.hash());
     assert_ne!(first.hash(), run(8).unwrap().hash());
-    for seed in SWARM {
-        let runs = [0, 1]
-            .map(|_| scenario::run_traced(seed, Length::Short).trace.expect("the run starts"));
-        assert_eq!(runs[0].first_difference(&runs[1]), None, "seed {seed}");
-    }
 }

@@ -16,6 +16,14 @@ use serde_json::Value;
 /// Marks that only one seed in a hundred hits. A directed test in `local/replies.rs` covers them.
 const RARE: [Mark; 1] = [Mark::IdRetired];
 
+/// These seeds run twice, and must have equal traces.
+const REPEATED: [u64; 4] = [
+    scenario::QUICK[0],
+    scenario::QUICK[2],
+    scenario::QUICK_APPLICATIONS[0],
+    scenario::QUICK_MOVES[0],
+];
+
 fn seeds() -> Vec<u64> {
     let number = |text: &str| text.trim().parse::<u64>().expect("a seed is a whole number");
     if let Ok(seed) = env::var("LATITUDE_SIM_SEED") {
@@ -33,6 +41,7 @@ fn seeds() -> Vec<u64> {
 /// The report of a seed, or the error output of its process.
 fn run(seed: u64) -> Result<Value, String> {
     let mut program = Command::new(env!("CARGO_BIN_EXE_latitude-sim"));
+    program.args(REPEATED.contains(&seed).then_some("--twice"));
     let ran = program.args(["--json", "--seed", &seed.to_string()]).output().expect("it starts");
     serde_json::from_slice(&ran.stdout)
         .map_err(|_| String::from_utf8_lossy(&ran.stderr).into_owned())
