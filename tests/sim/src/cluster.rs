@@ -127,8 +127,13 @@ impl Layout {
     /// [`Layout::three_regions`] with ticks of 4 ms, for tests that run long or have many clients. Each tick
     /// visits every pair of hosts.
     pub fn coarse(seed: u64) -> Self {
+        Self::three_regions(seed).with_coarse_ticks()
+    }
+
+    /// The same layout with the ticks of [`Layout::coarse`].
+    pub fn with_coarse_ticks(self) -> Self {
         let tick = Duration::from_millis(4);
-        Self { tick, near: (tick, 2 * tick), ..Self::three_regions(seed) }
+        Self { tick, near: (tick, 2 * tick), ..self }
     }
 
     /// The same layout with lease reads.

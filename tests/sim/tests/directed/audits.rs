@@ -21,7 +21,7 @@ use crate::common::{WITHIN, run_near};
 const WAIT: Duration = Duration::from_secs(10);
 
 fn cluster(layout: Layout, workload: Workload) -> Cluster {
-    let mut cluster = Cluster::new(layout);
+    let mut cluster = Cluster::new(layout.with_coarse_ticks());
     cluster.init().unwrap();
     workload.prepare(&mut cluster).unwrap();
     cluster.run_for(Duration::from_secs(5)).unwrap();

@@ -205,7 +205,7 @@ fn replicated_local_writes_survive_the_loss_of_their_origin() {
 /// returns.
 #[test]
 fn a_forgotten_node_that_was_only_cut_off_serves_nothing() {
-    let mut cluster = Cluster::new(Layout::three_regions(94));
+    let mut cluster = Cluster::new(Layout::coarse(94));
     cluster.init().unwrap();
     workload().prepare(&mut cluster).unwrap();
     // Wait until each node is admitted as an origin.

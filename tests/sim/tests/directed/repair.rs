@@ -18,7 +18,7 @@ use crate::common::{WITHIN, run_near};
 pub(super) const DEFAULT: RangeId = RangeId(2);
 
 pub(super) fn started(layout: Layout) -> Cluster {
-    let mut cluster = Cluster::new(Layout { rebalance: true, ..layout });
+    let mut cluster = Cluster::new(Layout { rebalance: true, ..layout.with_coarse_ticks() });
     cluster.init().unwrap();
     cluster.run_for(Duration::from_secs(4)).unwrap();
     cluster

@@ -18,7 +18,7 @@ const OTHERS: [u32; 3] = [2, 3, 4];
 const LAST: u32 = 4;
 
 fn cluster(seed: u64) -> Cluster {
-    let mut cluster = Cluster::new(Layout { nodes: 4, ..Layout::small(seed) });
+    let mut cluster = Cluster::new(Layout { nodes: 4, ..Layout::small(seed).with_coarse_ticks() });
     cluster.init().unwrap();
     cluster.run_for(A_WHILE).unwrap();
     let meta: Vec<_> =

@@ -7,9 +7,10 @@ use anyhow::{Context, Result, ensure};
 use latitude_client::{
     Keyspace, Level, NodeId, Operation, ReceiptDetail, Session, TypedValue, wire,
 };
+use latitude_sim::Layout;
 
 use crate::common::run_near;
-use crate::local::helpers::{cluster, create, leader_of, others};
+use crate::local::helpers::{cluster_of, create, leader_of, others};
 
 /// The delay of all messages from the node that accepted the write.
 const LATE: Duration = Duration::from_millis(300);
@@ -90,7 +91,7 @@ async fn operate(keyspace: &Keyspace, operation: Operation) -> Result<()> {
 /// write that removes it.
 #[test]
 fn a_write_that_a_session_read_and_removed_stays_removed_after_its_fold() {
-    let mut cluster = cluster(74);
+    let mut cluster = cluster_of(Layout::coarse(74));
     for (name, of) in [
         ("counters", wire::ValueType::Counter),
         ("sets", wire::ValueType::Set),

@@ -12,7 +12,7 @@ use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 
 use crate::common::run_near;
-use crate::local::helpers::{KEYS, cluster};
+use crate::local::helpers::{KEYS, cluster_of};
 
 /// The timeout of one admin call.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -141,7 +141,7 @@ fn an_origin_is_sealed_and_readmitted_while_clients_write_and_nodes_are_killed()
 /// Writes go to another node while it is sealed; the leader, which admits new replicas, does not admit it again.
 #[test]
 fn a_sealed_node_forwards_local_writes_until_it_is_admitted_again() {
-    let mut cluster = cluster(54);
+    let mut cluster = cluster_of(Layout::coarse(54));
     assert_eq!(accepted_by(&mut cluster, 2), [NodeId(2); 4]);
     run_near(&mut cluster, 1, |host| set_everywhere(host, 2, OriginState::Sealed));
     for pause in [0, 30] {
@@ -158,7 +158,7 @@ fn a_sealed_node_forwards_local_writes_until_it_is_admitted_again() {
 /// reports that.
 #[test]
 fn a_seal_waits_for_a_node_that_is_down_and_for_all_its_writes() {
-    let mut cluster = cluster(55);
+    let mut cluster = cluster_of(Layout::coarse(55));
     cluster.isolate(2);
     run_near(&mut cluster, 2, |host| async move {
         let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
@@ -215,7 +215,7 @@ fn a_seal_waits_for_a_node_that_is_down_and_for_all_its_writes() {
 /// ranges where it is sealed, and the receipt reports that. In other ranges the session waits as usual.
 #[test]
 fn no_request_waits_for_a_sealed_origin_that_is_out_of_reach() {
-    let mut cluster = cluster(56);
+    let mut cluster = cluster_of(Layout::coarse(56));
     let sealed = run_near(&mut cluster, 1, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
         let got = keyspace.with_receipt(ReceiptDetail::Full).get(KEYS[0]).await?;
