@@ -165,13 +165,24 @@ fn a_watch_holds_back_only_the_key_that_lacks_a_cause() {
 
 #[test]
 fn a_watch_holds_back_spans_when_its_position_has_no_room_for_more_keys() {
-    play(layout(4, 3), counters(), async |script| {
+    hold_back_twenty_keys(100);
+}
+
+#[test]
+fn a_watch_holds_back_more_keys_than_it_polls_at_once() {
+    hold_back_twenty_keys(1);
+}
+
+/// Each key has three bytes for each of its `repetitions`.
+fn hold_back_twenty_keys(repetitions: usize) {
+    play(layout(4, 3), counters(), async move |script| {
         let [leader, origin, _] = script.nodes_of("k").await?;
         let marks = |watcher: &Watcher| Position::decode(&watcher.position().position).unwrap();
         let mut live = Watcher::open(script, leader, Level::Causal).await?;
         let before = live.position();
         script.on(move |cluster| cluster.isolate(origin)).await;
-        let keys: Vec<_> = (10..30).map(|number| format!("k{number}").repeat(100)).collect();
+        let keys: Vec<_> =
+            (10..30).map(|number| format!("k{number}").repeat(repetitions)).collect();
         for key in &keys {
             write_pair(script, (origin, add(key, 100)), (leader, add(key, -30))).await?;
         }
